@@ -58,16 +58,16 @@ impl fmt::Display for Event {
 impl Event {
     /// The command without its key, and its outcome, as text for the report.
     pub fn told(&self) -> (String, String) {
-        let told = |command: String, outcome: &str| (command, outcome.to_owned());
+        let pair = |command: String, outcome: &str| (command, outcome.to_owned());
         match &self.what {
-            Outcome::Register(Kind::Wrote(value)) => told(format!("SET {value}"), "acknowledged"),
-            Outcome::Register(Kind::MayWrite(value)) => told(format!("SET {value}"), "outcome unknown"),
-            Outcome::Register(Kind::Refused(value)) => told(format!("SET {value}"), "refused"),
+            Outcome::Register(Kind::Wrote(value)) => pair(format!("SET {value}"), "acknowledged"),
+            Outcome::Register(Kind::MayWrite(value)) => pair(format!("SET {value}"), "outcome unknown"),
+            Outcome::Register(Kind::Refused(value)) => pair(format!("SET {value}"), "refused"),
             Outcome::Register(Kind::Read(Some(value))) => ("GET".into(), format!("answered {value}")),
-            Outcome::Register(Kind::Read(None)) => told("GET".into(), "answered nothing"),
+            Outcome::Register(Kind::Read(None)) => pair("GET".into(), "answered nothing"),
             Outcome::Counted(number) => ("INCR".into(), format!("answered {number}")),
-            Outcome::MayCount => told("INCR".into(), "outcome unknown"),
-            Outcome::NotCounted => told("INCR".into(), "refused"),
+            Outcome::MayCount => pair("INCR".into(), "outcome unknown"),
+            Outcome::NotCounted => pair("INCR".into(), "refused"),
             Outcome::Stood(number) => ("GET".into(), format!("answered {number}")),
             Outcome::Strange(what) => ("GET".into(), format!("answered {what}")),
         }
@@ -75,7 +75,7 @@ impl Event {
 }
 
 /// The result of sending one command.
-enum Asked {
+enum SendResult {
     Answered(Reply),
     /// No byte of the command was sent.
     NotSent,
@@ -90,17 +90,26 @@ pub(super) struct KeyClient {
     name: String,
     slot: u16,
     began: Instant,
-    route: Arc<SlotMap>,
+    slot_map: Arc<SlotMap>,
     /// The open connections, by address.
-    lines: BTreeMap<String, Client>,
+    connections: BTreeMap<String, Client>,
     /// The operations so far.
     pub(super) history: Vec<Event>,
 }
 
 impl KeyClient {
-    pub(super) fn new(client: u32, key: usize, name: &str, began: Instant, route: &Arc<SlotMap>) -> Self {
-        let (slot, route) = (Slot::of_key(name.as_bytes()).0, Arc::clone(route));
-        Self { client, key, name: name.to_owned(), slot, began, route, lines: BTreeMap::new(), history: Vec::new() }
+    pub(super) fn new(client: u32, key: usize, name: &str, began: Instant, slot_map: &Arc<SlotMap>) -> Self {
+        let (slot, slot_map) = (Slot::of_key(name.as_bytes()).0, Arc::clone(slot_map));
+        Self {
+            client,
+            key,
+            name: name.to_owned(),
+            slot,
+            began,
+            slot_map,
+            connections: BTreeMap::new(),
+            history: Vec::new(),
+        }
     }
 
     pub(super) fn now(&self) -> Time {
@@ -110,106 +119,110 @@ impl KeyClient {
     /// Sets the register with a TTL. Returns whether the write was acknowledged.
     pub(super) fn write(&mut self, value: u64, ttl_ms: &str) -> bool {
         let start = self.now();
-        let kind = match self.ask(&["SET", &self.name.clone(), &value.to_string(), "PX", ttl_ms]) {
-            Asked::Answered(Reply::Simple(_)) => Kind::Wrote(value),
-            Asked::Answered(Reply::Error(text)) if text.starts_with("UNCERTAIN") => Kind::MayWrite(value),
-            Asked::Answered(_) | Asked::NotSent => Kind::Refused(value),
-            Asked::Unknown => Kind::MayWrite(value),
+        let kind = match self.send(&["SET", &self.name.clone(), &value.to_string(), "PX", ttl_ms]) {
+            SendResult::Answered(Reply::Simple(_)) => Kind::Wrote(value),
+            SendResult::Answered(Reply::Error(text)) if text.starts_with("UNCERTAIN") => Kind::MayWrite(value),
+            SendResult::Answered(_) | SendResult::NotSent => Kind::Refused(value),
+            SendResult::Unknown => Kind::MayWrite(value),
         };
-        self.note(Outcome::Register(kind), start);
+        self.record(Outcome::Register(kind), start);
         matches!(kind, Kind::Wrote(_))
     }
 
     /// Reads the register. Returns whether a result was recorded.
     pub(super) fn read(&mut self) -> bool {
-        self.look(|value| Outcome::Register(Kind::Read(value)))
+        self.get(|value| Outcome::Register(Kind::Read(value)))
     }
 
     /// Reads the counter. Returns whether a result was recorded.
-    pub(super) fn stand(&mut self) -> bool {
-        self.look(|value| value.map_or(Outcome::Strange("nothing".into()), Outcome::Stood))
+    pub(super) fn read_counter(&mut self) -> bool {
+        self.get(|value| value.map_or(Outcome::Strange("nothing".into()), Outcome::Stood))
     }
 
-    fn look(&mut self, what: impl Fn(Option<u64>) -> Outcome) -> bool {
+    fn get(&mut self, what: impl Fn(Option<u64>) -> Outcome) -> bool {
         let start = self.now();
-        let what = match self.ask(&["GET", &self.name.clone()]) {
-            Asked::Answered(Reply::Bulk(bytes)) => {
+        let what = match self.send(&["GET", &self.name.clone()]) {
+            SendResult::Answered(Reply::Bulk(bytes)) => {
                 match std::str::from_utf8(&bytes).ok().and_then(|it| it.parse().ok()) {
                     Some(value) => what(Some(value)),
                     None => Outcome::Strange(format!("{:?}", String::from_utf8_lossy(&bytes))),
                 }
             }
-            Asked::Answered(Reply::Null) => what(None),
-            Asked::Answered(Reply::Error(text)) if text.starts_with("WRONGTYPE") => Outcome::Strange(text.into_owned()),
+            SendResult::Answered(Reply::Null) => what(None),
+            SendResult::Answered(Reply::Error(text)) if text.starts_with("WRONGTYPE") => {
+                Outcome::Strange(text.into_owned())
+            }
             _ => return false,
         };
-        self.note(what, start);
+        self.record(what, start);
         true
     }
 
     /// Creates the counter with a TTL, unless it exists. Returns whether it is now known to exist.
-    pub(super) fn begin_counter(&mut self, ttl_ms: &str) -> bool {
-        let asked = self.ask(&["SET", &self.name.clone(), "0", "PX", ttl_ms, "NX"]);
-        matches!(asked, Asked::Answered(Reply::Simple(_) | Reply::Null))
+    pub(super) fn create_counter(&mut self, ttl_ms: &str) -> bool {
+        let result = self.send(&["SET", &self.name.clone(), "0", "PX", ttl_ms, "NX"]);
+        matches!(result, SendResult::Answered(Reply::Simple(_) | Reply::Null))
     }
 
     /// Increments the counter once.
-    pub(super) fn count(&mut self) {
+    pub(super) fn increment(&mut self) {
         let start = self.now();
-        let what = match self.ask(&["INCR", &self.name.clone()]) {
-            Asked::Answered(Reply::Integer(number)) if number > 0 => Outcome::Counted(number.unsigned_abs()),
-            Asked::Answered(Reply::Integer(number)) => Outcome::Strange(number.to_string()),
-            Asked::Answered(Reply::Error(text)) if text.starts_with("UNCERTAIN") => Outcome::MayCount,
-            Asked::Answered(Reply::Error(text)) if text.starts_with("WRONGTYPE") || text.contains("not an integer") => {
+        let what = match self.send(&["INCR", &self.name.clone()]) {
+            SendResult::Answered(Reply::Integer(number)) if number > 0 => Outcome::Counted(number.unsigned_abs()),
+            SendResult::Answered(Reply::Integer(number)) => Outcome::Strange(number.to_string()),
+            SendResult::Answered(Reply::Error(text)) if text.starts_with("UNCERTAIN") => Outcome::MayCount,
+            SendResult::Answered(Reply::Error(text))
+                if text.starts_with("WRONGTYPE") || text.contains("not an integer") =>
+            {
                 Outcome::Strange(text.into_owned())
             }
-            Asked::Answered(_) | Asked::NotSent => Outcome::NotCounted,
-            Asked::Unknown => Outcome::MayCount,
+            SendResult::Answered(_) | SendResult::NotSent => Outcome::NotCounted,
+            SendResult::Unknown => Outcome::MayCount,
         };
-        self.note(what, start);
+        self.record(what, start);
     }
 
     /// Deletes the key. Returns whether the deletion was acknowledged.
     pub(super) fn delete(&mut self) -> bool {
-        matches!(self.ask(&["DEL", &self.name.clone()]), Asked::Answered(Reply::Integer(_)))
+        matches!(self.send(&["DEL", &self.name.clone()]), SendResult::Answered(Reply::Integer(_)))
     }
 
-    fn note(&mut self, what: Outcome, start: Time) {
+    fn record(&mut self, what: Outcome, start: Time) {
         self.history.push(Event { client: self.client, key: self.key, what, start, end: self.now() });
     }
 
     /// Sends a command to the node that the slot map names for the key, and updates the map after a redirect or a failure.
-    fn ask(&mut self, words: &[&str]) -> Asked {
-        let (edition, door) = self.route.door(self.slot);
-        let Some(door) = door else {
-            self.route.refresh(edition, None);
-            return Asked::NotSent;
+    fn send(&mut self, arguments: &[&str]) -> SendResult {
+        let (map_version, address) = self.slot_map.door(self.slot);
+        let Some(address) = address else {
+            self.slot_map.refresh(map_version, None);
+            return SendResult::NotSent;
         };
-        let asked = self.ask_at(&door, words);
-        match &asked {
-            Asked::Answered(Reply::Error(text)) => match text.strip_prefix("MOVED ") {
-                Some(rest) => self.route.moved(self.slot, rest.split(' ').nth(1).unwrap_or_default()),
-                None => self.route.refresh(edition, None),
+        let result = self.send_to(&address, arguments);
+        match &result {
+            SendResult::Answered(Reply::Error(text)) => match text.strip_prefix("MOVED ") {
+                Some(rest) => self.slot_map.moved(self.slot, rest.split(' ').nth(1).unwrap_or_default()),
+                None => self.slot_map.refresh(map_version, None),
             },
-            Asked::Answered(_) => {}
-            Asked::NotSent | Asked::Unknown => self.route.refresh(edition, Some(&door)),
+            SendResult::Answered(_) => {}
+            SendResult::NotSent | SendResult::Unknown => self.slot_map.refresh(map_version, Some(&address)),
         }
-        asked
+        result
     }
 
-    fn ask_at(&mut self, door: &str, words: &[&str]) -> Asked {
-        let line = match self.lines.remove(door) {
-            Some(line) => Ok(line),
-            None => self.route.manners.connect(door),
+    fn send_to(&mut self, address: &str, arguments: &[&str]) -> SendResult {
+        let connection = match self.connections.remove(address) {
+            Some(connection) => Ok(connection),
+            None => self.slot_map.manners.connect(address),
         };
-        let Ok(mut line) = line else { return Asked::NotSent };
-        match line.ask(words) {
+        let Ok(mut connection) = connection else { return SendResult::NotSent };
+        match connection.ask(arguments) {
             Ok(reply) => {
-                self.lines.insert(door.to_owned(), line);
-                Asked::Answered(reply)
+                self.connections.insert(address.to_owned(), connection);
+                SendResult::Answered(reply)
             }
             // Drop the connection, or a late reply would be mistaken for that of the next command.
-            Err(_) => Asked::Unknown,
+            Err(_) => SendResult::Unknown,
         }
     }
 }

@@ -115,14 +115,14 @@ impl History {
     /// Lists the writes to the key around a gap, to help explain its length.
     pub fn tell(&self, gap: &Gap) -> String {
         let key = self.keys.iter().position(|key| key.name == gap.key);
-        let mut told = format!("{gap}:");
+        let mut text = format!("{gap}:");
         for event in key.and_then(|key| self.histories.get(&key)).into_iter().flatten() {
             let around = event.end + Duration::from_millis(20) >= gap.from && event.start <= gap.to;
             if around && !matches!(event.what, Outcome::Register(Kind::Read(_))) {
-                told += &format!("\n  {event}");
+                text += &format!("\n  {event}");
             }
         }
-        told
+        text
     }
 }
 

@@ -34,20 +34,20 @@ use keyval_local::layout::fresh_name;
 use keyval_local::stop::Stop;
 use keyval_os::output::{complain, say};
 use keyval_sim::clock::Time;
-use report::{Report, Run, Struck};
-use target::{Target, WELL};
+use report::{InjectedFault, Report, Run};
+use target::{RECOVERY_TIMEOUT, Target};
 use transfers::Transfers;
 use verdict::Verdict;
 use workload::{Load, Workload};
 
 /// How long after the planned end of the run a key expires if it was not deleted.
-const REMAINS: Duration = Duration::from_secs(600);
+const TTL_MARGIN: Duration = Duration::from_secs(600);
 
 /// The pause between faults, in which the write gap without any fault is measured.
-const CALM: Duration = Duration::from_millis(500);
+const PAUSE_BETWEEN_FAULTS: Duration = Duration::from_millis(500);
 
 /// How long a fault lasts, in milliseconds.
-const SPAN_MS: std::ops::Range<u64> = 100..3_000;
+const FAULT_DURATION_MS: std::ops::Range<u64> = 100..3_000;
 
 const ABOUT: &str = "\
 By default this starts a temporary mesh with a proxy on every peer link, so that links can be cut and slowed too. With --dir it \
@@ -70,7 +70,7 @@ pub struct Arguments {
     span: Duration,
     /// Faults to inject. Defaults to all that the mesh supports.
     #[arg(long, value_name = "FAULT,...", value_delimiter = ',')]
-    faults: Option<Vec<Wanted>>,
+    faults: Option<Vec<FaultArgument>>,
     /// Directory of a running `keyval local`. Supports kill and pause.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["at", "nodes", "copies"])]
     dir: Option<PathBuf>,
@@ -112,7 +112,7 @@ pub struct Arguments {
 
 /// A value of `--faults`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Wanted {
+enum FaultArgument {
     /// Kill a node with SIGKILL, then restart it.
     Kill,
     /// Pause a node with SIGSTOP, then resume it.
@@ -134,7 +134,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match play(arguments, &faults) {
+    match execute(arguments, &faults) {
         Ok(report) => {
             say(if arguments.json { serde_json::to_string(&report).expect("plain data") } else { report.text() });
             if report.good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -152,14 +152,14 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 impl Arguments {
     /// The faults to inject. Fails if the target mesh does not support a requested one.
     fn faults(&self) -> Result<Vec<Fault>, String> {
-        let can_be_had: &[Wanted] = match (&self.dir, &self.at) {
+        let supported: &[FaultArgument] = match (&self.dir, &self.at) {
             (_, Some(_)) => &[],
-            (Some(_), _) => &[Wanted::Kill, Wanted::Pause],
-            _ => &[Wanted::Kill, Wanted::Pause, Wanted::Cut, Wanted::Slow],
+            (Some(_), _) => &[FaultArgument::Kill, FaultArgument::Pause],
+            _ => &[FaultArgument::Kill, FaultArgument::Pause, FaultArgument::Cut, FaultArgument::Slow],
         };
-        let wanted = self.faults.as_deref().unwrap_or(can_be_had);
-        let faults = wanted.iter().filter(|wanted| **wanted != Wanted::None);
-        if let Some(other) = faults.clone().find(|wanted| !can_be_had.contains(wanted)) {
+        let wanted = self.faults.as_deref().unwrap_or(supported);
+        let faults = wanted.iter().filter(|wanted| **wanted != FaultArgument::None);
+        if let Some(other) = faults.clone().find(|wanted| !supported.contains(wanted)) {
             let why = match &self.at {
                 Some(_) => "faults cannot be injected into a mesh given with --at. Omit --faults",
                 None => {
@@ -172,10 +172,10 @@ impl Arguments {
         }
         Ok(faults
             .map(|wanted| match wanted {
-                Wanted::Kill => Fault::Kill,
-                Wanted::Pause => Fault::Pause,
-                Wanted::Cut => Fault::Cut,
-                Wanted::Slow | Wanted::None => Fault::Slow,
+                FaultArgument::Kill => Fault::Kill,
+                FaultArgument::Pause => Fault::Pause,
+                FaultArgument::Cut => Fault::Cut,
+                FaultArgument::Slow | FaultArgument::None => Fault::Slow,
             })
             .collect())
     }
@@ -184,7 +184,7 @@ impl Arguments {
         let (clients, rate) = if self.at.is_some() { (6, 200) } else { (24, 2_000) };
         let registers = usize::from(self.clients.unwrap_or(clients));
         let some = registers.div_ceil(6);
-        let ttl = self.span + REMAINS;
+        let ttl = self.span + TTL_MARGIN;
         let mut load = Load { prefix, registers, readers: some, counters: some, pace: Duration::ZERO, ttl };
         load.pace = Duration::from_secs(self.all_clients(&load) as u64) / self.rate.unwrap_or(rate);
         load
@@ -213,7 +213,7 @@ impl Arguments {
             _ => {
                 let folder = std::env::temp_dir().join(format!("keyval-chaos-{name}"));
                 self.tls.connect_locally()?;
-                Target::own(self.nodes, self.copies, &self.tls.node_settings()?, folder, seed, stop)
+                Target::temporary(self.nodes, self.copies, &self.tls.node_settings()?, folder, seed, stop)
             }
         }
     }
@@ -246,7 +246,7 @@ impl Progress {
     }
 }
 
-fn play(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
+fn execute(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
     let stop = Stop::listen(process::undo_faults)?;
     let name = fresh_name();
     let seed = arguments.seed.unwrap_or_else(|| u64::from(OsRng.next_u32()));
@@ -255,18 +255,18 @@ fn play(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
     progress.bar.tick();
     let mut target = arguments.target(&name, faults, seed, &stop)?;
     let load = arguments.load(format!("chaos:{name}"));
-    let (route, remark) = target.route();
+    let (slot_map, warning) = target.slot_map();
     let start = |clients| Transfers::start(target.client_ports(), &load, clients);
     let (transfers, trouble) = match Some(arguments.transfer_clients()).filter(|clients| *clients > 0).map(start) {
         Some(Err(why)) => (None, Some(why)),
         started => (started.and_then(Result::ok), None),
     };
-    let (workload, clients) = (Workload::lay(route, &load), arguments.all_clients(&load));
-    progress.say(format_args!("{}; {clients} clients, keys {}:*, seed {seed}", target.told(), load.prefix));
-    remark.iter().for_each(|remark| progress.say(remark));
+    let (workload, clients) = (Workload::lay(slot_map, &load), arguments.all_clients(&load));
+    progress.say(format_args!("{}; {clients} clients, keys {}:*, seed {seed}", target.describe(), load.prefix));
+    warning.iter().for_each(|warning| progress.say(warning));
 
     let mut run = Run {
-        mesh: target.told(),
+        mesh: target.describe(),
         keys: load.prefix,
         seed,
         lasted: Duration::ZERO,
@@ -278,8 +278,14 @@ fn play(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
     };
     let began = Instant::now();
     let random = ChaCha8Rng::seed_from_u64(seed);
-    let mut injector =
-        Injector { faults, bag: Vec::new(), random, stop: &stop, progress: &progress, transfers: transfers.as_ref() };
+    let mut injector = Injector {
+        faults,
+        remaining: Vec::new(),
+        random,
+        stop: &stop,
+        progress: &progress,
+        transfers: transfers.as_ref(),
+    };
     run.trouble = trouble.or_else(|| injector.run(arguments.span, &mut target, &workload, &mut run).err());
     run.lasted = began.elapsed();
     run.interrupted = stop.is_requested();
@@ -300,7 +306,7 @@ fn play(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
 struct Injector<'a> {
     faults: &'a [Fault],
     /// The faults not yet drawn in this cycle. Each is injected once before any repeats.
-    bag: Vec<Harm>,
+    remaining: Vec<Harm>,
     random: ChaCha8Rng,
     stop: &'a Stop,
     progress: &'a Progress,
@@ -314,13 +320,13 @@ impl Injector<'_> {
         let began = Instant::now();
         while began.elapsed() < span && !self.stop.is_requested() {
             self.progress.update(began, "");
-            self.stop.wait(CALM.min(span.saturating_sub(began.elapsed())));
+            self.stop.wait(PAUSE_BETWEEN_FAULTS.min(span.saturating_sub(began.elapsed())));
             if !self.faults.is_empty() && !self.stop.is_requested() && began.elapsed() < span {
                 let calm = workload.longest_since().map_or(Duration::ZERO, |(gap, _)| gap);
                 run.calm_gap = run.calm_gap.max(calm);
-                let struck = self.strike(target, workload, began)?;
-                self.progress.say(struck.line());
-                run.faults.push(struck);
+                let injected = self.inject(target, workload, began)?;
+                self.progress.say(injected.line());
+                run.faults.push(injected);
             }
         }
         let calm = workload.longest_since().map_or(Duration::ZERO, |(gap, _)| gap);
@@ -328,34 +334,38 @@ impl Injector<'_> {
         Ok(())
     }
 
-    fn strike(&mut self, target: &mut Target, workload: &Workload, began: Instant) -> Result<Struck, String> {
-        if self.bag.is_empty() {
-            self.bag = Harm::ALL.into_iter().filter(|harm| self.faults.contains(&harm.fault())).collect();
+    fn inject(&mut self, target: &mut Target, workload: &Workload, began: Instant) -> Result<InjectedFault, String> {
+        if self.remaining.is_empty() {
+            self.remaining = Harm::ALL.into_iter().filter(|harm| self.faults.contains(&harm.fault())).collect();
         }
-        let harm = self.bag.swap_remove(self.random.gen_range(0..self.bag.len()));
+        let harm = self.remaining.swap_remove(self.random.gen_range(0..self.remaining.len()));
         let nodes = target.nodes.len();
         let victim = self.random.gen_range(0..nodes);
         let other = (victim + self.random.gen_range(1..nodes.max(2))) % nodes;
-        let span = Duration::from_millis(self.random.gen_range(SPAN_MS));
+        let span = Duration::from_millis(self.random.gen_range(FAULT_DURATION_MS));
         let node = target.nodes[victim].name.clone();
         self.progress.update(began, &format!("{node} {}", harm.told()));
 
         let (start, at) = (Instant::now(), workload.now());
-        target.strike(harm, (victim, other), span, &mut self.random, self.stop)?;
+        target.inject(harm, (victim, other), span, &mut self.random, self.stop)?;
         let lasted = start.elapsed();
         self.progress.update(began, "waiting for the mesh to recover");
         target
-            .until_well(None)
+            .until_healthy(None)
             .map_err(|why| format!("{node} {} for {:.1} s: {why}", harm.told(), lasted.as_secs_f64()))?;
-        let well = start.elapsed();
+        let healthy_after = start.elapsed();
         // Wait for a write to every register, so that all gaps have ended before they are measured.
         until_written_after(workload, at + lasted, self.stop)?;
         let is_unlocked = || self.transfers.is_none_or(|transfers| transfers.is_audited_since(start + lasted));
-        if !workload::try_until(Instant::now() + WELL, is_unlocked) {
-            return Err(format!("an account stayed locked for {} s after {node} {}", WELL.as_secs(), harm.told()));
+        if !workload::try_until(Instant::now() + RECOVERY_TIMEOUT, is_unlocked) {
+            return Err(format!(
+                "an account stayed locked for {} s after {node} {}",
+                RECOVERY_TIMEOUT.as_secs(),
+                harm.told()
+            ));
         }
         let (gap, key) = workload.longest_since().unwrap_or((Duration::ZERO, ""));
-        Ok(Struck {
+        Ok(InjectedFault {
             at_s: at.since(Time(0)).as_secs_f64(),
             fault: harm.fault(),
             harm,
@@ -363,7 +373,7 @@ impl Injector<'_> {
             lasted_s: lasted.as_secs_f64(),
             gap_s: gap.as_secs_f64(),
             key: key.to_owned(),
-            well_after_s: well.as_secs_f64(),
+            well_after_s: healthy_after.as_secs_f64(),
         })
     }
 }
@@ -374,8 +384,8 @@ fn until_written_after(workload: &Workload, at: Time, stop: &Stop) -> Result<(),
     loop {
         let late = workload.unwritten_after(at);
         match late.first() {
-            Some(key) if start.elapsed() > WELL => {
-                let (count, seconds) = (late.len(), WELL.as_secs());
+            Some(key) if start.elapsed() > RECOVERY_TIMEOUT => {
+                let (count, seconds) = (late.len(), RECOVERY_TIMEOUT.as_secs());
                 return Err(format!("{count} keys accepted no writes for {seconds} s, including {key}"));
             }
             Some(_) if stop.is_requested() && at == Time(0) => return Ok(()),
@@ -397,12 +407,12 @@ mod tests {
         chaos: Arguments,
     }
 
-    fn read(words: &str) -> Arguments {
-        Line::parse_from(["chaos"].into_iter().chain(words.split_whitespace())).chaos
+    fn read(arguments: &str) -> Arguments {
+        Line::parse_from(["chaos"].into_iter().chain(arguments.split_whitespace())).chaos
     }
 
     #[test]
-    fn faults_are_those_that_can_be_had() {
+    fn only_faults_that_the_target_supports_are_accepted() {
         use Fault::{Cut, Kill, Pause, Slow};
         assert_eq!(read("").faults().unwrap(), [Kill, Pause, Cut, Slow]);
         assert_eq!(read("--faults slow,kill").faults().unwrap(), [Slow, Kill]);

@@ -15,16 +15,18 @@ use keyval_local::layout::NodeInfo;
 /// A process whose identity has been verified.
 pub(super) struct Process {
     pid: u32,
-    hold: OwnedFd,
+    pidfd: OwnedFd,
 }
 
 impl Process {
     /// The process of a node, if it is still a keyval process with that node's directory.
     pub(super) fn of_node(node: &NodeInfo) -> Result<Self, String> {
         let folder = format!("--set=node.data_dir={}", node.data_dir.display());
-        let is_it = |words: &[String]| words.get(1).is_some_and(|word| word == "node") && words.contains(&folder);
+        let matches_arguments = |arguments: &[String]| {
+            arguments.get(1).is_some_and(|argument| argument == "node") && arguments.contains(&folder)
+        };
         let why = format!("{}: process {} is not a keyval node in {}", node.name, node.pid, node.data_dir.display());
-        Self::hold(node.pid, is_it).ok_or(why)
+        Self::open_verified(node.pid, matches_arguments).ok_or(why)
     }
 
     /// The `keyval local` process that started a node, provided that it handles SIGUSR1, which asks it to restart exited nodes.
@@ -32,27 +34,28 @@ impl Process {
         let why = format!("{} was not started by `keyval local`, so it would not be restarted", node.name);
         let parent = status(node.pid, "PPid").and_then(|pid| pid.parse().ok()).ok_or_else(|| why.clone())?;
         let local =
-            Self::hold(parent, |words| words.get(1).is_some_and(|word| word == "local")).ok_or_else(|| why.clone())?;
+            Self::open_verified(parent, |arguments| arguments.get(1).is_some_and(|argument| argument == "local"))
+                .ok_or_else(|| why.clone())?;
         let caught = status(parent, "SigCgt").and_then(|mask| u64::from_str_radix(&mask, 16).ok()).unwrap_or_default();
         // SIGUSR1 would terminate a process that has no handler for it.
-        let expects = caught & 1 << (Signal::USR1.as_raw() - 1) != 0;
-        if expects { Ok(local) } else { Err(why) }
+        let has_handler = caught & 1 << (Signal::USR1.as_raw() - 1) != 0;
+        if has_handler { Ok(local) } else { Err(why) }
     }
 
-    fn hold(pid: u32, is_it: impl Fn(&[String]) -> bool) -> Option<Self> {
-        let hold = pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()?;
+    fn open_verified(pid: u32, matches_arguments: impl Fn(&[String]) -> bool) -> Option<Self> {
+        let pidfd = pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()?;
         let exe = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
         // The kernel appends " (deleted)" if the binary was rebuilt after the process started.
         let name = exe.file_name()?.to_str()?.trim_end_matches(" (deleted)");
         let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-        let words: Vec<String> =
-            line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into()).collect();
-        (name == "keyval" && is_it(&words)).then_some(Self { pid, hold })
+        let arguments: Vec<String> =
+            line.split(|byte| *byte == 0).map(|argument| String::from_utf8_lossy(argument).into()).collect();
+        (name == "keyval" && matches_arguments(&arguments)).then_some(Self { pid, pidfd })
     }
 
     /// Sends a signal through the pidfd.
     pub(super) fn signal(&self, signal: Signal) -> Result<(), String> {
-        pidfd_send_signal(&self.hold, signal).map_err(|error| format!("process {}: {error}", self.pid))
+        pidfd_send_signal(&self.pidfd, signal).map_err(|error| format!("process {}: {error}", self.pid))
     }
 
     /// Whether the process has exited and closed its client port. The kernel releases its memory before its sockets.
@@ -70,15 +73,15 @@ fn status(pid: u32, field: &str) -> Option<String> {
 }
 
 /// The action that undoes the current fault, in case this process exits early.
-static OWED: Mutex<Option<Box<dyn Fn() + Send>>> = Mutex::new(None);
+static PENDING_UNDO: Mutex<Option<Box<dyn Fn() + Send>>> = Mutex::new(None);
 
 /// A guard that undoes a fault when it is dropped, unless [`undo_faults`] already has.
 pub(super) struct Undo;
 
 impl Undo {
     /// Registers the undo action. There is only one at a time, since only one node has a fault at a time.
-    pub(super) fn owe(act: impl Fn() + Send + 'static) -> Self {
-        *OWED.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(act));
+    pub(super) fn register(act: impl Fn() + Send + 'static) -> Self {
+        *PENDING_UNDO.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(act));
         Self
     }
 }
@@ -91,8 +94,8 @@ impl Drop for Undo {
 
 /// Runs the pending undo action, if any. Call this before exiting the process.
 pub(super) fn undo_faults() {
-    let owed = OWED.lock().unwrap_or_else(PoisonError::into_inner).take();
-    owed.into_iter().for_each(|act| act());
+    let pending = PENDING_UNDO.lock().unwrap_or_else(PoisonError::into_inner).take();
+    pending.into_iter().for_each(|act| act());
 }
 
 #[cfg(test)]
@@ -100,41 +103,41 @@ mod tests {
     use super::*;
 
     fn node(pid: u32) -> NodeInfo {
-        let door = || "127.0.0.1:1".to_owned();
+        let address = || "127.0.0.1:1".to_owned();
         NodeInfo {
             name: "node-1".into(),
             id: String::new(),
             pid,
-            client: door(),
-            cluster: door(),
-            console: door(),
-            peer: door(),
+            client: address(),
+            cluster: address(),
+            console: address(),
+            peer: address(),
             data_dir: "/nowhere".into(),
             log: "/nowhere.log".into(),
         }
     }
 
     #[test]
-    fn somebody_elses_process_is_never_taken_for_a_node() {
+    fn an_unrelated_process_is_never_taken_for_a_node() {
         let me = std::process::id();
         for pid in [me, 0, u32::MAX] {
-            let refused = Process::of_node(&node(pid)).err().expect("no node of ours");
+            let refused = Process::of_node(&node(pid)).err().expect("the process is not a node");
             assert!(refused.contains("is not a keyval node in /nowhere"), "{refused}");
             assert!(Process::of_local(&node(pid)).is_err());
         }
     }
 
     #[test]
-    fn amends_are_made_once() {
+    fn a_fault_is_undone_only_once() {
         use std::sync::Arc;
         use std::sync::atomic::{AtomicU32, Ordering};
-        let made = Arc::new(AtomicU32::new(0));
-        let count = Arc::clone(&made);
-        let amends = Undo::owe(move || {
+        let runs = Arc::new(AtomicU32::new(0));
+        let count = Arc::clone(&runs);
+        let undo = Undo::register(move || {
             count.fetch_add(1, Ordering::Relaxed);
         });
         undo_faults();
-        drop(amends);
-        assert_eq!(made.load(Ordering::Relaxed), 1);
+        drop(undo);
+        assert_eq!(runs.load(Ordering::Relaxed), 1);
     }
 }

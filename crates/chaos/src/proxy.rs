@@ -23,8 +23,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 /// The size of one read. Each direction buffers `MAX_BUFFERED_CHUNKS` of them, about as much as the kernel's socket buffers.
-const PIECE: usize = 64 << 10;
-const HELD: usize = 16;
+const CHUNK_BYTES: usize = 64 << 10;
+const MAX_BUFFERED_CHUNKS: usize = 16;
 
 /// The state of one direction of the link between two nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct LinkState {
 /// The current faults of all links. Nodes are identified by their index in the mesh.
 #[derive(Clone, Debug, Default)]
 struct Rules {
-    places: BTreeMap<NodeId, usize>,
+    indices: BTreeMap<NodeId, usize>,
     /// The state of each direction, by sender and receiver.
     link_state: BTreeMap<(usize, usize), LinkState>,
     /// How often the connections of each pair have been broken, with the lower index first.
@@ -58,13 +58,13 @@ impl Rules {
 /// The proxy for all peer links of one mesh. It runs on one background thread.
 pub struct Proxy {
     rules: watch::Sender<Rules>,
-    doors: Option<mpsc::UnboundedSender<Door>>,
-    keeper: Option<JoinHandle<()>>,
+    listeners: Option<mpsc::UnboundedSender<Listener>>,
+    thread: Option<JoinHandle<()>>,
 }
 
-struct Door {
+struct Listener {
     listener: TcpListener,
-    place: usize,
+    index: usize,
     target: String,
 }
 
@@ -72,26 +72,30 @@ impl Proxy {
     /// Starts a proxy without listeners. `seed` determines its random delays.
     pub fn new(seed: u64) -> Self {
         let (rules, seen) = watch::channel(Rules::default());
-        let (doors, opened) = mpsc::unbounded_channel();
+        let (listeners, opened) = mpsc::unbounded_channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let keeper = thread::spawn(move || runtime.block_on(keep(seed, opened, seen)));
-        Self { rules, doors: Some(doors), keeper: Some(keeper) }
+        let thread = thread::spawn(move || runtime.block_on(serve(seed, opened, seen)));
+        Self { rules, listeners: Some(listeners), thread: Some(thread) }
     }
 
     /// Opens a listener that forwards to `target`, the peer port of node `index`. Returns the listener's address.
-    pub fn open(&self, place: usize, target: &str) -> String {
+    pub fn open(&self, index: usize, target: &str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.set_nonblocking(true).expect("a socket that does not block");
         let address = listener.local_addr().expect("an address").to_string();
-        let door = Door { listener, place, target: target.to_owned() };
-        self.doors.as_ref().expect("open until dropped").send(door).expect("the keeper lives as long as this");
+        let opened = Listener { listener, index, target: target.to_owned() };
+        self.listeners
+            .as_ref()
+            .expect("open until dropped")
+            .send(opened)
+            .expect("the proxy thread runs until the proxy is dropped");
         address
     }
 
     /// Registers the id of node `index`. Until then, no faults apply to the connections that this node opens.
-    pub fn name(&self, place: usize, node: NodeId) {
+    pub fn name(&self, index: usize, node: NodeId) {
         self.rules.send_modify(|rules| {
-            rules.places.insert(node, place);
+            rules.indices.insert(node, index);
         });
     }
 
@@ -115,21 +119,21 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.doors = None;
-        let _ = self.keeper.take().map(JoinHandle::join);
+        self.listeners = None;
+        let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
 /// Accepts connections on every listener until the `Proxy` is dropped.
-async fn keep(seed: u64, mut doors: mpsc::UnboundedReceiver<Door>, rules: watch::Receiver<Rules>) {
-    while let Some(Door { listener, place, target }) = doors.recv().await {
+async fn serve(seed: u64, mut listeners: mpsc::UnboundedReceiver<Listener>, rules: watch::Receiver<Rules>) {
+    while let Some(Listener { listener, index, target }) = listeners.recv().await {
         let rules = rules.clone();
         let listener = tokio::net::TcpListener::from_std(listener).expect("a listener that does not block");
-        let mut number = seed ^ (place as u64) << 32;
+        let mut number = seed ^ (index as u64) << 32;
         tokio::spawn(async move {
             while let Ok((caller, _)) = listener.accept().await {
                 number += 1;
-                tokio::spawn(connect(caller, target.clone(), place, rules.clone(), number));
+                tokio::spawn(connect(caller, target.clone(), index, rules.clone(), number));
             }
         });
     }
@@ -139,86 +143,86 @@ async fn keep(seed: u64, mut doors: mpsc::UnboundedReceiver<Door>, rules: watch:
 async fn connect(
     mut caller: TcpStream,
     target: String,
-    place: usize,
+    index: usize,
     rules: watch::Receiver<Rules>,
     seed: u64,
 ) -> io::Result<()> {
-    let (node, greeting) = greeted(&mut caller).await?;
+    let (node, greeting) = identify_caller(&mut caller).await?;
     let called = TcpStream::connect(target).await?;
     caller.set_nodelay(true)?;
     called.set_nodelay(true)?;
-    let ends = Ends { node, place };
+    let endpoints = Endpoints { node, index };
     let ((from_caller, to_caller), (from_called, to_called)) = (caller.into_split(), called.into_split());
-    let chance = |salt| ChaCha8Rng::seed_from_u64(seed << 1 | salt);
+    let rng = |salt| ChaCha8Rng::seed_from_u64(seed << 1 | salt);
     tokio::select! {
-        ended = carry(from_caller, to_called, greeting, (ends, Way::There), rules.clone(), chance(0)) => ended,
-        ended = carry(from_called, to_caller, BytesMut::new(), (ends, Way::Back), rules.clone(), chance(1)) => ended,
-        () = is_broken(ends, rules) => Ok(()),
+        ended = forward(from_caller, to_called, greeting, (endpoints, Direction::FromCaller), rules.clone(), rng(0)) => ended,
+        ended = forward(from_called, to_caller, BytesMut::new(), (endpoints, Direction::ToCaller), rules.clone(), rng(1)) => ended,
+        () = until_broken(endpoints, rules) => Ok(()),
     }
 }
 
 /// Reads until the caller has identified itself. Returns its id, if it sent one, and all bytes read so far.
-async fn greeted(caller: &mut TcpStream) -> io::Result<(Option<NodeId>, BytesMut)> {
-    let mut said = BytesMut::new();
+async fn identify_caller(caller: &mut TcpStream) -> io::Result<(Option<NodeId>, BytesMut)> {
+    let mut received = BytesMut::new();
     loop {
-        if caller.read_buf(&mut said).await? == 0 {
+        if caller.read_buf(&mut received).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if let [keyval_tls::HANDSHAKE_BYTE, _, _, high, low, hello @ ..] = &said[..] {
+        if let [keyval_tls::HANDSHAKE_BYTE, _, _, high, low, hello @ ..] = &received[..] {
             if hello.len() >= usize::from(u16::from_be_bytes([*high, *low])) {
-                return Ok((keyval_tls::caller_of(hello).map(NodeId), said));
+                return Ok((keyval_tls::caller_of(hello).map(NodeId), received));
             }
             continue;
         }
-        let Some(mut rest) = said.get(MAGIC.len()..).map(BytesMut::from) else { continue };
+        let Some(mut rest) = received.get(MAGIC.len()..).map(BytesMut::from) else { continue };
         match Frames::new(HANDSHAKE_LIMIT).next(&mut rest) {
             Ok(None) => {}
             Ok(Some(first)) => {
                 let greeting = frame::value::<Greeting>(&first).ok();
-                return Ok((greeting.map(|greeting| greeting.node), said));
+                return Ok((greeting.map(|greeting| greeting.node), received));
             }
             // Not the peer protocol: forward it unchanged, and leave the refusal to the node.
-            Err(_) => return Ok((None, said)),
+            Err(_) => return Ok((None, received)),
         }
     }
 }
 
 /// The two ends of a connection: the caller's id, if known, and the index of the called node.
 #[derive(Clone, Copy)]
-struct Ends {
+struct Endpoints {
     node: Option<NodeId>,
-    place: usize,
+    index: usize,
 }
 
 #[derive(Clone, Copy)]
-enum Way {
-    There,
-    Back,
+enum Direction {
+    FromCaller,
+    ToCaller,
 }
 
-impl Ends {
+impl Endpoints {
     fn caller(self, rules: &Rules) -> Option<usize> {
-        self.node.and_then(|node| rules.places.get(&node)).copied()
+        self.node.and_then(|node| rules.indices.get(&node)).copied()
     }
 
-    fn link_state(self, way: Way, rules: &Rules) -> LinkState {
-        match way {
-            Way::There => rules.link_state(self.caller(rules), Some(self.place)),
-            Way::Back => rules.link_state(Some(self.place), self.caller(rules)),
+    fn link_state(self, direction: Direction, rules: &Rules) -> LinkState {
+        match direction {
+            Direction::FromCaller => rules.link_state(self.caller(rules), Some(self.index)),
+            Direction::ToCaller => rules.link_state(Some(self.index), self.caller(rules)),
         }
     }
 }
 
-async fn is_broken(ends: Ends, mut rules: watch::Receiver<Rules>) {
-    let count = |rules: &Rules| rules.broken(ends.caller(rules), Some(ends.place));
+async fn until_broken(endpoints: Endpoints, mut rules: watch::Receiver<Rules>) {
+    let count = |rules: &Rules| rules.broken(endpoints.caller(rules), Some(endpoints.index));
     let before = count(&rules.borrow());
     // If the caller is registered only later, its count at that time is the baseline, so that only a later break closes the connection.
-    let mut named = ends.caller(&rules.borrow()).is_some();
+    let mut named = endpoints.caller(&rules.borrow()).is_some();
     let mut before = before;
     while rules.changed().await.is_ok() {
         let rules = rules.borrow();
         if !named {
-            named = ends.caller(&rules).is_some();
+            named = endpoints.caller(&rules).is_some();
             before = count(&rules);
         }
         if count(&rules) != before {
@@ -228,41 +232,41 @@ async fn is_broken(ends: Ends, mut rules: watch::Receiver<Rules>) {
 }
 
 /// Forwards one direction until the writer fails, or the reader closes and all its data has been delivered.
-async fn carry(
+async fn forward(
     mut reader: OwnedReadHalf,
     mut writer: OwnedWriteHalf,
     first: BytesMut,
-    (ends, way): (Ends, Way),
+    (endpoints, direction): (Endpoints, Direction),
     rules: watch::Receiver<Rules>,
-    mut chance: ChaCha8Rng,
+    mut rng: ChaCha8Rng,
 ) -> io::Result<()> {
-    let (hold, mut held) = mpsc::channel::<(Instant, BytesMut)>(HELD);
+    let (hold, mut held) = mpsc::channel::<(Instant, BytesMut)>(MAX_BUFFERED_CHUNKS);
     let mut seen = rules.clone();
     let reading = async move {
-        let mut piece = first;
+        let mut chunk = first;
         loop {
-            if !piece.is_empty() {
-                let delay = ends.link_state(way, &rules.borrow()).delay;
-                let late = if delay.is_zero() { delay } else { delay.mul_f64(chance.gen_range(0.2..=1.0)) };
-                if hold.send((Instant::now() + late, std::mem::take(&mut piece))).await.is_err() {
+            if !chunk.is_empty() {
+                let delay = endpoints.link_state(direction, &rules.borrow()).delay;
+                let late = if delay.is_zero() { delay } else { delay.mul_f64(rng.gen_range(0.2..=1.0)) };
+                if hold.send((Instant::now() + late, std::mem::take(&mut chunk))).await.is_err() {
                     return;
                 }
             }
-            piece.reserve(PIECE);
-            match reader.read_buf(&mut piece).await {
+            chunk.reserve(CHUNK_BYTES);
+            match reader.read_buf(&mut chunk).await {
                 Ok(0) | Err(_) => return,
                 Ok(_) => {}
             }
         }
     };
     let writing = async move {
-        while let Some((due, mut piece)) = held.recv().await {
+        while let Some((due, mut chunk)) = held.recv().await {
             sleep_until(due).await; // not a guess: the delay itself
-            clear(ends, way, &mut seen).await;
-            writer.write_all_buf(&mut piece).await?;
+            until_not_cut(endpoints, direction, &mut seen).await;
+            writer.write_all_buf(&mut chunk).await?;
         }
         // A cut link also holds back the close.
-        clear(ends, way, &mut seen).await;
+        until_not_cut(endpoints, direction, &mut seen).await;
         Ok(())
     };
     let ((), written) = tokio::join!(reading, writing);
@@ -270,8 +274,8 @@ async fn carry(
 }
 
 /// Waits while this direction is cut.
-async fn clear(ends: Ends, way: Way, rules: &mut watch::Receiver<Rules>) {
-    let _ = rules.wait_for(|rules| !ends.link_state(way, rules).cut).await;
+async fn until_not_cut(endpoints: Endpoints, direction: Direction, rules: &mut watch::Receiver<Rules>) {
+    let _ = rules.wait_for(|rules| !endpoints.link_state(direction, rules).cut).await;
 }
 
 fn sorted(one: usize, other: usize) -> (usize, usize) {

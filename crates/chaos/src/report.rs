@@ -14,11 +14,11 @@ use keyval_os::output::table;
 use keyval_sim::clock::Time;
 
 /// The text report prints at most this many findings. The JSON report has all.
-const PRINTED: usize = 5;
+const MAX_PRINTED_FINDINGS: usize = 5;
 
 /// An injected fault and its effect on the clients.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Struck {
+pub(super) struct InjectedFault {
     /// When the fault started, in seconds since the start of the workload.
     pub(super) at_s: f64,
     pub(super) fault: Fault,
@@ -32,12 +32,12 @@ pub(super) struct Struck {
     pub(super) well_after_s: f64,
 }
 
-impl Struck {
+impl InjectedFault {
     /// The line that is printed once the mesh has recovered from the fault.
     pub(super) fn line(&self) -> String {
         let Self { at_s, fault, harm, node, lasted_s, gap_s, key, well_after_s } = self;
         let what = format!("{node} {} for {lasted_s:.1} s", harm.told());
-        let fault = told(Some(*fault));
+        let fault = fault_name(Some(*fault));
         format!(
             "{at_s:7.1} s  {fault:<5}  {what:<32}  longest gap {gap_s:.3} s ({key}), healthy after {well_after_s:.1} s"
         )
@@ -46,14 +46,14 @@ impl Struck {
 
 /// The summary of all faults of one category.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-struct Sum {
+struct FaultSummary {
     times: usize,
     longest_gap_s: f64,
 }
 
 /// One operation of an excerpt.
 #[derive(Clone, Debug, Serialize)]
-struct Line {
+struct ExcerptLine {
     from_s: f64,
     to_s: f64,
     client: u32,
@@ -62,11 +62,11 @@ struct Line {
 }
 
 #[derive(Clone, Debug, Serialize)]
-struct Found {
+struct JsonFinding {
     rule: Rule,
     key: String,
     what: String,
-    excerpt: Vec<Line>,
+    excerpt: Vec<ExcerptLine>,
 }
 
 /// The final report of a run. Its field names are the keys of the JSON output.
@@ -81,7 +81,7 @@ pub(super) struct Report {
     pub(super) seconds: f64,
     operations: usize,
     outcomes: Counts,
-    by_fault: BTreeMap<Fault, Sum>,
+    by_fault: BTreeMap<Fault, FaultSummary>,
     /// The longest write gap while no fault was active.
     pub(super) calm_gap_s: f64,
     lost: usize,
@@ -90,12 +90,12 @@ pub(super) struct Report {
     /// The failure that ended the run early, such as a mesh that did not recover.
     trouble: Option<String>,
     interrupted: bool,
-    findings: Vec<Found>,
+    findings: Vec<JsonFinding>,
     /// None if the transfer workload did not run.
     transfers: Option<transfers::Verdict>,
     /// The keys that could not be deleted. They expire through their TTL.
     left: Vec<String>,
-    faults: Vec<Struck>,
+    faults: Vec<InjectedFault>,
     #[serde(skip)]
     excerpts: Vec<Finding>,
 }
@@ -106,7 +106,7 @@ pub(super) struct Run {
     pub(super) keys: String,
     pub(super) seed: u64,
     pub(super) lasted: Duration,
-    pub(super) faults: Vec<Struck>,
+    pub(super) faults: Vec<InjectedFault>,
     pub(super) calm_gap: Duration,
     pub(super) trouble: Option<String>,
     pub(super) interrupted: bool,
@@ -115,11 +115,11 @@ pub(super) struct Run {
 
 impl Report {
     pub(super) fn new(run: Run, counts: Counts, verdict: Verdict, left: Vec<String>) -> Self {
-        let mut by_fault: BTreeMap<Fault, Sum> = BTreeMap::new();
-        for struck in &run.faults {
-            let sum = by_fault.entry(struck.fault).or_default();
-            sum.times += 1;
-            sum.longest_gap_s = sum.longest_gap_s.max(struck.gap_s);
+        let mut by_fault: BTreeMap<Fault, FaultSummary> = BTreeMap::new();
+        for injected in &run.faults {
+            let summary = by_fault.entry(injected.fault).or_default();
+            summary.times += 1;
+            summary.longest_gap_s = summary.longest_gap_s.max(injected.gap_s);
         }
         Self {
             good: verdict.findings.is_empty()
@@ -138,7 +138,7 @@ impl Report {
             linearizable: verdict.is_linearizable(),
             trouble: run.trouble,
             interrupted: run.interrupted,
-            findings: verdict.findings.iter().map(found).collect(),
+            findings: verdict.findings.iter().map(json_finding).collect(),
             transfers: run.transfers,
             left,
             faults: run.faults,
@@ -149,20 +149,23 @@ impl Report {
     /// Renders the report as text.
     pub(super) fn text(&self) -> String {
         let mut rows = vec![["fault", "times", "longest gap"].map(str::to_owned).to_vec()];
-        let row = |fault, times: String, gap: f64| vec![told(fault).to_owned(), times, format!("{gap:.3} s")];
+        let row = |fault, times: String, gap: f64| vec![fault_name(fault).to_owned(), times, format!("{gap:.3} s")];
         rows.extend(
-            self.by_fault.iter().map(|(fault, sum)| row(Some(*fault), sum.times.to_string(), sum.longest_gap_s)),
+            self.by_fault
+                .iter()
+                .map(|(fault, summary)| row(Some(*fault), summary.times.to_string(), summary.longest_gap_s)),
         );
         rows.push(row(None, String::new(), self.calm_gap_s));
         let mut text = format!("\n{}\n\n", table(&rows));
         text += &format!("{} operations in {:.0} s: {}\n", self.operations, self.seconds, self.outcomes);
         text.extend(self.transfers.iter().map(ToString::to_string));
-        for finding in self.excerpts.iter().take(PRINTED) {
+        for finding in self.excerpts.iter().take(MAX_PRINTED_FINDINGS) {
             text += &format!("\n{}: {}: {}\n", finding.rule.named(), finding.key, finding.what);
             finding.excerpt.iter().for_each(|event| text += &format!("  {event}\n"));
         }
-        if self.excerpts.len() > PRINTED {
-            text += &format!("\n({} more findings; --json lists them all)\n", self.excerpts.len() - PRINTED);
+        if self.excerpts.len() > MAX_PRINTED_FINDINGS {
+            text +=
+                &format!("\n({} more findings; --json lists them all)\n", self.excerpts.len() - MAX_PRINTED_FINDINGS);
         }
         if !self.left.is_empty() {
             text +=
@@ -186,7 +189,7 @@ impl Report {
     }
 }
 
-fn told(fault: Option<Fault>) -> &'static str {
+fn fault_name(fault: Option<Fault>) -> &'static str {
     match fault {
         Some(Fault::Kill) => "kill",
         Some(Fault::Pause) => "pause",
@@ -196,15 +199,15 @@ fn told(fault: Option<Fault>) -> &'static str {
     }
 }
 
-fn found(finding: &Finding) -> Found {
+fn json_finding(finding: &Finding) -> JsonFinding {
     let Finding { rule, key, what, excerpt } = finding.clone();
-    Found { rule, key, what, excerpt: excerpt.iter().map(line).collect() }
+    JsonFinding { rule, key, what, excerpt: excerpt.iter().map(line).collect() }
 }
 
-fn line(event: &Event) -> Line {
+fn line(event: &Event) -> ExcerptLine {
     let seconds = |at: Time| at.since(Time(0)).as_secs_f64();
     let (command, outcome) = event.told();
-    Line { from_s: seconds(event.start), to_s: seconds(event.end), client: event.client, command, outcome }
+    ExcerptLine { from_s: seconds(event.start), to_s: seconds(event.end), client: event.client, command, outcome }
 }
 
 #[cfg(test)]
@@ -212,7 +215,7 @@ mod tests {
     use super::*;
 
     fn run(trouble: Option<&str>) -> Run {
-        let struck = |gap_s| Struck {
+        let injected = |gap_s| InjectedFault {
             at_s: 1.5,
             fault: Fault::Kill,
             harm: Harm::Killed,
@@ -227,7 +230,7 @@ mod tests {
             keys: "chaos:1".into(),
             seed: 7,
             lasted: Duration::from_secs(60),
-            faults: vec![struck(0.5), struck(0.25)],
+            faults: vec![injected(0.5), injected(0.25)],
             calm_gap: Duration::from_millis(31),
             trouble: trouble.map(str::to_owned),
             interrupted: false,
@@ -236,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_run_is_told_in_a_table_and_a_verdict() {
+    fn a_good_run_prints_a_table_and_a_verdict() {
         let counts = Counts { acknowledged: 10, counted: 5, reads: 3, unknown: 2, refused: 0 };
         let report = Report::new(run(None), counts, Verdict::default(), Vec::new());
         let text = report.text();
@@ -256,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn findings_are_told_with_their_excerpts() {
+    fn findings_are_printed_with_their_excerpts() {
         use super::super::client::Outcome;
         let event = Event {
             client: 3,

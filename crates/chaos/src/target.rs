@@ -24,13 +24,13 @@ use keyval_messages::status::{Map, Status};
 use keyval_types::NodeId;
 
 /// How long the mesh may take to become healthy, at the start and after each fault.
-pub(super) const WELL: Duration = Duration::from_secs(60);
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a process may take to exit or to be restarted.
-const PROCESS: Duration = Duration::from_secs(10);
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause between two checks of a condition.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The range from which a temporary mesh draws its base port. It keeps all of the mesh's ports below the ephemeral range.
 const PORTS: std::ops::Range<u16> = 10_000..20_000;
@@ -38,20 +38,20 @@ const PORTS: std::ops::Range<u16> = 10_000..20_000;
 /// The mesh under test.
 pub(super) struct Target {
     pub(super) nodes: Vec<NodeInfo>,
-    manners: ConnectOptions,
-    keeper: Keeper,
+    options: ConnectOptions,
+    owner: Owner,
 }
 
 /// Who runs the mesh: this tool, `keyval local` in a directory, or someone else.
-enum Keeper {
-    Own(Box<Own>),
+enum Owner {
+    Temporary(Box<TemporaryMesh>),
     Local(PathBuf),
     /// An existing mesh, given by the address of a client port.
-    Somebody(String),
+    External(String),
 }
 
 /// A mesh that this tool has started.
-struct Own {
+struct TemporaryMesh {
     nodes: Vec<Node>,
     running: Running,
     copies: u8,
@@ -61,7 +61,7 @@ struct Own {
 
 impl Target {
     /// Starts a mesh of `count` nodes with `copies` replicas per range, behind a proxy whose delays are seeded with `seed`.
-    pub(super) fn own(
+    pub(super) fn temporary(
         count: u16,
         copies: u8,
         settings: &[(String, String)],
@@ -73,18 +73,20 @@ impl Target {
         let mut nodes = layout::lay_out(count, free.ok_or("cannot find free ports")?, &dir)?;
         nodes.iter_mut().for_each(|node| node.settings.extend_from_slice(settings));
         let proxy = Proxy::new(seed);
-        let doors: Vec<String> = nodes.iter().enumerate().map(|(place, node)| proxy.open(place, &node.peer)).collect();
-        layout::behind(&mut nodes, &doors);
+        let addresses: Vec<String> =
+            nodes.iter().enumerate().map(|(index, node)| proxy.open(index, &node.peer)).collect();
+        layout::behind(&mut nodes, &addresses);
         let running = nodes::start(&nodes, Some(copies))?;
         let described = running.described();
         // The nodes inherit the password from the environment.
         let password = keyval_client::password_from_environment();
-        let own = Own { nodes, running, copies, proxy, dir };
-        let mut target = Self { nodes: described, manners: near(password), keeper: Keeper::Own(Box::new(own)) };
+        let temporary = TemporaryMesh { nodes, running, copies, proxy, dir };
+        let mut target =
+            Self { nodes: described, options: local_options(password), owner: Owner::Temporary(Box::new(temporary)) };
         target
-            .until_well(Some(stop))
+            .until_healthy(Some(stop))
             .map_err(|why| format!("{why}; logs are in {}", target.folder().unwrap_or_default()))?;
-        target.introduce()?;
+        target.register_nodes()?;
         Ok(target)
     }
 
@@ -97,78 +99,79 @@ impl Target {
                 Process::of_local(node)?;
             }
         }
-        let mut target = Self { nodes, manners: near(password), keeper: Keeper::Local(dir.to_owned()) };
-        target.until_well(Some(stop))?;
-        target.bears(faults)?;
+        let mut target = Self { nodes, options: local_options(password), owner: Owner::Local(dir.to_owned()) };
+        target.until_healthy(Some(stop))?;
+        target.check_replicas(faults)?;
         Ok(target)
     }
 
     /// The existing mesh that has a client port at `address`.
-    pub(super) fn at(door: &str, password: Option<String>) -> Result<Self, String> {
-        let manners = ConnectOptions { password, patience: Duration::from_secs(2) };
-        manners.connect(door).map_err(|error| error.to_string())?;
-        Ok(Self { nodes: Vec::new(), manners, keeper: Keeper::Somebody(door.to_owned()) })
+    pub(super) fn at(address: &str, password: Option<String>) -> Result<Self, String> {
+        let options = ConnectOptions { password, patience: Duration::from_secs(2) };
+        options.connect(address).map_err(|error| error.to_string())?;
+        Ok(Self { nodes: Vec::new(), options, owner: Owner::External(address.to_owned()) })
     }
 
     /// The slot map for the clients, and a warning if they cannot use the cluster ports.
-    pub(super) fn route(&self) -> (SlotMap, Option<String>) {
-        let manners = self.manners.clone();
-        match &self.keeper {
-            Keeper::Somebody(door) => match cluster_addresses(door, &manners) {
-                Ok(doors) => (SlotMap::new(doors, manners), None),
+    pub(super) fn slot_map(&self) -> (SlotMap, Option<String>) {
+        let options = self.options.clone();
+        match &self.owner {
+            Owner::External(address) => match cluster_addresses(address, &options) {
+                Ok(addresses) => (SlotMap::new(addresses, options), None),
                 Err(why) => {
-                    let why =
-                        format!("sending all commands to {door}, because the cluster ports cannot be reached: {why}");
-                    (SlotMap::plain(door.clone(), manners), Some(why))
+                    let why = format!(
+                        "sending all commands to {address}, because the cluster ports cannot be reached: {why}"
+                    );
+                    (SlotMap::plain(address.clone(), options), Some(why))
                 }
             },
-            _ => (SlotMap::new(self.nodes.iter().map(|node| node.cluster.clone()).collect(), manners), None),
+            _ => (SlotMap::new(self.nodes.iter().map(|node| node.cluster.clone()).collect(), options), None),
         }
     }
 
     /// The addresses of its client ports, and how to connect to them.
     pub(super) fn client_ports(&self) -> (Vec<String>, ConnectOptions) {
-        let addresses = match &self.keeper {
-            Keeper::Somebody(address) => vec![address.clone()],
+        let addresses = match &self.owner {
+            Owner::External(address) => vec![address.clone()],
             _ => self.nodes.iter().map(|node| node.client.clone()).collect(),
         };
-        (addresses, self.manners.clone())
+        (addresses, self.options.clone())
     }
 
     /// Describes the mesh for the report.
-    pub(super) fn told(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let count = self.nodes.len();
-        match &self.keeper {
-            Keeper::Own(own) => format!("a temporary mesh, {count} nodes, {} copies", own.copies),
-            Keeper::Local(dir) => format!("the mesh of {count} nodes in {}", dir.display()),
-            Keeper::Somebody(door) => format!("the mesh at {door}, without faults"),
+        match &self.owner {
+            Owner::Temporary(temporary) => format!("a temporary mesh, {count} nodes, {} copies", temporary.copies),
+            Owner::Local(dir) => format!("the mesh of {count} nodes in {}", dir.display()),
+            Owner::External(address) => format!("the mesh at {address}, without faults"),
         }
     }
 
     /// The directory with the nodes' logs, if it is known.
     pub(super) fn folder(&self) -> Option<String> {
-        match &self.keeper {
-            Keeper::Own(own) => Some(own.dir.display().to_string()),
-            Keeper::Local(dir) => Some(dir.display().to_string()),
-            Keeper::Somebody(_) => None,
+        match &self.owner {
+            Owner::Temporary(temporary) => Some(temporary.dir.display().to_string()),
+            Owner::Local(dir) => Some(dir.display().to_string()),
+            Owner::External(_) => None,
         }
     }
 
     /// Tells the proxy the id of each node, so that it can identify callers.
-    fn introduce(&self) -> Result<(), String> {
-        let Keeper::Own(own) = &self.keeper else { return Ok(()) };
-        for (place, node) in self.nodes.iter().enumerate() {
+    fn register_nodes(&self) -> Result<(), String> {
+        let Owner::Temporary(temporary) = &self.owner else { return Ok(()) };
+        for (index, node) in self.nodes.iter().enumerate() {
             let id =
                 u64::from_str_radix(&node.id, 16).map_err(|error| format!("{}: id {}: {error}", node.name, node.id))?;
-            own.proxy.name(place, NodeId(id));
+            temporary.proxy.name(index, NodeId(id));
         }
         Ok(())
     }
 
     /// Refuses to inject faults if a range has only one replica. Losing its writes would be expected, so the check would prove nothing.
-    fn bears(&self, faults: &[Fault]) -> Result<(), String> {
+    fn check_replicas(&self, faults: &[Fault]) -> Result<(), String> {
         let Some(node) = self.nodes.first().filter(|_| !faults.is_empty()) else { return Ok(()) };
-        let map = self.manners.connect(&node.client).and_then(|mut client| client.json::<Map>(&["MESH", "MAP"]));
+        let map = self.options.connect(&node.client).and_then(|mut client| client.json::<Map>(&["MESH", "MAP"]));
         let map = map.map_err(|error| error.to_string())?;
         match map.runs.iter().find(|run| run.holders.len() < 2) {
             Some(run) => Err(format!(
@@ -181,7 +184,7 @@ impl Target {
     }
 
     /// Injects a fault into node `victim` for `span`. Returns when the fault is undone, without waiting for the mesh to recover.
-    pub(super) fn strike(
+    pub(super) fn inject(
         &mut self,
         harm: Harm,
         (victim, other): (usize, usize),
@@ -194,17 +197,17 @@ impl Target {
             Harm::Paused => return self.pause(victim, span, stop),
             _ => {}
         }
-        let Keeper::Own(own) = &self.keeper else { return Err(format!("{harm:?} needs a proxy")) };
-        harm.begin(&own.proxy, (victim, other), self.nodes.len(), random);
+        let Owner::Temporary(temporary) = &self.owner else { return Err(format!("{harm:?} needs a proxy")) };
+        harm.begin(&temporary.proxy, (victim, other), self.nodes.len(), random);
         stop.wait(span);
-        Harm::end(&own.proxy, victim, self.nodes.len(), random);
+        Harm::end(&temporary.proxy, victim, self.nodes.len(), random);
         Ok(())
     }
 
     fn pause(&mut self, victim: usize, span: Duration, stop: &Stop) -> Result<(), String> {
         let process = Process::of_node(&self.nodes[victim])?;
         process.signal(Signal::STOP)?;
-        let _amends = Undo::owe(move || drop(process.signal(Signal::CONT)));
+        let _undo = Undo::register(move || drop(process.signal(Signal::CONT)));
         stop.wait(span);
         Ok(())
     }
@@ -212,24 +215,24 @@ impl Target {
     fn kill(&mut self, victim: usize, span: Duration, stop: &Stop) -> Result<(), String> {
         let node = self.nodes[victim].clone();
         let process = Process::of_node(&node)?;
-        let amends = match &self.keeper {
-            Keeper::Local(_) => {
+        let undo = match &self.owner {
+            Owner::Local(_) => {
                 let local = Process::of_local(&node)?;
-                Some(Undo::owe(move || drop(local.signal(Signal::USR1))))
+                Some(Undo::register(move || drop(local.signal(Signal::USR1))))
             }
             _ => None,
         };
         process.signal(Signal::KILL)?;
-        within(PROCESS, || process.is_gone(&node)).ok_or_else(|| format!("{} did not exit", node.name))?;
+        wait_until(PROCESS_TIMEOUT, || process.is_gone(&node)).ok_or_else(|| format!("{} did not exit", node.name))?;
         stop.wait(span);
-        drop(amends);
-        match &mut self.keeper {
-            Keeper::Own(own) => {
-                own.running.ended();
-                own.running.start_again(&own.nodes, Some(own.copies))?;
-                own.running.number(&mut self.nodes);
+        drop(undo);
+        match &mut self.owner {
+            Owner::Temporary(temporary) => {
+                temporary.running.ended();
+                temporary.running.start_again(&temporary.nodes, Some(temporary.copies))?;
+                temporary.running.number(&mut self.nodes);
             }
-            Keeper::Local(dir) => {
+            Owner::Local(dir) => {
                 let nodes = &mut self.nodes;
                 let is_back = || match layout::read(dir) {
                     Ok(now) if now.iter().any(|one| one.name == node.name && one.pid != node.pid) => {
@@ -238,45 +241,49 @@ impl Target {
                     }
                     _ => false,
                 };
-                within(PROCESS, is_back).ok_or_else(|| format!("`keyval local` did not restart {}", node.name))?;
+                wait_until(PROCESS_TIMEOUT, is_back)
+                    .ok_or_else(|| format!("`keyval local` did not restart {}", node.name))?;
             }
-            Keeper::Somebody(_) => {}
+            Owner::External(_) => {}
         }
         Ok(())
     }
 
     /// Waits until every node sees all others as up and reports itself healthy. Fails on a timeout, on `stop`, or if a node exits by itself.
-    pub(super) fn until_well(&mut self, stop: Option<&Stop>) -> Result<(), String> {
+    pub(super) fn until_healthy(&mut self, stop: Option<&Stop>) -> Result<(), String> {
         let start = Instant::now();
         loop {
             let missing = self.missing();
-            if let Keeper::Own(own) = &mut self.keeper
-                && let Some(ended) = own.running.ended().into_iter().find(|ended| ended.by_itself)
+            if let Owner::Temporary(temporary) = &mut self.owner
+                && let Some(ended) = temporary.running.ended().into_iter().find(|ended| ended.by_itself)
             {
                 return Err(ended.to_string());
             }
             match missing {
                 None => return Ok(()),
-                Some(missing) if start.elapsed() > WELL => {
-                    return Err(format!("the mesh is still unhealthy after {} s: {missing}", WELL.as_secs()));
+                Some(missing) if start.elapsed() > RECOVERY_TIMEOUT => {
+                    return Err(format!(
+                        "the mesh is still unhealthy after {} s: {missing}",
+                        RECOVERY_TIMEOUT.as_secs()
+                    ));
                 }
                 Some(missing) if stop.is_some_and(Stop::is_requested) => {
                     return Err(format!("interrupted before the mesh was healthy: {missing}"));
                 }
-                Some(_) => thread::sleep(LOOK), // between looks
+                Some(_) => thread::sleep(POLL_INTERVAL), // between looks
             }
         }
     }
 
     fn missing(&mut self) -> Option<String> {
-        let missing = ready::missing(&mut self.nodes, self.manners.password.as_deref());
-        missing.or_else(|| self.nodes.iter().find_map(|node| ails(node, &self.manners)))
+        let missing = ready::missing(&mut self.nodes, self.options.password.as_deref());
+        missing.or_else(|| self.nodes.iter().find_map(|node| health_problem(node, &self.options)))
     }
 
     /// Stops a temporary mesh. Its directory is removed after a good run, and kept for debugging otherwise.
     pub(super) fn end(self, is_good: bool) {
-        if let Keeper::Own(own) = self.keeper {
-            let Own { mut running, proxy, dir, .. } = *own;
+        if let Owner::Temporary(temporary) = self.owner {
+            let TemporaryMesh { mut running, proxy, dir, .. } = *temporary;
             running.kill();
             drop(proxy);
             if is_good {
@@ -287,8 +294,8 @@ impl Target {
 }
 
 /// The first problem that an unhealthy node reports, or the error from asking it.
-fn ails(node: &NodeInfo, manners: &ConnectOptions) -> Option<String> {
-    let status = manners.connect(&node.client).and_then(|mut client| client.json::<Status>(&["MESH", "STATUS"]));
+fn health_problem(node: &NodeInfo, options: &ConnectOptions) -> Option<String> {
+    let status = options.connect(&node.client).and_then(|mut client| client.json::<Status>(&["MESH", "STATUS"]));
     match status {
         Ok(status) if status.well => None,
         Ok(status) => {
@@ -300,18 +307,18 @@ fn ails(node: &NodeInfo, manners: &ConnectOptions) -> Option<String> {
 }
 
 /// The connection options for a mesh on this machine, with a short timeout.
-fn near(password: Option<String>) -> ConnectOptions {
+fn local_options(password: Option<String>) -> ConnectOptions {
     ConnectOptions { password, patience: Duration::from_millis(300) }
 }
 
 /// Polls until the condition holds. Returns `None` if that takes longer than `limit`.
-fn within(limit: Duration, mut condition: impl FnMut() -> bool) -> Option<()> {
+fn wait_until(limit: Duration, mut condition: impl FnMut() -> bool) -> Option<()> {
     let start = Instant::now();
     while !condition() {
         if start.elapsed() > limit {
             return None;
         }
-        thread::sleep(LOOK); // between looks
+        thread::sleep(POLL_INTERVAL); // between looks
     }
     Some(())
 }

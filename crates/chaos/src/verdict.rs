@@ -69,8 +69,8 @@ impl Verdict {
         for (key, known) in history.keys.iter().enumerate() {
             let history = history.histories.get(&key).map_or(&[][..], Vec::as_slice);
             let mut check = KeyCheck { key: &known.name, history, verdict: &mut verdict };
-            check.strange();
-            if known.counts { check.counter() } else { check.register() }
+            check.check_unexpected_values();
+            if known.counts { check.check_counter() } else { check.check_register() }
         }
         verdict
     }
@@ -89,25 +89,25 @@ struct KeyCheck<'a> {
 }
 
 impl<'a> KeyCheck<'a> {
-    fn find(&mut self, rule: Rule, what: String, excerpt: &[&Event]) {
+    fn report(&mut self, rule: Rule, what: String, excerpt: &[&Event]) {
         let mut excerpt: Vec<Event> = excerpt.iter().map(|event| (*event).clone()).collect();
         excerpt.sort_by_key(|event| event.end);
         self.verdict.findings.push(Finding { rule, key: self.key.to_owned(), what, excerpt });
     }
 
     /// Reports the first value that no client of this run can have written.
-    fn strange(&mut self) {
+    fn check_unexpected_values(&mut self) {
         let history = self.history;
         let Some(at) = history.iter().position(|event| matches!(event.what, Outcome::Strange(_))) else { return };
         let before = history[..at].iter().rev().find(|event| event.end < history[at].start && is_acknowledged(event));
         let excerpt: Vec<&Event> = before.into_iter().chain([&history[at]]).collect();
         let (command, outcome) = history[at].told();
         let what = format!("{command} {outcome} at {}, which no client wrote", history[at].end);
-        self.find(Rule::NothingElse, what, &excerpt);
+        self.report(Rule::NothingElse, what, &excerpt);
     }
 
-    fn register(&mut self) {
-        let lost = self.lost();
+    fn check_register(&mut self) {
+        let lost = self.check_lost_writes();
         let operations: Vec<(&Event, Operation)> =
             self.history.iter().filter_map(|event| Some((event, operation(event)?))).collect();
         let all: Vec<Operation> = operations.iter().map(|(_, operation)| *operation).collect();
@@ -117,15 +117,15 @@ impl<'a> KeyCheck<'a> {
         let excerpt = shortest(&concerned);
         // A lost write also breaks linearizability, but is reported only once.
         if lost.is_none_or(|read| !excerpt.contains(&read)) {
-            self.find(Rule::Linearizable, contradiction.what, &excerpt);
+            self.report(Rule::Linearizable, contradiction.what, &excerpt);
         }
     }
 
     /// Reports acknowledged writes that are newer than the final value. Returns the final read if there are any.
-    fn lost(&mut self) -> Option<&'a Event> {
+    fn check_lost_writes(&mut self) -> Option<&'a Event> {
         let history = self.history;
         let Some(last) = history.last().filter(|event| matches!(event.what, Outcome::Register(Kind::Read(_)))) else {
-            self.unread(|what| matches!(what, Outcome::Strange(_)));
+            self.report_unreadable(|what| matches!(what, Outcome::Strange(_)));
             return None;
         };
         let Outcome::Register(Kind::Read(found)) = last.what else { return None };
@@ -145,28 +145,29 @@ impl<'a> KeyCheck<'a> {
         };
         let written = history.iter().find(|event| found.is_some() && kind(event) == found.map(Kind::Wrote));
         let excerpt: Vec<&Event> = written.into_iter().chain([newest, last]).collect();
-        self.find(Rule::NothingLost, what, &excerpt);
+        self.report(Rule::NothingLost, what, &excerpt);
         Some(last)
     }
 
-    fn unread(&mut self, is_told_already: impl Fn(&Outcome) -> bool) {
-        if !self.history.last().is_some_and(|last| is_told_already(&last.what)) {
+    fn report_unreadable(&mut self, is_already_reported: impl Fn(&Outcome) -> bool) {
+        if !self.history.last().is_some_and(|last| is_already_reported(&last.what)) {
             let excerpt: Vec<&Event> = self.history.last().into_iter().collect();
-            self.find(Rule::Answered, "the final value could not be read".to_owned(), &excerpt);
+            self.report(Rule::Answered, "the final value could not be read".to_owned(), &excerpt);
         }
     }
 
-    fn counter(&mut self) {
+    fn check_counter(&mut self) {
         let counts = |event: &'a Event| Some((event, counted(event)?));
         let answers: Vec<(&Event, Counted)> = self.history.iter().filter_map(counts).collect();
         let mut all: Vec<Counted> = answers.iter().map(|(_, counted)| *counted).collect();
         if let Err(clash) = judge_counter(&mut all) {
             let excerpt: Vec<&Event> =
                 answers.iter().filter(|(_, counted)| clash.pair.contains(counted)).map(|(event, _)| *event).collect();
-            return self.find(Rule::OneOrder, clash.what, &excerpt);
+            return self.report(Rule::OneOrder, clash.what, &excerpt);
         }
-        let Some((last, stood)) = self.history.last().and_then(|last| Some((last, stood(last)?))) else {
-            return self.unread(|what| matches!(what, Outcome::Strange(_)));
+        let Some((last, counter_value)) = self.history.last().and_then(|last| Some((last, counter_value(last)?)))
+        else {
+            return self.report_unreadable(|what| matches!(what, Outcome::Strange(_)));
         };
         let answered = answers.len() as u64;
         let highest = answers.iter().max_by_key(|(_, counted)| counted.number);
@@ -174,33 +175,33 @@ impl<'a> KeyCheck<'a> {
         let mut excerpt: Vec<&Event> = highest.iter().map(|(event, _)| *event).collect();
         excerpt.push(last);
         let reached = highest.map_or(0, |(_, counted)| counted.number);
-        if stood < answered.max(reached) {
-            self.verdict.lost += (answered.max(reached) - stood) as usize;
+        if counter_value < answered.max(reached) {
+            self.verdict.lost += (answered.max(reached) - counter_value) as usize;
             let what = format!(
-                "the final value is {stood}, but {answered} increments were acknowledged and the highest reply was {reached}"
+                "the final value is {counter_value}, but {answered} increments were acknowledged and the highest reply was {reached}"
             );
-            self.find(Rule::NothingLost, what, &excerpt);
-        } else if stood > answered + unknown {
+            self.report(Rule::NothingLost, what, &excerpt);
+        } else if counter_value > answered + unknown {
             let what = format!(
-                "the final value is {stood}, but only {answered} increments were acknowledged and {unknown} are unknown"
+                "the final value is {counter_value}, but only {answered} increments were acknowledged and {unknown} are unknown"
             );
-            self.find(Rule::NothingElse, what, &excerpt);
+            self.report(Rule::NothingElse, what, &excerpt);
         }
     }
 }
 
 /// Shrinks contradictory operations to a small subset that is still contradictory. A read keeps the write of its value in the subset.
 fn shortest<'a>(concerned: &[(&'a Event, Operation)]) -> Vec<&'a Event> {
-    let mut forth = concerned.to_vec();
+    let mut forward = concerned.to_vec();
     let mut back: Vec<_> = concerned.iter().rev().copied().collect();
-    [&mut forth, &mut back].into_iter().for_each(thin);
-    let few = if back.len() < forth.len() { back } else { forth };
+    [&mut forward, &mut back].into_iter().for_each(minimize);
+    let few = if back.len() < forward.len() { back } else { forward };
     few.into_iter().map(|(event, _)| event).collect()
 }
 
 /// Removes each operation without which the rest is still contradictory. It repeats until nothing changes, because a write can be removed
 /// only after all reads of its value.
-fn thin(operations: &mut Vec<(&Event, Operation)>) {
+fn minimize(operations: &mut Vec<(&Event, Operation)>) {
     let before = operations.len();
     let mut at = 0;
     while at < operations.len() {
@@ -214,7 +215,7 @@ fn thin(operations: &mut Vec<(&Event, Operation)>) {
         }
     }
     if operations.len() < before {
-        thin(operations);
+        minimize(operations);
     }
 }
 
@@ -224,7 +225,7 @@ fn counted(event: &Event) -> Option<Counted> {
     Some(Counted { key, number, start: (event.start, generation), end: (event.end, generation) })
 }
 
-fn stood(event: &Event) -> Option<u64> {
+fn counter_value(event: &Event) -> Option<u64> {
     if let Outcome::Stood(number) = event.what { Some(number) } else { None }
 }
 
@@ -257,7 +258,7 @@ mod tests {
     use Kind::{MayWrite, Read, Refused, Wrote};
 
     /// Checks the history of one key. Each operation has its client, its outcome, and its start and end in seconds.
-    fn judge(counts: bool, history: Vec<(u32, Outcome, u64, u64)>) -> Verdict {
+    fn check_history(counts: bool, history: Vec<(u32, Outcome, u64, u64)>) -> Verdict {
         let second = |at: u64| Time(at * 1_000_000_000);
         let event = |(client, what, start, end)| Event { client, key: 0, what, start: second(start), end: second(end) };
         let mut recorded = History::new(vec![Key { name: "k".into(), counts }], SystemTime::now());
@@ -268,7 +269,7 @@ mod tests {
     fn register(history: &[(u32, Kind, u64, u64)]) -> Verdict {
         let event =
             |(client, kind, start, end): &(u32, Kind, u64, u64)| (*client, Outcome::Register(*kind), *start, *end);
-        judge(false, history.iter().map(event).collect())
+        check_history(false, history.iter().map(event).collect())
     }
 
     /// The rule, the description and the excerpt lines (without times) of the verdict's only finding.
@@ -294,11 +295,11 @@ mod tests {
             (0, Outcome::Counted(3), 2, 3),
             (2, Outcome::Stood(3), 10, 11),
         ];
-        assert_eq!(judge(true, counts), Verdict::default());
+        assert_eq!(check_history(true, counts), Verdict::default());
     }
 
     #[test]
-    fn what_is_gone_at_the_end_is_lost() {
+    fn acknowledged_writes_missing_at_the_end_are_lost() {
         let verdict =
             register(&[(0, Wrote(1), 0, 1), (0, Wrote(2), 2, 3), (0, Wrote(3), 4, 5), (1, Read(Some(1)), 6, 7)]);
         let (rule, what, excerpt) = only(&verdict);
@@ -353,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_or_never_written_must_not_be_read() {
+    fn refused_or_unwritten_values_must_not_be_read() {
         let last = [(0, Wrote(2), 5, 6), (1, Read(Some(2)), 7, 8)];
         let verdict = register(&[&[(0, Refused(1), 0, 1), (1, Read(Some(1)), 2, 3)], &last[..]].concat());
         let (rule, what, excerpt) = only(&verdict);
@@ -363,37 +364,37 @@ mod tests {
         assert!(only(&verdict).1.contains("nobody wrote it"));
         let mut history = vec![(0, Outcome::Register(Wrote(1)), 0, 1), (1, Outcome::Strange("\"x\"".into()), 2, 3)];
         history.extend(last.map(|(client, kind, start, end)| (client, Outcome::Register(kind), start, end)));
-        let verdict = judge(false, history);
+        let verdict = check_history(false, history);
         let (rule, what, excerpt) = only(&verdict);
         assert_eq!((rule, excerpt.len()), (Rule::NothingElse, 2));
         assert!(what.contains("answered \"x\""), "{what}");
     }
 
     #[test]
-    fn a_key_that_nobody_tells_of_is_named() {
+    fn a_key_without_a_final_read_is_reported() {
         let verdict = register(&[(0, Wrote(1), 0, 1)]);
         assert_eq!(only(&verdict).0, Rule::Answered);
         assert!(verdict.is_linearizable());
     }
 
     #[test]
-    fn counters_neither_repeat_nor_go_back_nor_lose_nor_add() {
+    fn repeated_reordered_lost_and_extra_increments_are_found() {
         let one = || (0, Outcome::Counted(1), 0, 1);
-        let verdict = judge(true, vec![one(), (1, Outcome::Counted(1), 2, 3), (2, Outcome::Stood(2), 8, 9)]);
+        let verdict = check_history(true, vec![one(), (1, Outcome::Counted(1), 2, 3), (2, Outcome::Stood(2), 8, 9)]);
         let (rule, _, excerpt) = only(&verdict);
         assert_eq!((rule, excerpt), (Rule::OneOrder, vec!["0: INCR answered 1".into(), "1: INCR answered 1".into()]));
 
         let back = vec![(0, Outcome::MayCount, 0, 1), (0, Outcome::Counted(2), 0, 1), (1, Outcome::Counted(1), 2, 3)];
-        assert_eq!(only(&judge(true, back)).0, Rule::OneOrder);
+        assert_eq!(only(&check_history(true, back)).0, Rule::OneOrder);
 
-        let verdict = judge(true, vec![one(), (1, Outcome::Counted(2), 2, 3), (2, Outcome::Stood(1), 8, 9)]);
+        let verdict = check_history(true, vec![one(), (1, Outcome::Counted(2), 2, 3), (2, Outcome::Stood(1), 8, 9)]);
         let (rule, _, excerpt) = only(&verdict);
         assert_eq!((verdict.lost, rule), (1, Rule::NothingLost));
         assert_eq!(excerpt, ["1: INCR answered 2", "2: GET answered 1"]);
 
-        let verdict = judge(true, vec![one(), (1, Outcome::MayCount, 2, 3), (2, Outcome::Stood(3), 8, 9)]);
+        let verdict = check_history(true, vec![one(), (1, Outcome::MayCount, 2, 3), (2, Outcome::Stood(3), 8, 9)]);
         assert_eq!(only(&verdict).0, Rule::NothingElse);
-        let verdict = judge(true, vec![one(), (2, Outcome::Strange("nothing".into()), 8, 9)]);
+        let verdict = check_history(true, vec![one(), (2, Outcome::Strange("nothing".into()), 8, 9)]);
         assert_eq!(only(&verdict).0, Rule::NothingElse);
     }
 }

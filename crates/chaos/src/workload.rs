@@ -15,10 +15,10 @@ use keyval_client::SlotMap;
 use keyval_sim::clock::Time;
 
 /// The pause before retrying an operation that must eventually succeed.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The time limit for each final phase: the writers' last acknowledged write, the reads of all keys, and their deletion.
-pub(crate) const LAST: Duration = Duration::from_secs(20);
+pub(crate) const FINAL_PHASE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How many clients increment each counter.
 pub const COUNTING: usize = 2;
@@ -49,13 +49,13 @@ impl Load {
 
 /// Tracks when each register was last written, and the longest gap between two acknowledged writes to one register.
 #[derive(Debug, Default)]
-struct Pulse {
+struct GapTracker {
     written: Vec<Time>,
     longest: Option<(usize, Time, Time)>,
 }
 
-impl Pulse {
-    fn beat(&mut self, key: usize, at: Time) {
+impl GapTracker {
+    fn record_write(&mut self, key: usize, at: Time) {
         let from = std::mem::replace(&mut self.written[key], at);
         let is_longer = |(_, before, after): (usize, Time, Time)| at.since(from) > after.since(before);
         // Before the first write there is no gap.
@@ -71,29 +71,29 @@ pub struct Workload {
     ttl_ms: String,
     began: Instant,
     wall: SystemTime,
-    route: Arc<SlotMap>,
+    slot_map: Arc<SlotMap>,
     /// Set to stop the clients. Writers keep trying for a last acknowledged write until this deadline.
-    over: Arc<OnceLock<Instant>>,
-    pulse: Arc<Mutex<Pulse>>,
+    stop_deadline: Arc<OnceLock<Instant>>,
+    gaps: Arc<Mutex<GapTracker>>,
     clients: Vec<JoinHandle<Vec<Event>>>,
 }
 
 impl Workload {
     /// Starts the clients. They keep retrying if the mesh is not ready yet.
-    pub fn lay(route: SlotMap, load: &Load) -> Self {
+    pub fn lay(slot_map: SlotMap, load: &Load) -> Self {
         let (began, wall) = (Instant::now(), SystemTime::now());
         let named = |sort: &str, number: usize| format!("{}:{sort}{number}", load.prefix);
         let registers = (0..load.registers).map(|number| Key { name: named("r", number), counts: false });
         let counters = (0..load.counters).map(|number| Key { name: named("c", number), counts: true });
-        let pulse = Pulse { written: vec![Time(0); load.registers], longest: None };
+        let gaps = GapTracker { written: vec![Time(0); load.registers], longest: None };
         let mut workload = Self {
             keys: registers.chain(counters).collect(),
             ttl_ms: load.ttl.as_millis().to_string(),
             began,
             wall,
-            route: Arc::new(route),
-            over: Arc::default(),
-            pulse: Arc::new(Mutex::new(pulse)),
+            slot_map: Arc::new(slot_map),
+            stop_deadline: Arc::default(),
+            gaps: Arc::new(Mutex::new(gaps)),
             clients: Vec::new(),
         };
         (0..load.registers).for_each(|key| workload.start_writer(key, load.pace));
@@ -104,75 +104,76 @@ impl Workload {
         workload
     }
 
-    fn hand(&self, client: usize, key: usize) -> KeyClient {
-        KeyClient::new(client as u32, key, &self.keys[key].name, self.began, &self.route)
+    fn key_client(&self, client: usize, key: usize) -> KeyClient {
+        KeyClient::new(client as u32, key, &self.keys[key].name, self.began, &self.slot_map)
     }
 
     fn start_writer(&mut self, key: usize, pace: Duration) {
-        let mut hand = self.hand(self.clients.len(), key);
-        let (over, pulse, ttl_ms) = (Arc::clone(&self.over), Arc::clone(&self.pulse), self.ttl_ms.clone());
-        let patience = self.route.manners.patience;
+        let mut key_client = self.key_client(self.clients.len(), key);
+        let (stop_deadline, gaps, ttl_ms) =
+            (Arc::clone(&self.stop_deadline), Arc::clone(&self.gaps), self.ttl_ms.clone());
+        let timeout = self.slot_map.manners.patience;
         self.clients.push(thread::spawn(move || {
             // A writer stops only after an acknowledged write, so that every gap has an end. The deadline covers a mesh that never
             // recovers.
             for value in 1.. {
-                let asked = hand.now();
-                let done = hand.write(value, &ttl_ms);
+                let sent_at = key_client.now();
+                let done = key_client.write(value, &ttl_ms);
                 if done {
-                    lock(&pulse).beat(key, hand.now());
+                    lock(&gaps).record_write(key, key_client.now());
                 }
-                if over.get().is_some_and(|last| done || Instant::now() >= *last) {
+                if stop_deadline.get().is_some_and(|last| done || Instant::now() >= *last) {
                     break;
                 }
                 // After a timeout, retry without a further pause.
-                if hand.now().since(asked) < patience {
+                if key_client.now().since(sent_at) < timeout {
                     thread::sleep(pace); // not a guess: the pace itself
                 }
             }
-            hand.history
+            key_client.history
         }));
     }
 
     fn start_reader(&mut self, keys: Vec<usize>, pace: Duration) {
         let client = self.clients.len();
-        let mut hands: Vec<KeyClient> = keys.into_iter().map(|key| self.hand(client, key)).collect();
-        let over = Arc::clone(&self.over);
+        let mut key_clients: Vec<KeyClient> = keys.into_iter().map(|key| self.key_client(client, key)).collect();
+        let stop_deadline = Arc::clone(&self.stop_deadline);
         self.clients.push(thread::spawn(move || {
-            while over.get().is_none() && !hands.is_empty() {
-                for hand in &mut hands {
-                    hand.read();
+            while stop_deadline.get().is_none() && !key_clients.is_empty() {
+                for key_client in &mut key_clients {
+                    key_client.read();
                     thread::sleep(pace); // not a guess: the pace itself
                 }
             }
-            hands.into_iter().flat_map(|hand| hand.history).collect()
+            key_clients.into_iter().flat_map(|key_client| key_client.history).collect()
         }));
     }
 
     fn start_counting(&mut self, key: usize, pace: Duration) {
-        let mut hand = self.hand(self.clients.len(), key);
-        let (over, ttl_ms) = (Arc::clone(&self.over), self.ttl_ms.clone());
+        let mut key_client = self.key_client(self.clients.len(), key);
+        let (stop_deadline, ttl_ms) = (Arc::clone(&self.stop_deadline), self.ttl_ms.clone());
         self.clients.push(thread::spawn(move || {
-            while over.get().is_none() && !hand.begin_counter(&ttl_ms) {
-                thread::sleep(PAUSE.max(pace)); // not a guess: the pace itself
+            while stop_deadline.get().is_none() && !key_client.create_counter(&ttl_ms) {
+                thread::sleep(RETRY_INTERVAL.max(pace)); // not a guess: the pace itself
             }
-            while over.get().is_none() {
-                hand.count();
+            while stop_deadline.get().is_none() {
+                key_client.increment();
                 thread::sleep(pace); // not a guess: the pace itself
             }
-            hand.history
+            key_client.history
         }));
     }
 
     /// The registers that have had no write acknowledged after `at`.
     pub fn unwritten_after(&self, at: Time) -> Vec<&str> {
-        let pulse = lock(&self.pulse);
-        let late = pulse.written.iter().enumerate().filter(|(_, written)| **written <= at);
+        let gaps = lock(&self.gaps);
+        let late = gaps.written.iter().enumerate().filter(|(_, written)| **written <= at);
         late.map(|(key, _)| self.keys[key].name.as_str()).collect()
     }
 
     /// The longest gap between acknowledged writes that has ended since the last call, and its key.
     pub fn longest_since(&self) -> Option<(Duration, &str)> {
-        let (key, from, to) = lock(&self.pulse).longest.take()?;
+        let (key, from, to) = lock(&self.gaps).longest.take()?;
         Some((to.since(from), &self.keys[key].name))
     }
 
@@ -188,31 +189,31 @@ impl Workload {
 
     /// Stops the clients, reads every key a last time, deletes all keys, and returns the history.
     pub fn lift(mut self) -> History {
-        self.over.get_or_init(|| Instant::now() + LAST);
+        self.stop_deadline.get_or_init(|| Instant::now() + FINAL_PHASE_TIMEOUT);
         let mut history = History::new(self.keys.clone(), self.wall);
         let last = self.clients.len();
         for client in std::mem::take(&mut self.clients) {
             history.enter(client.join().expect("a client does not panic"));
         }
-        let mut hands: Vec<KeyClient> = (0..self.keys.len()).map(|key| self.hand(last, key)).collect();
-        let deadline = Instant::now() + LAST;
-        for (hand, key) in hands.iter_mut().zip(&self.keys) {
-            try_until(deadline, || if key.counts { hand.stand() } else { hand.read() });
+        let mut key_clients: Vec<KeyClient> = (0..self.keys.len()).map(|key| self.key_client(last, key)).collect();
+        let deadline = Instant::now() + FINAL_PHASE_TIMEOUT;
+        for (key_client, key) in key_clients.iter_mut().zip(&self.keys) {
+            try_until(deadline, || if key.counts { key_client.read_counter() } else { key_client.read() });
         }
-        let deadline = Instant::now() + LAST;
-        for (hand, key) in hands.iter_mut().zip(&self.keys) {
-            if !try_until(deadline, || hand.delete()) {
+        let deadline = Instant::now() + FINAL_PHASE_TIMEOUT;
+        for (key_client, key) in key_clients.iter_mut().zip(&self.keys) {
+            if !try_until(deadline, || key_client.delete()) {
                 history.left.push(key.name.clone());
             }
         }
-        hands.into_iter().for_each(|hand| history.enter(hand.history));
+        key_clients.into_iter().for_each(|key_client| history.enter(key_client.history));
         history
     }
 }
 
 impl Drop for Workload {
     fn drop(&mut self) {
-        self.over.get_or_init(Instant::now);
+        self.stop_deadline.get_or_init(Instant::now);
     }
 }
 
@@ -225,10 +226,10 @@ pub(crate) fn try_until(deadline: Instant, mut act: impl FnMut() -> bool) -> boo
         if Instant::now() > deadline {
             return false;
         }
-        thread::sleep(PAUSE); // between looks
+        thread::sleep(RETRY_INTERVAL); // between looks
     }
 }
 
-fn lock(pulse: &Mutex<Pulse>) -> MutexGuard<'_, Pulse> {
-    pulse.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(gaps: &Mutex<GapTracker>) -> MutexGuard<'_, GapTracker> {
+    gaps.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -18,25 +18,25 @@ use keyval_messages::ownership::{Candidate, MeshSettings};
 use keyval_types::{Instant, MeshId, Now, Term};
 
 /// How long a founder looks for an existing mesh before it creates one.
-const LOOKING: Duration = Duration::from_secs(5);
+const FOUNDING_DELAY: Duration = Duration::from_secs(5);
 
 /// The duration of the first round of join requests. Each later round takes 1.5 times as long, up to [`MAX_ROUND`].
 const FIRST_ROUND: Duration = Duration::from_millis(300);
 
 /// The longest duration of a round of join requests.
-const SLOWEST: Duration = Duration::from_secs(1);
+const MAX_ROUND: Duration = Duration::from_secs(1);
 
 /// How long a reply outranks worse ones from the same host name. All nodes behind the name are asked again within this time.
-const LATELY: Duration = Duration::from_secs(2);
+const BEST_REPLY_TTL: Duration = Duration::from_secs(2);
 
 /// The minimum interval between two requests of a round, however many addresses there are.
-const PACE: Duration = Duration::from_millis(20);
+const MIN_REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many redirects are followed before the node returns to its configured addresses.
-const HOPS: u32 = 3;
+const MAX_REDIRECTS: u32 = 3;
 
 /// An unchanged status is logged again after this long, and then at intervals that grow tenfold.
-const REMINDER: Duration = Duration::from_secs(15);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The inputs of the joining machine.
 #[derive(Clone, Debug)]
@@ -88,21 +88,21 @@ pub struct Joining {
     /// When the next request is due.
     ask_at: Instant,
     /// The commander's address according to the latest redirect.
-    hint: Option<Hint>,
+    redirect: Option<Redirect>,
     /// Whether any peer has reported a mesh. After that, this node never founds one.
-    mesh: Heard,
+    mesh: MeshSeen,
     /// The start of a founder's wait of [`FOUNDING_DELAY`].
     looking_since: Instant,
     /// The latest status of each address, and when it was received.
-    answers: BTreeMap<String, (Situation, Instant)>,
+    answers: BTreeMap<String, (AddressStatus, Instant)>,
     /// The statuses that were last logged, when, and how long to wait before repeating them.
-    told: Option<(Vec<Situation>, Instant, Duration)>,
+    logged: Option<(Vec<AddressStatus>, Instant, Duration)>,
     /// Set once the node has joined, founded or been refused. Later inputs are ignored.
     done: bool,
 }
 
 #[derive(Debug)]
-struct Hint {
+struct Redirect {
     peer: String,
     term: Term,
     hops: u32,
@@ -110,20 +110,20 @@ struct Hint {
 
 /// Whether a peer has reported an existing mesh, with the mesh's id if that is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Heard {
+enum MeshSeen {
     Nothing,
     Mesh(Option<MeshId>),
 }
 
 /// The result of a join request that neither admitted nor refused this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Situation {
+enum AddressStatus {
     Unreachable(String),
     NoMesh,
     Busy,
 }
 
-impl Situation {
+impl AddressStatus {
     /// Higher for a status that is closer to admission.
     fn rank(&self) -> u8 {
         match self {
@@ -144,20 +144,20 @@ impl Joining {
             round: FIRST_ROUND,
             next: 0,
             ask_at: now.instant,
-            hint: None,
-            mesh: Heard::Nothing,
+            redirect: None,
+            mesh: MeshSeen::Nothing,
             looking_since: now.instant,
             answers: BTreeMap::new(),
-            told: None,
+            logged: None,
             done: false,
         }
     }
 
     /// This node's reply to another node's join request while it is still joining itself.
     pub fn answer(&self) -> JoinAnswer {
-        match (&self.hint, self.mesh) {
-            (Some(hint), _) => JoinAnswer::Elsewhere { peer: hint.peer.clone(), term: hint.term },
-            (None, Heard::Mesh(Some(mesh))) => JoinAnswer::Later { mesh },
+        match (&self.redirect, self.mesh) {
+            (Some(redirect), _) => JoinAnswer::Elsewhere { peer: redirect.peer.clone(), term: redirect.term },
+            (None, MeshSeen::Mesh(Some(mesh))) => JoinAnswer::Later { mesh },
             _ if self.found || self.join.is_empty() => JoinAnswer::Founding { node: self.me.id },
             _ => JoinAnswer::NoMesh,
         }
@@ -183,26 +183,26 @@ impl Joining {
         if self.join.is_empty() {
             return true;
         }
-        self.found && self.mesh == Heard::Nothing && now.since(self.looking_since) >= LOOKING
+        self.found && self.mesh == MeshSeen::Nothing && now.since(self.looking_since) >= FOUNDING_DELAY
     }
 
     /// Sends a join request to the commander if a redirect named it, and otherwise to the next address.
     fn ask(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if let Some(peer) = self.hint.as_ref().map(|hint| hint.peer.clone()) {
+        if let Some(peer) = self.redirect.as_ref().map(|redirect| redirect.peer.clone()) {
             self.ask_at = now + self.round;
             self.slow_down();
             return effects.push(Effect::Ask(peer));
         }
         effects.push(Effect::Ask(self.join[self.next].clone()));
         self.next = (self.next + 1) % self.join.len();
-        self.ask_at = now + (self.round / self.join.len() as u32).max(PACE);
+        self.ask_at = now + (self.round / self.join.len() as u32).max(MIN_REQUEST_INTERVAL);
         if self.next == 0 {
             self.slow_down();
         }
     }
 
     fn slow_down(&mut self) {
-        self.round = (self.round * 3 / 2).min(SLOWEST);
+        self.round = (self.round * 3 / 2).min(MAX_ROUND);
     }
 
     fn on_answered(
@@ -212,7 +212,7 @@ impl Joining {
         answer: Result<JoinAnswer, String>,
         effects: &mut Vec<Effect>,
     ) {
-        let situation = match answer {
+        let status = match answer {
             Ok(JoinAnswer::Admitted { mesh, settings }) => {
                 self.done = true;
                 return effects.push(Effect::Joined { mesh, settings });
@@ -222,96 +222,101 @@ impl Joining {
                 return effects.push(Effect::End(format!("{address} refused this node: {reason}")));
             }
             Ok(JoinAnswer::Elsewhere { peer, term }) => {
-                self.mesh = Heard::Mesh(self.known_mesh());
+                self.mesh = MeshSeen::Mesh(self.known_mesh());
                 self.follow(now, peer, term);
-                Situation::Busy
+                AddressStatus::Busy
             }
             Ok(JoinAnswer::Later { mesh }) => {
-                self.mesh = Heard::Mesh(Some(mesh));
+                self.mesh = MeshSeen::Mesh(Some(mesh));
                 // If the supposed commander reports that there is none, go back to the configured addresses.
-                self.forget_hint(&address);
-                Situation::Busy
+                self.forget_redirect(&address);
+                AddressStatus::Busy
             }
             Ok(JoinAnswer::Founding { node }) => {
                 if node < self.me.id {
                     self.looking_since = now;
                 }
-                Situation::NoMesh
+                AddressStatus::NoMesh
             }
             Ok(JoinAnswer::NoMesh) => {
-                self.forget_hint(&address);
-                Situation::NoMesh
+                self.forget_redirect(&address);
+                AddressStatus::NoMesh
             }
             Err(reason) => {
-                self.forget_hint(&address);
-                Situation::Unreachable(reason)
+                self.forget_redirect(&address);
+                AddressStatus::Unreachable(reason)
             }
         };
         // A host name may resolve to many nodes. The best recent reply from any of them counts.
-        let is_worse = |(known, at): &(Situation, Instant)| situation.rank() < known.rank() && now.since(*at) < LATELY;
+        let is_worse =
+            |(known, at): &(AddressStatus, Instant)| status.rank() < known.rank() && now.since(*at) < BEST_REPLY_TTL;
         if !self.answers.get(&address).is_some_and(is_worse) {
-            self.answers.insert(address, (situation, now));
+            self.answers.insert(address, (status, now));
         }
-        self.tell(now, effects);
+        self.log_status(now, effects);
     }
 
     fn known_mesh(&self) -> Option<MeshId> {
         match self.mesh {
-            Heard::Mesh(mesh) => mesh,
-            Heard::Nothing => None,
+            MeshSeen::Mesh(mesh) => mesh,
+            MeshSeen::Nothing => None,
         }
     }
 
     /// Follows a redirect at once, unless it is stale, repeats the current one, or exceeds [`MAX_REDIRECTS`].
     fn follow(&mut self, now: Instant, peer: String, term: Term) {
-        let hops = self.hint.as_ref().map_or(0, |hint| hint.hops) + 1;
-        if self.hint.as_ref().is_some_and(|hint| hint.term > term || (hint.peer == peer && hint.term == term)) {
+        let hops = self.redirect.as_ref().map_or(0, |redirect| redirect.hops) + 1;
+        if self
+            .redirect
+            .as_ref()
+            .is_some_and(|redirect| redirect.term > term || (redirect.peer == peer && redirect.term == term))
+        {
             return;
         }
-        if hops > HOPS {
-            self.hint = None;
+        if hops > MAX_REDIRECTS {
+            self.redirect = None;
             return;
         }
-        self.hint = Some(Hint { peer, term, hops });
+        self.redirect = Some(Redirect { peer, term, hops });
         self.ask_at = now;
     }
 
-    fn forget_hint(&mut self, address: &str) {
-        if self.hint.as_ref().is_some_and(|hint| hint.peer == address) {
-            self.hint = None;
+    fn forget_redirect(&mut self, address: &str) {
+        if self.redirect.as_ref().is_some_and(|redirect| redirect.peer == address) {
+            self.redirect = None;
         }
     }
 
     /// Logs the status of all addresses when it changes, and occasionally while it does not.
-    fn tell(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    fn log_status(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if !self.join.iter().all(|address| self.answers.contains_key(address)) {
             return;
         }
-        let situation: Vec<Situation> = self.join.iter().map(|address| self.answers[address].0.clone()).collect();
-        let pause = match &self.told {
-            Some((told, at, pause)) if *told == situation && now.since(*at) < *pause => return,
-            Some((told, _, pause)) if *told == situation => *pause * 10,
+        let status: Vec<AddressStatus> = self.join.iter().map(|address| self.answers[address].0.clone()).collect();
+        let pause = match &self.logged {
+            Some((logged, at, pause)) if *logged == status && now.since(*at) < *pause => return,
+            Some((logged, _, pause)) if *logged == status => *pause * 10,
             // Error texts vary between attempts, so only a different kind of status is logged at once.
-            Some((told, at, pause)) if same_kinds(told, &situation) && now.since(*at) < *pause => return,
-            _ => REMINDER,
+            Some((logged, at, pause)) if same_kinds(logged, &status) && now.since(*at) < *pause => return,
+            _ => REMINDER_INTERVAL,
         };
-        self.told = Some((situation, now, pause));
-        effects.push(Effect::Note(self.words()));
+        self.logged = Some((status, now, pause));
+        effects.push(Effect::Note(self.describe_status()));
     }
 
-    fn words(&self) -> String {
+    fn describe_status(&self) -> String {
         let line = |address: &String| match &self.answers[address].0 {
-            Situation::Unreachable(reason) => format!("{address}: {reason}"),
-            Situation::NoMesh => format!("{address}: not in a mesh either"),
-            Situation::Busy => format!("{address}: there is a mesh, but this node is not admitted yet"),
+            AddressStatus::Unreachable(reason) => format!("{address}: {reason}"),
+            AddressStatus::NoMesh => format!("{address}: not in a mesh either"),
+            AddressStatus::Busy => format!("{address}: there is a mesh, but this node is not admitted yet"),
         };
         let lines: Vec<String> = self.join.iter().map(line).collect();
         format!("asking to join, and asking again until admitted ({})", lines.join("; "))
     }
 }
 
-fn same_kinds(one: &[Situation], other: &[Situation]) -> bool {
-    one.iter().map(Situation::rank).eq(other.iter().map(Situation::rank))
+fn same_kinds(one: &[AddressStatus], other: &[AddressStatus]) -> bool {
+    one.iter().map(AddressStatus::rank).eq(other.iter().map(AddressStatus::rank))
 }
 
 impl Machine for Joining {
@@ -332,8 +337,8 @@ impl Machine for Joining {
         if self.done {
             return None;
         }
-        let founding = self.found && self.mesh == Heard::Nothing;
-        let found_at = founding.then(|| self.looking_since + LOOKING);
+        let founding = self.found && self.mesh == MeshSeen::Nothing;
+        let found_at = founding.then(|| self.looking_since + FOUNDING_DELAY);
         found_at.into_iter().chain([self.ask_at]).min()
     }
 }
@@ -415,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn with_nobody_to_ask_it_founds_at_once() {
+    fn a_node_without_addresses_founds_at_once() {
         let mut machine = joining(&[], false);
         assert_eq!(machine.deadline(), Some(Instant(0)));
         assert_eq!(step(&mut machine, 0, Input::Timer), [Effect::Found]);
@@ -423,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn it_asks_round_by_round_and_follows_to_the_commander() {
+    fn a_redirect_to_the_commander_is_followed() {
         let mut machine = joining(&["a", "b"], false);
         assert_eq!(step(&mut machine, 0, Input::Timer), [Effect::Ask("a".into())]);
         assert_eq!(machine.deadline(), Some(at(150).instant));
@@ -436,13 +441,13 @@ mod tests {
     }
 
     #[test]
-    fn without_found_it_asks_for_ever_and_speaks_seldom() {
+    fn without_found_a_node_retries_forever_and_logs_rarely() {
         let mut machine = joining(&["a", "b"], false);
         let seen = run(&mut machine, 0, 120_000, |_, _| refused());
         let asked = seen.iter().filter(|(_, effect)| matches!(effect, Effect::Ask(_))).count();
-        assert!((200..300).contains(&asked), "{asked} askings in two minutes");
+        assert!((200..300).contains(&asked), "{asked} requests in two minutes");
         let notes: Vec<u64> = seen.iter().filter(|(_, e)| matches!(e, Effect::Note(_))).map(|(at, _)| *at).collect();
-        assert!(notes.len() == 2, "told at {notes:?}");
+        assert!(notes.len() == 2, "logged at {notes:?}");
         assert!(!seen.iter().any(|(_, effect)| *effect == Effect::Found));
     }
 
@@ -456,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn once_a_mesh_was_heard_of_none_is_founded() {
+    fn no_mesh_is_founded_once_a_peer_has_reported_one() {
         let mut machine = joining(&["a", "b"], true);
         let seen =
             run(
@@ -474,16 +479,16 @@ mod tests {
     #[test]
     fn of_two_founders_the_lower_id_founds() {
         let mut higher = joining(&["a"], true);
-        let says = |id: u64, until: u64| {
+        let replies = |id: u64, until: u64| {
             move |_: &str, now: u64| {
                 if now < until { Ok(JoinAnswer::Founding { node: NodeId(id) }) } else { refused() }
             }
         };
-        let seen = run(&mut higher, 0, 20_000, says(4, 8_000));
+        let seen = run(&mut higher, 0, 20_000, replies(4, 8_000));
         let founded = seen.iter().find(|(_, effect)| *effect == Effect::Found).map(|(at, _)| *at);
         assert!(founded.is_some_and(|at| (12_000..13_000).contains(&at)), "{founded:?}");
         let mut lower = joining(&["a"], true);
-        assert_eq!(run(&mut lower, 0, 20_000, says(6, 8_000)).last(), Some(&(5_000, Effect::Found)));
+        assert_eq!(run(&mut lower, 0, 20_000, replies(6, 8_000)).last(), Some(&(5_000, Effect::Found)));
     }
 
     #[test]
@@ -495,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_not_sent_in_circles_for_ever() {
+    fn a_redirect_loop_causes_no_request_storm() {
         let mut machine = joining(&["a", "b"], false);
         let seen = run(&mut machine, 0, 10_000, |address, _| {
             let peer = if address == "a" { "b" } else { "a" };
@@ -505,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commander_that_has_gone_is_not_asked_for_ever() {
+    fn a_redirect_to_an_unreachable_commander_is_dropped() {
         let mut machine = joining(&["a"], false);
         let seen = run(&mut machine, 0, 3_000, |address, now| match address {
             "a" if now > 2_000 => Ok(admitted()),
@@ -516,15 +521,15 @@ mod tests {
     }
 
     #[test]
-    fn a_name_of_many_nodes_is_told_of_once() {
+    fn a_host_name_with_many_nodes_logs_only_its_best_status() {
         let mut machine = joining(&["drones"], true);
-        let mut told = 0;
+        let mut logged = 0;
         for round in 0..12 {
             for answer in [refused(), Ok(JoinAnswer::NoMesh), refused()] {
                 let input = Input::Answered { address: "drones".into(), answer };
-                told += step(&mut machine, round * 300, input).len();
+                logged += step(&mut machine, round * 300, input).len();
             }
         }
-        assert_eq!(told, 2, "that one cannot be reached, and then that another can");
+        assert_eq!(logged, 2, "one message for the unreachable node, then one for the reachable node");
     }
 }

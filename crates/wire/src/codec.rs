@@ -49,9 +49,9 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
 /// # Errors
 /// As for [`decode`], or if the value is truncated.
 pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
-    let mut walk = Walk { bytes, place: 0 };
-    walk.item(MAX_DEPTH).map_err(|what| CodecError(what.into()))?;
-    Ok((decode(&bytes[..walk.place])?, walk.place))
+    let mut validator = Validator { bytes, offset: 0 };
+    validator.item(MAX_DEPTH).map_err(|what| CodecError(what.into()))?;
+    Ok((decode(&bytes[..validator.offset])?, validator.offset))
 }
 
 /// Checks without allocating that the bytes are exactly one complete item, nested at most `max_depth` deep, in the forms that [`encode`]
@@ -60,20 +60,20 @@ pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Cod
 /// # Errors
 /// Describes the first violation and its offset.
 pub fn check(bytes: &[u8], max_depth: usize) -> Result<(), CodecError> {
-    let mut walk = Walk { bytes, place: 0 };
-    let walked = walk.item(max_depth).and_then(|()| match walk.left() {
+    let mut validator = Validator { bytes, offset: 0 };
+    let result = validator.item(max_depth).and_then(|()| match validator.remaining() {
         0 => Ok(()),
         _ => Err("bytes after the end of the item"),
     });
-    walked.map_err(|what| CodecError(format!("{what}, at byte {} of {}", walk.place, bytes.len())))
+    result.map_err(|what| CodecError(format!("{what}, at byte {} of {}", validator.offset, bytes.len())))
 }
 
-struct Walk<'a> {
+struct Validator<'a> {
     bytes: &'a [u8],
-    place: usize,
+    offset: usize,
 }
 
-impl Walk<'_> {
+impl Validator<'_> {
     fn item(&mut self, depth_left: usize) -> Result<(), &'static str> {
         if depth_left == 0 {
             return Err("items are nested too deeply");
@@ -97,7 +97,7 @@ impl Walk<'_> {
 
     fn items(&mut self, count: u64, depth_left: usize) -> Result<(), &'static str> {
         // Every item takes at least one byte, so a larger count is invalid.
-        if count > self.left() {
+        if count > self.remaining() {
             return Err("more items declared than there are bytes");
         }
         for _ in 0..count {
@@ -121,21 +121,21 @@ impl Walk<'_> {
     }
 
     fn skip(&mut self, length: u64) -> Result<(), &'static str> {
-        if length > self.left() {
+        if length > self.remaining() {
             return Err("an item longer than the remaining bytes");
         }
-        self.place += length as usize;
+        self.offset += length as usize;
         Ok(())
     }
 
     fn byte(&mut self) -> Result<u8, &'static str> {
-        let byte = *self.bytes.get(self.place).ok_or("ends too early")?;
-        self.place += 1;
+        let byte = *self.bytes.get(self.offset).ok_or("ends too early")?;
+        self.offset += 1;
         Ok(byte)
     }
 
-    fn left(&self) -> u64 {
-        (self.bytes.len() - self.place) as u64
+    fn remaining(&self) -> u64 {
+        (self.bytes.len() - self.offset) as u64
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
     use keyval_types::{Epoch, MeshId, NodeId, RangeId, Term, Timing};
 
     #[test]
-    fn a_mesh_id_of_all_its_bits_survives() {
+    fn a_128_bit_mesh_id_round_trips() {
         let id = MeshId(u128::MAX - 1);
         assert_eq!(decode::<MeshId>(&encode(&id)), Ok(id));
         assert_eq!(serde_json::from_str::<MeshId>(&serde_json::to_string(&id).unwrap()).unwrap(), id);
@@ -167,7 +167,7 @@ mod tests {
 
     /// The mesh-wide settings in their oldest on-disk format. Newer fields follow these.
     #[derive(serde::Serialize)]
-    struct Earlier {
+    struct OldSettings {
         ranges: u16,
         timing: Timing,
         factor: u8,
@@ -187,7 +187,7 @@ mod tests {
         let expected = MeshSettings { give_up: GiveUp::Never, voters: 3, ..MeshSettings::default() };
         let MeshSettings { ranges, timing, factor, min_copies, mode, on_total_loss, .. } = expected;
         let MeshSettings { give_up, repair_after, voters, node_expiry, .. } = expected;
-        let earlier = Earlier {
+        let old = OldSettings {
             ranges,
             timing,
             factor,
@@ -199,7 +199,7 @@ mod tests {
             voters,
             node_expiry,
         };
-        assert_eq!(decode::<MeshSettings>(&encode(&earlier)), Ok(expected));
+        assert_eq!(decode::<MeshSettings>(&encode(&old)), Ok(expected));
     }
 
     #[test]
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn declared_lengths_are_believed_only_where_the_bytes_are_there() {
+    fn declared_lengths_beyond_the_input_are_refused() {
         // Bytes, text, an array and a map that each declare 2^64 - 1.
         for first in [0x5b, 0x7b, 0x9b, 0xbb] {
             let bytes = [vec![first], vec![0xff; 8]].concat();
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_big_value_is_not_copied_into_more_than_itself() {
+    fn a_large_value_has_little_encoding_overhead() {
         let value = Bytes::from(vec![7; 1 << 20]);
         let request =
             Request { range: RangeId(3), words: vec!["SET".into(), "k".into(), value].into(), write: true, session: 0 };
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_survive() {
+    fn messages_round_trip() {
         let beacon = Beacon {
             term: Term(3),
             commander: None,
@@ -279,37 +279,37 @@ mod tests {
             wall_ms: Some(u64::MAX),
             skewed_clocks: vec![(NodeId(2), i64::MIN)],
         };
-        survives(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(Beacon {
+        assert_round_trip(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(Beacon {
             progress: Some(Progress { done: 1, left: 2, bytes: u64::MAX, rate: 3, remaining_s: None }),
             ..beacon.clone()
         })));
-        survives(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(beacon)));
-        survives(PeerMessage::Relay(RelayMessage::Carried {
+        assert_round_trip(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(beacon)));
+        assert_round_trip(PeerMessage::Relay(RelayMessage::Carried {
             id: u64::MAX,
             from: 0,
             outcomes: vec![Outcome::Replied(Reply::Map(vec![(Reply::ok(), Reply::Double(1.5))])), Outcome::Uncertain],
         }));
-        survives(OwnershipMessage::Ordered { id: 1, result: Err("no".into()) });
-        survives(JoinAnswer::Admitted { mesh: MeshId(u128::MAX), settings: MeshSettings::default() });
-        survives(Command::Configure { key: "a".into(), value: "b".into() });
-        survives(Save {
+        assert_round_trip(OwnershipMessage::Ordered { id: 1, result: Err("no".into()) });
+        assert_round_trip(JoinAnswer::Admitted { mesh: MeshId(u128::MAX), settings: MeshSettings::default() });
+        assert_round_trip(Command::Configure { key: "a".into(), value: "b".into() });
+        assert_round_trip(Save {
             number: 4,
             entries: vec![Entry { index: 1, term: Term(1), payload: Payload::Command(vec![1, 2, 3]) }],
             ..Save::default()
         });
         let settings = MeshSettings { give_up: GiveUp::After(Duration::from_millis(2500)), ..MeshSettings::default() };
-        survives(settings);
+        assert_round_trip(settings);
     }
 
-    fn survives<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T) {
+    fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T) {
         assert_eq!(decode::<T>(&encode(&value)).as_ref(), Ok(&value));
     }
 
     // Any input must give an error or a value that survives another round trip.
-    fn stands<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
+    fn assert_error_or_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
         if let Ok(value) = decode::<T>(bytes) {
             let again = encode(&value);
-            let value = decode::<T>(&again).expect("what was encoded here is decoded here");
+            let value = decode::<T>(&again).expect("the encoder's output decodes");
             assert_eq!(encode(&value), again);
         }
     }
@@ -334,23 +334,23 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_an_error_or_a_value(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            stands::<PeerMessage>(&bytes);
-            stands::<Greeting>(&bytes);
-            stands::<Answer>(&bytes);
-            stands::<Save>(&bytes);
-            stands::<Reply>(&bytes);
-            stands::<Vec<Option<f64>>>(&bytes);
+            assert_error_or_round_trip::<PeerMessage>(&bytes);
+            assert_error_or_round_trip::<Greeting>(&bytes);
+            assert_error_or_round_trip::<Answer>(&bytes);
+            assert_error_or_round_trip::<Save>(&bytes);
+            assert_error_or_round_trip::<Reply>(&bytes);
+            assert_error_or_round_trip::<Vec<Option<f64>>>(&bytes);
         }
 
         // A damaged real message gets deeper into the decoder than random bytes do.
         #[test]
-        fn damaged_messages_are_an_error_or_a_value(place in 0usize..200, byte in any::<u8>(), cut in 0usize..200) {
+        fn damaged_messages_are_an_error_or_a_value(offset in 0usize..200, byte in any::<u8>(), cut in 0usize..200) {
             let mut bytes = encode(&PeerMessage::Election(election_message()));
-            let place = place % bytes.len();
-            bytes[place] = byte;
-            stands::<PeerMessage>(&bytes);
+            let offset = offset % bytes.len();
+            bytes[offset] = byte;
+            assert_error_or_round_trip::<PeerMessage>(&bytes);
             bytes.truncate(cut);
-            stands::<PeerMessage>(&bytes);
+            assert_error_or_round_trip::<PeerMessage>(&bytes);
         }
 
         #[test]
@@ -369,14 +369,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_that_many_share_is_written_once_and_read_with_each() {
+    fn a_cause_shared_by_many_changes_is_encoded_once() {
         let lost = Cause::Lost { node: NodeId(7), evidence: "no beacon for 512 ms; probe 9 unanswered".into() };
         let command = |ranges: u16| {
             let cause = |range| if range == 1 { Cause::CalledOff } else { lost.clone() };
             Command::SetChains((0..ranges).map(|range| change(range, cause(range))).collect())
         };
         let bytes = encode(&command(20));
-        assert_eq!(decode::<Command>(&bytes).expect("it is one"), command(20));
+        assert_eq!(decode::<Command>(&bytes).expect("a valid encoding"), command(20));
         assert!(bytes.len() < encode(&command(1)).len() + 20 * 10, "{} bytes", bytes.len());
     }
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec::{self, CodecError};
-use super::shorthand;
+use super::fast_path;
 use keyval_messages::joining::JoinMessage;
 use keyval_messages::peer::{Lane, PeerMessage, PeerRefusal};
 
@@ -118,9 +118,9 @@ impl Frames {
 }
 
 /// A writer that reserves spare capacity along with a large value. Otherwise the next byte would reallocate the buffer and copy the value.
-struct Roomy<'a>(&'a mut BytesMut);
+struct ReservingWriter<'a>(&'a mut BytesMut);
 
-impl Write for Roomy<'_> {
+impl Write for ReservingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if bytes.len() >= LARGE {
             self.0.reserve(bytes.len() + LARGE);
@@ -139,10 +139,10 @@ impl Write for Roomy<'_> {
 /// # Errors
 /// If the frame would be longer than `limit`. The buffer is then unchanged.
 pub fn push<T: Serialize>(value: &T, limit: usize, buffer: &mut BytesMut) -> Result<(), FrameError> {
-    push_by(limit, buffer, |buffer| codec::encode_into(value, Roomy(buffer)))
+    push_with(limit, buffer, |buffer| codec::encode_into(value, ReservingWriter(buffer)))
 }
 
-fn push_by(limit: usize, buffer: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) -> Result<(), FrameError> {
+fn push_with(limit: usize, buffer: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) -> Result<(), FrameError> {
     let start = buffer.len();
     buffer.put_u32(0);
     write(buffer);
@@ -160,9 +160,9 @@ fn push_by(limit: usize, buffer: &mut BytesMut, write: impl FnOnce(&mut BytesMut
 /// # Errors
 /// When it is longer than its lane allows.
 pub fn push_message(message: &PeerMessage, buffer: &mut BytesMut) -> Result<(), FrameError> {
-    push_by(limit(message.lane()), buffer, |buffer| {
-        if !shorthand::write(message, buffer) {
-            codec::encode_into(message, Roomy(buffer));
+    push_with(limit(message.lane()), buffer, |buffer| {
+        if !fast_path::write(message, buffer) {
+            codec::encode_into(message, ReservingWriter(buffer));
         }
     })
 }
@@ -172,9 +172,9 @@ pub fn push_message(message: &PeerMessage, buffer: &mut BytesMut) -> Result<(), 
 /// # Errors
 /// If the frame is not a message, or belongs on another lane. On the wrong lane it could overtake a message that it must follow.
 pub fn message(frame: &Bytes, lane: Lane) -> Result<PeerMessage, FrameError> {
-    let message = shorthand::read(frame).map_or_else(|| codec::decode(frame), Ok)?;
-    let said = message.lane();
-    if said == lane { Ok(message) } else { Err(FrameError::WrongLane { said, lane }) }
+    let message = fast_path::read(frame).map_or_else(|| codec::decode(frame), Ok)?;
+    let expected = message.lane();
+    if expected == lane { Ok(message) } else { Err(FrameError::WrongLane { said: expected, lane }) }
 }
 
 /// Decodes a frame from a node that has no mesh yet, which may only send join messages.
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_large_value_does_not_have_the_buffer_grow() {
+    fn bytes_after_a_large_value_do_not_reallocate_the_buffer() {
         let words = vec![Bytes::from(vec![7; 1 << 20]), Bytes::from_static(b"after it")];
         let (mut buffer, request) =
             (BytesMut::new(), Request { range: RangeId(1), words: words.into(), write: true, session: 0 });
@@ -216,20 +216,20 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_out_as_they_went_in_however_they_are_cut() {
+    fn frames_are_reassembled_byte_by_byte() {
         let mut sent = BytesMut::new();
         for _ in 0..3 {
             push_message(&probe(), &mut sent).unwrap();
         }
-        let (mut buffer, mut heard) = (BytesMut::new(), 0);
+        let (mut buffer, mut received) = (BytesMut::new(), 0);
         for byte in sent {
             buffer.put_u8(byte);
             while let Some(frame) = Frames::of(Lane::Control).next(&mut buffer).unwrap() {
                 assert_eq!(message(&frame, Lane::Control), Ok(probe()));
-                heard += 1;
+                received += 1;
             }
         }
-        assert_eq!((heard, buffer.len()), (3, 0));
+        assert_eq!((received, buffer.len()), (3, 0));
     }
 
     #[test]
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_of_much_takes_no_memory() {
+    fn a_large_declared_length_allocates_nothing() {
         let mut buffer = BytesMut::from(&(DATA_LIMIT as u32).to_be_bytes()[..]);
         assert_eq!(Frames::of(Lane::Data).next(&mut buffer), Ok(None));
         assert!(buffer.capacity() < 1024, "{}", buffer.capacity());
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_not_sent_and_leaves_no_trace() {
+    fn an_oversized_value_leaves_the_buffer_unchanged() {
         let mut buffer = BytesMut::from(&b"before"[..]);
         assert!(matches!(push(&vec![1u64; 100], 50, &mut buffer), Err(FrameError::TooLong { .. })));
         assert_eq!(&buffer[..], b"before");
@@ -283,7 +283,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_cut_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_are_framed_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let mut buffer = BytesMut::from(&bytes[..]);
             while let Ok(Some(frame)) = Frames::new(100).next(&mut buffer) {
                 prop_assert!(!frame.is_empty() && frame.len() <= 100);

@@ -7,6 +7,6 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod codec;
+mod fast_path;
 pub mod frame;
 pub mod handshake;
-mod shorthand;

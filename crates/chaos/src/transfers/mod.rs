@@ -16,7 +16,7 @@ use keyval_types::{SLOTS, Slot};
 
 use self::teller::Teller;
 pub use self::verdict::Verdict;
-use crate::workload::{LAST, Load, try_until};
+use crate::workload::{FINAL_PHASE_TIMEOUT, Load, try_until};
 
 /// At most 16, the fewest ranges that a mesh can have.
 const ACCOUNTS: usize = 8;
@@ -105,7 +105,7 @@ impl Transfers {
         let bank =
             Arc::new(Bank { addresses, options, accounts, is_closed: OnceLock::new(), audited: Mutex::default() });
         let (mut auditor, mut opened) = (Teller::new(&bank, clients), Ok(()));
-        try_until(Instant::now() + LAST, || {
+        try_until(Instant::now() + FINAL_PHASE_TIMEOUT, || {
             opened = auditor.open_accounts(load.ttl);
             opened.is_ok()
         });
@@ -133,11 +133,11 @@ impl Transfers {
             ..History::default()
         };
         let mut teller = Teller::new(&self.bank, 0);
-        try_until(Instant::now() + LAST, || {
+        try_until(Instant::now() + FINAL_PHASE_TIMEOUT, || {
             history.accounts = teller.read_accounts();
             history.accounts.is_some()
         });
-        let deadline = Instant::now() + LAST;
+        let deadline = Instant::now() + FINAL_PHASE_TIMEOUT;
         let locked = self.bank.accounts.iter().filter(|account| !try_until(deadline, || teller.delete(account)));
         history.locked = locked.cloned().collect();
         Verdict::of(&history)

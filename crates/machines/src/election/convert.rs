@@ -14,75 +14,75 @@ use keyval_types::{NodeId, Term};
 use keyval_wire::codec;
 
 pub(super) fn message_in(from: NodeId, to: NodeId, message: ElectionMessage) -> lib::Message {
-    let mut heard = lib::Message::default();
-    heard.set_msg_type(kind_in(message.kind));
-    heard.from = from.0;
-    heard.to = to.0;
-    heard.term = message.term.0;
-    heard.log_term = message.log_term;
-    heard.index = message.index;
-    heard.set_entries(message.entries.into_iter().map(entry_in).collect::<Vec<_>>().into());
-    heard.commit = message.commit;
-    heard.commit_term = message.commit_term;
-    heard.reject = message.reject;
-    heard.reject_hint = message.reject_hint;
-    heard.context = message.context.into();
-    heard.priority = message.priority;
+    let mut converted = lib::Message::default();
+    converted.set_msg_type(kind_in(message.kind));
+    converted.from = from.0;
+    converted.to = to.0;
+    converted.term = message.term.0;
+    converted.log_term = message.log_term;
+    converted.index = message.index;
+    converted.set_entries(message.entries.into_iter().map(entry_in).collect::<Vec<_>>().into());
+    converted.commit = message.commit;
+    converted.commit_term = message.commit_term;
+    converted.reject = message.reject;
+    converted.reject_hint = message.reject_hint;
+    converted.context = message.context.into();
+    converted.priority = message.priority;
     if let Some(snapshot) = message.snapshot {
-        heard.set_snapshot(snapshot_in(*snapshot));
+        converted.set_snapshot(snapshot_in(*snapshot));
     }
-    heard
+    converted
 }
 
 /// Converts an outgoing message and returns it with its recipient. Returns `None` for kinds that are never sent to a peer.
-pub(super) fn message_out(mut said: lib::Message) -> Option<(NodeId, ElectionMessage)> {
-    let kind = kind_out(said.get_msg_type())?;
-    let snapshot = (kind == MessageKind::Snapshot).then(|| Box::new(snapshot_out(&said.take_snapshot())));
+pub(super) fn message_out(mut outgoing: lib::Message) -> Option<(NodeId, ElectionMessage)> {
+    let kind = kind_out(outgoing.get_msg_type())?;
+    let snapshot = (kind == MessageKind::Snapshot).then(|| Box::new(snapshot_out(&outgoing.take_snapshot())));
     let message = ElectionMessage {
         kind,
-        term: Term(said.term),
-        log_term: said.log_term,
-        index: said.index,
-        entries: said.take_entries().into_iter().map(|entry| entry_out(&entry)).collect(),
-        commit: said.commit,
-        commit_term: said.commit_term,
+        term: Term(outgoing.term),
+        log_term: outgoing.log_term,
+        index: outgoing.index,
+        entries: outgoing.take_entries().into_iter().map(|entry| entry_out(&entry)).collect(),
+        commit: outgoing.commit,
+        commit_term: outgoing.commit_term,
         snapshot,
-        reject: said.reject,
-        reject_hint: said.reject_hint,
-        context: said.context.to_vec(),
-        priority: said.priority,
+        reject: outgoing.reject,
+        reject_hint: outgoing.reject_hint,
+        context: outgoing.context.to_vec(),
+        priority: outgoing.priority,
     };
-    Some((NodeId(said.to), message))
+    Some((NodeId(outgoing.to), message))
 }
 
 pub(super) fn entry_in(entry: Entry) -> lib::Entry {
-    let mut kept = lib::Entry { index: entry.index, term: entry.term.0, ..Default::default() };
+    let mut raft_entry = lib::Entry { index: entry.index, term: entry.term.0, ..Default::default() };
     match entry.payload {
         Payload::Empty => {}
-        Payload::Command(data) => kept.data = data.into(),
+        Payload::Command(data) => raft_entry.data = data.into(),
         Payload::Seats(change) => {
-            kept.set_entry_type(lib::EntryType::EntryConfChangeV2);
-            kept.context = change_bytes(&change).into();
+            raft_entry.set_entry_type(lib::EntryType::EntryConfChangeV2);
+            raft_entry.context = change_bytes(&change).into();
         }
     }
-    kept
+    raft_entry
 }
 
-pub(super) fn entry_out(kept: &lib::Entry) -> Entry {
-    let payload = match kept.get_entry_type() {
-        lib::EntryType::EntryNormal if kept.data.is_empty() => Payload::Empty,
-        lib::EntryType::EntryNormal => Payload::Command(kept.data.to_vec()),
-        _ => Payload::Seats(change_of(kept)),
+pub(super) fn entry_out(raft_entry: &lib::Entry) -> Entry {
+    let payload = match raft_entry.get_entry_type() {
+        lib::EntryType::EntryNormal if raft_entry.data.is_empty() => Payload::Empty,
+        lib::EntryType::EntryNormal => Payload::Command(raft_entry.data.to_vec()),
+        _ => Payload::Seats(change_of(raft_entry)),
     };
-    Entry { index: kept.index, term: Term(kept.term), payload }
+    Entry { index: raft_entry.index, term: Term(raft_entry.term), payload }
 }
 
 /// The membership change in an entry. raft-rs leaves a joint configuration by proposing an empty entry, which maps to the default change.
-pub(super) fn change_of(kept: &lib::Entry) -> SeatsChange {
-    if kept.context.is_empty() {
+pub(super) fn change_of(raft_entry: &lib::Entry) -> SeatsChange {
+    if raft_entry.context.is_empty() {
         return SeatsChange::default();
     }
-    codec::decode(&kept.context).expect("written by change_bytes, in this process")
+    codec::decode(&raft_entry.context).expect("written by change_bytes, in this process")
 }
 
 /// Encodes a membership change for the `context` of its entry.
@@ -136,22 +136,22 @@ pub(super) fn seats_out(state: &lib::ConfState) -> Seats {
 }
 
 pub(super) fn snapshot_in(snapshot: Snapshot) -> lib::Snapshot {
-    let mut taken = lib::Snapshot::default();
-    let about = taken.mut_metadata();
-    about.index = snapshot.index;
-    about.term = snapshot.term.0;
-    about.set_conf_state(seats_in(&snapshot.seats));
-    taken.data = snapshot.data.into();
-    taken
+    let mut raft_snapshot = lib::Snapshot::default();
+    let metadata = raft_snapshot.mut_metadata();
+    metadata.index = snapshot.index;
+    metadata.term = snapshot.term.0;
+    metadata.set_conf_state(seats_in(&snapshot.seats));
+    raft_snapshot.data = snapshot.data.into();
+    raft_snapshot
 }
 
-pub(super) fn snapshot_out(taken: &lib::Snapshot) -> Snapshot {
-    let about = taken.get_metadata();
+pub(super) fn snapshot_out(raft_snapshot: &lib::Snapshot) -> Snapshot {
+    let metadata = raft_snapshot.get_metadata();
     Snapshot {
-        index: about.index,
-        term: Term(about.term),
-        seats: seats_out(about.get_conf_state()),
-        data: taken.data.to_vec(),
+        index: metadata.index,
+        term: Term(metadata.term),
+        seats: seats_out(metadata.get_conf_state()),
+        data: raft_snapshot.data.to_vec(),
     }
 }
 
@@ -217,20 +217,20 @@ mod tests {
 
     /// raft-rs leaves a joint configuration by proposing an empty entry, which must convert to the empty change.
     #[test]
-    fn leaving_joint_mode_is_an_empty_record() {
+    fn leaving_a_joint_configuration_is_an_empty_entry() {
         let mut proposed_by_the_library = lib::Entry::default();
         proposed_by_the_library.set_entry_type(lib::EntryType::EntryConfChangeV2);
         let ours = entry_out(&proposed_by_the_library);
         assert_eq!(ours.payload, Payload::Seats(SeatsChange::default()));
         // The entry also survives encoding and the conversion back.
-        let carried: Entry = codec::decode(&codec::encode(&ours)).unwrap();
-        let back = entry_in(carried);
+        let decoded: Entry = codec::decode(&codec::encode(&ours)).unwrap();
+        let back = entry_in(decoded);
         assert_eq!(back.get_entry_type(), lib::EntryType::EntryConfChangeV2);
         assert!(change_in(&change_of(&back)).leave_joint());
     }
 
     #[test]
-    fn records_and_messages_survive_the_way_through_the_library() {
+    fn messages_and_snapshots_round_trip_through_raft_rs() {
         let change = SeatsChange { voters: vec![NodeId(7)], learners: vec![NodeId(3)], ..Default::default() };
         let entries = vec![
             Entry { index: 4, term: Term(2), payload: Payload::Empty },

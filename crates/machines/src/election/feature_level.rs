@@ -36,7 +36,7 @@ impl Election {
     /// Ends the process if the level is too high for this build.
     pub(super) fn end_unless_supported(&mut self, level: FeatureLevel) {
         if let Err(reason) = check_supported(level, self.supported_level) {
-            self.end(reason);
+            self.exit(reason);
         }
     }
 }

@@ -25,20 +25,20 @@
 //! Other machines decide what commands do (`dictionary`), which are proposed (`ownership`), and which peers are reachable (`heartbeat`).
 
 mod candidacy;
-mod carry;
-mod check;
 mod convert;
 mod feature_level;
+mod leader;
+mod logging;
+mod membership;
 mod observations;
-mod quiet;
+mod read_index;
+mod ready;
 mod recovery;
-mod reign;
-mod rounds;
-mod seats;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod timer;
+mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,12 +55,12 @@ use keyval_messages::ownership::{Applied, Command, Role};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 use keyval_wire::codec;
 
-use carry::Desk;
-use check::{Fault, Known};
+use leader::LeaderState;
 use observations::Observer;
-use reign::Reign;
-use storage::Mirror;
-use timer::{Patience, TICKS};
+use ready::PendingWrites;
+use storage::RaftStorage;
+use timer::{ElectionTimer, TICKS};
+use validate::{LocalState, Rejection};
 
 /// The consensus state of this node. It is published whole on every change, so the data plane reads it without asking this machine.
 #[derive(Clone, Debug, PartialEq)]
@@ -235,7 +235,7 @@ pub fn founding(dictionary: &Dictionary) -> Save {
 }
 
 /// Creates the raft-rs node on top of the recovered state.
-fn library(config: &Config, mirror: Mirror) -> RawNode<Mirror> {
+fn new_raft_node(config: &Config, storage: RaftStorage) -> RawNode<RaftStorage> {
     let config = raft::Config {
         id: config.me.0,
         election_tick: TICKS as usize,
@@ -243,7 +243,7 @@ fn library(config: &Config, mirror: Mirror) -> RawNode<Mirror> {
         // So high that the election timer of raft-rs never fires. `ElectionTimer` replaces it.
         min_election_tick: 1_000_000,
         max_election_tick: 1_000_001,
-        applied: mirror.applied().index,
+        applied: storage.applied().index,
         max_size_per_msg: 256 << 10,
         max_uncommitted_size: 8 << 20,
         max_inflight_msgs: 64,
@@ -252,20 +252,20 @@ fn library(config: &Config, mirror: Mirror) -> RawNode<Mirror> {
         read_only_option: ReadOnlyOption::Safe,
         ..raft::Config::default()
     };
-    RawNode::new(&config, mirror, &quiet::logger()).expect("a sound configuration")
+    RawNode::new(&config, storage, &logging::logger()).expect("the Raft configuration is valid")
 }
 
 /// The consensus machine of one node.
 pub struct Election {
     config: Config,
     /// The raft-rs state machine, which owns the in-memory log.
-    node: RawNode<Mirror>,
+    node: RawNode<RaftStorage>,
     /// The journal writes in flight, and the messages that wait for them.
-    desk: Desk,
+    writes: PendingWrites,
     /// Decides when this node campaigns.
-    patience: Patience,
+    timer: ElectionTimer,
     /// Present while this node is the Raft leader.
-    reign: Option<Reign>,
+    leader_state: Option<LeaderState>,
     /// The id of the last ReadIndex round of an earlier term, so that ids are never reused.
     last_round: u64,
     /// The instant up to which elapsed time has been converted into ticks for raft-rs.
@@ -273,24 +273,24 @@ pub struct Election {
     /// The deadline after the last step. A step that comes much later shows that the process was suspended.
     due: Option<Instant>,
     /// The last commander that this node knew.
-    followed: Option<NodeId>,
+    last_leader: Option<NodeId>,
     /// The last term in which this node had a commander.
-    led_term: u64,
+    last_leader_term: u64,
     /// Since when this node has known no commander.
-    unled_since: Option<Instant>,
+    leaderless_since: Option<Instant>,
     /// On a witness: how many vote requests it has refused for an outdated log since it last had a commander.
-    outdated: u32,
+    outdated_candidates: u32,
     /// For each candidate that has requested a pre-vote since the commander last changed: the term that it campaigns for, and this node's
     /// priority at the time.
-    first_words: BTreeMap<NodeId, (Term, i64)>,
+    pre_vote_priorities: BTreeMap<NodeId, (Term, i64)>,
     /// The state that was last published.
     published: Option<Arc<Published>>,
     /// Why the process must exit. Once this is set, all inputs are ignored.
-    ended: Option<String>,
+    exit_reason: Option<String>,
     /// Whether the exit is due to removal from the roster, which is not an error for a node that asked to leave.
     removed: bool,
     /// Whether `Effect::End` or `Effect::Removed` has been emitted.
-    end_said: bool,
+    exit_reported: bool,
     /// The highest feature level that this build supports.
     supported_level: FeatureLevel,
     /// The highest feature level of each peer, as learned from handshakes.
@@ -306,24 +306,24 @@ impl Machine for Election {
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.observer.now = now;
         let now = now.instant;
-        if self.ended.is_none() {
-            self.pass_time(now, effects);
-            self.hear(now, input, effects);
+        if self.exit_reason.is_none() {
+            self.advance_clock(now, effects);
+            self.handle_input(now, input, effects);
         }
-        if self.ended.is_none() {
+        if self.exit_reason.is_none() {
             // Persist and apply the results of the input first, so that the timers act on current state.
-            self.settle(now, effects);
+            self.drain_ready(now, effects);
             self.send_observations(effects);
-            self.act(now, effects);
-            self.settle(now, effects);
+            self.run_timers(now, effects);
+            self.drain_ready(now, effects);
             self.publish(effects);
             self.publish_history(effects);
             self.leave_if_removed(now);
         }
         self.due = self.next_deadline();
-        if let Some(reason) = self.ended.as_ref().filter(|_| !self.end_said) {
+        if let Some(reason) = self.exit_reason.as_ref().filter(|_| !self.exit_reported) {
             effects.push(if self.removed { Effect::Removed(reason.clone()) } else { Effect::End(reason.clone()) });
-            self.end_said = true;
+            self.exit_reported = true;
         }
     }
 
@@ -338,33 +338,33 @@ impl Election {
     /// # Panics
     /// If `config.me` is 0, which raft-rs reserves for "no node".
     pub fn new(config: Config, recovered: Recovered, now: Now) -> Self {
-        let (mirror, ended) = match Mirror::new(recovered) {
-            Ok(mirror) => (mirror, None),
+        let (storage, exit_reason) = match RaftStorage::new(recovered) {
+            Ok(storage) => (storage, None),
             Err(reason) => {
-                let nothing = Mirror::new(Recovered::default()).expect("nothing contradicts itself");
-                (nothing, Some(format!("the journal of this node: {reason}")))
+                let empty = RaftStorage::new(Recovered::default()).expect("an empty journal is consistent");
+                (empty, Some(format!("the journal of this node: {reason}")))
             }
         };
-        let (term, commit) = mirror.initial();
-        let node = library(&config, mirror);
+        let (term, commit) = storage.recovered_term_and_commit();
+        let node = new_raft_node(&config, storage);
         Self {
-            desk: Desk::new(term, commit),
-            patience: Patience::new(config.seed),
+            writes: PendingWrites::new(term, commit),
+            timer: ElectionTimer::new(config.seed),
             config,
             node,
-            reign: None,
+            leader_state: None,
             last_round: 0,
             clock: now.instant,
             due: Some(now.instant),
-            followed: None,
-            led_term: 0,
-            unled_since: Some(now.instant),
-            outdated: 0,
-            first_words: BTreeMap::new(),
+            last_leader: None,
+            last_leader_term: 0,
+            leaderless_since: Some(now.instant),
+            outdated_candidates: 0,
+            pre_vote_priorities: BTreeMap::new(),
             published: None,
-            ended,
+            exit_reason,
             removed: false,
-            end_said: false,
+            exit_reported: false,
             supported_level: FeatureLevel::HIGHEST,
             reported_levels: ReportedLevels::default(),
             observer: Observer::default(),
@@ -380,12 +380,12 @@ impl Election {
         self.config.me
     }
 
-    fn mirror(&self) -> &Mirror {
+    fn storage(&self) -> &RaftStorage {
         self.node.store()
     }
 
     fn dictionary(&self) -> Option<&Arc<Dictionary>> {
-        self.mirror().dictionary()
+        self.storage().dictionary()
     }
 
     fn timing(&self) -> Timing {
@@ -400,7 +400,7 @@ impl Election {
         self.dictionary().map_or(Version(0), |dictionary| dictionary.version)
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
@@ -409,12 +409,12 @@ impl Election {
     }
 
     /// Whether this node is the leader and has applied an entry of its own term, and hence everything committed in earlier terms.
-    fn commands(&self) -> bool {
-        self.leads() && self.mirror().applied().term == self.node.raft.term
+    fn is_commanding(&self) -> bool {
+        self.is_leader() && self.storage().applied().term == self.node.raft.term
     }
 
     fn is_sole_voter(&self) -> bool {
-        let seats = self.mirror().seats();
+        let seats = self.storage().seats();
         seats.voters == [self.me()] && seats.outgoing.is_empty()
     }
 
@@ -433,18 +433,18 @@ impl Election {
         effects.push(Effect::Note(event));
     }
 
-    fn end(&mut self, reason: String) {
-        if self.ended.is_none() {
-            self.ended = Some(reason);
+    fn exit(&mut self, reason: String) {
+        if self.exit_reason.is_none() {
+            self.exit_reason = Some(reason);
         }
     }
 
-    fn hear(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
+    fn handle_input(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
         match input {
             Input::Timer => {}
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::Persisted(number) => self.on_persisted(now, number, effects),
-            Input::DiskFailed(reason) => self.end(format!(
+            Input::DiskFailed(reason) => self.exit(format!(
                 "a write to the journal failed, and nothing that depends on it has left this node: {reason}. Check \
                  the disk of the data directory, then restart"
             )),
@@ -452,9 +452,9 @@ impl Election {
             Input::Confirm { ask } => self.on_confirm(ask, effects),
             Input::StepDown { to } => self.on_step_down(now, to, effects),
             Input::TakeOver(version) => self.take_over(now, version, effects),
-            Input::Hears(nodes) => self.patience.set_hears(nodes),
+            Input::Hears(nodes) => self.timer.set_reachable(nodes),
             Input::PortClosed(node) => self.on_port_closed(node),
-            Input::TimeOut => self.stand(effects),
+            Input::TimeOut => self.campaign(effects),
             Input::PeerLevel { node, incarnation, level } => self.on_peer_level(node, incarnation, level),
             Input::Observe(event) => self.observe(&event),
             Input::Observed { from, observations } => self.on_observed(from, observations),
@@ -462,29 +462,29 @@ impl Election {
     }
 
     fn on_peer(&mut self, now: Instant, from: NodeId, message: ElectionMessage) {
-        if self.desk.is_deaf() || self.is_refused(from, &message) {
+        if self.writes.is_saving_snapshot() || self.is_refused(from, &message) {
             return;
         }
         match self.check(from, &message) {
             Ok(()) => {}
-            Err(Fault::Fatal(reason)) => return self.end(reason),
-            Err(Fault::Refused(why)) => {
+            Err(Rejection::Fatal(reason)) => return self.exit(reason),
+            Err(Rejection::Refused(why)) => {
                 tracing::debug!(?from, kind = ?message.kind, why, "refused a message");
                 return;
             }
         }
-        let answers = matches!(message.kind, MessageKind::AppendResponse | MessageKind::HeartbeatResponse);
+        let is_response = matches!(message.kind, MessageKind::AppendResponse | MessageKind::HeartbeatResponse);
         let of_this_term = message.term.0 == self.node.raft.term;
-        let judged = self.insist(from, &message);
+        let is_vote_request = self.prepare_vote(from, &message);
         let message = convert::message_in(from, self.me(), message);
         if let Err(error) = self.node.raft.step(message) {
             tracing::debug!(?from, %error, "the Raft library refused a message");
         }
-        if judged {
-            self.prefer();
+        if is_vote_request {
+            self.reset_priority();
         }
-        if let Some(reign) = self.reign.as_mut().filter(|_| answers && of_this_term) {
-            reign.heard.insert(from, now);
+        if let Some(leader_state) = self.leader_state.as_mut().filter(|_| is_response && of_this_term) {
+            leader_state.last_response.insert(from, now);
         }
     }
 
@@ -501,35 +501,35 @@ impl Election {
         }
     }
 
-    fn check(&self, from: NodeId, message: &ElectionMessage) -> Result<(), Fault> {
+    fn check(&self, from: NodeId, message: &ElectionMessage) -> Result<(), Rejection> {
         let log = &self.node.raft.raft_log;
-        let term_at = |index| self.mirror().term_at(index);
-        let known = Known {
+        let term_at = |index| self.storage().term_at(index);
+        let local = LocalState {
             me: self.me(),
             term: self.node.raft.term,
             commander: self.node.raft.leader_id,
-            leads: self.leads(),
+            is_leader: self.is_leader(),
             committed: log.committed,
             last: log.last_index(),
             version: self.version(),
             term_at: &term_at,
         };
-        check::check(from, message, &known)
+        validate::check(from, message, &local)
     }
 
     /// Runs the leader's periodic duties, or handles an expired election timeout.
-    fn act(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if self.desk.is_deaf() {
+    fn run_timers(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        if self.writes.is_saving_snapshot() {
             return;
         }
-        if self.leads() {
-            return self.act_as_commander(now, effects);
+        if self.is_leader() {
+            return self.run_leader_duties(now, effects);
         }
-        if (self.node.raft.election_elapsed as u64) < self.limit() {
+        if (self.node.raft.election_elapsed as u64) < self.timeout_ticks() {
             return;
         }
         if self.node.raft.promotable() {
-            self.stand(effects);
+            self.campaign(effects);
         } else {
             self.forget_commander(effects);
         }
@@ -542,11 +542,11 @@ impl Election {
             return self.end_unless_supported(level);
         }
         self.attach_reported_levels();
-        let Some((dictionary, seats)) = self.agreed() else { return };
-        let stable = self.desk.term_is_stable();
-        let term = Term(self.desk.stable_term);
-        let commander = self.leader().filter(|_| stable);
-        let commanding = self.commands() && stable && !self.stands_in();
+        let Some((dictionary, seats)) = self.publishable_state() else { return };
+        let durable = self.writes.term_is_durable();
+        let term = Term(self.writes.durable_term);
+        let commander = self.leader().filter(|_| durable);
+        let commanding = self.is_commanding() && durable && !self.is_witness();
         let same = self.published.as_ref().is_some_and(|last| {
             Arc::ptr_eq(&last.dictionary, dictionary)
                 && (last.term, last.commander, last.commanding) == (term, commander, commanding)
@@ -558,28 +558,28 @@ impl Election {
             self.published = Some(Arc::clone(&published));
             effects.push(Effect::Publish(published));
         }
-        self.answer(effects);
+        self.reply_to_requests(effects);
     }
 
     /// The dictionary and membership that may be published. While a received snapshot is not durable yet, these are the previous ones.
-    fn agreed(&self) -> Option<(&Arc<Dictionary>, &Seats)> {
-        if self.desk.is_deaf() {
+    fn publishable_state(&self) -> Option<(&Arc<Dictionary>, &Seats)> {
+        if self.writes.is_saving_snapshot() {
             return self.published.as_ref().map(|published| (&published.dictionary, &published.seats));
         }
-        Some((self.dictionary()?, self.mirror().seats()))
+        Some((self.dictionary()?, self.storage().seats()))
     }
 
     /// Exits once this node has applied its own removal, unless the mesh still needs it. A leader stays until it is replaced. A voter stays
     /// until it loses its vote or has had no commander for two failure timeouts.
     fn leave_if_removed(&mut self, now: Instant) {
         let me = self.me();
-        if !self.is_gone() || self.leads() {
+        if !self.is_removed() || self.is_leader() {
             return;
         }
-        let silent = self.unled_since.is_some_and(|since| now.since(since) >= self.timing().failure_timeout * 2);
-        if !self.mirror().seats().votes(me) || silent {
+        let silent = self.leaderless_since.is_some_and(|since| now.since(since) >= self.timing().failure_timeout * 2);
+        if !self.storage().seats().votes(me) || silent {
             self.removed = true;
-            self.end(
+            self.exit(
                 "this node was removed from the roster and has stopped serving. Start it with an empty data \
                  directory to join as a new one"
                     .into(),
@@ -588,31 +588,32 @@ impl Election {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        if self.ended.is_some() {
+        if self.exit_reason.is_some() {
             return None;
         }
-        if self.desk.is_deaf() {
+        if self.writes.is_saving_snapshot() {
             return None;
         }
         let timing = self.timing();
-        let own = match &self.reign {
-            Some(reign) if self.leads() => Some(reign.deadline(&timing)),
+        let own = match &self.leader_state {
+            Some(leader_state) if self.is_leader() => Some(leader_state.deadline(&timing)),
             // A node that waits for the disk needs no timer: `Input::Persisted` triggers the next step.
-            _ => self.waits().then(|| {
-                let left = self.limit().saturating_sub(self.node.raft.election_elapsed as u64);
+            _ => self.needs_election_timer().then(|| {
+                let left = self.timeout_ticks().saturating_sub(self.node.raft.election_elapsed as u64);
                 self.clock + timer::span(left, &timing)
             }),
         };
-        let removal = self.unled_since.filter(|_| self.is_gone()).map(|since| since + timing.failure_timeout * 2);
-        [own, self.desk.deadline(), removal].into_iter().flatten().min()
+        let removal =
+            self.leaderless_since.filter(|_| self.is_removed()).map(|since| since + timing.failure_timeout * 2);
+        [own, self.writes.deadline(), removal].into_iter().flatten().min()
     }
 
     /// Whether an expired election timeout would make this node campaign or forget its commander.
-    fn waits(&self) -> bool {
-        if self.node.raft.promotable() { self.desk.is_settled() } else { self.leader().is_some() }
+    fn needs_election_timer(&self) -> bool {
+        if self.node.raft.promotable() { self.writes.is_drained() } else { self.leader().is_some() }
     }
 
-    fn is_gone(&self) -> bool {
+    fn is_removed(&self) -> bool {
         self.dictionary().is_some_and(|dictionary| dictionary.gone.contains_key(&self.me()))
     }
 }

@@ -75,7 +75,7 @@ impl Election {
 
     /// The event history as applied here.
     pub fn history(&self) -> &Arc<History> {
-        self.mirror().history()
+        self.storage().history()
     }
 
     pub(super) fn has_history(&self) -> bool {
@@ -103,12 +103,12 @@ impl Election {
     }
 
     fn leads_in(&self, term: u64) -> bool {
-        self.reign.as_ref().is_some_and(|reign| reign.term == term)
+        self.leader_state.as_ref().is_some_and(|leader_state| leader_state.term == term)
     }
 
     pub(super) fn on_observed(&mut self, from: NodeId, mut observations: Observations) {
         let is_member = self.dictionary().is_some_and(|dictionary| dictionary.member(from).is_some());
-        if self.leads() && self.has_history() && is_member && observations.observer == from {
+        if self.is_leader() && self.has_history() && is_member && observations.observer == from {
             observations.events.truncate(MAX_UNRECORDED);
             observations.events.iter_mut().for_each(|observation| history::shorten(&mut observation.event));
             self.observer.inbox.insert(from, (self.observer.now.instant, observations));
@@ -117,7 +117,7 @@ impl Election {
 
     /// Sends the unrecorded observations if one is new, the commander is, or the last attempt has timed out.
     pub(super) fn send_observations(&mut self, effects: &mut Vec<Effect>) {
-        if !self.leads() {
+        if !self.is_leader() {
             self.observer.inbox.clear();
         }
         self.forget_recorded();
@@ -145,8 +145,8 @@ impl Election {
 
     /// Runs at each heartbeat of the commander. It waits until the whole log is applied, so a stalled commander does not pile up entries.
     pub(super) fn propose_observations(&mut self) {
-        let is_idle = self.mirror().applied().index == self.node.raft.raft_log.last_index();
-        if self.observer.inbox.is_empty() || !is_idle || !self.commands() || self.stands_in() {
+        let is_idle = self.storage().applied().index == self.node.raft.raft_log.last_index();
+        if self.observer.inbox.is_empty() || !is_idle || !self.is_commanding() || self.is_witness() {
             return;
         }
         let data = codec::encode(&self.timed(None));

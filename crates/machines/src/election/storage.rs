@@ -17,30 +17,30 @@ use keyval_messages::election::{HardState, Recovered, Seats, Snapshot};
 use keyval_types::{NodeId, Term};
 
 /// A snapshot is taken once this many entries, or `SNAPSHOT_BYTES` of them, have been applied since the last one.
-const SNAPSHOT_RECORDS: u64 = 1_000;
+const SNAPSHOT_ENTRIES: u64 = 1_000;
 const SNAPSHOT_BYTES: usize = 1 << 20;
 /// At most this many entries before the snapshot, and at most `TAIL_BYTES` of them, stay in memory.
-const TAIL_RECORDS: usize = 256;
+const TAIL_ENTRIES: usize = 256;
 const TAIL_BYTES: usize = SNAPSHOT_BYTES / 2;
 
 /// The index and term of a log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct LogPosition {
     pub index: u64,
     pub term: u64,
 }
 
 /// The in-memory log, and the state that results from applying it.
 #[derive(Debug)]
-pub(super) struct Mirror {
+pub(super) struct RaftStorage {
     /// The hard state that was recovered at startup. raft-rs keeps the current one.
     hard: HardState,
     /// The position just before the first entry that is kept.
-    truncated: Place,
+    truncated: LogPosition,
     /// The log after `truncated`, without gaps.
     entries: Vec<lib::Entry>,
     /// The last applied entry. The next three fields hold the state as of this entry.
-    applied: Place,
+    applied: LogPosition,
     /// The voters and learners.
     seats: Seats,
     /// `None` until a new node has received its first snapshot.
@@ -53,17 +53,17 @@ pub(super) struct Mirror {
     bytes_since_snapshot: usize,
 }
 
-impl Mirror {
+impl RaftStorage {
     /// Builds the storage from the contents of a journal.
     ///
     /// # Errors
     /// If the journal is inconsistent or its snapshot cannot be decoded.
     pub(super) fn new(recovered: Recovered) -> std::result::Result<Self, String> {
-        let mut mirror = Self {
+        let mut storage = Self {
             hard: recovered.hard,
-            truncated: Place::default(),
+            truncated: LogPosition::default(),
             entries: Vec::new(),
-            applied: Place::default(),
+            applied: LogPosition::default(),
             seats: Seats::default(),
             dictionary: None,
             history: Arc::default(),
@@ -71,31 +71,31 @@ impl Mirror {
             bytes_since_snapshot: 0,
         };
         if let Some(snapshot) = recovered.snapshot {
-            mirror.begin_at(&snapshot)?;
+            storage.install_snapshot(&snapshot)?;
         }
-        for (place, entry) in recovered.entries.into_iter().enumerate() {
-            let expected = mirror.truncated.index + 1 + place as u64;
+        for (offset, entry) in recovered.entries.into_iter().enumerate() {
+            let expected = storage.truncated.index + 1 + offset as u64;
             if entry.index != expected {
                 return Err(format!("the log has record {} where {expected} should be", entry.index));
             }
-            mirror.entries.push(convert::entry_in(entry));
+            storage.entries.push(convert::entry_in(entry));
         }
-        if mirror.hard.commit > mirror.last().index {
+        if storage.hard.commit > storage.last().index {
             return Err(format!(
                 "record {} was committed, but the log ends at {}",
-                mirror.hard.commit,
-                mirror.last().index
+                storage.hard.commit,
+                storage.last().index
             ));
         }
-        if mirror.hard.term.0 < mirror.last().term {
+        if storage.hard.term.0 < storage.last().term {
             return Err(format!(
                 "the log reaches term {}, the vote only term {}",
-                mirror.last().term,
-                mirror.hard.term
+                storage.last().term,
+                storage.hard.term
             ));
         }
-        mirror.hard.commit = mirror.hard.commit.max(mirror.truncated.index);
-        Ok(mirror)
+        storage.hard.commit = storage.hard.commit.max(storage.truncated.index);
+        Ok(storage)
     }
 
     pub(super) fn dictionary(&self) -> Option<&Arc<Dictionary>> {
@@ -116,7 +116,7 @@ impl Mirror {
     }
 
     /// The term and the commit index that were recovered from the journal.
-    pub(super) fn initial(&self) -> (u64, u64) {
+    pub(super) fn recovered_term_and_commit(&self) -> (u64, u64) {
         (self.hard.term.0, self.hard.commit)
     }
 
@@ -128,19 +128,19 @@ impl Mirror {
         self.seats = seats;
     }
 
-    pub(super) fn applied(&self) -> Place {
+    pub(super) fn applied(&self) -> LogPosition {
         self.applied
     }
 
     /// Records that an entry has been applied.
     pub(super) fn set_applied(&mut self, entry: &lib::Entry) {
         assert!(entry.index == self.applied.index + 1, "applied {} after {:?}", entry.index, self.applied);
-        self.applied = Place { index: entry.index, term: entry.term };
+        self.applied = LogPosition { index: entry.index, term: entry.term };
         self.bytes_since_snapshot += size(entry);
     }
 
-    pub(super) fn last(&self) -> Place {
-        self.entries.last().map_or(self.truncated, |entry| Place { index: entry.index, term: entry.term })
+    pub(super) fn last(&self) -> LogPosition {
+        self.entries.last().map_or(self.truncated, |entry| LogPosition { index: entry.index, term: entry.term })
     }
 
     /// The term of the entry at `index`, unless that is compacted or beyond the end of the log.
@@ -161,9 +161,9 @@ impl Mirror {
     }
 
     /// Replaces the log and the applied state with a snapshot.
-    pub(super) fn begin_at(&mut self, snapshot: &Snapshot) -> std::result::Result<(), String> {
+    pub(super) fn install_snapshot(&mut self, snapshot: &Snapshot) -> std::result::Result<(), String> {
         let (dictionary, history) = read_snapshot(&snapshot.data)?;
-        self.truncated = Place { index: snapshot.index, term: snapshot.term.0 };
+        self.truncated = LogPosition { index: snapshot.index, term: snapshot.term.0 };
         self.entries.clear();
         self.applied = self.truncated;
         self.seats = snapshot.seats.clone();
@@ -178,27 +178,27 @@ impl Mirror {
     pub(super) fn compact(&mut self) -> Option<Snapshot> {
         let records = self.applied.index - self.snapshot_index;
         let early = records > 0 && sites::fires(Site::EarlySnapshot);
-        if records < SNAPSHOT_RECORDS && self.bytes_since_snapshot < SNAPSHOT_BYTES && !early {
+        if records < SNAPSHOT_ENTRIES && self.bytes_since_snapshot < SNAPSHOT_BYTES && !early {
             return None;
         }
         let snapshot = self.take_snapshot()?;
         self.snapshot_index = snapshot.index;
         self.bytes_since_snapshot = 0;
-        self.cut_tail(snapshot.index);
+        self.trim_tail(snapshot.index);
         Some(snapshot)
     }
 
     /// Drops the entries so far before the snapshot that sending the snapshot is cheaper than sending them.
-    fn cut_tail(&mut self, snapshot_index: u64) {
+    fn trim_tail(&mut self, snapshot_index: u64) {
         let behind = &self.entries[..(snapshot_index - self.truncated.index) as usize];
         let mut bytes = 0;
-        let kept = behind.iter().rev().take(TAIL_RECORDS).take_while(|entry| {
+        let kept = behind.iter().rev().take(TAIL_ENTRIES).take_while(|entry| {
             bytes += size(entry);
             bytes <= TAIL_BYTES
         });
         let dropped = behind.len() - kept.count();
         if let Some(last) = self.entries[..dropped].last() {
-            self.truncated = Place { index: last.index, term: last.term };
+            self.truncated = LogPosition { index: last.index, term: last.term };
             self.entries.drain(..dropped);
         }
     }
@@ -226,7 +226,7 @@ pub(super) fn read_snapshot(data: &[u8]) -> std::result::Result<(Dictionary, Arc
     decode_snapshot(data).map_err(|error| format!("the snapshot of the dictionary cannot be read: {error}"))
 }
 
-impl Storage for Mirror {
+impl Storage for RaftStorage {
     fn initial_state(&self) -> Result<RaftState> {
         Ok(RaftState::new(convert::hard_in(self.hard), convert::seats_in(&self.seats)))
     }
@@ -241,8 +241,8 @@ impl Storage for Mirror {
         if low <= self.truncated.index {
             return Err(Error::Store(StorageError::Compacted));
         }
-        let place = |index: u64| (index - self.truncated.index - 1) as usize;
-        let mut entries = self.entries[place(low)..place(high)].to_vec();
+        let offset = |index: u64| (index - self.truncated.index - 1) as usize;
+        let mut entries = self.entries[offset(low)..offset(high)].to_vec();
         raft::util::limit_size(&mut entries, max_size.into());
         Ok(entries)
     }
@@ -266,9 +266,9 @@ impl Storage for Mirror {
     /// another. So the snapshot is unavailable until the entry that adds the receiver has been applied.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<lib::Snapshot> {
         let to = NodeId(to);
-        let seated = self.seats.votes(to) || self.seats.learners.contains(&to);
+        let is_member = self.seats.votes(to) || self.seats.learners.contains(&to);
         let fresh = self.applied.index >= request_index;
-        match self.take_snapshot().filter(|_| seated && fresh) {
+        match self.take_snapshot().filter(|_| is_member && fresh) {
             Some(snapshot) => Ok(convert::snapshot_in(snapshot)),
             None => Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable)),
         }

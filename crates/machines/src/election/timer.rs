@@ -21,83 +21,85 @@ use keyval_types::{NodeId, Timing};
 pub(super) const TICKS: u64 = 1_000;
 
 /// After this many failed elections a node's priority drops to zero, so that it votes for any candidate with an up-to-date log.
-const INSISTENT_ROUNDS: u32 = 3;
+const MAX_PRIORITY_ATTEMPTS: u32 = 3;
 /// The random window of the first retry, in ticks. It doubles with each further retry, up to `LAST_WINDOW`.
 const FIRST_WINDOW: u64 = TICKS / 2;
 const LAST_WINDOW: u64 = TICKS * 4;
 /// A failed candidate waits at least this long, in ticks.
-const PAUSE: u64 = TICKS / 4;
+const MIN_RETRY_DELAY: u64 = TICKS / 4;
 
 /// The seeded election timer.
-pub(super) struct Patience {
+pub(super) struct ElectionTimer {
     rng: ChaCha8Rng,
     /// How many elections this node has started since it last had a commander.
-    rounds: u32,
+    attempts: u32,
     /// The current election timeout, in ticks.
-    limit: u64,
+    timeout_ticks: u64,
     /// The reachable roster members. Empty until the heartbeat machine first reports them.
-    hears: BTreeSet<NodeId>,
+    reachable: BTreeSet<NodeId>,
 }
 
-impl Patience {
+impl ElectionTimer {
     pub(super) fn new(seed: u64) -> Self {
-        let mut patience = Self { rng: ChaCha8Rng::seed_from_u64(seed), rounds: 0, limit: 0, hears: BTreeSet::new() };
-        patience.draw(1);
-        patience
+        let mut timer =
+            Self { rng: ChaCha8Rng::seed_from_u64(seed), attempts: 0, timeout_ticks: 0, reachable: BTreeSet::new() };
+        timer.draw_timeout(1);
+        timer
     }
 
     /// The number of ticks without contact with a commander after which this node campaigns.
-    pub(super) fn limit(&self) -> u64 {
-        self.limit
+    pub(super) fn timeout_ticks(&self) -> u64 {
+        self.timeout_ticks
     }
 
-    pub(super) fn set_hears(&mut self, hears: BTreeSet<NodeId>) {
-        self.hears = hears;
+    pub(super) fn set_reachable(&mut self, reachable: BTreeSet<NodeId>) {
+        self.reachable = reachable;
     }
 
-    pub(super) fn hears(&self, node: NodeId) -> bool {
-        self.hears.contains(&node)
+    pub(super) fn is_reachable(&self, node: NodeId) -> bool {
+        self.reachable.contains(&node)
     }
 
     /// Resets the backoff, because a commander is known.
-    pub(super) fn calm(&mut self, roster: usize) {
-        if self.rounds > 0 {
-            self.rounds = 0;
-            self.draw(roster);
+    pub(super) fn on_leader_contact(&mut self, roster_size: usize) {
+        if self.attempts > 0 {
+            self.attempts = 0;
+            self.draw_timeout(roster_size);
         }
     }
 
     /// Counts an attempt and draws the timeout for its retry.
-    pub(super) fn stand(&mut self, roster: usize) {
-        self.rounds += 1;
-        self.draw(roster);
+    pub(super) fn on_campaign(&mut self, roster_size: usize) {
+        self.attempts += 1;
+        self.draw_timeout(roster_size);
     }
 
     /// Draws a short delay, in ticks. A node that has refused a worse connected candidate campaigns itself after this delay.
-    pub(super) fn hasten(&mut self) -> u64 {
+    pub(super) fn draw_short_delay(&mut self) -> u64 {
         self.rng.gen_range(0..TICKS / 10)
     }
 
     /// The number of reachable nodes, or zero after too many failed elections. The lost commander is not counted, because nodes notice its
     /// failure at different times.
-    pub(super) fn preference(&self, lost: Option<NodeId>) -> i64 {
-        if self.rounds >= INSISTENT_ROUNDS {
+    pub(super) fn priority(&self, lost: Option<NodeId>) -> i64 {
+        if self.attempts >= MAX_PRIORITY_ATTEMPTS {
             return 0;
         }
-        self.hears.iter().filter(|node| Some(**node) != lost).count() as i64
+        self.reachable.iter().filter(|node| Some(**node) != lost).count() as i64
     }
 
-    fn draw(&mut self, roster: usize) {
-        self.limit = match self.rounds {
+    fn draw_timeout(&mut self, roster_size: usize) {
+        self.timeout_ticks = match self.attempts {
             0 => {
                 // A fifth of the window is a penalty for unreachable peers, and the rest is random.
-                let missed = roster.saturating_sub(self.hears.len()).min(roster) as u64;
-                let handicap = if self.hears.is_empty() { 0 } else { TICKS / 10 * missed / roster.max(1) as u64 };
+                let missed = roster_size.saturating_sub(self.reachable.len()).min(roster_size) as u64;
+                let handicap =
+                    if self.reachable.is_empty() { 0 } else { TICKS / 10 * missed / roster_size.max(1) as u64 };
                 TICKS + handicap + self.rng.gen_range(0..=TICKS * 4 / 10)
             }
             failed => {
                 let window = FIRST_WINDOW.saturating_mul(1 << (failed - 1).min(10)).min(LAST_WINDOW);
-                PAUSE + self.rng.gen_range(0..=window)
+                MIN_RETRY_DELAY + self.rng.gen_range(0..=window)
             }
         };
     }
@@ -119,14 +121,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_lie_between_t_and_one_and_a_half() {
+    fn the_first_timeout_is_one_to_one_and_a_half_failure_timeouts() {
         for seed in 0..500 {
-            let mut patience = Patience::new(seed);
-            assert!((TICKS..=TICKS * 3 / 2).contains(&patience.limit()));
-            patience.set_hears(BTreeSet::from([NodeId(1), NodeId(2)]));
-            patience.stand(9);
-            patience.calm(9);
-            assert!((TICKS..=TICKS * 3 / 2).contains(&patience.limit()));
+            let mut timer = ElectionTimer::new(seed);
+            assert!((TICKS..=TICKS * 3 / 2).contains(&timer.timeout_ticks()));
+            timer.set_reachable(BTreeSet::from([NodeId(1), NodeId(2)]));
+            timer.on_campaign(9);
+            timer.on_leader_contact(9);
+            assert!((TICKS..=TICKS * 3 / 2).contains(&timer.timeout_ticks()));
         }
     }
 
@@ -141,15 +143,15 @@ mod tests {
     }
 
     #[test]
-    fn who_failed_often_insists_on_nothing() {
-        let mut patience = Patience::new(1);
-        patience.set_hears(BTreeSet::from([NodeId(1), NodeId(2), NodeId(3)]));
-        assert_eq!(patience.preference(Some(NodeId(3))), 2);
-        for _ in 0..INSISTENT_ROUNDS {
-            patience.stand(3);
+    fn priority_drops_to_zero_after_repeated_failures() {
+        let mut timer = ElectionTimer::new(1);
+        timer.set_reachable(BTreeSet::from([NodeId(1), NodeId(2), NodeId(3)]));
+        assert_eq!(timer.priority(Some(NodeId(3))), 2);
+        for _ in 0..MAX_PRIORITY_ATTEMPTS {
+            timer.on_campaign(3);
         }
-        assert_eq!(patience.preference(None), 0);
-        patience.calm(3);
-        assert_eq!(patience.preference(None), 3);
+        assert_eq!(timer.priority(None), 0);
+        timer.on_leader_contact(3);
+        assert_eq!(timer.priority(None), 3);
     }
 }

@@ -30,7 +30,7 @@ use super::frame::{self, Frames, HANDSHAKE_LIMIT};
 use keyval_messages::peer::{Answer, Credentials, Greeting, Lane, MAGIC, PeerKey, PeerRefusal, Proof};
 use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
 pub use proof::key_of_password;
-use proof::{Direction, Said};
+use proof::{Direction, Transcript};
 
 /// The actor closes a connection without a refusal if its handshake takes longer. Such a peer is unhealthy or not a keyval node.
 pub const TIME_LIMIT: Duration = Duration::from_secs(2);
@@ -153,7 +153,7 @@ impl Caller {
             version: known.version,
         };
         output.extend_from_slice(&MAGIC);
-        say(&greeting, output);
+        send(&greeting, output);
         Self { greeting, state: CallerState::Magic }
     }
 
@@ -193,8 +193,10 @@ impl Caller {
             Answer::Welcome => Ok(peer),
             Answer::KeyedWelcome { proof, is_required } => {
                 let Peer { version, mesh, node, incarnation, .. } = peer;
-                let said = Said { greeting: &self.greeting, version, mesh, node, incarnation, nonce };
-                said.proven_key(&known.keys, Direction::FromCalled, &[Proof(proof)]).ok_or(PeerRefusal::BadSecret)?;
+                let transcript = Transcript { greeting: &self.greeting, version, mesh, node, incarnation, nonce };
+                transcript
+                    .proven_key(&known.keys, Direction::FromCalled, &[Proof(proof)])
+                    .ok_or(PeerRefusal::BadSecret)?;
                 Ok(Peer { shares_key: true, requires_key: is_required, ..peer })
             }
             Answer::Refused(why) => Err(Refused { by: Side::Theirs, why }),
@@ -219,13 +221,13 @@ impl Caller {
         if self.greeting.to.is_some_and(|to| to != node) {
             return Err(PeerRefusal::WrongNode { mine: node }.into());
         }
-        known.check_life(node, incarnation)?;
-        let said = Said { greeting: &self.greeting, version, mesh, node, incarnation, nonce };
-        if !said.proves(&known.secret, Direction::FromCalled, &proof) {
+        known.check_incarnation(node, incarnation)?;
+        let transcript = Transcript { greeting: &self.greeting, version, mesh, node, incarnation, nonce };
+        if !transcript.proves(&known.secret, Direction::FromCalled, &proof) {
             // The peer has not authenticated itself, so it does not get this node's proof.
             return Err(PeerRefusal::BadSecret.into());
         }
-        say(&said.credentials(&known.secret, &known.keys), output);
+        send(&transcript.credentials(&known.secret, &known.keys), output);
         Ok(CallerState::Welcome(Peer { node, incarnation, mesh, ..peer_of(&self.greeting, version) }, nonce))
     }
 }
@@ -261,17 +263,17 @@ impl Called {
         input: &mut BytesMut,
         output: &mut BytesMut,
     ) -> Result<Option<Peer>, Refused> {
-        let heard = self.hear_on(known, input, output);
-        if let Err(Refused { by: Side::Ours, why }) = &heard {
+        let result = self.advance(known, input, output);
+        if let Err(Refused { by: Side::Ours, why }) = &result {
             match why {
                 PeerRefusal::BadMagic => output.extend_from_slice(format!("-ERR {why}\r\n").as_bytes()),
-                _ => say(&Answer::Refused(why.clone()), output),
+                _ => send(&Answer::Refused(why.clone()), output),
             }
         }
-        heard
+        result
     }
 
-    fn hear_on(&mut self, known: &Known, input: &mut BytesMut, output: &mut BytesMut) -> Result<Option<Peer>, Refused> {
+    fn advance(&mut self, known: &Known, input: &mut BytesMut, output: &mut BytesMut) -> Result<Option<Peer>, Refused> {
         loop {
             match &self.state {
                 CalledState::Magic => {
@@ -287,15 +289,15 @@ impl Called {
                 },
                 CalledState::Proof(greeting, version) => {
                     let Some(credentials) = take(input)? else { return Ok(None) };
-                    let said = self.said(known, greeting, *version);
-                    let key = known.authenticate(&said, credentials)?;
+                    let transcript = self.transcript(known, greeting, *version);
+                    let key = known.authenticate(&transcript, credentials)?;
                     // Check again, because the caller may have been removed since its greeting.
                     known.check_greeting(greeting)?;
                     let keyed_welcome = |key: PeerKey| Answer::KeyedWelcome {
-                        proof: said.proof(&key.0, Direction::FromCalled),
+                        proof: transcript.proof(&key.0, Direction::FromCalled),
                         is_required: known.requires_key,
                     };
-                    say(&key.map_or(Answer::Welcome, keyed_welcome), output);
+                    send(&key.map_or(Answer::Welcome, keyed_welcome), output);
                     return Ok(Some(Peer { shares_key: key.is_some(), ..peer_of(greeting, *version) }));
                 }
             }
@@ -304,9 +306,9 @@ impl Called {
 
     fn on_greeting(&mut self, known: &Known, greeting: Greeting, output: &mut BytesMut) -> Result<(), Refused> {
         let mine = known.versions;
-        let version = common(greeting.versions, mine).ok_or(PeerRefusal::BadVersion { mine })?;
+        let version = common_version(greeting.versions, mine).ok_or(PeerRefusal::BadVersion { mine })?;
         known.check_greeting(&greeting)?;
-        let proof = self.said(known, &greeting, version).proof(&known.secret, Direction::FromCalled);
+        let proof = self.transcript(known, &greeting, version).proof(&known.secret, Direction::FromCalled);
         let challenge = Answer::Challenge {
             version,
             mesh: known.mesh,
@@ -315,26 +317,30 @@ impl Called {
             nonce: self.nonce,
             proof,
         };
-        say(&challenge, output);
+        send(&challenge, output);
         self.state = CalledState::Proof(greeting, version);
         Ok(())
     }
 
-    fn said<'a>(&self, known: &Known, greeting: &'a Greeting, version: u16) -> Said<'a> {
+    fn transcript<'a>(&self, known: &Known, greeting: &'a Greeting, version: u16) -> Transcript<'a> {
         let (mesh, node, incarnation) = (known.mesh, known.node, known.incarnation);
-        Said { greeting, version, mesh, node, incarnation, nonce: self.nonce }
+        Transcript { greeting, version, mesh, node, incarnation, nonce: self.nonce }
     }
 }
 
 impl Known {
     /// Checks a caller's proofs, and returns the peer key that both sides have.
-    fn authenticate(&self, said: &Said<'_>, credentials: Credentials) -> Result<Option<PeerKey>, PeerRefusal> {
+    fn authenticate(
+        &self,
+        transcript: &Transcript<'_>,
+        credentials: Credentials,
+    ) -> Result<Option<PeerKey>, PeerRefusal> {
         let (Proof(secret), proofs) = match credentials {
             Credentials::Secret(secret) => (secret, Vec::new()),
             Credentials::Keyed { secret, keys } => (secret, keys),
         };
-        let key = said.proven_key(&self.keys, Direction::FromCaller, &proofs);
-        if !said.proves(&self.secret, Direction::FromCaller, &secret) || self.requires_key && key.is_none() {
+        let key = transcript.proven_key(&self.keys, Direction::FromCaller, &proofs);
+        if !transcript.proves(&self.secret, Direction::FromCaller, &secret) || self.requires_key && key.is_none() {
             return Err(PeerRefusal::BadSecret);
         }
         Ok(key)
@@ -344,8 +350,8 @@ impl Known {
         // A node that dials a host name with many addresses may reach itself.
         let is_self = (greeting.node, greeting.incarnation) == (self.node, self.incarnation);
         // Any member tells a removed node of its removal, because the nodes that it tries to reach may all be gone too.
-        let was_ours = greeting.mesh.is_some() && greeting.mesh == self.mesh;
-        if !is_self && was_ours && self.gone.contains(&greeting.node) {
+        let is_same_mesh = greeting.mesh.is_some() && greeting.mesh == self.mesh;
+        if !is_self && is_same_mesh && self.gone.contains(&greeting.node) {
             return Err(self.removed(greeting));
         }
         if is_self || greeting.to.is_some_and(|to| to != self.node) {
@@ -360,7 +366,7 @@ impl Known {
         if self.gone.contains(&greeting.node) {
             return Err(self.removed(greeting));
         }
-        self.check_life(greeting.node, greeting.incarnation)
+        self.check_incarnation(greeting.node, greeting.incarnation)
     }
 
     fn removed(&self, caller: &Greeting) -> PeerRefusal {
@@ -383,11 +389,11 @@ impl Known {
 
     /// Refuses a second process with the same node id: one with an older incarnation than the roster lists, one whose incarnation differs
     /// from that of a connected process, or one with this node's own id.
-    fn check_life(&self, node: NodeId, incarnation: Incarnation) -> Result<(), PeerRefusal> {
+    fn check_incarnation(&self, node: NodeId, incarnation: Incarnation) -> Result<(), PeerRefusal> {
         let listed = self.roster.as_ref().and_then(|roster| roster.get(&node));
-        let outlived = listed.is_some_and(|listed| *listed > incarnation);
-        let doubled = self.living.get(&node).is_some_and(|living| *living != incarnation);
-        if node == self.node || outlived || doubled { Err(PeerRefusal::NodeIdInUse) } else { Ok(()) }
+        let stale = listed.is_some_and(|listed| *listed > incarnation);
+        let duplicate = self.living.get(&node).is_some_and(|living| *living != incarnation);
+        if node == self.node || stale || duplicate { Err(PeerRefusal::NodeIdInUse) } else { Ok(()) }
     }
 }
 
@@ -413,23 +419,23 @@ fn peer_of(greeting: &Greeting, version: u16) -> Peer {
 }
 
 /// The newest protocol version that both sides support.
-fn common(theirs: (u16, u16), mine: (u16, u16)) -> Option<u16> {
+fn common_version(theirs: (u16, u16), mine: (u16, u16)) -> Option<u16> {
     let newest = theirs.1.min(mine.1);
     (newest >= theirs.0.max(mine.0)).then_some(newest)
 }
 
-fn say<T: serde::Serialize>(value: &T, output: &mut BytesMut) {
-    frame::push(value, HANDSHAKE_LIMIT, output).expect("what the handshake says is short");
+fn send<T: serde::Serialize>(value: &T, output: &mut BytesMut) {
+    frame::push(value, HANDSHAKE_LIMIT, output).expect("handshake messages fit the limit");
 }
 
 /// Consumes the magic bytes, or returns false if they are incomplete. Fails at the first wrong byte, since a client of another protocol
 /// may send fewer than four bytes and then wait for a reply.
 fn take_magic(input: &mut BytesMut) -> Result<bool, PeerRefusal> {
-    let come = input.len().min(MAGIC.len());
-    if input[..come] != MAGIC[..come] {
+    let received = input.len().min(MAGIC.len());
+    if input[..received] != MAGIC[..received] {
         return Err(PeerRefusal::BadMagic);
     }
-    if come < MAGIC.len() {
+    if received < MAGIC.len() {
         return Ok(false);
     }
     input.advance(MAGIC.len());

@@ -26,7 +26,7 @@ pub(super) enum Direction {
 }
 
 /// The handshake fields of both sides that the proofs cover.
-pub(super) struct Said<'a> {
+pub(super) struct Transcript<'a> {
     pub greeting: &'a Greeting,
     pub version: u16,
     /// This field and the following ones describe the called side.
@@ -36,7 +36,7 @@ pub(super) struct Said<'a> {
     pub nonce: Nonce,
 }
 
-impl Said<'_> {
+impl Transcript<'_> {
     pub(super) fn proof(&self, secret: &[u8], direction: Direction) -> [u8; 32] {
         self.mac(secret, direction).finalize().into_bytes().into()
     }
@@ -62,7 +62,7 @@ impl Said<'_> {
 
     // Every field has a fixed length, so two different transcripts never give the same MAC input.
     fn mac(&self, secret: &[u8], direction: Direction) -> Hmac<Sha256> {
-        let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("a key of any length will do");
+        let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC accepts a key of any length");
         mac.update(match direction {
             Direction::FromCalled => b"keyval peer handshake: from called",
             Direction::FromCaller => b"keyval peer handshake: from caller",

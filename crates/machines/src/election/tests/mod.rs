@@ -4,6 +4,6 @@
 mod commands;
 mod elections;
 mod faults;
+mod harness;
+mod pitfalls;
 mod roster;
-mod rules;
-mod world;

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{FALSE, FIELDS, LIST, Reader, TRUE, put_bytes, put_number};
+use super::{ARRAY, FALSE, MAP, Reader, TRUE, put_bytes, put_number};
 use crate::codec;
 use keyval_messages::client::{Outcome, RelayMessage, Reply, Request, WordList};
 use keyval_types::RangeId;
@@ -22,25 +22,25 @@ const BULK: &[u8] = b"\xa1\x64Bulk";
 const NULL: &[u8] = &[4];
 
 /// Larger frames and values are left to the generic codec, since copying dominates their cost.
-const SHORT: usize = 64 << 10;
+const MAX_FAST_PATH_BYTES: usize = 64 << 10;
 
 /// Decodes a frame that begins with [`RELAY`].
 pub(super) fn read(frame: &Bytes) -> Option<RelayMessage> {
-    if frame.len() > SHORT {
+    if frame.len() > MAX_FAST_PATH_BYTES {
         return None;
     }
     // The arguments are slices of one copy of the frame, so that a waiting command does not pin the connection's read buffer.
     let own = (frame.get(RELAY.len()) == Some(&CARRY)).then(|| Bytes::copy_from_slice(frame));
-    let mut reader = Reader { bytes: own.as_ref().unwrap_or(frame), place: RELAY.len() };
+    let mut reader = Reader { bytes: own.as_ref().unwrap_or(frame), offset: RELAY.len() };
     let message = match reader.byte()? {
         CARRY => {
-            reader.expect(&[FIELDS + 2, 0])?;
+            reader.expect(&[MAP + 2, 0])?;
             let id = reader.number(0)?;
             reader.expect(&[1])?;
             RelayMessage::Carry { id, requests: reader.list(Reader::request)? }
         }
         CARRIED => {
-            reader.expect(&[FIELDS + 3, 0])?;
+            reader.expect(&[MAP + 3, 0])?;
             let id = reader.number(0)?;
             reader.expect(&[1])?;
             let from = u32::try_from(reader.number(0)?).ok()?;
@@ -56,27 +56,34 @@ pub(super) fn read(frame: &Bytes) -> Option<RelayMessage> {
 pub(super) fn write(message: &RelayMessage, buffer: &mut BytesMut) -> bool {
     let begin = |buffer: &mut BytesMut, kind: u8, fields: u8, id: u64| {
         buffer.put_slice(RELAY);
-        buffer.put_slice(&[kind, FIELDS + fields, 0]);
+        buffer.put_slice(&[kind, MAP + fields, 0]);
         put_number(buffer, 0, id);
         buffer.put_u8(1);
     };
     match message {
         RelayMessage::Carry { id, requests } => {
-            if requests.iter().flat_map(|request| &request.words[..]).any(|word| word.len() > SHORT) {
+            if requests
+                .iter()
+                .flat_map(|request| &request.words[..])
+                .any(|argument| argument.len() > MAX_FAST_PATH_BYTES)
+            {
                 return false;
             }
             begin(buffer, CARRY, 2, *id);
-            put_number(buffer, LIST, requests.len() as u64);
+            put_number(buffer, ARRAY, requests.len() as u64);
             requests.iter().for_each(|request| put_request(buffer, request));
         }
         RelayMessage::Carried { id, from, outcomes } => {
-            if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Replied(reply) if reply.weight() > SHORT)) {
+            if outcomes
+                .iter()
+                .any(|outcome| matches!(outcome, Outcome::Replied(reply) if reply.weight() > MAX_FAST_PATH_BYTES))
+            {
                 return false;
             }
             begin(buffer, CARRIED, 3, *id);
             put_number(buffer, 0, u64::from(*from));
             buffer.put_u8(2);
-            put_number(buffer, LIST, outcomes.len() as u64);
+            put_number(buffer, ARRAY, outcomes.len() as u64);
             outcomes.iter().for_each(|outcome| put_outcome(buffer, outcome));
         }
     }
@@ -84,11 +91,11 @@ pub(super) fn write(message: &RelayMessage, buffer: &mut BytesMut) -> bool {
 }
 
 fn put_request(buffer: &mut BytesMut, Request { range, words, write, session }: &Request) {
-    buffer.put_slice(&[FIELDS + 4, 0]);
+    buffer.put_slice(&[MAP + 4, 0]);
     put_number(buffer, 0, u64::from(range.0));
     buffer.put_u8(1);
-    put_number(buffer, LIST, words.len() as u64);
-    words.iter().for_each(|word| put_bytes(buffer, word));
+    put_number(buffer, ARRAY, words.len() as u64);
+    words.iter().for_each(|argument| put_bytes(buffer, argument));
     buffer.put_slice(&[2, if *write { TRUE } else { FALSE }, 3]);
     put_number(buffer, 0, *session);
 }
@@ -108,11 +115,11 @@ fn put_outcome(buffer: &mut BytesMut, outcome: &Outcome) {
 
 impl Reader<'_> {
     fn request(&mut self) -> Option<Request> {
-        self.expect(&[FIELDS + 4, 0])?;
+        self.expect(&[MAP + 4, 0])?;
         let range = RangeId(u16::try_from(self.number(0)?).ok()?);
         self.expect(&[1])?;
         let mut words = WordList::new();
-        for _ in 0..self.number(LIST)? {
+        for _ in 0..self.number(ARRAY)? {
             words.push(self.slice()?);
         }
         self.expect(&[2])?;
@@ -125,10 +132,10 @@ impl Reader<'_> {
         self.expect(REPLIED)?;
         let reply = match () {
             // The value is copied, because it may wait for a slow client and is accounted to that client alone.
-            () if self.takes(BULK) => Reply::Bulk(Bytes::copy_from_slice(&self.bytes[self.span()?])),
-            () if self.takes(OK) => Reply::ok(),
-            () if self.takes(NULL) => Reply::Null,
-            () if self.takes(INTEGER) => Reply::Integer(i64::try_from(self.number(0)?).ok()?),
+            () if self.consume(BULK) => Reply::Bulk(Bytes::copy_from_slice(&self.bytes[self.span()?])),
+            () if self.consume(OK) => Reply::ok(),
+            () if self.consume(NULL) => Reply::Null,
+            () if self.consume(INTEGER) => Reply::Integer(i64::try_from(self.number(0)?).ok()?),
             () => return None,
         };
         Some(Outcome::Replied(reply))

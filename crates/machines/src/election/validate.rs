@@ -10,16 +10,16 @@ use keyval_messages::election::{ElectionMessage, Entry, MessageKind, Seats, Snap
 use keyval_types::{NodeId, Version};
 
 /// The largest accepted term or index. No real counter comes near it, and the sum of two cannot overflow.
-const HIGHEST: u64 = 1 << 56;
+const MAX_NUMBER: u64 = 1 << 56;
 /// Longer than any ReadIndex round id or campaign type.
-const LONGEST_CONTEXT: usize = 64;
+const MAX_CONTEXT_BYTES: usize = 64;
 
 /// The local Raft state that a message is checked against.
-pub(super) struct Known<'a> {
+pub(super) struct LocalState<'a> {
     pub me: NodeId,
     pub term: u64,
     pub commander: u64,
-    pub leads: bool,
+    pub is_leader: bool,
     pub committed: u64,
     pub last: u64,
     pub version: Version,
@@ -28,21 +28,21 @@ pub(super) struct Known<'a> {
 
 /// Why a message is not passed to raft-rs.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum Rejection {
     /// The message is impossible or not meant for this node, and is dropped.
     Refused(&'static str),
     /// The message shows that this node's state cannot be trusted. The node exits with this reason.
     Fatal(String),
 }
 
-use Fault::{Fatal, Refused};
+use Rejection::{Fatal, Refused};
 
 /// Checks whether a message is safe to pass to raft-rs.
-pub(super) fn check(from: NodeId, message: &ElectionMessage, known: &Known<'_>) -> Result<(), Fault> {
-    if from == known.me || from.0 == 0 {
+pub(super) fn check(from: NodeId, message: &ElectionMessage, local: &LocalState<'_>) -> Result<(), Rejection> {
+    if from == local.me || from.0 == 0 {
         return Err(Refused("not sent by another node"));
     }
-    numbers(message)?;
+    check_numbers(message)?;
     if message.snapshot.is_some() != (message.kind == MessageKind::Snapshot) {
         return Err(Refused("an unexpected snapshot"));
     }
@@ -50,39 +50,41 @@ pub(super) fn check(from: NodeId, message: &ElectionMessage, known: &Known<'_>) 
         return Err(Refused("unexpected records"));
     }
     match message.kind {
-        MessageKind::Append => append(message, known),
-        MessageKind::Heartbeat => heartbeat(message, known),
-        MessageKind::Snapshot => message.snapshot.as_ref().map_or(Ok(()), |taken| snapshot(taken, message, known)),
-        MessageKind::AppendResponse if !message.reject && known.leads && message.index > known.last => {
+        MessageKind::Append => check_append(message, local),
+        MessageKind::Heartbeat => check_heartbeat(message, local),
+        MessageKind::Snapshot => {
+            message.snapshot.as_ref().map_or(Ok(()), |received| check_snapshot(received, message, local))
+        }
+        MessageKind::AppendResponse if !message.reject && local.is_leader && message.index > local.last => {
             Err(Refused("acknowledges what was not sent"))
         }
-        MessageKind::TimeoutNow if message.term.0 != known.term || from.0 != known.commander => {
+        MessageKind::TimeoutNow if message.term.0 != local.term || from.0 != local.commander => {
             Err(Refused("an election requested by a node that is not the commander"))
         }
         _ => Ok(()),
     }
 }
 
-fn numbers(message: &ElectionMessage) -> Result<(), Fault> {
+fn check_numbers(message: &ElectionMessage) -> Result<(), Rejection> {
     let numbers =
         [message.term.0, message.log_term, message.index, message.commit, message.commit_term, message.reject_hint];
-    if numbers.iter().any(|number| *number > HIGHEST) {
+    if numbers.iter().any(|number| *number > MAX_NUMBER) {
         return Err(Refused("a number out of range"));
     }
     if message.term.0 == 0 {
         return Err(Refused("no term"));
     }
-    if message.context.len() > LONGEST_CONTEXT {
+    if message.context.len() > MAX_CONTEXT_BYTES {
         return Err(Refused("a name that is too long"));
     }
     Ok(())
 }
 
-fn append(message: &ElectionMessage, known: &Known<'_>) -> Result<(), Fault> {
-    if message.term.0 < known.term {
+fn check_append(message: &ElectionMessage, local: &LocalState<'_>) -> Result<(), Rejection> {
+    if message.term.0 < local.term {
         return Ok(());
     }
-    if known.leads && message.term.0 == known.term {
+    if local.is_leader && message.term.0 == local.term {
         return Err(Refused("another commander in this term"));
     }
     // raft-rs reports term 0 for an index outside its log, so a `log_term` of 0 would match there.
@@ -95,7 +97,7 @@ fn append(message: &ElectionMessage, known: &Known<'_>) -> Result<(), Fault> {
             return Err(Refused("records out of order"));
         }
         (index, term) = (*next, of.0);
-        if *next <= known.committed && (known.term_at)(*next).is_some_and(|mine| mine != of.0) {
+        if *next <= local.committed && (local.term_at)(*next).is_some_and(|mine| mine != of.0) {
             return Err(Fatal(format!(
                 "record {next} is committed here with another term than the commander's: this data directory and the mesh \
                  contradict each other; start this node with an empty data directory to join as a new one"
@@ -105,52 +107,52 @@ fn append(message: &ElectionMessage, known: &Known<'_>) -> Result<(), Fault> {
     Ok(())
 }
 
-fn heartbeat(message: &ElectionMessage, known: &Known<'_>) -> Result<(), Fault> {
-    if message.term.0 < known.term {
+fn check_heartbeat(message: &ElectionMessage, local: &LocalState<'_>) -> Result<(), Rejection> {
+    if message.term.0 < local.term {
         return Ok(());
     }
-    if known.leads && message.term.0 == known.term {
+    if local.is_leader && message.term.0 == local.term {
         return Err(Refused("another commander in this term"));
     }
     // A heartbeat's commit index never exceeds what this node has durably acknowledged to that leader.
-    if message.commit > known.last {
+    if message.commit > local.last {
         return Err(Fatal(format!(
             "this node had acknowledged the log up to record {}, and now has {}: its data directory is an older copy or lost \
              what was synced; start it with an empty data directory to join as a new one",
-            message.commit, known.last
+            message.commit, local.last
         )));
     }
     Ok(())
 }
 
-fn snapshot(taken: &Snapshot, message: &ElectionMessage, known: &Known<'_>) -> Result<(), Fault> {
-    if message.term.0 < known.term {
+fn check_snapshot(received: &Snapshot, message: &ElectionMessage, local: &LocalState<'_>) -> Result<(), Rejection> {
+    if message.term.0 < local.term {
         return Ok(());
     }
-    if known.leads && message.term.0 == known.term {
+    if local.is_leader && message.term.0 == local.term {
         return Err(Refused("another commander in this term"));
     }
-    if taken.index == 0 || taken.index > HIGHEST || taken.term > message.term || taken.term.0 == 0 {
+    if received.index == 0 || received.index > MAX_NUMBER || received.term > message.term || received.term.0 == 0 {
         return Err(Refused("a snapshot without a valid log position"));
     }
-    if !sound(&taken.seats) {
+    if !is_valid_membership(&received.seats) {
         return Err(Refused("an inconsistent set of voters"));
     }
-    let (dictionary, _) = storage::read_snapshot(&taken.data).map_err(|error| {
+    let (dictionary, _) = storage::read_snapshot(&received.data).map_err(|error| {
         Fatal(format!("{error}; the commander runs another version? Upgrade this node; nothing here was changed"))
     })?;
-    if taken.index > known.committed && dictionary.version < known.version {
+    if received.index > local.committed && dictionary.version < local.version {
         return Err(Fatal(format!(
             "an operator recovered the mesh at dictionary version {}, but this node has version {}: start it with \
              an empty data directory to join as a new one",
-            dictionary.version, known.version
+            dictionary.version, local.version
         )));
     }
     Ok(())
 }
 
 /// Whether a configuration satisfies the invariants of joint consensus.
-pub(super) fn sound(seats: &Seats) -> bool {
+pub(super) fn is_valid_membership(seats: &Seats) -> bool {
     let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<NodeId>>();
     let (voters, learners) = (set(&seats.voters), set(&seats.learners));
     let (outgoing, next) = (set(&seats.outgoing), set(&seats.learners_next));

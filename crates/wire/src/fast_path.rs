@@ -17,13 +17,13 @@ use keyval_messages::writes::Writes;
 use keyval_types::{Epoch, RangeId, Sequence, Stamp};
 
 /// The CBOR header of a map. Add the number of fields, which must be at most 23.
-const FIELDS: u8 = 0xa0;
+const MAP: u8 = 0xa0;
 
 /// The CBOR major type of a byte string.
 const BYTES: u8 = 0x40;
 
 /// The CBOR major type of an array.
-const LIST: u8 = 0x80;
+const ARRAY: u8 = 0x80;
 
 const FALSE: u8 = 0xf4;
 const TRUE: u8 = 0xf5;
@@ -32,10 +32,10 @@ const TRUE: u8 = 0xf5;
 const NONE: u8 = 0xf6;
 
 /// An upper bound on the encoded size of a chunk entry without its key and value, and also on what follows the last entry.
-const AROUND: usize = 32;
+const ENTRY_OVERHEAD: usize = 32;
 
 /// The most array items to allocate for in advance, since the declared length is untrusted.
-const LISTED: u64 = 256;
+const MAX_PREALLOCATED_ITEMS: u64 = 256;
 
 /// The prefix of every chain message. Even the packed format encodes newtype variants by name.
 const CHAIN: &[u8] = b"\xa1\x65Chain\xa3\x00";
@@ -54,21 +54,21 @@ pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
     if frame.starts_with(batch::BATCH) {
         return batch::read(frame).map(PeerMessage::Batch);
     }
-    let mut reader = Reader { bytes: frame, place: 0 };
+    let mut reader = Reader { bytes: frame, offset: 0 };
     reader.expect(CHAIN)?;
     let range = RangeId(u16::try_from(reader.number(0)?).ok()?);
     reader.expect(&[1])?;
     let epoch = Epoch(reader.number(0)?);
-    reader.expect(&[2, FIELDS + 1])?;
+    reader.expect(&[2, MAP + 1])?;
     let message = match reader.byte()? {
         FORWARD => {
-            reader.expect(&[FIELDS + 2, 0])?;
+            reader.expect(&[MAP + 2, 0])?;
             let previous = reader.stamp()?;
-            reader.expect(&[1, FIELDS + 1, 0])?;
+            reader.expect(&[1, MAP + 1, 0])?;
             ChainMessage::Forward { previous, writes: Writes::read(reader.slice()?)? }
         }
         ACK => {
-            reader.expect(&[FIELDS + 2, 0])?;
+            reader.expect(&[MAP + 2, 0])?;
             let sequence = Sequence(reader.number(0)?);
             reader.expect(&[1])?;
             ChainMessage::Ack { sequence, unkept: reader.number(0)? }
@@ -96,14 +96,14 @@ fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buffer: &mut B
         put_number(buffer, 0, u64::from(range.0));
         buffer.put_u8(1);
         put_number(buffer, 0, epoch.0);
-        buffer.put_slice(&[2, FIELDS + 1, kind, FIELDS + fields, 0]);
+        buffer.put_slice(&[2, MAP + 1, kind, MAP + fields, 0]);
     };
     match message {
         ChainMessage::Forward { previous, writes } => {
             let Some(text) = writes.text_alone() else { return false };
             begin(buffer, FORWARD, 2);
             put_stamp(buffer, *previous);
-            buffer.put_slice(&[1, FIELDS + 1, 0]);
+            buffer.put_slice(&[1, MAP + 1, 0]);
             put_bytes(buffer, text);
         }
         ChainMessage::Ack { sequence, unkept } => {
@@ -136,12 +136,15 @@ fn put_part(buffer: &mut BytesMut, streaming: u32, part: u32) {
 }
 
 fn put_entries(buffer: &mut BytesMut, entries: &[(Bytes, Value)]) {
-    put_number(buffer, LIST, entries.len() as u64);
-    buffer.reserve(entries.iter().map(|(key, value)| key.len() + value.data.len() + AROUND).sum::<usize>() + AROUND);
+    put_number(buffer, ARRAY, entries.len() as u64);
+    buffer.reserve(
+        entries.iter().map(|(key, value)| key.len() + value.data.len() + ENTRY_OVERHEAD).sum::<usize>()
+            + ENTRY_OVERHEAD,
+    );
     for (key, Value { data, expires_ms }) in entries {
-        buffer.put_u8(LIST + 2);
+        buffer.put_u8(ARRAY + 2);
         put_bytes(buffer, key);
-        buffer.put_slice(&[FIELDS + 2, 0]);
+        buffer.put_slice(&[MAP + 2, 0]);
         put_bytes(buffer, data);
         buffer.put_u8(1);
         put_option(buffer, *expires_ms, |buffer, end| put_number(buffer, 0, end));
@@ -156,7 +159,7 @@ fn put_option<T>(buffer: &mut BytesMut, option: Option<T>, put: impl FnOnce(&mut
 }
 
 fn put_stamp(buffer: &mut BytesMut, stamp: Stamp) {
-    buffer.put_slice(&[FIELDS + 2, 0]);
+    buffer.put_slice(&[MAP + 2, 0]);
     put_number(buffer, 0, stamp.epoch.0);
     buffer.put_u8(1);
     put_number(buffer, 0, stamp.sequence.0);
@@ -188,13 +191,13 @@ fn put_number(buffer: &mut BytesMut, kind: u8, number: u64) {
 
 struct Reader<'a> {
     bytes: &'a Bytes,
-    place: usize,
+    offset: usize,
 }
 
 impl Reader<'_> {
     /// Reads the stream id and the part number, which are the first two fields of a map with `fields` fields.
     fn part(&mut self, fields: u8) -> Option<(u32, u32)> {
-        self.expect(&[FIELDS + fields, 0])?;
+        self.expect(&[MAP + fields, 0])?;
         let streaming = u32::try_from(self.number(0)?).ok()?;
         self.expect(&[1])?;
         Some((streaming, u32::try_from(self.number(0)?).ok()?))
@@ -205,24 +208,24 @@ impl Reader<'_> {
         self.expect(&[2])?;
         let entries = self.list(Self::entry)?;
         self.expect(&[3])?;
-        let complete = if self.takes(&[NONE]) { None } else { Some(self.stamp()?) };
+        let complete = if self.consume(&[NONE]) { None } else { Some(self.stamp()?) };
         Some(ChainMessage::Chunk { streaming, part, entries, complete })
     }
 
     fn entry(&mut self) -> Option<(Bytes, Value)> {
         // The keyspace stores a large key or value without copying it, so a slice would keep the whole frame alive.
-        let apart = |bytes: Bytes| if bytes.len() > COPIED { Bytes::copy_from_slice(&bytes) } else { bytes };
-        self.expect(&[LIST + 2])?;
-        let key = apart(self.slice()?);
-        self.expect(&[FIELDS + 2, 0])?;
-        let data = apart(self.slice()?);
+        let detach = |bytes: Bytes| if bytes.len() > COPIED { Bytes::copy_from_slice(&bytes) } else { bytes };
+        self.expect(&[ARRAY + 2])?;
+        let key = detach(self.slice()?);
+        self.expect(&[MAP + 2, 0])?;
+        let data = detach(self.slice()?);
         self.expect(&[1])?;
-        let expires_ms = if self.takes(&[NONE]) { None } else { Some(self.number(0)?) };
+        let expires_ms = if self.consume(&[NONE]) { None } else { Some(self.number(0)?) };
         Some((key, Value { data, expires_ms }))
     }
 
     fn stamp(&mut self) -> Option<Stamp> {
-        self.expect(&[FIELDS + 2, 0])?;
+        self.expect(&[MAP + 2, 0])?;
         let epoch = Epoch(self.number(0)?);
         self.expect(&[1])?;
         Some(Stamp { epoch, sequence: Sequence(self.number(0)?) })
@@ -230,8 +233,8 @@ impl Reader<'_> {
 
     /// Reads an array. Beyond [`MAX_PREALLOCATED_ITEMS`], memory grows with the items actually read and not with the declared length.
     fn list<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
-        let count = self.number(LIST)?;
-        let mut list = Vec::with_capacity(count.min(LISTED) as usize);
+        let count = self.number(ARRAY)?;
+        let mut list = Vec::with_capacity(count.min(MAX_PREALLOCATED_ITEMS) as usize);
         for _ in 0..count {
             list.push(item(self)?);
         }
@@ -246,20 +249,20 @@ impl Reader<'_> {
     /// Reads a byte string, and returns its range in the frame.
     fn span(&mut self) -> Option<Range<usize>> {
         let length = usize::try_from(self.number(BYTES)?).ok()?;
-        let end = self.place.checked_add(length).filter(|end| *end <= self.bytes.len())?;
-        Some(std::mem::replace(&mut self.place, end)..end)
+        let end = self.offset.checked_add(length).filter(|end| *end <= self.bytes.len())?;
+        Some(std::mem::replace(&mut self.offset, end)..end)
     }
 
     fn is_at_end(&self) -> bool {
-        self.place == self.bytes.len()
+        self.offset == self.bytes.len()
     }
 
     /// Consumes `bytes` if they come next, and returns whether they did.
     #[inline]
-    fn takes(&mut self, bytes: &[u8]) -> bool {
-        let are_there = self.bytes[self.place..].starts_with(bytes);
-        self.place += if are_there { bytes.len() } else { 0 };
-        are_there
+    fn consume(&mut self, bytes: &[u8]) -> bool {
+        let matches = self.bytes[self.offset..].starts_with(bytes);
+        self.offset += if matches { bytes.len() } else { 0 };
+        matches
     }
 
     fn boolean(&mut self) -> Option<bool> {
@@ -267,14 +270,14 @@ impl Reader<'_> {
     }
 
     fn byte(&mut self) -> Option<u8> {
-        let byte = *self.bytes.get(self.place)?;
-        self.place += 1;
+        let byte = *self.bytes.get(self.offset)?;
+        self.offset += 1;
         Some(byte)
     }
 
     #[inline]
     fn expect(&mut self, bytes: &[u8]) -> Option<()> {
-        self.takes(bytes).then_some(())
+        self.consume(bytes).then_some(())
     }
 
     #[inline]
@@ -285,9 +288,9 @@ impl Reader<'_> {
         }
         // Fails for another major type, and for reserved or indefinite lengths.
         let count = 1 << first.checked_sub(24).filter(|power| *power < 4)?;
-        let from = self.place;
-        self.place += count;
-        let bytes = self.bytes.get(from..self.place)?;
+        let from = self.offset;
+        self.offset += count;
+        let bytes = self.bytes.get(from..self.offset)?;
         Some(bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 }
@@ -399,7 +402,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_bytes_are_those_of_the_codec(message in any_message()) {
+        fn the_encoding_matches_the_generic_codec(message in any_message()) {
             let mut buffer = BytesMut::new();
             prop_assert!(write(&message, &mut buffer));
             prop_assert_eq!(&buffer[..], &codec::encode(&message)[..]);
@@ -407,7 +410,7 @@ mod tests {
         }
 
         #[test]
-        fn rare_outcomes_among_usual_ones_have_their_bytes_too(message in any_relay(any_outcome())) {
+        fn rare_outcomes_also_match_the_generic_codec(message in any_relay(any_outcome())) {
             let (message, mut buffer) = (PeerMessage::Relay(message), BytesMut::new());
             prop_assert!(write(&message, &mut buffer));
             prop_assert_eq!(&buffer[..], &codec::encode(&message)[..]);
@@ -415,12 +418,12 @@ mod tests {
         }
 
         #[test]
-        fn what_is_damaged_is_read_as_the_codec_reads_it_or_left_to_it(
-            message in any_message(), place: usize, byte: u8, cut in 0..40_usize,
+        fn damaged_frames_decode_as_in_the_generic_codec_or_fall_back(
+            message in any_message(), offset: usize, byte: u8, cut in 0..40_usize,
         ) {
             let mut bytes = codec::encode(&message);
-            let place = place % bytes.len();
-            bytes[place] = byte;
+            let offset = offset % bytes.len();
+            bytes[offset] = byte;
             if cut < 20 {
                 bytes.truncate(bytes.len() - cut.min(bytes.len()));
             }
@@ -431,13 +434,13 @@ mod tests {
     }
 
     #[test]
-    fn what_a_keyspace_keeps_as_it_is_has_no_share_in_its_frame() {
+    fn large_keys_and_values_are_copied_out_of_the_frame() {
         for (key, data, shares) in
             [(COPIED, COPIED, (true, true)), (COPIED + 1, 1, (false, true)), (1, COPIED + 1, (true, false))]
         {
             let entry = (Bytes::from(vec![1; key]), Value { data: vec![2; data].into(), expires_ms: None });
             let frame = Bytes::from(codec::encode(&entry));
-            let read = Reader { bytes: &frame, place: 0 }.entry().expect("it is one");
+            let read = Reader { bytes: &frame, offset: 0 }.entry().expect("a valid encoding");
             let is_within = |bytes: &Bytes| frame.as_ptr_range().contains(&bytes.as_ptr());
             assert_eq!((is_within(&read.0), is_within(&read.1.data)), shares);
             assert_eq!(read, entry);
@@ -445,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_was_passed_on_has_a_share_in_its_frame() {
+    fn relayed_messages_do_not_keep_the_frame_alive() {
         let request = Request { range: RangeId(1), words: vec!["word".into()].into(), write: true, session: 2 };
         let carry = RelayMessage::Carry { id: 3, requests: vec![request] };
         let carried = RelayMessage::Carried { id: 3, from: 0, outcomes: vec![Outcome::Replied(Reply::text("value"))] };
@@ -457,12 +460,12 @@ mod tests {
     }
 
     #[test]
-    fn all_others_are_left_to_the_codec() {
+    fn other_messages_fall_back_to_the_generic_codec() {
         let frame = |message| PeerMessage::Chain(ChainFrame { range: RangeId(1), epoch: Epoch(2), message });
-        let apart = Write { changes: Vec::new(), recipe: None };
+        let separate = Write { changes: Vec::new(), recipe: None };
         let mut text = Vec::new();
-        put_write(&mut text, 0, WriteRef::Apart(&apart));
-        let writes = Writes::new(text.into(), vec![apart]);
+        put_write(&mut text, 0, WriteRef::Apart(&separate));
+        let writes = Writes::new(text.into(), vec![separate]);
         for message in [ChainMessage::Released, ChainMessage::Forward { previous: Stamp::default(), writes }] {
             let message = frame(message);
             assert!(!write(&message, &mut BytesMut::new()));

@@ -25,27 +25,27 @@ use keyval_types::{Instant, NodeId, Term, Timing};
 use keyval_wire::codec;
 
 /// Once this many messages wait for one write, the heartbeat responses among them are dropped.
-const HELD: usize = 64;
+const MAX_HELD_MESSAGES: usize = 64;
 
 /// The journal writes in flight, and everything that waits for them.
 #[derive(Default)]
-pub(super) struct Desk {
+pub(super) struct PendingWrites {
     /// The number of the newest write that was requested.
-    asked: u64,
+    requested: u64,
     /// The number of the newest write that is durable.
-    stable: u64,
+    durable: u64,
     /// The number and the request time of each unfinished write, oldest first.
-    under_way: Vec<(u64, Instant)>,
+    in_flight: Vec<(u64, Instant)>,
     /// The messages and `Ready` batches that wait for a write.
     held: Vec<Held>,
     /// The number of the write that makes `newest_term` durable.
     term_write: u64,
     /// The newest term that is durable.
-    pub stable_term: u64,
+    pub durable_term: u64,
     /// The newest term in any requested write.
     newest_term: u64,
     /// While a received snapshot is being persisted: the number of its write, and its log index.
-    deaf: Option<(u64, u64)>,
+    pending_snapshot: Option<(u64, u64)>,
     /// The commit index in the newest requested write.
     written_commit: u64,
     /// When a newer commit index must be written, unless another write carries it first.
@@ -62,27 +62,27 @@ struct Held {
     messages: Vec<lib::Message>,
 }
 
-impl Desk {
+impl PendingWrites {
     pub(super) fn new(term: u64, commit: u64) -> Self {
-        Self { stable_term: term, newest_term: term, written_commit: commit, ..Self::default() }
+        Self { durable_term: term, newest_term: term, written_commit: commit, ..Self::default() }
     }
 
-    pub(super) fn is_deaf(&self) -> bool {
-        self.deaf.is_some()
+    pub(super) fn is_saving_snapshot(&self) -> bool {
+        self.pending_snapshot.is_some()
     }
 
     /// Whether no message or `Ready` batch is waiting for the disk.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_drained(&self) -> bool {
         self.held.is_empty()
     }
 
-    pub(super) fn term_is_stable(&self) -> bool {
-        self.stable >= self.term_write
+    pub(super) fn term_is_durable(&self) -> bool {
+        self.durable >= self.term_write
     }
 
     /// Whether the oldest unfinished write has taken longer than the failure timeout.
     pub(super) fn is_slow(&self, now: Instant, timing: &Timing) -> bool {
-        self.under_way.first().is_some_and(|(_, asked)| now.since(*asked) > timing.failure_timeout)
+        self.in_flight.first().is_some_and(|(_, requested)| now.since(*requested) > timing.failure_timeout)
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -91,46 +91,46 @@ impl Desk {
 
     /// Registers a new write of the hard state. The caller adds entries or a snapshot, and emits it.
     fn write(&mut self, now: Instant, hard: lib::HardState) -> Save {
-        self.asked += 1;
-        self.under_way.push((self.asked, now));
+        self.requested += 1;
+        self.in_flight.push((self.requested, now));
         if hard.term != self.newest_term {
             self.newest_term = hard.term;
-            self.term_write = self.asked;
+            self.term_write = self.requested;
         }
         self.written_commit = hard.commit;
         self.commit_due = None;
-        Save { number: self.asked, hard: Some(convert::hard_out(&hard)), snapshot: None, entries: Vec::new() }
+        Save { number: self.requested, hard: Some(convert::hard_out(&hard)), snapshot: None, entries: Vec::new() }
     }
 
     /// Registers a write that replaces the whole log, and drops the messages that were held for the old one.
-    pub(super) fn begin_anew(&mut self, now: Instant, hard: lib::HardState) -> Save {
+    pub(super) fn write_replacement(&mut self, now: Instant, hard: lib::HardState) -> Save {
         self.held.clear();
         self.write(now, hard)
     }
 
     /// Holds messages until all requested writes are durable. Old heartbeat responses are dropped if they pile up behind a slow write.
     fn hold(&mut self, ready: u64, messages: Vec<lib::Message>) {
-        let asked = self.asked;
-        match self.held.last_mut().filter(|held| held.after == asked && held.ready.is_some()) {
+        let requested = self.requested;
+        match self.held.last_mut().filter(|held| held.after == requested && held.ready.is_some()) {
             Some(held) => {
                 held.ready = Some(ready);
-                if held.messages.len() >= HELD {
+                if held.messages.len() >= MAX_HELD_MESSAGES {
                     held.messages.retain(|held| held.get_msg_type() != lib::MessageType::MsgHeartbeatResponse);
                 }
                 held.messages.extend(messages);
             }
-            None => self.held.push(Held { after: asked, ready: Some(ready), messages }),
+            None => self.held.push(Held { after: requested, ready: Some(ready), messages }),
         }
     }
 
     /// Marks all writes up to `number` as durable, and returns the work that waited for them.
     fn release(&mut self, number: u64) -> Vec<Held> {
-        self.stable = self.stable.max(number.min(self.asked));
-        self.under_way.retain(|(under_way, _)| *under_way > number);
-        if self.term_is_stable() {
-            self.stable_term = self.newest_term;
+        self.durable = self.durable.max(number.min(self.requested));
+        self.in_flight.retain(|(in_flight, _)| *in_flight > number);
+        if self.term_is_durable() {
+            self.durable_term = self.newest_term;
         }
-        let (free, held) = mem::take(&mut self.held).into_iter().partition(|held| held.after <= self.stable);
+        let (free, held) = mem::take(&mut self.held).into_iter().partition(|held| held.after <= self.durable);
         self.held = held;
         free
     }
@@ -138,97 +138,97 @@ impl Desk {
 
 impl Election {
     /// Processes `Ready` batches until raft-rs has no more.
-    pub(super) fn settle(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        self.look_around(now, effects);
-        while !self.desk.is_deaf() && self.ended.is_none() && self.node.has_ready() {
-            self.carry_out(now, effects);
-            self.look_around(now, effects);
+    pub(super) fn drain_ready(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        self.track_leadership(now, effects);
+        while !self.writes.is_saving_snapshot() && self.exit_reason.is_none() && self.node.has_ready() {
+            self.process_ready(now, effects);
+            self.track_leadership(now, effects);
         }
-        if !self.desk.is_deaf() && self.ended.is_none() {
-            self.tidy_up(now, effects);
+        if !self.writes.is_saving_snapshot() && self.exit_reason.is_none() {
+            self.persist_deferred(now, effects);
         }
     }
 
-    fn carry_out(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    fn process_ready(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let mut ready = self.node.ready();
         let number = ready.number();
-        let (at_once, once_stable) = (ready.take_messages(), ready.take_persisted_messages());
+        let (immediate, after_sync) = (ready.take_messages(), ready.take_persisted_messages());
         let (reads, committed, entries) =
             (ready.take_read_states(), ready.take_committed_entries(), ready.take_entries());
         let snapshot = (!ready.snapshot().is_empty()).then(|| convert::snapshot_out(ready.snapshot()));
         if ready.must_sync() {
             let hard = self.node.raft.hard_state();
-            let mut save = self.desk.write(now, hard);
+            let mut save = self.writes.write(now, hard);
             save.entries = entries.iter().map(convert::entry_out).collect();
             save.snapshot = snapshot.clone();
             effects.push(Effect::Persist(save));
         }
         if let Some(snapshot) = &snapshot {
-            self.begin_at(snapshot);
+            self.install_snapshot(snapshot);
         }
         self.node.mut_store().append(&entries);
         self.node.advance_append_async(ready);
-        self.hold_or_say(now, number, at_once, once_stable, effects);
-        if let Some(reign) = &mut self.reign {
-            reads.iter().for_each(|read| reign.rounds.on_majority(&read.request_ctx, read.index));
+        self.send_or_hold(now, number, immediate, after_sync, effects);
+        if let Some(leader_state) = &mut self.leader_state {
+            reads.iter().for_each(|read| leader_state.rounds.on_majority(&read.request_ctx, read.index));
         }
         self.apply_all(&committed, effects);
     }
 
-    fn hold_or_say(
+    fn send_or_hold(
         &mut self,
         now: Instant,
         ready: u64,
-        at_once: Vec<lib::Message>,
-        once_stable: Vec<lib::Message>,
+        immediate: Vec<lib::Message>,
+        after_sync: Vec<lib::Message>,
         effects: &mut Vec<Effect>,
     ) {
-        let (early, once_stable) = planted_early(once_stable);
-        self.say(now, early, effects);
-        if self.desk.term_is_stable() {
-            self.say(now, at_once, effects);
-        } else if !at_once.is_empty() {
-            self.desk.held.push(Held { after: self.desk.term_write, ready: None, messages: at_once });
+        let (early, after_sync) = split_planted_early(after_sync);
+        self.send_messages(now, early, effects);
+        if self.writes.term_is_durable() {
+            self.send_messages(now, immediate, effects);
+        } else if !immediate.is_empty() {
+            self.writes.held.push(Held { after: self.writes.term_write, ready: None, messages: immediate });
         }
-        let unsynced = planted::is(Bug::CommanderUnsynced) && self.leads();
-        if self.desk.stable == self.desk.asked || unsynced {
+        let unsynced = planted::is(Bug::CommanderUnsynced) && self.is_leader();
+        if self.writes.durable == self.writes.requested || unsynced {
             self.node.on_persist_ready(ready);
-            self.say(now, once_stable, effects);
+            self.send_messages(now, after_sync, effects);
         } else {
-            self.desk.hold(ready, once_stable);
+            self.writes.hold(ready, after_sync);
         }
     }
 
     /// Releases the work that waited for the writes up to `number`.
     pub(super) fn on_persisted(&mut self, now: Instant, number: u64, effects: &mut Vec<Effect>) {
-        for held in self.desk.release(number) {
+        for held in self.writes.release(number) {
             if let Some(ready) = held.ready {
                 self.node.on_persist_ready(ready);
             }
-            self.say(now, held.messages, effects);
+            self.send_messages(now, held.messages, effects);
         }
-        if let Some((_, reached)) = self.desk.deaf.filter(|(write, _)| *write <= self.desk.stable) {
-            self.desk.deaf = None;
+        if let Some((_, reached)) = self.writes.pending_snapshot.filter(|(write, _)| *write <= self.writes.durable) {
+            self.writes.pending_snapshot = None;
             self.node.advance_apply_to(reached);
             let text = format!("received the dictionary, version {}, as a snapshot", self.version());
             self.note(EventKind::Noticed, None, text, effects);
         }
     }
 
-    fn say(&mut self, now: Instant, messages: Vec<lib::Message>, effects: &mut Vec<Effect>) {
+    fn send_messages(&mut self, now: Instant, messages: Vec<lib::Message>, effects: &mut Vec<Effect>) {
         for (to, message) in messages.into_iter().filter_map(convert::message_out) {
-            if let Some(reign) = self.reign.as_mut().filter(|_| message.kind == MessageKind::Snapshot) {
-                reign.snapshots.insert(to, now);
+            if let Some(leader_state) = self.leader_state.as_mut().filter(|_| message.kind == MessageKind::Snapshot) {
+                leader_state.snapshots.insert(to, now);
             }
             effects.push(Effect::Send { to, message });
         }
     }
 
     /// Replaces the log with a received snapshot. The new state is not published until the snapshot is durable.
-    fn begin_at(&mut self, snapshot: &Snapshot) {
-        self.desk.deaf = Some((self.desk.asked, snapshot.index));
-        if let Err(reason) = self.node.mut_store().begin_at(snapshot) {
-            self.end(reason);
+    fn install_snapshot(&mut self, snapshot: &Snapshot) {
+        self.writes.pending_snapshot = Some((self.writes.requested, snapshot.index));
+        if let Err(reason) = self.node.mut_store().install_snapshot(snapshot) {
+            self.exit(reason);
         }
     }
 
@@ -237,15 +237,15 @@ impl Election {
             match entry.get_entry_type() {
                 lib::EntryType::EntryNormal if entry.data.is_empty() => {}
                 lib::EntryType::EntryNormal => self.apply_command(entry, effects),
-                _ => self.apply_seats(entry, effects),
+                _ => self.apply_membership_change(entry, effects),
             }
             self.node.mut_store().set_applied(entry);
-            self.answer_lost(entry);
+            self.report_overwritten_proposal(entry);
         }
         if let Some(last) = committed.last() {
             self.node.advance_apply_to(last.index);
-            if let Some(reign) = &mut self.reign {
-                reign.look_again = true;
+            if let Some(leader_state) = &mut self.leader_state {
+                leader_state.replan = true;
             }
         }
     }
@@ -255,14 +255,14 @@ impl Election {
             Ok(command) => command,
             Err(error) => {
                 return self
-                    .end(format!("record {} of the log cannot be read: {error}; upgrade this node", entry.index));
+                    .exit(format!("record {} of the log cannot be read: {error}; upgrade this node", entry.index));
             }
         };
         if let Some(Command::RaiseFeatureLevel(level)) = command.untimed() {
             self.end_unless_supported(*level);
         }
         // The entries after one that this build cannot apply would be misread.
-        if self.ended.is_some() {
+        if self.exit_reason.is_some() {
             return;
         }
         self.record_observations(&command);
@@ -272,48 +272,50 @@ impl Election {
         }
         let Some(dictionary) = self.node.mut_store().dictionary_mut() else {
             return self
-                .end(format!("record {} of the log changes a dictionary that this node does not have", entry.index));
+                .exit(format!("record {} of the log changes a dictionary that this node does not have", entry.index));
         };
         let (applied, mut events) = dictionary.apply(&command);
         events.iter_mut().for_each(|event| event.term = Term(entry.term));
         self.record_applied(entry.term, &command, &events);
         effects.extend(events.into_iter().map(Effect::Note));
         // The entry is this node's proposal only if both its index and its term match.
-        let ours = self.reign.as_mut().filter(|reign| reign.term == entry.term);
-        if let Some(request) = ours.and_then(|reign| reign.proposals.remove(&entry.index)) {
-            self.desk.outcomes.push((request, Proposed::Applied(applied)));
+        let ours = self.leader_state.as_mut().filter(|leader_state| leader_state.term == entry.term);
+        if let Some(request) = ours.and_then(|leader_state| leader_state.proposals.remove(&entry.index)) {
+            self.writes.outcomes.push((request, Proposed::Applied(applied)));
         }
     }
 
     /// Reports `Unknown` for a proposal whose log index was taken by another entry.
-    fn answer_lost(&mut self, entry: &lib::Entry) {
-        if let Some(request) = self.reign.as_mut().and_then(|reign| reign.proposals.remove(&entry.index)) {
-            self.desk.outcomes.push((request, Proposed::Unknown));
+    fn report_overwritten_proposal(&mut self, entry: &lib::Entry) {
+        if let Some(request) =
+            self.leader_state.as_mut().and_then(|leader_state| leader_state.proposals.remove(&entry.index))
+        {
+            self.writes.outcomes.push((request, Proposed::Unknown));
         }
     }
 
-    fn apply_seats(&mut self, entry: &lib::Entry, effects: &mut Vec<Effect>) {
+    fn apply_membership_change(&mut self, entry: &lib::Entry, effects: &mut Vec<Effect>) {
         let change = convert::change_of(entry);
         match self.node.apply_conf_change(&convert::change_in(&change)) {
             Ok(state) => {
                 let seats = convert::seats_out(&state);
                 self.node.mut_store().set_seats(seats);
-                let text = self.seats_in_words(&change);
+                let text = self.describe_membership(&change);
                 let event = self.event(EventKind::SeatsChanged, None, text);
                 self.note_for_all(entry.term, event, effects);
             }
             // The change fails in the same way on every node, so the membership stays consistent.
             Err(error) => tracing::warn!(index = entry.index, %error, "a change of voters has no effect"),
         }
-        if self.leads() && !self.mirror().seats().votes(self.me()) {
+        if self.is_leader() && !self.storage().seats().votes(self.me()) {
             // raft-rs would keep leading a group in which this node is no longer a voter.
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
         }
     }
 
-    fn seats_in_words(&self, change: &SeatsChange) -> String {
-        let seats = self.mirror().seats();
+    fn describe_membership(&self, change: &SeatsChange) -> String {
+        let seats = self.storage().seats();
         let names = |nodes: &[NodeId]| nodes.iter().map(|node| self.name(*node)).collect::<Vec<_>>().join(", ");
         let voters = format!("{} vote", names(&seats.voters));
         let learners =
@@ -332,37 +334,37 @@ impl Election {
     }
 
     /// Replies to finished proposals and confirmations. The state that they refer to must already be published.
-    pub(super) fn answer(&mut self, effects: &mut Vec<Effect>) {
-        let outcomes = mem::take(&mut self.desk.outcomes);
+    pub(super) fn reply_to_requests(&mut self, effects: &mut Vec<Effect>) {
+        let outcomes = mem::take(&mut self.writes.outcomes);
         effects.extend(outcomes.into_iter().map(|(request, outcome)| {
             let outcome = if sites::fires(Site::OutcomeUnknown) { Proposed::Unknown } else { outcome };
             Effect::Proposed { request, outcome }
         }));
-        let (applied, term, version) = (self.mirror().applied().index, Term(self.node.raft.term), self.version());
-        if let Some(reign) = &mut self.reign {
-            let asks = reign.rounds.finish(applied);
+        let (applied, term, version) = (self.storage().applied().index, Term(self.node.raft.term), self.version());
+        if let Some(leader_state) = &mut self.leader_state {
+            let asks = leader_state.rounds.finish(applied);
             effects.extend(asks.into_iter().map(|ask| Effect::Confirmed { ask, term, version }));
         }
     }
 
     /// Requests the writes that nothing waits for: a snapshot of a long log, or the commit index.
-    fn tidy_up(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    fn persist_deferred(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let hard = self.node.raft.hard_state();
         if let Some(snapshot) = self.node.mut_store().compact() {
-            let mut save = self.desk.write(now, hard);
+            let mut save = self.writes.write(now, hard);
             save.snapshot = Some(snapshot);
             effects.push(Effect::Persist(save));
-        } else if self.desk.commit_due.is_some_and(|due| now >= due) {
-            let save = self.desk.write(now, hard);
+        } else if self.writes.commit_due.is_some_and(|due| now >= due) {
+            let save = self.writes.write(now, hard);
             effects.push(Effect::Persist(save));
-        } else if hard.commit > self.desk.written_commit && self.desk.commit_due.is_none() {
-            self.desk.commit_due = Some(now + self.timing().failure_timeout);
+        } else if hard.commit > self.writes.written_commit && self.writes.commit_due.is_none() {
+            self.writes.commit_due = Some(now + self.timing().failure_timeout);
         }
     }
 }
 
 /// Splits messages that must wait for the disk into those that a planted bug sends early, and the rest.
-fn planted_early(held: Vec<lib::Message>) -> (Vec<lib::Message>, Vec<lib::Message>) {
+fn split_planted_early(held: Vec<lib::Message>) -> (Vec<lib::Message>, Vec<lib::Message>) {
     let wrong = match () {
         () if planted::is(Bug::VoteUnsynced) => lib::MessageType::MsgRequestVoteResponse,
         () if planted::is(Bug::RecordsUnsynced) => lib::MessageType::MsgAppendResponse,

@@ -24,7 +24,7 @@ pub struct Node {
     /// The writes that are requested but not durable yet.
     queue: VecDeque<Save>,
     pub role: Role,
-    pub life: u64,
+    pub incarnation: u64,
     /// The longest time that a sync takes.
     pub disk_ms: u64,
     /// By how many parts per million the clock runs too fast.
@@ -36,29 +36,29 @@ pub struct Node {
     pub ended: Option<String>,
     pub notes: Vec<Event>,
     /// How many vote requests the node has sent, not counting pre-votes.
-    pub candidacies: u64,
+    pub vote_requests: u64,
 }
 
-enum Happening {
+enum SimEvent {
     Wake(NodeId, u64),
-    Message { from: NodeId, to: NodeId, life: u64, message: ElectionMessage },
+    Message { from: NodeId, to: NodeId, incarnation: u64, message: ElectionMessage },
     Synced(NodeId, u64, u64),
 }
 
-struct Due(u64, u64, Happening);
+struct Scheduled(u64, u64, SimEvent);
 
-impl PartialEq for Due {
+impl PartialEq for Scheduled {
     fn eq(&self, other: &Self) -> bool {
         (self.0, self.1) == (other.0, other.1)
     }
 }
-impl Eq for Due {}
-impl PartialOrd for Due {
+impl Eq for Scheduled {}
+impl PartialOrd for Scheduled {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
-impl Ord for Due {
+impl Ord for Scheduled {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (self.0, self.1).cmp(&(other.0, other.1))
     }
@@ -67,11 +67,11 @@ impl Ord for Due {
 type Filter = Box<dyn FnMut(NodeId, NodeId, &ElectionMessage) -> bool>;
 
 /// The simulated mesh: its nodes, its network, its event queue and the records of its checkers.
-pub struct World {
+pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
     pub now: u64,
     pub rng: ChaCha8Rng,
-    queue: BinaryHeap<Reverse<Due>>,
+    queue: BinaryHeap<Reverse<Scheduled>>,
     count: u64,
     /// The directed links that drop all messages.
     pub cuts: BTreeSet<(NodeId, NodeId)>,
@@ -83,7 +83,7 @@ pub struct World {
     pub confirmed: BTreeMap<(NodeId, u64), Version>,
     pub again: BTreeSet<(NodeId, u64)>,
     /// For each confirmation request: the newest version and the newest term with a commander, on any node, when it was made.
-    asked: BTreeMap<(NodeId, u64), (Version, u64)>,
+    requested: BTreeMap<(NodeId, u64), (Version, u64)>,
     next_request: u64,
     /// The commander of each term.
     pub commanders: BTreeMap<u64, NodeId>,
@@ -96,17 +96,17 @@ pub struct World {
     pub wakes: u64,
     pub settings: MeshSettings,
     /// Turns off the checks of published state and confirmations, for tests that inject forged messages.
-    pub trusting: bool,
+    pub has_forged_messages: bool,
 }
 
 pub fn id(node: u64) -> NodeId {
     NodeId(node)
 }
 
-pub fn candidate(node: u64, life: u64, role: Role) -> Candidate {
+pub fn candidate(node: u64, incarnation: u64, role: Role) -> Candidate {
     Candidate {
         id: id(node),
-        incarnation: Incarnation(life),
+        incarnation: Incarnation(incarnation),
         name: format!("n{node}"),
         addresses: Addresses { peer: format!("n{node}:16234"), ..Addresses::default() },
         zone: String::new(),
@@ -117,14 +117,14 @@ pub fn candidate(node: u64, life: u64, role: Role) -> Candidate {
     }
 }
 
-impl World {
+impl Cluster {
     /// A mesh that has only its founder, node 1.
     pub fn new(seed: u64) -> Self {
         Self::with_settings(seed, MeshSettings { ranges: 16, ..MeshSettings::default() })
     }
 
     pub fn with_settings(seed: u64, settings: MeshSettings) -> Self {
-        let mut world = Self {
+        let mut cluster = Self {
             nodes: BTreeMap::new(),
             now: 0,
             rng: ChaCha8Rng::seed_from_u64(seed),
@@ -136,7 +136,7 @@ impl World {
             outcomes: BTreeMap::new(),
             confirmed: BTreeMap::new(),
             again: BTreeSet::new(),
-            asked: BTreeMap::new(),
+            requested: BTreeMap::new(),
             next_request: 0,
             commanders: BTreeMap::new(),
             agreed: BTreeMap::new(),
@@ -146,15 +146,15 @@ impl World {
             seed,
             wakes: 0,
             settings: settings.clone(),
-            trusting: false,
+            has_forged_messages: false,
         };
         let dictionary = Dictionary::found(MeshId(1), settings, candidate(1, 1, Role::Drone));
-        world.add(1, Role::Drone);
+        cluster.add(1, Role::Drone);
         let mut disk = Recovered::default();
         disk.absorb(&founding(&dictionary));
-        world.node(1).disk = disk;
-        world.boot(1);
-        world
+        cluster.node(1).disk = disk;
+        cluster.boot(1);
+        cluster
     }
 
     /// A mesh of `nodes` admitted drones, of which up to five vote.
@@ -168,26 +168,26 @@ impl World {
     }
 
     fn grown(self, nodes: u64) -> Self {
-        let mut world = self;
+        let mut cluster = self;
         for node in 2..=nodes {
-            world.join(node, Role::Drone);
+            cluster.join(node, Role::Drone);
         }
-        let most = nodes.min(world.settings.voters.into());
+        let most = nodes.min(cluster.settings.voters.into());
         let voters = if nodes == 2 { 2 } else { most - (most + 1) % 2 };
-        world.wait("all voters vote", |world| {
-            world.commander().is_some_and(|commander| {
-                let seats = &world.published(commander).seats;
+        cluster.wait("all voters vote", |cluster| {
+            cluster.commander().is_some_and(|commander| {
+                let seats = &cluster.published(commander).seats;
                 seats.voters.len() == voters as usize
                     && seats.outgoing.is_empty()
                     && seats.learners.len() == (nodes - voters) as usize
             })
         });
-        world.run(500);
-        world
+        cluster.run(500);
+        cluster
     }
 
     pub fn node(&mut self, node: u64) -> &mut Node {
-        self.nodes.get_mut(&id(node)).expect("a node of this world")
+        self.nodes.get_mut(&id(node)).expect("a node of this cluster")
     }
 
     pub fn add(&mut self, node: u64, role: Role) {
@@ -199,7 +199,7 @@ impl World {
                 disk: Recovered::default(),
                 queue: VecDeque::new(),
                 role,
-                life: 0,
+                incarnation: 0,
                 disk_ms: 1,
                 drift: 0,
                 offset,
@@ -208,7 +208,7 @@ impl World {
                 published: None,
                 ended: None,
                 notes: Vec::new(),
-                candidacies: 0,
+                vote_requests: 0,
             },
         );
     }
@@ -220,8 +220,8 @@ impl World {
         let (timing, voters) = (Timing::default(), self.settings.voters);
         let state = self.node(node);
         assert!(state.machine.is_none());
-        state.life += 1;
-        let config = Config { me: id(node), role: state.role, timing, voters, seed: seed + state.life };
+        state.incarnation += 1;
+        let config = Config { me: id(node), role: state.role, timing, voters, seed: seed + state.incarnation };
         state.machine = Some(Election::new(config, state.disk.clone(), now));
         // The version may decrease across a restart. That is safe, since the new incarnation holds no leases and serves nothing yet.
         (state.ended, state.published) = (None, None);
@@ -230,12 +230,12 @@ impl World {
 
     /// Kills a node's process. A random prefix of its unsynced writes survives, and the rest is lost.
     pub fn crash(&mut self, node: u64) {
-        let lucky = self.rng.gen_range(0..4);
+        let surviving = self.rng.gen_range(0..4);
         let state = self.node(node);
         state.machine = None;
         state.paused = false;
         state.backlog.clear();
-        for _ in 0..lucky {
+        for _ in 0..surviving {
             let Some(save) = state.queue.pop_front() else { break };
             state.disk.absorb(&save);
         }
@@ -274,8 +274,8 @@ impl World {
         self.cuts.clear();
     }
 
-    pub fn tell_hears(&mut self, node: u64, hears: &[u64]) {
-        self.step(id(node), Input::Hears(hears.iter().map(|node| id(*node)).collect()));
+    pub fn set_reachable(&mut self, node: u64, reachable: &[u64]) {
+        self.step(id(node), Input::Hears(reachable.iter().map(|node| id(*node)).collect()));
     }
 
     pub fn timing(&self) -> Timing {
@@ -294,15 +294,15 @@ impl World {
         (passed / (1_000_000 + i128::from(state.drift))) as u64 + 1
     }
 
-    fn plan(&mut self, at: u64, what: Happening) {
+    fn schedule(&mut self, at: u64, what: SimEvent) {
         self.count += 1;
-        self.queue.push(Reverse(Due(at.max(self.now), self.count, what)));
+        self.queue.push(Reverse(Scheduled(at.max(self.now), self.count, what)));
     }
 
     /// Passes an input to a node's machine, and performs the effects.
     pub fn step(&mut self, node: NodeId, input: Input) {
         let now = self.local(node);
-        let state = self.nodes.get_mut(&node).expect("a node of this world");
+        let state = self.nodes.get_mut(&node).expect("a node of this cluster");
         let Some(machine) = &mut state.machine else { return };
         if state.paused {
             state.backlog.push_back(input);
@@ -311,13 +311,16 @@ impl World {
         let mut effects = Vec::new();
         machine.step(now, input, &mut effects);
         let snapshot = state.disk.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
-        let stable = state.disk.entries.last().map_or(snapshot, |entry| entry.index);
-        let applied = machine.mirror().applied().index;
-        assert!(machine.desk.is_deaf() || applied <= stable, "{node:?} applied {applied}, {stable} is stable");
-        let (deadline, life) = (machine.deadline(), state.life);
+        let durable = state.disk.entries.last().map_or(snapshot, |entry| entry.index);
+        let applied = machine.storage().applied().index;
+        assert!(
+            machine.writes.is_saving_snapshot() || applied <= durable,
+            "{node:?} applied {applied}, {durable} is durable"
+        );
+        let (deadline, incarnation) = (machine.deadline(), state.incarnation);
         if let Some(deadline) = deadline {
             let at = self.global(node, deadline);
-            self.plan(at, Happening::Wake(node, life));
+            self.schedule(at, SimEvent::Wake(node, incarnation));
         }
         for effect in effects {
             self.perform(node, effect);
@@ -335,11 +338,14 @@ impl World {
             }
             Effect::Confirmed { ask, version, term } => {
                 let commander = self.commanders.get(&term.0);
-                assert!(self.trusting || commander == Some(&node), "confirmed by one that does not command");
-                let (known, commanded) = self.asked[&(node, ask)];
                 assert!(
-                    self.trusting || version >= known && term.0 >= commanded,
-                    "confirmed by a round begun before the asking"
+                    self.has_forged_messages || commander == Some(&node),
+                    "confirmed by a node that is not the commander"
+                );
+                let (known, commanded) = self.requested[&(node, ask)];
+                assert!(
+                    self.has_forged_messages || version >= known && term.0 >= commanded,
+                    "confirmed by a round that started before the request"
                 );
                 self.confirmed.insert((node, ask), version);
             }
@@ -359,26 +365,26 @@ impl World {
         let longest = self.nodes[&node].disk_ms * 1_000;
         let took = self.rng.gen_range(longest / 4..=longest) * 1_000;
         let state = self.nodes.get_mut(&node).unwrap();
-        let (number, life) = (save.number, state.life);
+        let (number, incarnation) = (save.number, state.incarnation);
         state.queue.push_back(save);
-        self.plan(self.now + took, Happening::Synced(node, life, number));
+        self.schedule(self.now + took, SimEvent::Synced(node, incarnation, number));
     }
 
     /// Asserts that a message depends only on durable state, then schedules its delivery unless it is lost.
     fn send(&mut self, node: NodeId, to: NodeId, message: ElectionMessage) {
         let disk = &self.nodes[&node].disk;
         let preliminary = matches!(message.kind, MessageKind::RequestPreVote | MessageKind::RequestPreVoteResponse);
-        assert!(preliminary || message.term <= disk.hard.term, "a term that is not stable leaves: {message:?}");
+        assert!(preliminary || message.term <= disk.hard.term, "sent a term that is not durable: {message:?}");
         if message.kind == MessageKind::RequestVoteResponse && !message.reject {
-            assert!(disk.hard.term > message.term || disk.hard.vote == Some(to), "a vote that is not stable leaves");
+            assert!(disk.hard.term > message.term || disk.hard.vote == Some(to), "sent a vote that is not durable");
         }
         if message.kind == MessageKind::AppendResponse && !message.reject && message.term == disk.hard.term {
             let snapshot = disk.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
             let last = disk.entries.last().map_or(snapshot, |entry| entry.index);
-            assert!(message.index <= last, "an acknowledgement of what is not stable leaves");
+            assert!(message.index <= last, "acknowledged entries that are not durable");
         }
         if message.kind == MessageKind::RequestVote {
-            self.node(node.0).candidacies += 1;
+            self.node(node.0).vote_requests += 1;
         }
         self.sent += 1;
         let lost = self.cuts.contains(&(node, to)) || self.rng.gen_range(0..1_000) < self.loss;
@@ -386,18 +392,18 @@ impl World {
             return;
         }
         let took = self.rng.gen_range(self.latency_us / 4..=self.latency_us) * 1_000;
-        let life = self.nodes[&to].life;
-        self.plan(self.now + took, Happening::Message { from: node, to, life, message });
+        let incarnation = self.nodes[&to].incarnation;
+        self.schedule(self.now + took, SimEvent::Message { from: node, to, incarnation, message });
     }
 
     fn publish(&mut self, node: NodeId, published: Arc<Published>) {
         let state = self.nodes.get_mut(&node).unwrap();
-        if self.trusting {
+        if self.has_forged_messages {
             state.published = Some(published);
             return;
         }
-        let stable = state.disk.hard.term;
-        assert!(published.term <= stable, "a term that is not stable is published");
+        let durable = state.disk.hard.term;
+        assert!(published.term <= durable, "published a term that is not durable");
         let newest = self.terms.entry(node).or_default();
         assert!(published.term.0 >= *newest, "{node:?}: the term fell from {newest} to {}", published.term);
         *newest = published.term.0;
@@ -415,24 +421,24 @@ impl World {
         state.published = Some(published);
     }
 
-    fn happen(&mut self, what: Happening) {
+    fn dispatch(&mut self, what: SimEvent) {
         match what {
-            Happening::Wake(node, life) => {
+            SimEvent::Wake(node, incarnation) => {
                 let due = self.nodes[&node].machine.as_ref().and_then(Machine::deadline);
                 let now = self.local(node).instant;
-                if self.nodes[&node].life == life && due.is_some_and(|due| due <= now) {
+                if self.nodes[&node].incarnation == incarnation && due.is_some_and(|due| due <= now) {
                     self.wakes += 1;
                     self.step(node, Input::Timer);
                 }
             }
-            Happening::Message { from, to, life, message } => {
-                if self.nodes[&to].life == life && !self.cuts.contains(&(from, to)) {
+            SimEvent::Message { from, to, incarnation, message } => {
+                if self.nodes[&to].incarnation == incarnation && !self.cuts.contains(&(from, to)) {
                     self.step(to, Input::Peer { from, message });
                 }
             }
-            Happening::Synced(node, life, number) => {
+            SimEvent::Synced(node, incarnation, number) => {
                 let state = self.nodes.get_mut(&node).unwrap();
-                if state.life != life || state.machine.is_none() {
+                if state.incarnation != incarnation || state.machine.is_none() {
                     return;
                 }
                 while state.queue.front().is_some_and(|save| save.number <= number) {
@@ -447,7 +453,7 @@ impl World {
     /// Advances the simulation by `ms` milliseconds.
     pub fn run(&mut self, ms: u64) {
         let end = self.now + ms * MS;
-        while let Some(Reverse(Due(at, ..))) = self.queue.peek() {
+        while let Some(Reverse(Scheduled(at, ..))) = self.queue.peek() {
             if *at > end {
                 break;
             }
@@ -457,9 +463,9 @@ impl World {
     }
 
     fn tick(&mut self) {
-        if let Some(Reverse(Due(at, _, what))) = self.queue.pop() {
+        if let Some(Reverse(Scheduled(at, _, what))) = self.queue.pop() {
             self.now = at;
-            self.happen(what);
+            self.dispatch(what);
         }
     }
 
@@ -467,7 +473,11 @@ impl World {
     pub fn wait_for(&mut self, ms: u64, what: &str, holds: impl Fn(&Self) -> bool) -> u64 {
         let begun = self.now;
         while !holds(self) {
-            assert!(self.now - begun <= ms * MS && !self.queue.is_empty(), "in vain: {what}\n{}", self.picture());
+            assert!(
+                self.now - begun <= ms * MS && !self.queue.is_empty(),
+                "timed out waiting for: {what}\n{}",
+                self.describe()
+            );
             self.tick();
         }
         (self.now - begun) / MS
@@ -477,7 +487,7 @@ impl World {
         self.wait_for(60_000, what, holds)
     }
 
-    pub fn picture(&self) -> String {
+    pub fn describe(&self) -> String {
         let line = |(node, state): (&NodeId, &Node)| {
             let published = state.published.as_ref().map(|p| {
                 let members = p.dictionary.roster.keys().collect::<Vec<_>>();
@@ -506,7 +516,7 @@ impl World {
     }
 
     pub fn wait_commander(&mut self) -> u64 {
-        self.wait("a commander", |world| world.commander().is_some());
+        self.wait("a commander", |cluster| cluster.commander().is_some());
         self.commander().unwrap()
     }
 
@@ -527,7 +537,7 @@ impl World {
         let ask = self.next_request;
         let known = self.agreed.keys().next_back().copied().unwrap_or(Version(0));
         let commanded = self.commanders.keys().next_back().copied().unwrap_or(0);
-        self.asked.insert((id(node), ask), (known, commanded));
+        self.requested.insert((id(node), ask), (known, commanded));
         self.step(id(node), Input::Confirm { ask });
         ask
     }
@@ -537,15 +547,15 @@ impl World {
     }
 
     /// Proposes a command at the current commander, retrying until it is applied.
-    pub fn decide(&mut self, command: &Command) -> Version {
+    pub fn commit(&mut self, command: &Command) -> Version {
         for _ in 0..20 {
             let commander = self.wait_commander();
             let request = self.propose(commander, command.clone());
             let started = self.now;
-            self.wait("an outcome", |world| {
-                world.outcome(commander, request).is_some()
-                    || world.nodes[&id(commander)].machine.is_none()
-                    || world.now > started + 5_000 * MS
+            self.wait("an outcome", |cluster| {
+                cluster.outcome(commander, request).is_some()
+                    || cluster.nodes[&id(commander)].machine.is_none()
+                    || cluster.now > started + 5_000 * MS
             });
             match self.outcome(commander, request) {
                 Some(Proposed::Applied(Applied::Changed(version))) => return *version,
@@ -553,13 +563,13 @@ impl World {
                 _ => self.run(50),
             }
         }
-        panic!("never decided: {command:?}\n{}", self.picture());
+        panic!("never committed: {command:?}\n{}", self.describe());
     }
 
     /// Commits a dictionary change that differs on every call, and returns the new version.
     pub fn change(&mut self) -> Version {
         let command = self.some_command();
-        self.decide(&command)
+        self.commit(&command)
     }
 
     pub fn some_command(&mut self) -> Command {
@@ -572,8 +582,8 @@ impl World {
     pub fn join(&mut self, node: u64, role: Role) {
         self.add(node, role);
         self.boot(node);
-        self.decide(&Command::Admit(candidate(node, 1, role)));
-        self.decide(&Command::Stand {
+        self.commit(&Command::Admit(candidate(node, 1, role)));
+        self.commit(&Command::Stand {
             node: id(node),
             incarnation: Incarnation(1),
             standing: Standing::Up,
@@ -583,12 +593,12 @@ impl World {
 
     /// Commits the commands that result when an operator drops a node.
     pub fn drop(&mut self, node: u64) {
-        let life = Incarnation(1);
-        self.decide(&Command::Bury { node: id(node), incarnation: life, cause: Cause::Dropped(id(node)) });
-        self.decide(&Command::Remove { node: id(node), cause: Cause::Dropped(id(node)) });
+        let incarnation = Incarnation(1);
+        self.commit(&Command::Bury { node: id(node), incarnation, cause: Cause::Dropped(id(node)) });
+        self.commit(&Command::Remove { node: id(node), cause: Cause::Dropped(id(node)) });
     }
 
-    pub fn noted(&self, node: u64, kind: EventKind, text: &str) -> bool {
+    pub fn has_logged(&self, node: u64, kind: EventKind, text: &str) -> bool {
         self.nodes[&id(node)].notes.iter().any(|event| event.kind == kind && event.text.contains(text))
     }
 
@@ -597,7 +607,7 @@ impl World {
     }
 
     /// The failure timeout in milliseconds.
-    pub fn t(&self) -> u64 {
+    pub fn failure_timeout_ms(&self) -> u64 {
         self.timing().failure_timeout.as_millis() as u64
     }
 }

@@ -24,21 +24,21 @@ use keyval_types::NodeId;
 
 /// The commander's view of one node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Seat {
+pub(super) struct NodeStatus {
     /// The node is on the roster.
-    pub rostered: bool,
+    pub on_roster: bool,
     /// The node is about to be removed, or an operator has made it a learner. It must give up its vote.
     pub leaving: bool,
     /// The node is still moving its ranges away. It gives up its vote only if a learner can take it.
-    pub parting: bool,
+    pub draining: bool,
     /// An operator wants the node to vote.
     pub wanted: bool,
     /// The node has responded within the failure timeout.
-    pub heard: bool,
+    pub reachable: bool,
     /// The node is fit to vote: reachable, and not suspect, leaving or draining.
     pub live: bool,
     /// The node has responded within the last two heartbeat intervals.
-    pub answers: bool,
+    pub responsive: bool,
     /// The node has been silent for so long that it should be replaced as a voter.
     pub dead: bool,
     /// The node lacks at most a few log entries.
@@ -46,7 +46,7 @@ pub(super) struct Seat {
     /// The node is a witness, so it cannot act as commander.
     pub witness: bool,
     /// The node is off the roster and has learned that, or cannot be informed.
-    pub told: bool,
+    pub knows_removal: bool,
 }
 
 /// The commander's next step towards the planned membership.
@@ -63,7 +63,7 @@ pub(super) struct View<'a> {
     pub me: NodeId,
     pub seats: &'a Seats,
     pub max_voters: usize,
-    pub nodes: &'a BTreeMap<NodeId, Seat>,
+    pub nodes: &'a BTreeMap<NodeId, NodeStatus>,
 }
 
 /// Returns the next step, or `None` if the membership needs no change.
@@ -75,12 +75,12 @@ pub(super) fn plan(view: &View<'_>) -> Option<Step> {
         return Some(Step::HandOver);
     }
     let change = view
-        .take_seat_of_leaver()
-        .or_else(|| view.forget())
-        .or_else(|| view.teach())
-        .or_else(|| view.seat_wanted())
+        .demote_leaving_voter()
+        .or_else(|| view.drop_removed_learner())
+        .or_else(|| view.add_learner())
+        .or_else(|| view.promote_wanted())
         .or_else(|| view.replace_dead())
-        .or_else(|| view.relieve())
+        .or_else(|| view.replace_surplus_witness())
         .or_else(|| view.promote())
         .or_else(|| view.demote())
         .or_else(|| view.shrink());
@@ -88,18 +88,18 @@ pub(super) fn plan(view: &View<'_>) -> Option<Step> {
 }
 
 impl View<'_> {
-    fn seat(&self, node: NodeId) -> Seat {
+    fn status(&self, node: NodeId) -> NodeStatus {
         self.nodes.get(&node).copied().unwrap_or_default()
     }
 
-    fn must_go(&self, node: NodeId) -> bool {
-        let seat = self.seat(node);
-        !seat.rostered || seat.leaving
+    fn must_leave(&self, node: NodeId) -> bool {
+        let status = self.status(node);
+        !status.on_roster || status.leaving
     }
 
     /// Whether this node should transfer leadership as soon as there is a successor.
     fn must_hand_over(&self) -> bool {
-        self.must_go(self.me) || self.seat(self.me).parting
+        self.must_leave(self.me) || self.status(self.me).draining
     }
 
     fn voters(&self) -> impl Iterator<Item = NodeId> {
@@ -109,129 +109,144 @@ impl View<'_> {
     /// Another voter that could become the commander.
     fn successor(&self) -> Option<NodeId> {
         self.voters().find(|node| {
-            let seat = self.seat(*node);
-            *node != self.me && seat.live && seat.caught_up && !seat.witness
+            let status = self.status(*node);
+            *node != self.me && status.live && status.caught_up && !status.witness
         })
     }
 
     /// The learners that are ready to vote. Those that an operator chose come first, then drones, then witnesses.
-    fn heirs(&self) -> Vec<NodeId> {
+    fn promotable(&self) -> Vec<NodeId> {
         let ready = |node: &NodeId| {
-            let seat = self.seat(*node);
+            let status = self.status(*node);
             // A promotion can only be undone by a majority, so a node that may have just failed must not get one.
-            seat.rostered && seat.live && seat.answers && seat.caught_up
+            status.on_roster && status.live && status.responsive && status.caught_up
         };
-        let mut heirs: Vec<NodeId> = self.seats.learners.iter().copied().filter(ready).collect();
-        heirs.sort_by_key(|node| (!self.seat(*node).wanted, self.seat(*node).witness, *node));
-        heirs
+        let mut promotable: Vec<NodeId> = self.seats.learners.iter().copied().filter(ready).collect();
+        promotable.sort_by_key(|node| (!self.status(*node).wanted, self.status(*node).witness, *node));
+        promotable
     }
 
     /// Whether every majority of `voters` includes a drone. Dead drones count, since they may return with their logs.
-    fn can_always_rule(&self, voters: &[NodeId]) -> bool {
-        voters.iter().filter(|node| self.seat(**node).witness).count() < majority(voters.len())
+    fn every_majority_has_drone(&self, voters: &[NodeId]) -> bool {
+        voters.iter().filter(|node| self.status(**node).witness).count() < majority(voters.len())
     }
 
     /// The voters after a change.
-    fn after(&self, change: &SeatsChange) -> Vec<NodeId> {
+    fn voters_after(&self, change: &SeatsChange) -> Vec<NodeId> {
         let stays = |node: &NodeId| !change.learners.contains(node) && !change.gone.contains(node);
         self.voters().filter(stays).chain(change.voters.iter().copied()).collect()
     }
 
     /// Demotes a voter that is leaving or off the roster, and promotes a learner in its place if one is ready.
-    fn take_seat_of_leaver(&self) -> Option<SeatsChange> {
-        let heir: Vec<NodeId> = self.heirs().into_iter().take(1).collect();
-        let goes = |node: &NodeId| *node != self.me && (self.must_go(*node) || self.seat(*node).parting);
-        if let Some(change) = self.voters().filter(goes).find_map(|leaver| self.take_seat_of(leaver, heir.clone())) {
+    fn demote_leaving_voter(&self) -> Option<SeatsChange> {
+        let replacement: Vec<NodeId> = self.promotable().into_iter().take(1).collect();
+        let is_leaving = |node: &NodeId| *node != self.me && (self.must_leave(*node) || self.status(*node).draining);
+        if let Some(change) =
+            self.voters().filter(is_leaving).find_map(|leaver| self.demote_leaver(leaver, replacement.clone()))
+        {
             return Some(change);
         }
         // If the commander itself is leaving and has no successor, a learner must be promoted first.
-        let alone = self.must_hand_over() && self.successor().is_none() && !heir.is_empty();
-        alone.then(|| SeatsChange { voters: heir, why: "the commander is to leave".into(), ..Default::default() })
+        let alone = self.must_hand_over() && self.successor().is_none() && !replacement.is_empty();
+        alone.then(|| SeatsChange {
+            voters: replacement,
+            why: "the commander is to leave".into(),
+            ..Default::default()
+        })
     }
 
-    fn take_seat_of(&self, leaver: NodeId, heir: Vec<NodeId>) -> Option<SeatsChange> {
+    fn demote_leaver(&self, leaver: NodeId, replacement: Vec<NodeId>) -> Option<SeatsChange> {
         // A draining node keeps its vote until there is a replacement.
-        if !self.must_go(leaver) && heir.is_empty() {
+        if !self.must_leave(leaver) && replacement.is_empty() {
             return None;
         }
-        let mut change = SeatsChange { voters: heir, why: format!("{leaver} leaves"), ..Default::default() };
+        let mut change = SeatsChange { voters: replacement, why: format!("{leaver} leaves"), ..Default::default() };
         // The node stays a learner while it is on the roster or has not learned of its removal.
-        if self.seat(leaver).rostered || !self.seat(leaver).told {
+        if self.status(leaver).on_roster || !self.status(leaver).knows_removal {
             change.learners.push(leaver);
         } else {
             change.gone.push(leaver);
         }
         // The node keeps its vote if the remaining voters would have no reachable majority. This holds even if it is silent itself: the
         // change could commit later, when this node is back and another voter is not.
-        self.can_decide(&self.after(&change)).then_some(change)
+        self.has_reachable_majority(&self.voters_after(&change)).then_some(change)
     }
 
     /// Whether a majority of `voters` is reachable.
-    fn can_decide(&self, voters: &[NodeId]) -> bool {
-        voters.iter().filter(|node| **node == self.me || self.seat(**node).heard).count() >= majority(voters.len())
+    fn has_reachable_majority(&self, voters: &[NodeId]) -> bool {
+        voters.iter().filter(|node| **node == self.me || self.status(**node).reachable).count()
+            >= majority(voters.len())
     }
 
     /// Drops a learner that is off the roster and has learned of its removal.
-    fn forget(&self) -> Option<SeatsChange> {
-        let gone =
-            self.seats.learners.iter().copied().find(|node| !self.seat(*node).rostered && self.seat(*node).told)?;
+    fn drop_removed_learner(&self) -> Option<SeatsChange> {
+        let gone = self
+            .seats
+            .learners
+            .iter()
+            .copied()
+            .find(|node| !self.status(*node).on_roster && self.status(*node).knows_removal)?;
         Some(SeatsChange { gone: vec![gone], why: format!("{gone} is off the roster"), ..Default::default() })
     }
 
     /// Adds a roster member that is not in the Raft configuration yet as a learner.
-    fn teach(&self) -> Option<SeatsChange> {
-        let seated = |node: &NodeId| self.seats.voters.contains(node) || self.seats.learners.contains(node);
-        let new = self.nodes.iter().find(|(node, seat)| seat.rostered && !seated(node)).map(|(node, _)| *node)?;
+    fn add_learner(&self) -> Option<SeatsChange> {
+        let is_member = |node: &NodeId| self.seats.voters.contains(node) || self.seats.learners.contains(node);
+        let new =
+            self.nodes.iter().find(|(node, status)| status.on_roster && !is_member(node)).map(|(node, _)| *node)?;
         Some(SeatsChange { learners: vec![new], why: format!("{new} is on the roster"), ..Default::default() })
     }
 
     /// Promotes a learner that an operator wants to vote, and demotes another voter if the limit requires it.
-    fn seat_wanted(&self) -> Option<SeatsChange> {
-        let heir = self.heirs().into_iter().find(|heir| self.seat(*heir).wanted)?;
-        let mut change =
-            SeatsChange { voters: vec![heir], why: format!("an operator wants {heir} to vote"), ..Default::default() };
+    fn promote_wanted(&self) -> Option<SeatsChange> {
+        let replacement = self.promotable().into_iter().find(|replacement| self.status(*replacement).wanted)?;
+        let mut change = SeatsChange {
+            voters: vec![replacement],
+            why: format!("an operator wants {replacement} to vote"),
+            ..Default::default()
+        };
         if self.seats.voters.len() >= self.max_voters {
-            let others = self.voters().filter(|node| *node != self.me && !self.seat(*node).wanted);
-            let rank = |node: &NodeId| (self.seat(*node).dead, self.seat(*node).witness, *node);
+            let others = self.voters().filter(|node| *node != self.me && !self.status(*node).wanted);
+            let rank = |node: &NodeId| (self.status(*node).dead, self.status(*node).witness, *node);
             change.learners.push(others.max_by_key(rank)?);
         }
-        self.can_always_rule(&self.after(&change)).then_some(change)
+        self.every_majority_has_drone(&self.voters_after(&change)).then_some(change)
     }
 
     fn replace_dead(&self) -> Option<SeatsChange> {
-        let dead = self.voters().find(|node| *node != self.me && self.seat(*node).dead)?;
-        let heir = self.heirs().into_iter().next()?;
-        let why = format!("{dead} has been silent for long; {heir} votes instead");
-        let change = SeatsChange { voters: vec![heir], learners: vec![dead], why, ..Default::default() };
-        self.can_always_rule(&self.after(&change)).then_some(change)
+        let dead = self.voters().find(|node| *node != self.me && self.status(*node).dead)?;
+        let replacement = self.promotable().into_iter().next()?;
+        let why = format!("{dead} has been silent for long; {replacement} votes instead");
+        let change = SeatsChange { voters: vec![replacement], learners: vec![dead], why, ..Default::default() };
+        self.every_majority_has_drone(&self.voters_after(&change)).then_some(change)
     }
 
     /// Swaps a witness for a drone if witnesses make up a majority of the voters.
-    fn relieve(&self) -> Option<SeatsChange> {
-        if self.can_always_rule(&self.seats.voters) {
+    fn replace_surplus_witness(&self) -> Option<SeatsChange> {
+        if self.every_majority_has_drone(&self.seats.voters) {
             return None;
         }
-        let witness = self.voters().find(|node| *node != self.me && self.seat(*node).witness)?;
-        let heir = self.heirs().into_iter().find(|heir| !self.seat(*heir).witness)?;
-        let why = format!("{witness} never stands; {heir} votes instead");
-        Some(SeatsChange { voters: vec![heir], learners: vec![witness], why, ..Default::default() })
+        let witness = self.voters().find(|node| *node != self.me && self.status(*node).witness)?;
+        let replacement = self.promotable().into_iter().find(|replacement| !self.status(*replacement).witness)?;
+        let why = format!("{witness} never stands; {replacement} votes instead");
+        Some(SeatsChange { voters: vec![replacement], learners: vec![witness], why, ..Default::default() })
     }
 
     fn promote(&self) -> Option<SeatsChange> {
-        let (count, heirs) = (self.seats.voters.len(), self.heirs());
+        let (count, promotable) = (self.seats.voters.len(), self.promotable());
         let room = self.max_voters.saturating_sub(count);
-        let on_roster = self.nodes.values().filter(|seat| seat.rostered).count();
-        let expected = self.nodes.values().filter(|seat| seat.rostered && seat.live).count();
+        let roster_size = self.nodes.values().filter(|status| status.on_roster).count();
+        let expected = self.nodes.values().filter(|status| status.on_roster && status.live).count();
         let wanted = match count % 2 {
             0 => 1,
-            _ if heirs.len() >= 2 && room >= 2 => 2,
-            // Two nodes both vote, and so do the only two that are heard.
-            _ if count == 1 && (on_roster == 2 || expected == 2) => 1,
+            _ if promotable.len() >= 2 && room >= 2 => 2,
+            // Two nodes both vote, and so do the only two reachable nodes.
+            _ if count == 1 && (roster_size == 2 || expected == 2) => 1,
             _ => 0,
         };
-        let promoted: Vec<NodeId> = heirs.into_iter().take(wanted.min(room)).collect();
+        let promoted: Vec<NodeId> = promotable.into_iter().take(wanted.min(room)).collect();
         let change = SeatsChange { voters: promoted, why: "caught up".into(), ..Default::default() };
-        (!change.voters.is_empty() && self.can_always_rule(&self.after(&change))).then_some(change)
+        (!change.voters.is_empty() && self.every_majority_has_drone(&self.voters_after(&change))).then_some(change)
     }
 
     /// Demotes the surplus voters after `election.voters` was lowered.
@@ -239,8 +254,8 @@ impl View<'_> {
         let surplus = self.seats.voters.len().saturating_sub(self.max_voters.max(1));
         let mut last: Vec<NodeId> = self.voters().filter(|node| *node != self.me).collect();
         last.sort_by_key(|node| {
-            let seat = self.seat(*node);
-            (seat.wanted, !seat.dead, !seat.witness, std::cmp::Reverse(*node))
+            let status = self.status(*node);
+            (status.wanted, !status.dead, !status.witness, std::cmp::Reverse(*node))
         });
         last.truncate(surplus);
         let why = format!("{} nodes vote at most", self.max_voters);
@@ -249,10 +264,10 @@ impl View<'_> {
 
     /// Demotes dead voters if the rest then tolerate more failures.
     fn shrink(&self) -> Option<SeatsChange> {
-        let is_alive = |node: &NodeId| *node == self.me || !self.seat(*node).dead;
+        let is_alive = |node: &NodeId| *node == self.me || !self.status(*node).dead;
         let (mut alive, dead): (Vec<NodeId>, Vec<NodeId>) = self.voters().partition(is_alive);
         // The commander has the first claim to stay a voter, then the other drones.
-        alive.sort_by_key(|node| (*node != self.me, self.seat(*node).witness, *node));
+        alive.sort_by_key(|node| (*node != self.me, self.status(*node).witness, *node));
         let left = if alive.len() % 2 == 1 { alive.len() } else { alive.len().saturating_sub(1) };
         let now = (alive.len() + 1).saturating_sub(majority(self.seats.voters.len()));
         if dead.is_empty() || left < 3 || (left - majority(left)) < now {
@@ -261,7 +276,7 @@ impl View<'_> {
         let why = format!("{} voters have been silent for long; {left} vote without them", dead.len());
         let learners = dead.into_iter().chain(alive.split_off(left)).collect();
         let change = SeatsChange { learners, why, ..Default::default() };
-        self.can_always_rule(&self.after(&change)).then_some(change)
+        self.every_majority_has_drone(&self.voters_after(&change)).then_some(change)
     }
 }
 
@@ -283,20 +298,21 @@ mod tests {
     /// an operator, `x` off the roster.
     fn next(voters: &[u64], learners: &[u64], nodes: &str, max_voters: usize) -> Option<Step> {
         let seats = Seats { voters: ids(voters), learners: ids(learners), ..Seats::default() };
-        let seat = |letter| Seat {
-            rostered: letter != 'x',
+        let status = |letter| NodeStatus {
+            on_roster: letter != 'x',
             leaving: matches!(letter, 'g' | 'q'),
-            parting: letter == 'p',
+            draining: letter == 'p',
             wanted: letter == 'v',
-            heard: matches!(letter, 'l' | 'b' | 'u' | 'w' | 'v' | 'g' | 'p'),
+            reachable: matches!(letter, 'l' | 'b' | 'u' | 'w' | 'v' | 'g' | 'p'),
             live: matches!(letter, 'l' | 'b' | 'u' | 'w' | 'v'),
-            answers: matches!(letter, 'l' | 'b' | 'w' | 'v' | 'g' | 'p'),
+            responsive: matches!(letter, 'l' | 'b' | 'w' | 'v' | 'g' | 'p'),
             dead: letter == 'd',
             caught_up: matches!(letter, 'l' | 'u' | 'w' | 'g' | 'v' | 'p'),
             witness: letter == 'w',
-            told: letter == 'x',
+            knows_removal: letter == 'x',
         };
-        let nodes = nodes.chars().enumerate().map(|(place, letter)| (NodeId(place as u64 + 1), seat(letter))).collect();
+        let nodes =
+            nodes.chars().enumerate().map(|(index, letter)| (NodeId(index as u64 + 1), status(letter))).collect();
         plan(&View { me: NodeId(1), seats: &seats, max_voters, nodes: &nodes })
     }
 
@@ -312,18 +328,18 @@ mod tests {
     }
 
     #[test]
-    fn who_is_new_learns_first() {
+    fn a_new_node_starts_as_a_learner() {
         assert_eq!(changed(next(&[1], &[], "lb", 5)), change(&[], &[2], &[]));
         assert_eq!(next(&[1], &[2], "lb", 5), None, "not before it has caught up");
     }
 
     #[test]
-    fn seats_are_added_in_pairs() {
+    fn voters_are_added_in_pairs() {
         assert_eq!(changed(next(&[1], &[2], "ll", 5)), change(&[2], &[], &[]), "two nodes both vote");
         assert_eq!(changed(next(&[1, 2], &[3], "lll", 5)), change(&[3], &[], &[]));
         assert_eq!(changed(next(&[1], &[2, 3], "lll", 5)), change(&[2, 3], &[], &[]));
         assert_eq!(next(&[1], &[2, 3], "llb", 5), None, "the third is on its way");
-        assert_eq!(changed(next(&[1], &[2, 3], "lls", 5)), change(&[2], &[], &[]), "the only two that are heard");
+        assert_eq!(changed(next(&[1], &[2, 3], "lls", 5)), change(&[2], &[], &[]), "the only two reachable nodes");
         assert_eq!(next(&[1, 2, 3], &[4], "llll", 5), None);
         assert_eq!(changed(next(&[1, 2, 3], &[4, 5], "lllll", 5)), change(&[4, 5], &[], &[]));
         assert_eq!(next(&[1, 2, 3], &[4, 5], "lllll", 3), None);
@@ -331,16 +347,16 @@ mod tests {
         assert_eq!(
             changed(next(&[1, 2], &[3, 4], "llwl", 3)),
             change(&[4], &[], &[]),
-            "one that can rule before a witness"
+            "a drone is preferred to a witness"
         );
     }
 
     #[test]
-    fn the_dead_are_replaced_and_else_stay_unless_that_is_worse() {
+    fn dead_voters_are_replaced_or_demoted_only_if_that_helps() {
         assert_eq!(changed(next(&[1, 2, 3], &[4], "ldll", 5)), change(&[4], &[2], &[]));
         assert_eq!(next(&[1, 2, 3], &[4], "lslb", 5), None);
-        assert_eq!(next(&[1, 2, 3], &[4], "ldlb", 5), None, "the heir is not ready");
-        assert_eq!(next(&[1, 2, 3], &[4], "ldlu", 5), None, "the heir may have just been lost");
+        assert_eq!(next(&[1, 2, 3], &[4], "ldlb", 5), None, "the replacement is not ready");
+        assert_eq!(next(&[1, 2, 3], &[4], "ldlu", 5), None, "the replacement may have just failed");
         assert_eq!(next(&[1, 2, 3], &[], "ldl", 5), None, "never below three");
         assert_eq!(
             next(&[1, 2, 3, 4, 5], &[], "ldlll", 5),
@@ -358,7 +374,7 @@ mod tests {
         assert_eq!(next(&[1, 2], &[3], "lww", 5), None);
         assert_eq!(next(&[1], &[2, 3], "lww", 5), None);
         assert_eq!(next(&[1, 2, 3], &[4, 5], "llwww", 5), None);
-        assert_eq!(next(&[1, 2, 3], &[4], "ldww", 5), None, "the dead one may come back, and rule");
+        assert_eq!(next(&[1, 2, 3], &[4], "ldww", 5), None, "the dead one may return and become the commander");
         assert_eq!(next(&[1, 2, 3, 4, 5], &[], "lddww", 5), None);
         // Witnesses become a majority only when drones leave. One of them is then swapped for a drone that is ready.
         assert_eq!(next(&[1, 2, 3], &[4], "lwwb", 3), None);
@@ -368,7 +384,7 @@ mod tests {
 
     /// For every combination of node states, the commander stays a voter, and a majority of live voters does not get harder to reach.
     #[test]
-    fn no_plan_weakens_the_living() {
+    fn no_step_makes_a_live_majority_harder_to_reach() {
         let letters = ['l', 'b', 's', 'd', 'w', 'g', 'x'];
         for code in 0..7usize.pow(5) {
             let nodes: String =
@@ -376,9 +392,9 @@ mod tests {
             for voters in [&[1u64][..], &[1, 2], &[1, 2, 3], &[1, 2, 3, 4], &[1, 2, 3, 4, 5]] {
                 let learners: Vec<u64> = (1..=6).filter(|node| !voters.contains(node)).collect();
                 let Some(Step::Change(step)) = next(voters, &learners, &nodes, 5) else { continue };
-                let mut after: Vec<NodeId> = ids(voters);
-                after.retain(|node| !step.learners.contains(node) && !step.gone.contains(node));
-                after.extend(&step.voters);
+                let mut voters_after: Vec<NodeId> = ids(voters);
+                voters_after.retain(|node| !step.learners.contains(node) && !step.gone.contains(node));
+                voters_after.extend(&step.voters);
                 let living = |voters: &[NodeId]| {
                     voters
                         .iter()
@@ -387,12 +403,14 @@ mod tests {
                 };
                 let spare = |voters: &[NodeId]| living(voters) as i64 - majority(voters.len()) as i64;
                 let context = format!("{nodes} {voters:?} {step:?}");
-                assert!(after.contains(&NodeId(1)), "{context}");
+                assert!(voters_after.contains(&NodeId(1)), "{context}");
                 // Only a leaving node may reduce the margin of live voters.
                 let leaves = nodes.chars().any(|letter| matches!(letter, 'g' | 'x'));
-                assert!(leaves || spare(&after) >= spare(&ids(voters)).min(0), "{context}");
+                assert!(leaves || spare(&voters_after) >= spare(&ids(voters)).min(0), "{context}");
                 assert!(
-                    leaves || voters.len() < 2 || spare(&after) >= spare(&ids(voters)) - i64::from(voters.len() == 2),
+                    leaves
+                        || voters.len() < 2
+                        || spare(&voters_after) >= spare(&ids(voters)) - i64::from(voters.len() == 2),
                     "{context}"
                 );
             }
@@ -400,10 +418,10 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_gives_up_its_seat_and_a_commander_hands_over() {
+    fn a_leaving_voter_is_demoted_if_a_majority_remains() {
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lgll", 5)), change(&[4], &[2], &[]));
         assert_eq!(changed(next(&[1, 2, 3], &[], "lgl", 5)), change(&[], &[2], &[]));
-        assert_eq!(next(&[1, 2, 3], &[], "lgd", 5), None, "the two that are left could decide nothing");
+        assert_eq!(next(&[1, 2, 3], &[], "lgd", 5), None, "the remaining two would have no majority");
         assert_eq!(next(&[1, 2, 3], &[], "lqd", 5), None, "it may be back before the other");
         assert_eq!(changed(next(&[1, 2, 3], &[], "lql", 5)), change(&[], &[2], &[]));
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lgdl", 5)), change(&[4], &[2], &[]));
@@ -413,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn who_still_gives_away_what_it_holds_votes_until_another_can() {
+    fn a_draining_voter_keeps_its_vote_until_it_has_a_replacement() {
         assert_eq!(next(&[1, 2, 3], &[], "lpl", 5), None);
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lpll", 5)), change(&[4], &[2], &[]));
         assert_eq!(next(&[1, 2, 3], &[], "pll", 5), Some(Step::HandOver));
@@ -422,16 +440,16 @@ mod tests {
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lxll", 5)), change(&[4], &[], &[2]));
         assert_eq!(changed(next(&[1, 3], &[2], "lxl", 5)), change(&[], &[], &[2]));
         assert_eq!(next(&[1, 2, 3], &[], "gll", 5), Some(Step::HandOver));
-        assert_eq!(changed(next(&[1], &[2], "gl", 5)), change(&[2], &[], &[]), "an heir first");
-        assert_eq!(next(&[1, 2], &[], "gw", 5), None, "a witness never rules");
+        assert_eq!(changed(next(&[1], &[2], "gl", 5)), change(&[2], &[], &[]), "a successor is promoted first");
+        assert_eq!(next(&[1, 2], &[], "gw", 5), None, "a witness cannot be the successor");
     }
 
     #[test]
-    fn an_operators_wish_comes_before_numbers() {
+    fn an_operators_choice_of_voter_overrides_the_odd_count() {
         assert_eq!(
             changed(next(&[1, 2, 3], &[4], "lllv", 5)),
             change(&[4], &[], &[]),
-            "four vote, if that is wished for"
+            "four vote, if an operator asks for it"
         );
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lllv", 3)), change(&[4], &[3], &[]));
         assert_eq!(changed(next(&[1, 2, 3], &[4], "ldlv", 3)), change(&[4], &[2], &[]));
@@ -441,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_under_way_is_completed_first() {
+    fn a_joint_change_is_completed_first() {
         let seats = Seats { voters: ids(&[1, 2]), outgoing: ids(&[1, 3]), ..Seats::default() };
         let view = View { me: NodeId(1), seats: &seats, max_voters: 5, nodes: &BTreeMap::new() };
         assert_eq!(plan(&view), Some(Step::Change(SeatsChange::default())));

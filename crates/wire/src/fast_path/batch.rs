@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{FALSE, FIELDS, LIST, Reader, TRUE, put_bytes, put_number};
+use super::{ARRAY, FALSE, MAP, Reader, TRUE, put_bytes, put_number};
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
 
 /// The prefix of both batch messages.
@@ -13,15 +13,15 @@ const COMMANDS: &[u8] = b"\x68Commands\xa5\x00";
 const REPLIES: &[u8] = b"\x67Replies\xa5\x00";
 
 /// The fields that follow the length in most `ReplyInfo`s: zero time and zero lookups.
-const NO_COST: &[u8] = &[1, 0, 2, LIST + 2, 0, 0];
+const NO_COST: &[u8] = &[1, 0, 2, ARRAY + 2, 0, 0];
 
 /// The last field of `BatchReplies`, when `values` is empty.
-const NO_VALUES: &[u8] = &[4, LIST];
+const NO_VALUES: &[u8] = &[4, ARRAY];
 
 /// Reads a frame that begins with [`BATCH`]. The message shares the frame's memory.
 pub(super) fn read(frame: &Bytes) -> Option<BatchMessage> {
-    let mut reader = Reader { bytes: frame, place: BATCH.len() };
-    let message = match reader.takes(COMMANDS) {
+    let mut reader = Reader { bytes: frame, offset: BATCH.len() };
+    let message = match reader.consume(COMMANDS) {
         true => BatchMessage::Commands(reader.command_batch()?),
         false => BatchMessage::Replies(reader.batch_replies()?),
     };
@@ -56,7 +56,7 @@ fn put_batch_replies(buffer: &mut BytesMut, batch: &BatchReplies) {
     buffer.put_u8(1);
     put_bytes(buffer, &batch.positions);
     buffer.put_u8(2);
-    put_number(buffer, LIST, batch.replies.len() as u64);
+    put_number(buffer, ARRAY, batch.replies.len() as u64);
     batch.replies.iter().for_each(|info| put_reply_info(buffer, *info));
     buffer.put_u8(3);
     put_bytes(buffer, &batch.encoded);
@@ -64,14 +64,14 @@ fn put_batch_replies(buffer: &mut BytesMut, batch: &BatchReplies) {
 }
 
 fn put_reply_info(buffer: &mut BytesMut, ReplyInfo { length, nanos, lookups: (hits, misses) }: ReplyInfo) {
-    buffer.put_slice(&[FIELDS + 3, 0]);
+    buffer.put_slice(&[MAP + 3, 0]);
     put_number(buffer, 0, length.into());
     if (nanos, hits, misses) == (0, 0, 0) {
         return buffer.put_slice(NO_COST);
     }
     buffer.put_u8(1);
     put_number(buffer, 0, nanos);
-    buffer.put_slice(&[2, LIST + 2]);
+    buffer.put_slice(&[2, ARRAY + 2]);
     put_number(buffer, 0, hits.into());
     put_number(buffer, 0, misses.into());
 }
@@ -103,14 +103,14 @@ impl Reader<'_> {
     }
 
     fn reply_info(&mut self) -> Option<ReplyInfo> {
-        self.expect(&[FIELDS + 3, 0])?;
+        self.expect(&[MAP + 3, 0])?;
         let length = self.small_number()?;
-        if self.takes(NO_COST) {
+        if self.consume(NO_COST) {
             return Some(ReplyInfo { length, ..ReplyInfo::default() });
         }
         self.expect(&[1])?;
         let nanos = self.number(0)?;
-        self.expect(&[2, LIST + 2])?;
+        self.expect(&[2, ARRAY + 2])?;
         Some(ReplyInfo { length, nanos, lookups: (self.small_number()?, self.small_number()?) })
     }
 

@@ -13,11 +13,11 @@ use super::Effect;
 use keyval_types::{Instant, Timing};
 
 /// Added to the minimum interval between rounds for each node. It is many times the cost of one heartbeat and its response.
-const FOR_EACH: Duration = Duration::from_micros(50);
+const INTERVAL_PER_NODE: Duration = Duration::from_micros(50);
 
 /// The confirmation requests of one term as leader.
 #[derive(Default)]
-pub(super) struct Rounds {
+pub(super) struct ReadIndexRounds {
     /// The id of the round in flight, or of the last one.
     number: u64,
     /// The requests of the round in flight. Empty if there is no such round.
@@ -25,14 +25,14 @@ pub(super) struct Rounds {
     /// The requests that wait for the next round.
     waiting: Vec<u64>,
     /// When the latest round started.
-    begun: Option<Instant>,
+    started_at: Option<Instant>,
     /// How many nodes a round sends a heartbeat to.
     nodes: u32,
     /// The read index, once a majority has responded. The round completes when the log is applied up to it.
-    confirmed: Option<u64>,
+    read_index: Option<u64>,
 }
 
-impl Rounds {
+impl ReadIndexRounds {
     /// Continues numbering after round `number`, so that no id is used twice in one incarnation.
     pub(super) fn after(number: u64) -> Self {
         Self { number, ..Self::default() }
@@ -42,35 +42,35 @@ impl Rounds {
         self.number
     }
 
-    pub(super) fn ask(&mut self, ask: u64) {
+    pub(super) fn enqueue(&mut self, ask: u64) {
         self.waiting.push(ask);
     }
 
     /// Starts a round if one is due, and returns its id as the ReadIndex context for raft-rs.
     pub(super) fn begin(&mut self, now: Instant, timing: &Timing, nodes: usize) -> Option<Vec<u8>> {
         self.nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-        if !self.current.is_empty() || self.waiting.is_empty() || self.next_begin(timing).is_some_and(|due| now < due) {
+        if !self.current.is_empty() || self.waiting.is_empty() || self.next_start(timing).is_some_and(|due| now < due) {
             return None;
         }
         self.number += 1;
         self.current = mem::take(&mut self.waiting);
-        self.begun = Some(now);
-        self.confirmed = None;
+        self.started_at = Some(now);
+        self.read_index = None;
         Some(self.number.to_be_bytes().to_vec())
     }
 
     /// Records that a majority has confirmed the round `context`. `index` was the commit index when that round started.
-    pub(super) fn on_majority(&mut self, name: &[u8], index: u64) {
-        if name == self.number.to_be_bytes() && !self.current.is_empty() {
-            self.confirmed = Some(index);
+    pub(super) fn on_majority(&mut self, context: &[u8], index: u64) {
+        if context == self.number.to_be_bytes() && !self.current.is_empty() {
+            self.read_index = Some(index);
         }
     }
 
     /// Completes the confirmed round if `applied` has reached its read index, and returns its requests.
     pub(super) fn finish(&mut self, applied: u64) -> Vec<u64> {
-        match self.confirmed {
+        match self.read_index {
             Some(index) if index <= applied => {
-                self.confirmed = None;
+                self.read_index = None;
                 mem::take(&mut self.current)
             }
             _ => Vec::new(),
@@ -80,7 +80,7 @@ impl Rounds {
     /// Fails the round in flight if it has taken a failure timeout.
     pub(super) fn expire(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
         if self.expires(timing).is_some_and(|due| now >= due) {
-            self.confirmed = None;
+            self.read_index = None;
             effects.extend(mem::take(&mut self.current).into_iter().map(|ask| Effect::Again { ask }));
         }
     }
@@ -95,14 +95,14 @@ impl Rounds {
         if !self.current.is_empty() {
             return self.expires(timing);
         }
-        if self.waiting.is_empty() { None } else { Some(self.next_begin(timing).unwrap_or_default()) }
+        if self.waiting.is_empty() { None } else { Some(self.next_start(timing).unwrap_or_default()) }
     }
 
-    fn next_begin(&self, timing: &Timing) -> Option<Instant> {
-        self.begun.map(|begun| begun + timing.beat() / 32 + FOR_EACH * self.nodes)
+    fn next_start(&self, timing: &Timing) -> Option<Instant> {
+        self.started_at.map(|started_at| started_at + timing.beat() / 32 + INTERVAL_PER_NODE * self.nodes)
     }
 
     fn expires(&self, timing: &Timing) -> Option<Instant> {
-        self.begun.filter(|_| !self.current.is_empty()).map(|begun| begun + timing.failure_timeout)
+        self.started_at.filter(|_| !self.current.is_empty()).map(|started_at| started_at + timing.failure_timeout)
     }
 }
