@@ -15,35 +15,35 @@ use keyval_sim::checker::Kind;
 use keyval_sim::clock::Time;
 use keyval_types::Slot;
 
-/// Something that a client asked, and what it learnt.
+/// One operation of a client, with its outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// Which client.
+    /// The client's number.
     pub client: u32,
-    /// Of which key.
+    /// The index of the key in the workload.
     pub key: usize,
-    /// What came of what.
+    /// The operation and its outcome.
     pub what: Outcome,
-    /// When it was asked.
+    /// When the command was sent.
     pub start: Time,
-    /// When the reply was there, or was no longer waited for.
+    /// When the reply arrived, or the client stopped waiting for it.
     pub end: Time,
 }
 
-/// What was done, with what is known of its outcome.
+/// An operation, with what the client knows of its outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// To a register.
+    /// A read or a write of a register.
     Register(Kind),
-    /// INCR was answered with this number.
+    /// INCR returned this number.
     Counted(u64),
-    /// INCR may have counted, or may yet.
+    /// INCR may have been applied, or may still be.
     MayCount,
-    /// INCR surely did not count.
+    /// INCR was certainly not applied.
     NotCounted,
-    /// A counter was read.
+    /// A read of a counter returned this number.
     Stood(u64),
-    /// There was what no client of ours wrote; or, of a counter, nothing.
+    /// The key held a value that no client of this run wrote, or a counter was missing.
     Strange(String),
 }
 
@@ -56,160 +56,173 @@ impl fmt::Display for Event {
 }
 
 impl Event {
-    /// The command without its key, and what came of it.
+    /// The command without its key, and its outcome, as text for the report.
     pub fn told(&self) -> (String, String) {
-        let told = |command: String, outcome: &str| (command, outcome.to_owned());
+        let pair = |command: String, outcome: &str| (command, outcome.to_owned());
         match &self.what {
-            Outcome::Register(Kind::Wrote(value)) => told(format!("SET {value}"), "acknowledged"),
-            Outcome::Register(Kind::MayWrite(value)) => told(format!("SET {value}"), "outcome unknown"),
-            Outcome::Register(Kind::Refused(value)) => told(format!("SET {value}"), "refused"),
+            Outcome::Register(Kind::Wrote(value)) => pair(format!("SET {value}"), "acknowledged"),
+            Outcome::Register(Kind::MayWrite(value)) => pair(format!("SET {value}"), "outcome unknown"),
+            Outcome::Register(Kind::Refused(value)) => pair(format!("SET {value}"), "refused"),
             Outcome::Register(Kind::Read(Some(value))) => ("GET".into(), format!("answered {value}")),
-            Outcome::Register(Kind::Read(None)) => told("GET".into(), "answered nothing"),
+            Outcome::Register(Kind::Read(None)) => pair("GET".into(), "answered nothing"),
             Outcome::Counted(number) => ("INCR".into(), format!("answered {number}")),
-            Outcome::MayCount => told("INCR".into(), "outcome unknown"),
-            Outcome::NotCounted => told("INCR".into(), "refused"),
+            Outcome::MayCount => pair("INCR".into(), "outcome unknown"),
+            Outcome::NotCounted => pair("INCR".into(), "refused"),
             Outcome::Stood(number) => ("GET".into(), format!("answered {number}")),
             Outcome::Strange(what) => ("GET".into(), format!("answered {what}")),
         }
     }
 }
 
-/// What has become of one command.
-enum Asked {
+/// The result of sending one command.
+enum SendResult {
     Answered(Reply),
-    /// No byte of it has left.
+    /// No byte of the command was sent.
     NotSent,
-    /// It was sent, and no reply came.
+    /// The command was sent, but no reply arrived.
     Unknown,
 }
 
-/// What one client has to do with one key.
+/// Runs and records one client's operations on one key.
 pub(super) struct KeyClient {
     client: u32,
     key: usize,
     name: String,
     slot: u16,
     began: Instant,
-    route: Arc<SlotMap>,
-    /// Connections that stand, by door.
-    lines: BTreeMap<String, Client>,
-    /// What it has done.
+    slot_map: Arc<SlotMap>,
+    /// The open connections, by address.
+    connections: BTreeMap<String, Client>,
+    /// The operations so far.
     pub(super) history: Vec<Event>,
 }
 
 impl KeyClient {
-    pub(super) fn new(client: u32, key: usize, name: &str, began: Instant, route: &Arc<SlotMap>) -> Self {
-        let (slot, route) = (Slot::of_key(name.as_bytes()).0, Arc::clone(route));
-        Self { client, key, name: name.to_owned(), slot, began, route, lines: BTreeMap::new(), history: Vec::new() }
+    pub(super) fn new(client: u32, key: usize, name: &str, began: Instant, slot_map: &Arc<SlotMap>) -> Self {
+        let (slot, slot_map) = (Slot::of_key(name.as_bytes()).0, Arc::clone(slot_map));
+        Self {
+            client,
+            key,
+            name: name.to_owned(),
+            slot,
+            began,
+            slot_map,
+            connections: BTreeMap::new(),
+            history: Vec::new(),
+        }
     }
 
     pub(super) fn now(&self) -> Time {
         Time(self.began.elapsed().as_nanos() as u64)
     }
 
-    /// Sets a register, which ends by itself after so many milliseconds. True: acknowledged.
+    /// Sets the register with a TTL. Returns whether the write was acknowledged.
     pub(super) fn write(&mut self, value: u64, ttl_ms: &str) -> bool {
         let start = self.now();
-        let kind = match self.ask(&["SET", &self.name.clone(), &value.to_string(), "PX", ttl_ms]) {
-            Asked::Answered(Reply::Simple(_)) => Kind::Wrote(value),
-            Asked::Answered(Reply::Error(text)) if text.starts_with("UNCERTAIN") => Kind::MayWrite(value),
-            Asked::Answered(_) | Asked::NotSent => Kind::Refused(value),
-            Asked::Unknown => Kind::MayWrite(value),
+        let kind = match self.send(&["SET", &self.name.clone(), &value.to_string(), "PX", ttl_ms]) {
+            SendResult::Answered(Reply::Simple(_)) => Kind::Wrote(value),
+            SendResult::Answered(Reply::Error(text)) if text.starts_with("UNCERTAIN") => Kind::MayWrite(value),
+            SendResult::Answered(_) | SendResult::NotSent => Kind::Refused(value),
+            SendResult::Unknown => Kind::MayWrite(value),
         };
-        self.note(Outcome::Register(kind), start);
+        self.record(Outcome::Register(kind), start);
         matches!(kind, Kind::Wrote(_))
     }
 
-    /// Reads a register. True: it was told.
+    /// Reads the register. Returns whether a result was recorded.
     pub(super) fn read(&mut self) -> bool {
-        self.look(|value| Outcome::Register(Kind::Read(value)))
+        self.get(|value| Outcome::Register(Kind::Read(value)))
     }
 
-    /// Reads a counter. True: it was told.
-    pub(super) fn stand(&mut self) -> bool {
-        self.look(|value| value.map_or(Outcome::Strange("nothing".into()), Outcome::Stood))
+    /// Reads the counter. Returns whether a result was recorded.
+    pub(super) fn read_counter(&mut self) -> bool {
+        self.get(|value| value.map_or(Outcome::Strange("nothing".into()), Outcome::Stood))
     }
 
-    fn look(&mut self, what: impl Fn(Option<u64>) -> Outcome) -> bool {
+    fn get(&mut self, what: impl Fn(Option<u64>) -> Outcome) -> bool {
         let start = self.now();
-        let what = match self.ask(&["GET", &self.name.clone()]) {
-            Asked::Answered(Reply::Bulk(bytes)) => {
+        let what = match self.send(&["GET", &self.name.clone()]) {
+            SendResult::Answered(Reply::Bulk(bytes)) => {
                 match std::str::from_utf8(&bytes).ok().and_then(|it| it.parse().ok()) {
                     Some(value) => what(Some(value)),
                     None => Outcome::Strange(format!("{:?}", String::from_utf8_lossy(&bytes))),
                 }
             }
-            Asked::Answered(Reply::Null) => what(None),
-            Asked::Answered(Reply::Error(text)) if text.starts_with("WRONGTYPE") => Outcome::Strange(text.into_owned()),
+            SendResult::Answered(Reply::Null) => what(None),
+            SendResult::Answered(Reply::Error(text)) if text.starts_with("WRONGTYPE") => {
+                Outcome::Strange(text.into_owned())
+            }
             _ => return false,
         };
-        self.note(what, start);
+        self.record(what, start);
         true
     }
 
-    /// Begins a counter, which ends by itself after so many milliseconds. True: it is there.
-    pub(super) fn begin_counter(&mut self, ttl_ms: &str) -> bool {
-        let asked = self.ask(&["SET", &self.name.clone(), "0", "PX", ttl_ms, "NX"]);
-        matches!(asked, Asked::Answered(Reply::Simple(_) | Reply::Null))
+    /// Creates the counter with a TTL, unless it exists. Returns whether it is now known to exist.
+    pub(super) fn create_counter(&mut self, ttl_ms: &str) -> bool {
+        let result = self.send(&["SET", &self.name.clone(), "0", "PX", ttl_ms, "NX"]);
+        matches!(result, SendResult::Answered(Reply::Simple(_) | Reply::Null))
     }
 
-    /// Counts once.
-    pub(super) fn count(&mut self) {
+    /// Increments the counter once.
+    pub(super) fn increment(&mut self) {
         let start = self.now();
-        let what = match self.ask(&["INCR", &self.name.clone()]) {
-            Asked::Answered(Reply::Integer(number)) if number > 0 => Outcome::Counted(number.unsigned_abs()),
-            Asked::Answered(Reply::Integer(number)) => Outcome::Strange(number.to_string()),
-            Asked::Answered(Reply::Error(text)) if text.starts_with("UNCERTAIN") => Outcome::MayCount,
-            Asked::Answered(Reply::Error(text)) if text.starts_with("WRONGTYPE") || text.contains("not an integer") => {
+        let what = match self.send(&["INCR", &self.name.clone()]) {
+            SendResult::Answered(Reply::Integer(number)) if number > 0 => Outcome::Counted(number.unsigned_abs()),
+            SendResult::Answered(Reply::Integer(number)) => Outcome::Strange(number.to_string()),
+            SendResult::Answered(Reply::Error(text)) if text.starts_with("UNCERTAIN") => Outcome::MayCount,
+            SendResult::Answered(Reply::Error(text))
+                if text.starts_with("WRONGTYPE") || text.contains("not an integer") =>
+            {
                 Outcome::Strange(text.into_owned())
             }
-            Asked::Answered(_) | Asked::NotSent => Outcome::NotCounted,
-            Asked::Unknown => Outcome::MayCount,
+            SendResult::Answered(_) | SendResult::NotSent => Outcome::NotCounted,
+            SendResult::Unknown => Outcome::MayCount,
         };
-        self.note(what, start);
+        self.record(what, start);
     }
 
-    /// Deletes the key. True: it is gone.
+    /// Deletes the key. Returns whether the deletion was acknowledged.
     pub(super) fn delete(&mut self) -> bool {
-        matches!(self.ask(&["DEL", &self.name.clone()]), Asked::Answered(Reply::Integer(_)))
+        matches!(self.send(&["DEL", &self.name.clone()]), SendResult::Answered(Reply::Integer(_)))
     }
 
-    fn note(&mut self, what: Outcome, start: Time) {
+    fn record(&mut self, what: Outcome, start: Time) {
         self.history.push(Event { client: self.client, key: self.key, what, start, end: self.now() });
     }
 
-    /// One command to the door that should have the key, and what is to be learnt from the reply.
-    fn ask(&mut self, words: &[&str]) -> Asked {
-        let (edition, door) = self.route.door(self.slot);
-        let Some(door) = door else {
-            self.route.refresh(edition, None);
-            return Asked::NotSent;
+    /// Sends a command to the node that the slot map names for the key, and updates the map after a redirect or a failure.
+    fn send(&mut self, arguments: &[&str]) -> SendResult {
+        let (map_version, address) = self.slot_map.door(self.slot);
+        let Some(address) = address else {
+            self.slot_map.refresh(map_version, None);
+            return SendResult::NotSent;
         };
-        let asked = self.ask_at(&door, words);
-        match &asked {
-            Asked::Answered(Reply::Error(text)) => match text.strip_prefix("MOVED ") {
-                Some(rest) => self.route.moved(self.slot, rest.split(' ').nth(1).unwrap_or_default()),
-                None => self.route.refresh(edition, None),
+        let result = self.send_to(&address, arguments);
+        match &result {
+            SendResult::Answered(Reply::Error(text)) => match text.strip_prefix("MOVED ") {
+                Some(rest) => self.slot_map.moved(self.slot, rest.split(' ').nth(1).unwrap_or_default()),
+                None => self.slot_map.refresh(map_version, None),
             },
-            Asked::Answered(_) => {}
-            Asked::NotSent | Asked::Unknown => self.route.refresh(edition, Some(&door)),
+            SendResult::Answered(_) => {}
+            SendResult::NotSent | SendResult::Unknown => self.slot_map.refresh(map_version, Some(&address)),
         }
-        asked
+        result
     }
 
-    fn ask_at(&mut self, door: &str, words: &[&str]) -> Asked {
-        let line = match self.lines.remove(door) {
-            Some(line) => Ok(line),
-            None => self.route.manners.connect(door),
+    fn send_to(&mut self, address: &str, arguments: &[&str]) -> SendResult {
+        let connection = match self.connections.remove(address) {
+            Some(connection) => Ok(connection),
+            None => self.slot_map.manners.connect(address),
         };
-        let Ok(mut line) = line else { return Asked::NotSent };
-        match line.ask(words) {
+        let Ok(mut connection) = connection else { return SendResult::NotSent };
+        match connection.ask(arguments) {
             Ok(reply) => {
-                self.lines.insert(door.to_owned(), line);
-                Asked::Answered(reply)
+                self.connections.insert(address.to_owned(), connection);
+                SendResult::Answered(reply)
             }
-            // The connection goes with the reply that did not come: it would be taken for the next one's.
-            Err(_) => Asked::Unknown,
+            // Drop the connection, or a late reply would be mistaken for that of the next command.
+            Err(_) => SendResult::Unknown,
         }
     }
 }

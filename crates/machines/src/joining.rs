@@ -1,13 +1,13 @@
-//! Joining: how a node that belongs to no mesh yet comes into one, or founds one.
+//! How a node without a mesh joins one or founds one.
 //!
-//! It asks at each address it was given, round by round, until somebody admits it; who does not command names the
-//! commander, who is asked next. A node with nobody to ask founds a mesh at once. One that was told to found (`mesh.found`)
-//! does so after 5 s in which nobody it could ask knew a mesh; once anybody has, it never does, however long it takes. Any
-//! other node asks for ever, so the order in which nodes are started does not matter.
+//! The node sends a join request to each configured address in turn, round after round, until it is admitted. A node that is not the
+//! commander replies with the commander's address, which is tried next. A node with no addresses founds a mesh at once. A node with
+//! `mesh.found` set founds one after 5 s in which no peer reported a mesh, and never once a peer has. Any other node retries forever, so
+//! the order in which nodes start does not matter.
 //!
-//! Should two nodes that were told to found meet, both say so, and the one with the lower id does: the other counts its
-//! 5 s anew from the last time it heard the first. Not here: names and addresses of the network (`actors`), what the
-//! commander does with one who asks (`ownership`).
+//! If two nodes with `mesh.found` meet, the one with the lower id founds the mesh. The other restarts its 5 s on every reply from it.
+//!
+//! Name resolution and sockets belong to the actors. The commander's side of joining is in `ownership`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,108 +17,114 @@ use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Candidate, MeshSettings};
 use keyval_types::{Instant, MeshId, Now, Term};
 
-/// For how long a founder looks for a mesh before it makes one.
-const LOOKING: Duration = Duration::from_secs(5);
+/// How long a founder looks for an existing mesh before it creates one.
+const FOUNDING_DELAY: Duration = Duration::from_secs(5);
 
-/// How long the first round of askings takes; each later one takes half as long again, up to [`SLOWEST`].
+/// The duration of the first round of join requests. Each later round takes 1.5 times as long, up to [`MAX_ROUND`].
 const FIRST_ROUND: Duration = Duration::from_millis(300);
 
-/// How long a round of askings takes at most.
-const SLOWEST: Duration = Duration::from_secs(1);
+/// The longest duration of a round of join requests.
+const MAX_ROUND: Duration = Duration::from_secs(1);
 
-/// All nodes behind a name have been asked again in so long.
-const LATELY: Duration = Duration::from_secs(2);
+/// How long a reply outranks worse ones from the same host name. All nodes behind the name are asked again within this time.
+const BEST_REPLY_TTL: Duration = Duration::from_secs(2);
 
-/// Between two askings at least, however many addresses there are.
-const PACE: Duration = Duration::from_millis(20);
+/// The minimum interval between two requests of a round, however many addresses there are.
+const MIN_REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often one is sent elsewhere before the next address is asked instead.
-const HOPS: u32 = 3;
+/// How many redirects are followed before the node returns to its configured addresses.
+const MAX_REDIRECTS: u32 = 3;
 
-/// After so long the operator is told the same again; then after ten times as long.
-const REMINDER: Duration = Duration::from_secs(15);
+/// An unchanged status is logged again after this long, and then at intervals that grow tenfold.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(15);
 
-/// What the joining machine can be told.
+/// The inputs of the joining machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline has come.
+    /// The deadline has passed.
     Timer,
-    /// What came of asking at an address; an error in words if nobody answered there.
+    /// The result of a join request.
     Answered {
-        /// Where.
+        /// The address that was asked.
         address: String,
-        /// What.
+        /// The reply, or an error message if there was none.
         answer: Result<JoinAnswer, String>,
     },
 }
 
-/// What the joining machine can ask for.
+/// The effects of the joining machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Ask at this address (a name may stand for many: the postman asks at each and reports each by its own name).
+    /// Send a join request to this address. If a host name resolves to many nodes, the actor asks each and reports every reply.
     Ask(String),
     /// Found a mesh.
     Found,
-    /// Admitted: keep the mesh id, and wait for the log.
+    /// The node is admitted. It must store the mesh id and wait for the Raft log.
     Joined {
-        /// Which mesh.
+        /// The id of the mesh.
         mesh: MeshId,
-        /// Its settings.
+        /// The mesh-wide settings.
         settings: MeshSettings,
     },
-    /// Say this to the operator.
+    /// Log this message for the operator.
     Note(String),
-    /// Give up: refused for good, and why.
+    /// The node was permanently refused, and must exit with this reason.
     End(String),
 }
 
 /// The joining machine of one node.
 #[derive(Debug)]
 pub struct Joining {
+    /// The configured addresses to ask.
     join: Vec<String>,
+    /// Whether `mesh.found` is set.
     found: bool,
+    /// This node, as it applies for admission.
     me: Candidate,
-    /// How long the present round takes.
+    /// The duration of the current round.
     round: Duration,
-    /// The address that is asked next.
+    /// The index in `join` of the next address to ask.
     next: usize,
+    /// When the next request is due.
     ask_at: Instant,
-    /// Where the commander is said to be.
-    hint: Option<Hint>,
-    /// A mesh was heard of: this node founds none any more.
-    mesh: Heard,
-    /// The 5 s of a founder count from here.
+    /// The commander's address according to the latest redirect.
+    redirect: Option<Redirect>,
+    /// Whether any peer has reported a mesh. After that, this node never founds one.
+    mesh: MeshSeen,
+    /// The start of a founder's wait of [`FOUNDING_DELAY`].
     looking_since: Instant,
-    /// What each address answered last, and when.
-    answers: BTreeMap<String, (Situation, Instant)>,
-    told: Option<(Vec<Situation>, Instant, Duration)>,
+    /// The latest status of each address, and when it was received.
+    answers: BTreeMap<String, (AddressStatus, Instant)>,
+    /// The statuses that were last logged, when, and how long to wait before repeating them.
+    logged: Option<(Vec<AddressStatus>, Instant, Duration)>,
+    /// Set once the node has joined, founded or been refused. Later inputs are ignored.
     done: bool,
 }
 
 #[derive(Debug)]
-struct Hint {
+struct Redirect {
     peer: String,
     term: Term,
     hops: u32,
 }
 
-/// What is known of a mesh.
+/// Whether a peer has reported an existing mesh, with the mesh's id if that is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Heard {
+enum MeshSeen {
     Nothing,
     Mesh(Option<MeshId>),
 }
 
-/// What came of asking at one address.
+/// The result of a join request that neither admitted nor refused this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Situation {
+enum AddressStatus {
     Unreachable(String),
     NoMesh,
     Busy,
 }
 
-impl Situation {
-    /// How near this node is to a mesh.
+impl AddressStatus {
+    /// Higher for a status that is closer to admission.
     fn rank(&self) -> u8 {
         match self {
             Self::Unreachable(_) => 0,
@@ -129,7 +135,7 @@ impl Situation {
 }
 
 impl Joining {
-    /// A node that may ask at these addresses, and founds if there are none, or if it is told to and finds no mesh.
+    /// Creates a machine that asks the addresses in `join`. It founds a mesh if there are none, or if `found` is set and it finds no mesh.
     pub fn new(join: Vec<String>, found: bool, me: Candidate, now: Now) -> Self {
         Self {
             join,
@@ -138,20 +144,20 @@ impl Joining {
             round: FIRST_ROUND,
             next: 0,
             ask_at: now.instant,
-            hint: None,
-            mesh: Heard::Nothing,
+            redirect: None,
+            mesh: MeshSeen::Nothing,
             looking_since: now.instant,
             answers: BTreeMap::new(),
-            told: None,
+            logged: None,
             done: false,
         }
     }
 
-    /// What this node says to another that asks it for a mesh meanwhile.
+    /// This node's reply to another node's join request while it is still joining itself.
     pub fn answer(&self) -> JoinAnswer {
-        match (&self.hint, self.mesh) {
-            (Some(hint), _) => JoinAnswer::Elsewhere { peer: hint.peer.clone(), term: hint.term },
-            (None, Heard::Mesh(Some(mesh))) => JoinAnswer::Later { mesh },
+        match (&self.redirect, self.mesh) {
+            (Some(redirect), _) => JoinAnswer::Elsewhere { peer: redirect.peer.clone(), term: redirect.term },
+            (None, MeshSeen::Mesh(Some(mesh))) => JoinAnswer::Later { mesh },
             _ if self.found || self.join.is_empty() => JoinAnswer::Founding { node: self.me.id },
             _ => JoinAnswer::NoMesh,
         }
@@ -177,26 +183,26 @@ impl Joining {
         if self.join.is_empty() {
             return true;
         }
-        self.found && self.mesh == Heard::Nothing && now.since(self.looking_since) >= LOOKING
+        self.found && self.mesh == MeshSeen::Nothing && now.since(self.looking_since) >= FOUNDING_DELAY
     }
 
-    /// Asks the commander where one was named, else at the next address.
+    /// Sends a join request to the commander if a redirect named it, and otherwise to the next address.
     fn ask(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if let Some(peer) = self.hint.as_ref().map(|hint| hint.peer.clone()) {
+        if let Some(peer) = self.redirect.as_ref().map(|redirect| redirect.peer.clone()) {
             self.ask_at = now + self.round;
             self.slow_down();
             return effects.push(Effect::Ask(peer));
         }
         effects.push(Effect::Ask(self.join[self.next].clone()));
         self.next = (self.next + 1) % self.join.len();
-        self.ask_at = now + (self.round / self.join.len() as u32).max(PACE);
+        self.ask_at = now + (self.round / self.join.len() as u32).max(MIN_REQUEST_INTERVAL);
         if self.next == 0 {
             self.slow_down();
         }
     }
 
     fn slow_down(&mut self) {
-        self.round = (self.round * 3 / 2).min(SLOWEST);
+        self.round = (self.round * 3 / 2).min(MAX_ROUND);
     }
 
     fn on_answered(
@@ -206,7 +212,7 @@ impl Joining {
         answer: Result<JoinAnswer, String>,
         effects: &mut Vec<Effect>,
     ) {
-        let situation = match answer {
+        let status = match answer {
             Ok(JoinAnswer::Admitted { mesh, settings }) => {
                 self.done = true;
                 return effects.push(Effect::Joined { mesh, settings });
@@ -216,96 +222,101 @@ impl Joining {
                 return effects.push(Effect::End(format!("{address} refused this node: {reason}")));
             }
             Ok(JoinAnswer::Elsewhere { peer, term }) => {
-                self.mesh = Heard::Mesh(self.known_mesh());
+                self.mesh = MeshSeen::Mesh(self.known_mesh());
                 self.follow(now, peer, term);
-                Situation::Busy
+                AddressStatus::Busy
             }
             Ok(JoinAnswer::Later { mesh }) => {
-                self.mesh = Heard::Mesh(Some(mesh));
-                // Whoever was named as commander says itself that nobody commands: any node may know better.
-                self.forget_hint(&address);
-                Situation::Busy
+                self.mesh = MeshSeen::Mesh(Some(mesh));
+                // If the supposed commander reports that there is none, go back to the configured addresses.
+                self.forget_redirect(&address);
+                AddressStatus::Busy
             }
             Ok(JoinAnswer::Founding { node }) => {
                 if node < self.me.id {
                     self.looking_since = now;
                 }
-                Situation::NoMesh
+                AddressStatus::NoMesh
             }
             Ok(JoinAnswer::NoMesh) => {
-                self.forget_hint(&address);
-                Situation::NoMesh
+                self.forget_redirect(&address);
+                AddressStatus::NoMesh
             }
             Err(reason) => {
-                self.forget_hint(&address);
-                Situation::Unreachable(reason)
+                self.forget_redirect(&address);
+                AddressStatus::Unreachable(reason)
             }
         };
-        // A name may stand for many nodes: the best that one of them says counts.
-        let is_worse = |(known, at): &(Situation, Instant)| situation.rank() < known.rank() && now.since(*at) < LATELY;
+        // A host name may resolve to many nodes. The best recent reply from any of them counts.
+        let is_worse =
+            |(known, at): &(AddressStatus, Instant)| status.rank() < known.rank() && now.since(*at) < BEST_REPLY_TTL;
         if !self.answers.get(&address).is_some_and(is_worse) {
-            self.answers.insert(address, (situation, now));
+            self.answers.insert(address, (status, now));
         }
-        self.tell(now, effects);
+        self.log_status(now, effects);
     }
 
     fn known_mesh(&self) -> Option<MeshId> {
         match self.mesh {
-            Heard::Mesh(mesh) => mesh,
-            Heard::Nothing => None,
+            MeshSeen::Mesh(mesh) => mesh,
+            MeshSeen::Nothing => None,
         }
     }
 
-    /// Goes where it was sent, at once, unless it is being sent in a circle.
+    /// Follows a redirect at once, unless it is stale, repeats the current one, or exceeds [`MAX_REDIRECTS`].
     fn follow(&mut self, now: Instant, peer: String, term: Term) {
-        let hops = self.hint.as_ref().map_or(0, |hint| hint.hops) + 1;
-        if self.hint.as_ref().is_some_and(|hint| hint.term > term || (hint.peer == peer && hint.term == term)) {
+        let hops = self.redirect.as_ref().map_or(0, |redirect| redirect.hops) + 1;
+        if self
+            .redirect
+            .as_ref()
+            .is_some_and(|redirect| redirect.term > term || (redirect.peer == peer && redirect.term == term))
+        {
             return;
         }
-        if hops > HOPS {
-            self.hint = None;
+        if hops > MAX_REDIRECTS {
+            self.redirect = None;
             return;
         }
-        self.hint = Some(Hint { peer, term, hops });
+        self.redirect = Some(Redirect { peer, term, hops });
         self.ask_at = now;
     }
 
-    fn forget_hint(&mut self, address: &str) {
-        if self.hint.as_ref().is_some_and(|hint| hint.peer == address) {
-            self.hint = None;
+    fn forget_redirect(&mut self, address: &str) {
+        if self.redirect.as_ref().is_some_and(|redirect| redirect.peer == address) {
+            self.redirect = None;
         }
     }
 
-    /// Tells the operator when the situation changes, and now and then while it does not.
-    fn tell(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    /// Logs the status of all addresses when it changes, and occasionally while it does not.
+    fn log_status(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if !self.join.iter().all(|address| self.answers.contains_key(address)) {
             return;
         }
-        let situation: Vec<Situation> = self.join.iter().map(|address| self.answers[address].0.clone()).collect();
-        let pause = match &self.told {
-            Some((told, at, pause)) if *told == situation && now.since(*at) < *pause => return,
-            Some((told, _, pause)) if *told == situation => *pause * 10,
-            // Words of errors come and go; only what is new in kind is told at once.
-            Some((told, at, pause)) if same_kinds(told, &situation) && now.since(*at) < *pause => return,
-            _ => REMINDER,
+        let status: Vec<AddressStatus> = self.join.iter().map(|address| self.answers[address].0.clone()).collect();
+        let pause = match &self.logged {
+            Some((logged, at, pause)) if *logged == status && now.since(*at) < *pause => return,
+            Some((logged, _, pause)) if *logged == status => *pause * 10,
+            // Error texts vary between attempts, so only a different kind of status is logged at once.
+            Some((logged, at, pause)) if same_kinds(logged, &status) && now.since(*at) < *pause => return,
+            _ => REMINDER_INTERVAL,
         };
-        self.told = Some((situation, now, pause));
-        effects.push(Effect::Note(self.words()));
+        self.logged = Some((status, now, pause));
+        effects.push(Effect::Note(self.describe_status()));
     }
 
-    fn words(&self) -> String {
+    fn describe_status(&self) -> String {
         let line = |address: &String| match &self.answers[address].0 {
-            Situation::Unreachable(reason) => format!("{address}: {reason}"),
-            Situation::NoMesh => format!("{address}: not in a mesh either"),
-            Situation::Busy => format!("{address}: there is a mesh, but this node is not admitted yet"),
+            AddressStatus::Unreachable(reason) => format!("{address}: {reason}"),
+            AddressStatus::NoMesh => format!("{address}: not in a mesh either"),
+            AddressStatus::Busy => format!("{address}: there is a mesh, but this node is not admitted yet"),
         };
         let lines: Vec<String> = self.join.iter().map(line).collect();
         format!("asking to join, and asking again until admitted ({})", lines.join("; "))
     }
 }
 
-fn same_kinds(one: &[Situation], other: &[Situation]) -> bool {
-    one.iter().map(Situation::rank).eq(other.iter().map(Situation::rank))
+fn same_kinds(one: &[AddressStatus], other: &[AddressStatus]) -> bool {
+    one.iter().map(AddressStatus::rank).eq(other.iter().map(AddressStatus::rank))
 }
 
 impl Machine for Joining {
@@ -326,8 +337,8 @@ impl Machine for Joining {
         if self.done {
             return None;
         }
-        let founding = self.found && self.mesh == Heard::Nothing;
-        let found_at = founding.then(|| self.looking_since + LOOKING);
+        let founding = self.found && self.mesh == MeshSeen::Nothing;
+        let found_at = founding.then(|| self.looking_since + FOUNDING_DELAY);
         found_at.into_iter().chain([self.ask_at]).min()
     }
 }
@@ -372,7 +383,7 @@ mod tests {
         step(machine, ms, Input::Answered { address: address.into(), answer: Ok(answer) })
     }
 
-    /// Runs the machine for a while; whoever it asks says what `answer` says.
+    /// Runs the machine from `from` to `to` milliseconds, replying to each join request with `answer`.
     fn run(
         machine: &mut Joining,
         from: u64,
@@ -409,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn with_nobody_to_ask_it_founds_at_once() {
+    fn a_node_without_addresses_founds_at_once() {
         let mut machine = joining(&[], false);
         assert_eq!(machine.deadline(), Some(Instant(0)));
         assert_eq!(step(&mut machine, 0, Input::Timer), [Effect::Found]);
@@ -417,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn it_asks_round_by_round_and_follows_to_the_commander() {
+    fn a_redirect_to_the_commander_is_followed() {
         let mut machine = joining(&["a", "b"], false);
         assert_eq!(step(&mut machine, 0, Input::Timer), [Effect::Ask("a".into())]);
         assert_eq!(machine.deadline(), Some(at(150).instant));
@@ -430,13 +441,13 @@ mod tests {
     }
 
     #[test]
-    fn without_found_it_asks_for_ever_and_speaks_seldom() {
+    fn without_found_a_node_retries_forever_and_logs_rarely() {
         let mut machine = joining(&["a", "b"], false);
         let seen = run(&mut machine, 0, 120_000, |_, _| refused());
         let asked = seen.iter().filter(|(_, effect)| matches!(effect, Effect::Ask(_))).count();
-        assert!((200..300).contains(&asked), "{asked} askings in two minutes");
+        assert!((200..300).contains(&asked), "{asked} requests in two minutes");
         let notes: Vec<u64> = seen.iter().filter(|(_, e)| matches!(e, Effect::Note(_))).map(|(at, _)| *at).collect();
-        assert!(notes.len() == 2, "told at {notes:?}");
+        assert!(notes.len() == 2, "logged at {notes:?}");
         assert!(!seen.iter().any(|(_, effect)| *effect == Effect::Found));
     }
 
@@ -450,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn once_a_mesh_was_heard_of_none_is_founded() {
+    fn no_mesh_is_founded_once_a_peer_has_reported_one() {
         let mut machine = joining(&["a", "b"], true);
         let seen =
             run(
@@ -468,16 +479,16 @@ mod tests {
     #[test]
     fn of_two_founders_the_lower_id_founds() {
         let mut higher = joining(&["a"], true);
-        let says = |id: u64, until: u64| {
+        let replies = |id: u64, until: u64| {
             move |_: &str, now: u64| {
                 if now < until { Ok(JoinAnswer::Founding { node: NodeId(id) }) } else { refused() }
             }
         };
-        let seen = run(&mut higher, 0, 20_000, says(4, 8_000));
+        let seen = run(&mut higher, 0, 20_000, replies(4, 8_000));
         let founded = seen.iter().find(|(_, effect)| *effect == Effect::Found).map(|(at, _)| *at);
         assert!(founded.is_some_and(|at| (12_000..13_000).contains(&at)), "{founded:?}");
         let mut lower = joining(&["a"], true);
-        assert_eq!(run(&mut lower, 0, 20_000, says(6, 8_000)).last(), Some(&(5_000, Effect::Found)));
+        assert_eq!(run(&mut lower, 0, 20_000, replies(6, 8_000)).last(), Some(&(5_000, Effect::Found)));
     }
 
     #[test]
@@ -489,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_not_sent_in_circles_for_ever() {
+    fn a_redirect_loop_causes_no_request_storm() {
         let mut machine = joining(&["a", "b"], false);
         let seen = run(&mut machine, 0, 10_000, |address, _| {
             let peer = if address == "a" { "b" } else { "a" };
@@ -499,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commander_that_has_gone_is_not_asked_for_ever() {
+    fn a_redirect_to_an_unreachable_commander_is_dropped() {
         let mut machine = joining(&["a"], false);
         let seen = run(&mut machine, 0, 3_000, |address, now| match address {
             "a" if now > 2_000 => Ok(admitted()),
@@ -510,15 +521,15 @@ mod tests {
     }
 
     #[test]
-    fn a_name_of_many_nodes_is_told_of_once() {
+    fn a_host_name_with_many_nodes_logs_only_its_best_status() {
         let mut machine = joining(&["drones"], true);
-        let mut told = 0;
+        let mut logged = 0;
         for round in 0..12 {
             for answer in [refused(), Ok(JoinAnswer::NoMesh), refused()] {
                 let input = Input::Answered { address: "drones".into(), answer };
-                told += step(&mut machine, round * 300, input).len();
+                logged += step(&mut machine, round * 300, input).len();
             }
         }
-        assert_eq!(told, 2, "that one cannot be reached, and then that another can");
+        assert_eq!(logged, 2, "one message for the unreachable node, then one for the reachable node");
     }
 }

@@ -1,44 +1,41 @@
-//! CBOR, the one encoding of everything that leaves a process but clients' bytes.
+//! CBOR, the encoding of everything that a node stores or sends, except for the client protocol.
 //!
-//! serde_cbor is archived upstream (RUSTSEC-2021-0127), so nothing outside this file names it, and it is shown no bytes
-//! that [`check`] has not walked before: a walk that allocates nothing and refuses what is too deep, what declares more
-//! than there is, and every form of CBOR that this encoder never writes (RFC 8949, section 3). So no number from a socket
-//! ever sizes an allocation.
+//! serde_cbor is archived upstream (RUSTSEC-2021-0127), so only this file uses it, and only on input that [`check`] has validated. The
+//! check allocates nothing. It refuses items that are nested too deeply, lengths that exceed the input, and every form of CBOR that this
+//! encoder never writes (RFC 8949, section 3). So an unchecked length from a socket never sizes an allocation.
 //!
-//! The packed form is used: fields and variants are numbers, so both are only ever added at the end. A field that the
-//! reader does not know is skipped.
+//! The packed format identifies fields and variants by position, so new ones may only be added at the end. A reader skips unknown fields.
 
 use std::io;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// How deep items may lie in each other. Our deepest honest value is a client's reply of nested arrays, far below this,
-/// and the decoder itself recurses once a level.
+/// The maximum nesting depth, which bounds the decoder's recursion. The deepest real value, a reply of nested arrays, is far below it.
 pub const MAX_DEPTH: usize = 64;
 
-/// What could not be decoded, in words.
+/// Why bytes could not be decoded.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unexpected data: {0}")]
 pub struct CodecError(String);
 
-/// The bytes of a value.
+/// Encodes a value.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_into(value, &mut bytes);
     bytes
 }
 
-/// Appends the bytes of a value to what is there.
+/// Encodes a value into a writer.
 ///
 /// # Panics
-/// When the value holds what CBOR cannot say, as a whole number above 64 bits: no message may.
+/// If CBOR cannot represent the value, such as an integer wider than 64 bits. No message may contain one.
 pub fn encode_into<T: Serialize>(value: &T, writer: impl io::Write) {
     let mut serializer = serde_cbor::Serializer::new(serde_cbor::ser::IoWrite::new(writer)).packed_format();
     value.serialize(&mut serializer).expect("plain data always has an encoding");
 }
 
-/// The value of bytes; all of them must belong to it.
+/// Decodes a value that spans all of `bytes`.
 ///
 /// # Errors
 /// When the bytes are not the encoding of a `T`, or break a limit of [`check`].
@@ -47,36 +44,36 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     serde_cbor::from_slice(bytes).map_err(|error| CodecError(error.to_string()))
 }
 
-/// The value that these bytes begin with, and how long it is there.
+/// Decodes the value at the start of `bytes`, and returns it with its encoded length.
 ///
 /// # Errors
-/// As for [`decode`], or when it is not whole.
+/// As for [`decode`], or if the value is truncated.
 pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
-    let mut walk = Walk { bytes, place: 0 };
-    walk.item(MAX_DEPTH).map_err(|what| CodecError(what.into()))?;
-    Ok((decode(&bytes[..walk.place])?, walk.place))
+    let mut validator = Validator { bytes, offset: 0 };
+    validator.item(MAX_DEPTH).map_err(|what| CodecError(what.into()))?;
+    Ok((decode(&bytes[..validator.offset])?, validator.offset))
 }
 
-/// Walks the bytes without spending memory: they must be exactly one item, whole, no deeper than `max_depth`, of the forms
-/// that [`encode`] writes.
+/// Checks without allocating that the bytes are exactly one complete item, nested at most `max_depth` deep, in the forms that [`encode`]
+/// writes.
 ///
 /// # Errors
-/// Where the first break of these rules is, and which.
+/// Describes the first violation and its offset.
 pub fn check(bytes: &[u8], max_depth: usize) -> Result<(), CodecError> {
-    let mut walk = Walk { bytes, place: 0 };
-    let walked = walk.item(max_depth).and_then(|()| match walk.left() {
+    let mut validator = Validator { bytes, offset: 0 };
+    let result = validator.item(max_depth).and_then(|()| match validator.remaining() {
         0 => Ok(()),
         _ => Err("bytes after the end of the item"),
     });
-    walked.map_err(|what| CodecError(format!("{what}, at byte {} of {}", walk.place, bytes.len())))
+    result.map_err(|what| CodecError(format!("{what}, at byte {} of {}", validator.offset, bytes.len())))
 }
 
-struct Walk<'a> {
+struct Validator<'a> {
     bytes: &'a [u8],
-    place: usize,
+    offset: usize,
 }
 
-impl Walk<'_> {
+impl Validator<'_> {
     fn item(&mut self, depth_left: usize) -> Result<(), &'static str> {
         if depth_left == 0 {
             return Err("items are nested too deeply");
@@ -85,22 +82,22 @@ impl Walk<'_> {
         let (kind, low) = (first >> 5, first & 0x1f);
         let argument = self.argument(low)?;
         match kind {
-            // A number, above or below zero.
+            // A positive or negative integer.
             0 | 1 => Ok(()),
-            // Bytes or text.
+            // A byte string or a text string.
             2 | 3 => self.skip(argument),
             4 => self.items(argument, depth_left),
-            // Twice as many items as pairs; a count that overflows is surely more than there is.
+            // A map has two items per pair. A count that saturates exceeds the input anyway.
             5 => self.items(argument.saturating_mul(2), depth_left),
-            // Simple values: false, true, null, and floats; `low` says how long those are, and they are behind us already.
+            // False, true, null or a float. A float's bytes were already consumed as the argument.
             7 if (20..=22).contains(&low) || (25..=27).contains(&low) => Ok(()),
             _ => Err("an unsupported kind of item"),
         }
     }
 
     fn items(&mut self, count: u64, depth_left: usize) -> Result<(), &'static str> {
-        // Each item has a byte at least: what declares more than is left lies.
-        if count > self.left() {
+        // Every item takes at least one byte, so a larger count is invalid.
+        if count > self.remaining() {
             return Err("more items declared than there are bytes");
         }
         for _ in 0..count {
@@ -124,21 +121,21 @@ impl Walk<'_> {
     }
 
     fn skip(&mut self, length: u64) -> Result<(), &'static str> {
-        if length > self.left() {
+        if length > self.remaining() {
             return Err("an item longer than the remaining bytes");
         }
-        self.place += length as usize;
+        self.offset += length as usize;
         Ok(())
     }
 
     fn byte(&mut self) -> Result<u8, &'static str> {
-        let byte = *self.bytes.get(self.place).ok_or("ends too early")?;
-        self.place += 1;
+        let byte = *self.bytes.get(self.offset).ok_or("ends too early")?;
+        self.offset += 1;
         Ok(byte)
     }
 
-    fn left(&self) -> u64 {
-        (self.bytes.len() - self.place) as u64
+    fn remaining(&self) -> u64 {
+        (self.bytes.len() - self.offset) as u64
     }
 }
 
@@ -162,15 +159,15 @@ mod tests {
     use keyval_types::{Epoch, MeshId, NodeId, RangeId, Term, Timing};
 
     #[test]
-    fn a_mesh_id_of_all_its_bits_survives() {
+    fn a_128_bit_mesh_id_round_trips() {
         let id = MeshId(u128::MAX - 1);
         assert_eq!(decode::<MeshId>(&encode(&id)), Ok(id));
         assert_eq!(serde_json::from_str::<MeshId>(&serde_json::to_string(&id).unwrap()).unwrap(), id);
     }
 
-    /// The mesh-wide settings as they were first kept on disks. What came later stands behind.
+    /// The mesh-wide settings in their oldest on-disk format. Newer fields follow these.
     #[derive(serde::Serialize)]
-    struct Earlier {
+    struct OldSettings {
         ranges: u16,
         timing: Timing,
         factor: u8,
@@ -190,7 +187,7 @@ mod tests {
         let expected = MeshSettings { give_up: GiveUp::Never, voters: 3, ..MeshSettings::default() };
         let MeshSettings { ranges, timing, factor, min_copies, mode, on_total_loss, .. } = expected;
         let MeshSettings { give_up, repair_after, voters, node_expiry, .. } = expected;
-        let earlier = Earlier {
+        let old = OldSettings {
             ranges,
             timing,
             factor,
@@ -202,7 +199,7 @@ mod tests {
             voters,
             node_expiry,
         };
-        assert_eq!(decode::<MeshSettings>(&encode(&earlier)), Ok(expected));
+        assert_eq!(decode::<MeshSettings>(&encode(&old)), Ok(expected));
     }
 
     #[test]
@@ -217,12 +214,12 @@ mod tests {
         let nested = |levels: usize| [vec![0x81; levels], vec![0]].concat();
         assert_eq!(check(&nested(MAX_DEPTH - 1), MAX_DEPTH), Ok(()));
         assert!(check(&nested(MAX_DEPTH), MAX_DEPTH).unwrap_err().to_string().contains("nested too deeply"));
-        // A megabyte of openings must not use up the stack either.
+        // A megabyte of nested array headers must not overflow the stack.
         assert!(decode::<Reply>(&vec![0x81; 1 << 20]).is_err());
     }
 
     #[test]
-    fn declared_lengths_are_believed_only_where_the_bytes_are_there() {
+    fn declared_lengths_beyond_the_input_are_refused() {
         // Bytes, text, an array and a map that each declare 2^64 - 1.
         for first in [0x5b, 0x7b, 0x9b, 0xbb] {
             let bytes = [vec![first], vec![0xff; 8]].concat();
@@ -257,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_big_value_is_not_copied_into_more_than_itself() {
+    fn a_large_value_has_little_encoding_overhead() {
         let value = Bytes::from(vec![7; 1 << 20]);
         let request =
             Request { range: RangeId(3), words: vec!["SET".into(), "k".into(), value].into(), write: true, session: 0 };
@@ -266,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_survive() {
+    fn messages_round_trip() {
         let beacon = Beacon {
             term: Term(3),
             commander: None,
@@ -282,37 +279,37 @@ mod tests {
             wall_ms: Some(u64::MAX),
             skewed_clocks: vec![(NodeId(2), i64::MIN)],
         };
-        survives(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(Beacon {
+        assert_round_trip(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(Beacon {
             progress: Some(Progress { done: 1, left: 2, bytes: u64::MAX, rate: 3, remaining_s: None }),
             ..beacon.clone()
         })));
-        survives(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(beacon)));
-        survives(PeerMessage::Relay(RelayMessage::Carried {
+        assert_round_trip(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(beacon)));
+        assert_round_trip(PeerMessage::Relay(RelayMessage::Carried {
             id: u64::MAX,
             from: 0,
             outcomes: vec![Outcome::Replied(Reply::Map(vec![(Reply::ok(), Reply::Double(1.5))])), Outcome::Uncertain],
         }));
-        survives(OwnershipMessage::Ordered { id: 1, result: Err("no".into()) });
-        survives(JoinAnswer::Admitted { mesh: MeshId(u128::MAX), settings: MeshSettings::default() });
-        survives(Command::Configure { key: "a".into(), value: "b".into() });
-        survives(Save {
+        assert_round_trip(OwnershipMessage::Ordered { id: 1, result: Err("no".into()) });
+        assert_round_trip(JoinAnswer::Admitted { mesh: MeshId(u128::MAX), settings: MeshSettings::default() });
+        assert_round_trip(Command::Configure { key: "a".into(), value: "b".into() });
+        assert_round_trip(Save {
             number: 4,
             entries: vec![Entry { index: 1, term: Term(1), payload: Payload::Command(vec![1, 2, 3]) }],
             ..Save::default()
         });
         let settings = MeshSettings { give_up: GiveUp::After(Duration::from_millis(2500)), ..MeshSettings::default() };
-        survives(settings);
+        assert_round_trip(settings);
     }
 
-    fn survives<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T) {
+    fn assert_round_trip<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(value: T) {
         assert_eq!(decode::<T>(&encode(&value)).as_ref(), Ok(&value));
     }
 
-    // Whatever arrives: an error or a value, and a value that says the same again.
-    fn stands<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
+    // Any input must give an error or a value that survives another round trip.
+    fn assert_error_or_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
         if let Ok(value) = decode::<T>(bytes) {
             let again = encode(&value);
-            let value = decode::<T>(&again).expect("what was encoded here is decoded here");
+            let value = decode::<T>(&again).expect("the encoder's output decodes");
             assert_eq!(encode(&value), again);
         }
     }
@@ -337,23 +334,23 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_an_error_or_a_value(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            stands::<PeerMessage>(&bytes);
-            stands::<Greeting>(&bytes);
-            stands::<Answer>(&bytes);
-            stands::<Save>(&bytes);
-            stands::<Reply>(&bytes);
-            stands::<Vec<Option<f64>>>(&bytes);
+            assert_error_or_round_trip::<PeerMessage>(&bytes);
+            assert_error_or_round_trip::<Greeting>(&bytes);
+            assert_error_or_round_trip::<Answer>(&bytes);
+            assert_error_or_round_trip::<Save>(&bytes);
+            assert_error_or_round_trip::<Reply>(&bytes);
+            assert_error_or_round_trip::<Vec<Option<f64>>>(&bytes);
         }
 
-        // Closer to what is honest, and so deeper into the decoder, than bytes at random.
+        // A damaged real message gets deeper into the decoder than random bytes do.
         #[test]
-        fn damaged_messages_are_an_error_or_a_value(place in 0usize..200, byte in any::<u8>(), cut in 0usize..200) {
+        fn damaged_messages_are_an_error_or_a_value(offset in 0usize..200, byte in any::<u8>(), cut in 0usize..200) {
             let mut bytes = encode(&PeerMessage::Election(election_message()));
-            let place = place % bytes.len();
-            bytes[place] = byte;
-            stands::<PeerMessage>(&bytes);
+            let offset = offset % bytes.len();
+            bytes[offset] = byte;
+            assert_error_or_round_trip::<PeerMessage>(&bytes);
             bytes.truncate(cut);
-            stands::<PeerMessage>(&bytes);
+            assert_error_or_round_trip::<PeerMessage>(&bytes);
         }
 
         #[test]
@@ -372,14 +369,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_that_many_share_is_written_once_and_read_with_each() {
+    fn a_cause_shared_by_many_changes_is_encoded_once() {
         let lost = Cause::Lost { node: NodeId(7), evidence: "no beacon for 512 ms; probe 9 unanswered".into() };
         let command = |ranges: u16| {
             let cause = |range| if range == 1 { Cause::CalledOff } else { lost.clone() };
             Command::SetChains((0..ranges).map(|range| change(range, cause(range))).collect())
         };
         let bytes = encode(&command(20));
-        assert_eq!(decode::<Command>(&bytes).expect("it is one"), command(20));
+        assert_eq!(decode::<Command>(&bytes).expect("a valid encoding"), command(20));
         assert!(bytes.len() < encode(&command(1)).len() + 20 * 10, "{} bytes", bytes.len());
     }
 

@@ -1,38 +1,44 @@
-//! Who commands, and what is agreed: the consensus machine of a node.
+//! The consensus machine of a node: elects the commander and replicates the log that builds the dictionary.
 //!
-//! A majority of voters elects one commander a term and agrees on one log; every node applies the log to its dictionary
-//! and publishes what came out, whole. The consensus is Raft (Ongaro and Ousterhout, 2014), by the library `raft`, with
-//! pre-vote, check-quorum, joint changes of voters, and ReadIndex. Around it stand our own decisions: when a node stands
-//! (`timer`, `candidacy`), who should count (`seats`), what a commander owes its reign (`reign`), how many share a quorum round
-//! (`rounds`), what is believed of a peer (`check`), how events get into the history (`observations`).
+//! The protocol is Raft (Ongaro and Ousterhout, 2014) as implemented by raft-rs, with pre-vote, check-quorum, joint consensus and
+//! ReadIndex. The Raft leader is the mesh's *commander*. Every node applies the committed log to its dictionary and publishes the result
+//! as one immutable value. This module adds the policy that raft-rs leaves to its user:
 //!
-//! **Stable first.** A write goes out as [`Effect::Persist`], and whatever depends on it is held (`carry`) until
-//! [`Input::Persisted`] says that it is on disk: votes and acknowledgements always, and a new commander's own words until
-//! its term is. Terms are published when they are stable, so they never fall, whatever crashes.
+//! - `timer` and `candidacy`: when a node campaigns, and which candidate it prefers.
+//! - `leader`: the commander's periodic duties, proposals and leadership transfer.
+//! - `membership`: which nodes vote.
+//! - `read_index`: how many requests share one confirmation of leadership.
+//! - `validate`: which peer messages may reach raft-rs.
+//! - `observations`: how events get into the history.
 //!
-//! **Time.** The library's clock is turned here, from `now` alone. A process that was asleep for long believes nothing of
-//! its own clock: a commander steps down, unless it is the only voter, and a follower listens for a beat before it stands.
+//! Invariants:
 //!
-//! The library's types stay inside (`convert`), its storage is a mirror in memory (`storage`), its log goes to ours
-//! (`quiet`). It panics when a belief is false, and that is meant to end the process.
+//! - Nothing leaves the node before the state that it depends on is durable. A write goes out as [`Effect::Persist`], and `ready` holds
+//!   back votes, acknowledgements and a new commander's first messages until [`Input::Persisted`] arrives.
+//! - A term is published only once it is durable, so the published term never decreases, even across a crash.
+//! - Time comes only from `now`. After a long suspension a commander steps down, unless it is the only voter, and a follower waits one
+//!   heartbeat interval before it campaigns.
 //!
-//! Not here: what the commands do (`dictionary`), which commands are proposed (`ownership`), who is heard (`heartbeat`).
+//! The types of raft-rs stay inside this module (`convert`). It reads an in-memory copy of the log (`storage`), and its log lines go to
+//! `tracing` (`logging`). It panics when one of its invariants is broken, and that is meant to end the process.
+//!
+//! Other machines decide what commands do (`dictionary`), which are proposed (`ownership`), and which peers are reachable (`heartbeat`).
 
 mod candidacy;
-mod carry;
-mod check;
 mod convert;
 mod feature_level;
+mod leader;
+mod logging;
+mod membership;
 mod observations;
-mod quiet;
+mod read_index;
+mod ready;
 mod recovery;
-mod reign;
-mod rounds;
-mod seats;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod timer;
+mod validate;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,68 +55,69 @@ use keyval_messages::ownership::{Applied, Command, Role};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 use keyval_wire::codec;
 
-use carry::Desk;
-use check::{Fault, Known};
+use leader::LeaderState;
 use observations::Observer;
-use reign::Reign;
-use storage::Mirror;
-use timer::{Patience, TICKS};
+use ready::PendingWrites;
+use storage::RaftStorage;
+use timer::{ElectionTimer, TICKS};
+use validate::{LocalState, Rejection};
 
-/// What this node knows to be agreed. Published whole at each change; the data plane reads it and never asks.
+/// The consensus state of this node. It is published whole on every change, so the data plane reads it without asking this machine.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Published {
     /// The dictionary as applied here.
     pub dictionary: Arc<Dictionary>,
-    /// The newest term this node knows.
+    /// The newest term that is durable on this node.
     pub term: Term,
-    /// Who rules in it, as far as known.
+    /// The commander of that term, if known.
     pub commander: Option<NodeId>,
-    /// Whether this node does, and has committed in its own term: only then may it act as commander.
+    /// Whether this node is the commander and has committed an entry in its own term. Only then may it act as commander.
     pub commanding: bool,
-    /// Who counts, as applied here.
+    /// The voters and learners, as applied here.
     pub seats: Seats,
 }
 
-/// What the election machine can be told.
+/// The inputs of the election machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline has come.
+    /// The deadline has passed.
     Timer,
-    /// Another roster member says something.
+    /// A Raft message has arrived from another roster member.
     Peer {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The message.
         message: ElectionMessage,
     },
-    /// The write of this number, and all before it, are stable.
+    /// The write with this number and all earlier ones are durable.
     Persisted(u64),
-    /// The disk refused a write.
+    /// A journal write failed with this error.
     DiskFailed(String),
-    /// Put this into the log. Answered by `Effect::Proposed`.
+    /// Append a command to the log. Answered by `Effect::Proposed`.
     Propose {
-        /// The asker's name for it; unique within this incarnation.
+        /// The caller's request id, unique within this incarnation.
         request: u64,
-        /// What.
+        /// The command to replicate.
         command: Command,
     },
-    /// Confirm with a quorum round begun now that this node commands. Answered by `Confirmed` or `Again`.
+    /// Confirm with a quorum, in a round that starts after this request, that this node is the commander. Answered by `Confirmed` or `Again`.
     Confirm {
-        /// The asker's name for it.
+        /// The caller's request id.
         ask: u64,
     },
-    /// Hand the command to another voter: the best one, or this one.
+    /// Transfer leadership to another voter.
     StepDown {
-        /// To whom.
+        /// The successor, or `None` for the most suitable voter.
         to: Option<NodeId>,
     },
-    /// The operator vouches that a majority of the voters is lost for good: this node goes on alone, with this version.
+    /// The operator asserts that a majority of the voters is permanently lost. This node becomes the only voter, if its dictionary has
+    /// exactly this version.
     TakeOver(Version),
-    /// The roster members that are heard now, this node included (from the heartbeat machine).
+    /// The roster members that the heartbeat machine currently finds reachable, including this node.
     Hears(BTreeSet<NodeId>),
     /// A peer's host refused a connection, so its process has probably exited.
     PortClosed(NodeId),
-    /// For stories: this node's election timeout is over now.
+    /// Expire the election timeout now. Used by test scenarios.
     TimeOut,
     /// A handshake showed the highest feature level that a peer supports.
     PeerLevel {
@@ -132,91 +139,91 @@ pub enum Input {
     },
 }
 
-/// What the election machine can ask for.
+/// The effects of the election machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Make this stable, then say `Persisted`.
+    /// Write and sync this, then reply with `Persisted`.
     Persist(Save),
-    /// Say this to a roster member; may be lost.
+    /// Send a Raft message to a roster member. It may be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: ElectionMessage,
     },
-    /// This is agreed now.
+    /// The consensus state has changed.
     Publish(Arc<Published>),
-    /// What became of a proposal.
+    /// The reply to `Input::Propose`.
     Proposed {
-        /// Which.
+        /// The id of the request.
         request: u64,
-        /// What.
+        /// The result of the proposal.
         outcome: Proposed,
     },
-    /// A quorum confirmed it, in a round begun after the asking: it commands in this term, and this is the applied version.
+    /// A quorum has confirmed that this node is the commander, in a round that started after the `Input::Confirm`.
     Confirmed {
-        /// Which asking.
+        /// The id of the request.
         ask: u64,
-        /// The term.
+        /// The term in which this node is the commander.
         term: Term,
-        /// The dictionary version applied here, which holds all that was committed when the round began.
+        /// The dictionary version applied here. It includes everything that was committed when the round started.
         version: Version,
     },
-    /// It could not be confirmed: ask again later.
+    /// Leadership could not be confirmed. The caller may retry later.
     Again {
-        /// Which asking.
+        /// The id of the request.
         ask: u64,
     },
-    /// Something to remember for people.
+    /// Log an event for operators.
     Note(Event),
     /// Send observations to the commander; they may be lost.
     SendObservations {
         /// The commander, which may be this node.
         to: NodeId,
-        /// The oldest ones that the history lacks.
+        /// The oldest observations that are not in the history yet.
         observations: Observations,
     },
     /// The event history has changed, or what this node is waiting to add to it.
     History {
         /// The history as applied here.
         history: Arc<History>,
-        /// Oldest first.
+        /// This node's observations that are not in the history yet, oldest first.
         unrecorded: Vec<Unrecorded>,
     },
-    /// This process must end now, and why: a false belief, or a disk that fails.
+    /// The process must exit now, for this reason: a broken invariant or a failing disk.
     End(String),
-    /// This node is off the roster: its process must end.
+    /// This node was removed from the roster, so its process must exit.
     Removed(String),
 }
 
-/// What became of a proposal.
+/// The result of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proposed {
-    /// It is committed and applied.
+    /// The command is committed and applied.
     Applied(Applied),
-    /// The command was lost, or may yet be committed: unknown (never "failed").
+    /// The command may be lost or may still be committed. Callers must not treat this as a failure.
     Unknown,
-    /// Surely not proposed: this node does not command, is handing over, or has too much on its way already.
+    /// The command was not appended: this node is not the commander, is transferring leadership, or has too much uncommitted data.
     NotCommander,
 }
 
-/// What an election machine is made from, besides what its journal held.
+/// The configuration of an election machine.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This node.
     pub me: NodeId,
-    /// What it does. A witness never stands.
+    /// This node's role. A witness votes, and campaigns only as a last resort.
     pub role: Role,
-    /// The times, until a dictionary is known: then the dictionary's hold.
+    /// The timeouts to use until a dictionary is known. After that, the dictionary's settings apply.
     pub timing: Timing,
-    /// How many nodes vote at most, until a dictionary is known.
+    /// The maximum number of voters until a dictionary is known.
     pub voters: u8,
-    /// Where its randomness starts.
+    /// Seeds the random election timeouts.
     pub seed: u64,
 }
 
-/// The first write of a founder: its dictionary as a snapshot, in which it alone counts. To be stable before
-/// [`Election::new`] is given what the journal then holds.
+/// The first journal write of a node that founds a mesh: a snapshot of its dictionary with itself as the only voter. It must be durable
+/// before the journal's contents are passed to [`Election::new`].
 pub fn founding(dictionary: &Dictionary) -> Save {
     let seats = Seats { voters: dictionary.roster.keys().copied().collect(), ..Seats::default() };
     Save {
@@ -227,16 +234,16 @@ pub fn founding(dictionary: &Dictionary) -> Save {
     }
 }
 
-/// The library, which begins with what is known.
-fn library(config: &Config, mirror: Mirror) -> RawNode<Mirror> {
+/// Creates the raft-rs node on top of the recovered state.
+fn new_raft_node(config: &Config, storage: RaftStorage) -> RawNode<RaftStorage> {
     let config = raft::Config {
         id: config.me.0,
         election_tick: TICKS as usize,
         heartbeat_tick: TICKS as usize / 5,
-        // Never: the timer is ours.
+        // So high that the election timer of raft-rs never fires. `ElectionTimer` replaces it.
         min_election_tick: 1_000_000,
         max_election_tick: 1_000_001,
-        applied: mirror.applied().index,
+        applied: storage.applied().index,
         max_size_per_msg: 256 << 10,
         max_uncommitted_size: 8 << 20,
         max_inflight_msgs: 64,
@@ -245,43 +252,50 @@ fn library(config: &Config, mirror: Mirror) -> RawNode<Mirror> {
         read_only_option: ReadOnlyOption::Safe,
         ..raft::Config::default()
     };
-    RawNode::new(&config, mirror, &quiet::logger()).expect("a sound configuration")
+    RawNode::new(&config, storage, &logging::logger()).expect("the Raft configuration is valid")
 }
 
 /// The consensus machine of one node.
 pub struct Election {
     config: Config,
-    node: RawNode<Mirror>,
-    desk: Desk,
-    patience: Patience,
-    /// What this node does while it leads.
-    reign: Option<Reign>,
-    /// Rounds have been named up to this.
+    /// The raft-rs state machine, which owns the in-memory log.
+    node: RawNode<RaftStorage>,
+    /// The journal writes in flight, and the messages that wait for them.
+    writes: PendingWrites,
+    /// Decides when this node campaigns.
+    timer: ElectionTimer,
+    /// Present while this node is the Raft leader.
+    leader_state: Option<LeaderState>,
+    /// The id of the last ReadIndex round of an earlier term, so that ids are never reused.
     last_round: u64,
-    /// Up to here the library's clock has been turned.
+    /// The instant up to which elapsed time has been converted into ticks for raft-rs.
     clock: Instant,
-    /// When this machine asked to be told the time again, last.
+    /// The deadline after the last step. A step that comes much later shows that the process was suspended.
     due: Option<Instant>,
-    /// Whom this node followed last.
-    followed: Option<NodeId>,
+    /// The last commander that this node knew.
+    last_leader: Option<NodeId>,
     /// The last term in which this node had a commander.
-    led_term: u64,
-    /// Since when it has followed nobody.
-    unled_since: Option<Instant>,
-    /// How many candidates this witness has refused since it last followed somebody, for their logs lack what its own has.
-    outdated: u32,
-    /// Who has asked without a new term since this node last followed somebody: in which term it would rule, and how many nodes
-    /// this one heard then.
-    first_words: BTreeMap<NodeId, (Term, i64)>,
+    last_leader_term: u64,
+    /// Since when this node has known no commander.
+    leaderless_since: Option<Instant>,
+    /// On a witness: how many vote requests it has refused for an outdated log since it last had a commander.
+    outdated_candidates: u32,
+    /// For each candidate that has requested a pre-vote since the commander last changed: the term that it campaigns for, and this node's
+    /// priority at the time.
+    pre_vote_priorities: BTreeMap<NodeId, (Term, i64)>,
+    /// The state that was last published.
     published: Option<Arc<Published>>,
-    /// Why this process ends; nothing leaves this machine any more.
-    ended: Option<String>,
-    /// Whether it ends because it is off the roster, which is no error where it wanted to be.
+    /// Why the process must exit. Once this is set, all inputs are ignored.
+    exit_reason: Option<String>,
+    /// Whether the exit is due to removal from the roster, which is not an error for a node that asked to leave.
     removed: bool,
-    /// Whether the end has been said.
-    end_said: bool,
+    /// Whether `Effect::End` or `Effect::Removed` has been emitted.
+    exit_reported: bool,
+    /// The highest feature level that this build supports.
     supported_level: FeatureLevel,
+    /// The highest feature level of each peer, as learned from handshakes.
     reported_levels: ReportedLevels,
+    /// The events that wait to enter the history.
     observer: Observer,
 }
 
@@ -292,24 +306,24 @@ impl Machine for Election {
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.observer.now = now;
         let now = now.instant;
-        if self.ended.is_none() {
-            self.pass_time(now, effects);
-            self.hear(now, input, effects);
+        if self.exit_reason.is_none() {
+            self.advance_clock(now, effects);
+            self.handle_input(now, input, effects);
         }
-        if self.ended.is_none() {
-            // What was heard is carried out before anything follows from it.
-            self.settle(now, effects);
+        if self.exit_reason.is_none() {
+            // Persist and apply the results of the input first, so that the timers act on current state.
+            self.drain_ready(now, effects);
             self.send_observations(effects);
-            self.act(now, effects);
-            self.settle(now, effects);
+            self.run_timers(now, effects);
+            self.drain_ready(now, effects);
             self.publish(effects);
             self.publish_history(effects);
             self.leave_if_removed(now);
         }
         self.due = self.next_deadline();
-        if let Some(reason) = self.ended.as_ref().filter(|_| !self.end_said) {
+        if let Some(reason) = self.exit_reason.as_ref().filter(|_| !self.exit_reported) {
             effects.push(if self.removed { Effect::Removed(reason.clone()) } else { Effect::End(reason.clone()) });
-            self.end_said = true;
+            self.exit_reported = true;
         }
     }
 
@@ -319,45 +333,45 @@ impl Machine for Election {
 }
 
 impl Election {
-    /// A node with what its journal held. A node that is new to the mesh has nothing, and learns in silence.
+    /// Creates the machine from the contents of its journal. A new node has an empty journal and waits for the commander's snapshot.
     ///
     /// # Panics
-    /// When `config.me` is the id of nobody.
+    /// If `config.me` is 0, which raft-rs reserves for "no node".
     pub fn new(config: Config, recovered: Recovered, now: Now) -> Self {
-        let (mirror, ended) = match Mirror::new(recovered) {
-            Ok(mirror) => (mirror, None),
+        let (storage, exit_reason) = match RaftStorage::new(recovered) {
+            Ok(storage) => (storage, None),
             Err(reason) => {
-                let nothing = Mirror::new(Recovered::default()).expect("nothing contradicts itself");
-                (nothing, Some(format!("the journal of this node: {reason}")))
+                let empty = RaftStorage::new(Recovered::default()).expect("an empty journal is consistent");
+                (empty, Some(format!("the journal of this node: {reason}")))
             }
         };
-        let (term, commit) = mirror.initial();
-        let node = library(&config, mirror);
+        let (term, commit) = storage.recovered_term_and_commit();
+        let node = new_raft_node(&config, storage);
         Self {
-            desk: Desk::new(term, commit),
-            patience: Patience::new(config.seed),
+            writes: PendingWrites::new(term, commit),
+            timer: ElectionTimer::new(config.seed),
             config,
             node,
-            reign: None,
+            leader_state: None,
             last_round: 0,
             clock: now.instant,
             due: Some(now.instant),
-            followed: None,
-            led_term: 0,
-            unled_since: Some(now.instant),
-            outdated: 0,
-            first_words: BTreeMap::new(),
+            last_leader: None,
+            last_leader_term: 0,
+            leaderless_since: Some(now.instant),
+            outdated_candidates: 0,
+            pre_vote_priorities: BTreeMap::new(),
             published: None,
-            ended,
+            exit_reason,
             removed: false,
-            end_said: false,
+            exit_reported: false,
             supported_level: FeatureLevel::HIGHEST,
             reported_levels: ReportedLevels::default(),
             observer: Observer::default(),
         }
     }
 
-    /// What is published now, if anything is known yet.
+    /// The state that was last published, or `None` while this node has no dictionary.
     pub fn published(&self) -> Option<&Arc<Published>> {
         self.published.as_ref()
     }
@@ -366,12 +380,12 @@ impl Election {
         self.config.me
     }
 
-    fn mirror(&self) -> &Mirror {
+    fn storage(&self) -> &RaftStorage {
         self.node.store()
     }
 
     fn dictionary(&self) -> Option<&Arc<Dictionary>> {
-        self.mirror().dictionary()
+        self.storage().dictionary()
     }
 
     fn timing(&self) -> Timing {
@@ -386,7 +400,7 @@ impl Election {
         self.dictionary().map_or(Version(0), |dictionary| dictionary.version)
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
@@ -394,13 +408,13 @@ impl Election {
         convert::node(self.node.raft.leader_id)
     }
 
-    /// Whether this node leads and has applied a record of its own term, and so all that was committed before.
-    fn commands(&self) -> bool {
-        self.leads() && self.mirror().applied().term == self.node.raft.term
+    /// Whether this node is the leader and has applied an entry of its own term, and hence everything committed in earlier terms.
+    fn is_commanding(&self) -> bool {
+        self.is_leader() && self.storage().applied().term == self.node.raft.term
     }
 
     fn is_sole_voter(&self) -> bool {
-        let seats = self.mirror().seats();
+        let seats = self.storage().seats();
         seats.voters == [self.me()] && seats.outgoing.is_empty()
     }
 
@@ -419,18 +433,18 @@ impl Election {
         effects.push(Effect::Note(event));
     }
 
-    fn end(&mut self, reason: String) {
-        if self.ended.is_none() {
-            self.ended = Some(reason);
+    fn exit(&mut self, reason: String) {
+        if self.exit_reason.is_none() {
+            self.exit_reason = Some(reason);
         }
     }
 
-    fn hear(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
+    fn handle_input(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
         match input {
             Input::Timer => {}
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::Persisted(number) => self.on_persisted(now, number, effects),
-            Input::DiskFailed(reason) => self.end(format!(
+            Input::DiskFailed(reason) => self.exit(format!(
                 "a write to the journal failed, and nothing that depends on it has left this node: {reason}. Check \
                  the disk of the data directory, then restart"
             )),
@@ -438,9 +452,9 @@ impl Election {
             Input::Confirm { ask } => self.on_confirm(ask, effects),
             Input::StepDown { to } => self.on_step_down(now, to, effects),
             Input::TakeOver(version) => self.take_over(now, version, effects),
-            Input::Hears(nodes) => self.patience.set_hears(nodes),
+            Input::Hears(nodes) => self.timer.set_reachable(nodes),
             Input::PortClosed(node) => self.on_port_closed(node),
-            Input::TimeOut => self.stand(effects),
+            Input::TimeOut => self.campaign(effects),
             Input::PeerLevel { node, incarnation, level } => self.on_peer_level(node, incarnation, level),
             Input::Observe(event) => self.observe(&event),
             Input::Observed { from, observations } => self.on_observed(from, observations),
@@ -448,38 +462,38 @@ impl Election {
     }
 
     fn on_peer(&mut self, now: Instant, from: NodeId, message: ElectionMessage) {
-        if self.desk.is_deaf() || self.is_refused(from, &message) {
+        if self.writes.is_saving_snapshot() || self.is_refused(from, &message) {
             return;
         }
         match self.check(from, &message) {
             Ok(()) => {}
-            Err(Fault::Fatal(reason)) => return self.end(reason),
-            Err(Fault::Refused(why)) => {
+            Err(Rejection::Fatal(reason)) => return self.exit(reason),
+            Err(Rejection::Refused(why)) => {
                 tracing::debug!(?from, kind = ?message.kind, why, "refused a message");
                 return;
             }
         }
-        let answers = matches!(message.kind, MessageKind::AppendResponse | MessageKind::HeartbeatResponse);
+        let is_response = matches!(message.kind, MessageKind::AppendResponse | MessageKind::HeartbeatResponse);
         let of_this_term = message.term.0 == self.node.raft.term;
-        let judged = self.insist(from, &message);
+        let is_vote_request = self.prepare_vote(from, &message);
         let message = convert::message_in(from, self.me(), message);
         if let Err(error) = self.node.raft.step(message) {
             tracing::debug!(?from, %error, "the Raft library refused a message");
         }
-        if judged {
-            self.prefer();
+        if is_vote_request {
+            self.reset_priority();
         }
-        if let Some(reign) = self.reign.as_mut().filter(|_| answers && of_this_term) {
-            reign.heard.insert(from, now);
+        if let Some(leader_state) = self.leader_state.as_mut().filter(|_| is_response && of_this_term) {
+            leader_state.last_response.insert(from, now);
         }
     }
 
-    /// What is not for this node to hear, whoever says it.
+    /// Whether a message must be dropped even if it is well formed.
     fn is_refused(&self, from: NodeId, message: &ElectionMessage) -> bool {
         match message.kind {
-            // Nobody names it.
+            // A witness is never the target of a leadership transfer.
             MessageKind::TimeoutNow => self.config.role == Role::Witness,
-            // One that was removed may not know it yet, and must disturb nobody.
+            // A removed node may not know of its removal yet, and must not disrupt the mesh.
             MessageKind::RequestVote | MessageKind::RequestPreVote => {
                 self.dictionary().is_some_and(|dictionary| dictionary.gone.contains_key(&from))
             }
@@ -487,52 +501,52 @@ impl Election {
         }
     }
 
-    fn check(&self, from: NodeId, message: &ElectionMessage) -> Result<(), Fault> {
+    fn check(&self, from: NodeId, message: &ElectionMessage) -> Result<(), Rejection> {
         let log = &self.node.raft.raft_log;
-        let term_at = |index| self.mirror().term_at(index);
-        let known = Known {
+        let term_at = |index| self.storage().term_at(index);
+        let local = LocalState {
             me: self.me(),
             term: self.node.raft.term,
             commander: self.node.raft.leader_id,
-            leads: self.leads(),
+            is_leader: self.is_leader(),
             committed: log.committed,
             last: log.last_index(),
             version: self.version(),
             term_at: &term_at,
         };
-        check::check(from, message, &known)
+        validate::check(from, message, &local)
     }
 
-    /// Does what is due.
-    fn act(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if self.desk.is_deaf() {
+    /// Runs the leader's periodic duties, or handles an expired election timeout.
+    fn run_timers(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        if self.writes.is_saving_snapshot() {
             return;
         }
-        if self.leads() {
-            return self.act_as_commander(now, effects);
+        if self.is_leader() {
+            return self.run_leader_duties(now, effects);
         }
-        if (self.node.raft.election_elapsed as u64) < self.limit() {
+        if (self.node.raft.election_elapsed as u64) < self.timeout_ticks() {
             return;
         }
         if self.node.raft.promotable() {
-            self.stand(effects);
+            self.campaign(effects);
         } else {
             self.forget_commander(effects);
         }
     }
 
-    /// Says what is agreed, if that has changed. A term is said when it is stable; until then nobody rules.
+    /// Publishes the consensus state if it has changed. Until a new term is durable, the old term is published without a commander.
     fn publish(&mut self, effects: &mut Vec<Effect>) {
         let level = self.dictionary().map_or(FeatureLevel::BASE, |dictionary| dictionary.feature_level());
         if level > self.supported_level {
             return self.end_unless_supported(level);
         }
         self.attach_reported_levels();
-        let Some((dictionary, seats)) = self.agreed() else { return };
-        let stable = self.desk.term_is_stable();
-        let term = Term(self.desk.stable_term);
-        let commander = self.leader().filter(|_| stable);
-        let commanding = self.commands() && stable && !self.stands_in();
+        let Some((dictionary, seats)) = self.publishable_state() else { return };
+        let durable = self.writes.term_is_durable();
+        let term = Term(self.writes.durable_term);
+        let commander = self.leader().filter(|_| durable);
+        let commanding = self.is_commanding() && durable && !self.is_witness();
         let same = self.published.as_ref().is_some_and(|last| {
             Arc::ptr_eq(&last.dictionary, dictionary)
                 && (last.term, last.commander, last.commanding) == (term, commander, commanding)
@@ -544,29 +558,28 @@ impl Election {
             self.published = Some(Arc::clone(&published));
             effects.push(Effect::Publish(published));
         }
-        self.answer(effects);
+        self.reply_to_requests(effects);
     }
 
-    /// What is agreed and may be said. While a received snapshot is on its way to the disk, what was agreed before it still
-    /// holds.
-    fn agreed(&self) -> Option<(&Arc<Dictionary>, &Seats)> {
-        if self.desk.is_deaf() {
+    /// The dictionary and membership that may be published. While a received snapshot is not durable yet, these are the previous ones.
+    fn publishable_state(&self) -> Option<(&Arc<Dictionary>, &Seats)> {
+        if self.writes.is_saving_snapshot() {
             return self.published.as_ref().map(|published| (&published.dictionary, &published.seats));
         }
-        Some((self.dictionary()?, self.mirror().seats()))
+        Some((self.dictionary()?, self.storage().seats()))
     }
 
-    /// A node that has applied its own removal ends, unless the mesh still needs it: as its commander, until another
-    /// rules; as a voter, until nobody asks any more.
+    /// Exits once this node has applied its own removal, unless the mesh still needs it. A leader stays until it is replaced. A voter stays
+    /// until it loses its vote or has had no commander for two failure timeouts.
     fn leave_if_removed(&mut self, now: Instant) {
         let me = self.me();
-        if !self.is_gone() || self.leads() {
+        if !self.is_removed() || self.is_leader() {
             return;
         }
-        let silent = self.unled_since.is_some_and(|since| now.since(since) >= self.timing().failure_timeout * 2);
-        if !self.mirror().seats().votes(me) || silent {
+        let silent = self.leaderless_since.is_some_and(|since| now.since(since) >= self.timing().failure_timeout * 2);
+        if !self.storage().seats().votes(me) || silent {
             self.removed = true;
-            self.end(
+            self.exit(
                 "this node was removed from the roster and has stopped serving. Start it with an empty data \
                  directory to join as a new one"
                     .into(),
@@ -575,31 +588,32 @@ impl Election {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        if self.ended.is_some() {
+        if self.exit_reason.is_some() {
             return None;
         }
-        if self.desk.is_deaf() {
+        if self.writes.is_saving_snapshot() {
             return None;
         }
         let timing = self.timing();
-        let own = match &self.reign {
-            Some(reign) if self.leads() => Some(reign.deadline(&timing)),
-            // What the disk has not finished ends in a step of its own.
-            _ => self.waits().then(|| {
-                let left = self.limit().saturating_sub(self.node.raft.election_elapsed as u64);
+        let own = match &self.leader_state {
+            Some(leader_state) if self.is_leader() => Some(leader_state.deadline(&timing)),
+            // A node that waits for the disk needs no timer: `Input::Persisted` triggers the next step.
+            _ => self.needs_election_timer().then(|| {
+                let left = self.timeout_ticks().saturating_sub(self.node.raft.election_elapsed as u64);
                 self.clock + timer::span(left, &timing)
             }),
         };
-        let removal = self.unled_since.filter(|_| self.is_gone()).map(|since| since + timing.failure_timeout * 2);
-        [own, self.desk.deadline(), removal].into_iter().flatten().min()
+        let removal =
+            self.leaderless_since.filter(|_| self.is_removed()).map(|since| since + timing.failure_timeout * 2);
+        [own, self.writes.deadline(), removal].into_iter().flatten().min()
     }
 
-    /// Whether there is something to do once no commander was heard for too long.
-    fn waits(&self) -> bool {
-        if self.node.raft.promotable() { self.desk.is_settled() } else { self.leader().is_some() }
+    /// Whether an expired election timeout would make this node campaign or forget its commander.
+    fn needs_election_timer(&self) -> bool {
+        if self.node.raft.promotable() { self.writes.is_drained() } else { self.leader().is_some() }
     }
 
-    fn is_gone(&self) -> bool {
+    fn is_removed(&self) -> bool {
         self.dictionary().is_some_and(|dictionary| dictionary.gone.contains_key(&self.me()))
     }
 }
