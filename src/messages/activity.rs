@@ -34,7 +34,7 @@ pub struct Activity {
     pub errors: u64,
     /// Reads that found their key.
     pub hits: u64,
-    /// Reads that did not.
+    /// Reads that did not find their key.
     pub misses: u64,
     /// Bytes received from clients.
     pub bytes_in: u64,
@@ -74,7 +74,7 @@ pub struct LatencyBucket {
 pub struct RangeActivity {
     /// The range's id.
     pub range: u16,
-    /// The commands that it has run. May be estimated from samples.
+    /// The commands that the range has run. May be estimated from samples.
     pub commands: u64,
 }
 
@@ -85,7 +85,7 @@ pub struct SlowCommand {
     pub id: u64,
     /// When the command ended, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// How long it took.
+    /// How long the command took.
     pub duration_us: u64,
     /// The command and its arguments, shortened, and escaped like [`KeyName::text`].
     pub arguments: Vec<String>,

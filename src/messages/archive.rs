@@ -1,33 +1,33 @@
-//! What an archive is told of the copies that a node holds, and what it says of them.
+//! The records that a node writes to its archive, and the archive's metadata about each range.
 //!
-//! An archive is a mirror: with each record it holds a copy as its node held it at one instant, and never anything in between.
-//! So whatever is true of a copy in memory is true of what comes back from the archive, but for its age.
+//! After each record, the archive holds a range exactly as the node held it at one instant, never a state in between. So every invariant
+//! of a replica in memory also holds for one loaded from the archive, which may only be older.
 
 use serde::{Deserialize, Serialize};
 
 use crate::changes::Changes;
 use keyval_types::{Epoch, Generation, RangeId, Stamp};
 
-/// What is known of an archived copy without reading it.
+/// The metadata of an archived copy, available without reading its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archived {
-    /// The newest epoch of the range that its holder had adopted.
+    /// The newest epoch of the range that the replica had adopted.
     pub epoch: Epoch,
     /// The generation that the copy belongs to.
     pub generation: Generation,
-    /// The last write in it.
+    /// The last write in the copy.
     pub applied: Stamp,
-    /// Whether it is all that was written up to there. Not so while it was being streamed.
+    /// Whether the copy has all writes up to `applied`. False while it was still being streamed to the node.
     pub whole: bool,
 }
 
-/// What became of a copy since the record before.
+/// The changes to a node's copy of a range since the previous record.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    /// Of which range.
+    /// The range.
     pub range: RangeId,
-    /// What it is now; none when this node holds nothing of the range any more.
+    /// The copy's metadata after the changes. None if the node no longer holds the range.
     pub copy: Option<Archived>,
-    /// What changed, in order.
+    /// The changes, in order.
     pub changes: Changes,
 }

@@ -1,7 +1,7 @@
-//! How the log writes changes of chains: each cause once, though many ranges change for the same.
+//! Serializes a batch of chain changes for the Raft log, with each distinct cause stored once.
 //!
-//! When a drone is lost, all its ranges change for one reason, told in a sentence. Written with each it would be most of what
-//! every node receives of a repair.
+//! When a drone is lost, all its ranges change for the same cause, which includes a sentence of evidence. Repeated for each range, that
+//! sentence would be most of the log entry.
 
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -9,16 +9,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::ownership::{Cause, Holder, SetChain};
 use keyval_types::{Epoch, RangeId};
 
-/// A change with the place of its cause among the causes.
+/// A `SetChain` whose cause is replaced by an index into the list of causes.
 type Line<H> = (RangeId, Epoch, H, bool, usize);
 
-/// There are no more ranges (`mesh.ranges`).
+/// The upper limit of `mesh.ranges`, and so of the changes in one batch.
 const MOST_LINES: usize = 1 << 14;
 
-/// Evidence is kept short where it is made.
+/// The largest cause accepted. The code that creates evidence keeps it shorter.
 const LONGEST_CAUSE: usize = 1024;
 
-/// Bytes of a cause that are its own.
+/// The heap memory of a cause, in bytes.
 fn weight(cause: &Cause) -> usize {
     match cause {
         Cause::Lost { evidence, .. } => evidence.len(),
@@ -44,7 +44,7 @@ pub fn serialize<S: Serializer>(changes: &[SetChain], serializer: S) -> Result<S
 /// For `#[serde(with)]`.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SetChain>, D::Error> {
     let (causes, lines): (Vec<Cause>, Vec<Line<Vec<Holder>>>) = Deserialize::deserialize(deserializer)?;
-    // Each line gets a cause of its own, so what is read is bounded by both, not by the bytes alone.
+    // Each change gets its own clone of its cause, so the input's size alone does not bound the memory used.
     if lines.len() > MOST_LINES || causes.iter().any(|cause| weight(cause) > LONGEST_CAUSE) {
         return Err(D::Error::custom("more changes than there are ranges, or a cause that is too long"));
     }

@@ -1,7 +1,7 @@
 //! Replication of one range between the members of its chain.
 //!
-//! Each frame carries the range's epoch; it is heard at an equal epoch only, between neighbours, in their listed
-//! incarnations (G4). The connection knows the sender's incarnation.
+//! Each frame carries the sender's epoch of the range. The receiver accepts it only at the same epoch, and only from a chain neighbour in
+//! the incarnation that the chain lists (G4). The sender's incarnation comes from the connection.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,122 +9,122 @@ use serde::{Deserialize, Serialize};
 use crate::writes::Writes;
 use keyval_types::{Epoch, NodeId, RangeId, Sequence, Stamp};
 
-/// Keys and values up to so many bytes are copied by the keyspace that takes them, so they may lie among others until then. Longer ones are
-/// kept where they are, and need memory of their own. For a kilobyte that is less than a place among others takes.
+/// The keyspace copies keys and values up to this size, so they may be slices of a shared buffer. It keeps longer ones by reference, so
+/// they need their own allocation. For a one-kilobyte value, that takes less memory than storing it inline.
 pub const COPIED: usize = 960;
 
-/// One message about one range.
+/// A replication message for one range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChainFrame {
-    /// Which range.
+    /// The range.
     pub range: RangeId,
-    /// The sender's epoch of it.
+    /// The sender's epoch of the range.
     pub epoch: Epoch,
-    /// What is said.
+    /// The message.
     pub message: ChainMessage,
 }
 
 impl ChainFrame {
-    /// Whether this belongs on the bulk lane: what is streamed to a joiner before it has caught up (G8).
+    /// Whether the frame uses the bulk lane, as does everything streamed to a joining replica before it has caught up (G8).
     pub fn is_bulk(&self) -> bool {
         use ChainMessage::{Chunk, ElementPiece, Piece, Records, Streamed};
         matches!(&self.message, Chunk { .. } | Piece { .. } | Streamed { .. } | Records { .. } | ElementPiece { .. })
     }
 }
 
-/// What members of a chain say to each other.
+/// The messages between the members of a chain.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ChainMessage {
-    /// To the predecessor, on each new link and epoch, and each beat until it is answered: this is the last write I applied.
+    /// To the predecessor: reports the sender's last applied write. Sent on each new link and epoch, and repeated until answered.
     Hello {
-        /// Its stamp; zero for an empty copy.
+        /// The stamp of that write, or zero for an empty copy.
         applied: Stamp,
-        /// The newest streaming of this epoch that came to nothing here: begin another. Zero for none.
+        /// The newest transfer of this epoch that the sender has discarded, so that the predecessor starts another. Zero for none.
         refused: u32,
     },
-    /// To the successor: apply these after `previous`. Without writes it asks: is that the last you applied?
+    /// To the successor: writes to apply after `previous`. With no writes, it checks that `previous` is the successor's last write.
     Forward {
-        /// Stamp of the write before the first.
-        previous: Stamp,
-        /// In order.
-        writes: Writes,
-    },
-    /// To the predecessor: applied and acknowledged by all behind me, up to here.
-    Ack {
-        /// The last of them.
-        sequence: Sequence,
-        /// So many of the last are not in the archive of the joiner who says this, which is to have them before it may serve.
-        #[serde(default)]
-        unkept: u64,
-    },
-    /// To a joiner, in the order in which the source read them: replaces these keys. The first drops what was there.
-    Chunk {
-        /// Which streaming; counts from 1 in an epoch, so that what is left of an earlier one is known as such.
-        streaming: u32,
-        /// Counts from 0 in one streaming, chunks, pieces and streamed writes together.
-        part: u32,
-        /// Keys and what they hold.
-        entries: Vec<(Bytes, Value)>,
-        /// Set in the last chunk: the stamp up to which the copy is now complete.
-        complete: Option<Stamp>,
-    },
-    /// To a joiner, in place of a chunk: a piece of a value that is larger than one. With the last piece it replaces the key.
-    Piece {
-        /// Which streaming.
-        streaming: u32,
-        /// Counts with the chunks.
-        part: u32,
-        /// Whose value.
-        key: Bytes,
-        /// Where in the value the piece begins.
-        offset: u64,
-        /// The piece.
-        data: Bytes,
-        /// Whether it is the last.
-        last: bool,
-        /// When the key ends, as of now.
-        expires_ms: Option<u64>,
-        /// How long the whole value is; 0 from a build that does not say.
-        #[serde(default)]
-        size: u64,
-    },
-    /// To a joiner while it is being streamed: writes that happened meanwhile, in the same lane (G8).
-    Streamed {
-        /// Which streaming.
-        streaming: u32,
-        /// Counts with the chunks.
-        part: u32,
-        /// Stamp of the write before the first.
+        /// The stamp of the write that precedes these.
         previous: Stamp,
         /// The writes, in order.
         writes: Writes,
     },
-    /// From a joiner that is being streamed: I have applied parts up to here, send more.
-    Received {
-        /// Which streaming.
+    /// To the predecessor: the sender and all its successors have applied the writes up to `sequence`.
+    Ack {
+        /// The last acknowledged write.
+        sequence: Sequence,
+        /// From a joining replica that must archive its copy before it may serve: how many of the last writes are not archived yet.
+        #[serde(default)]
+        unkept: u64,
+    },
+    /// To a joining replica: the next keys of a full copy, in the order in which the source read them. The first chunk clears the replica.
+    Chunk {
+        /// The transfer's number. It counts from 1 in each epoch, so that leftovers of an earlier transfer are recognized.
         streaming: u32,
-        /// The part.
+        /// The position in the transfer, from 0. Chunks, pieces and streamed writes share this counter.
+        part: u32,
+        /// The keys and their values.
+        entries: Vec<(Bytes, Value)>,
+        /// Set in the last chunk: the stamp up to which the copy is now complete.
+        complete: Option<Stamp>,
+    },
+    /// To a joining replica: a piece of a value that is too large for one chunk. The last piece sets the key.
+    Piece {
+        /// The transfer's number.
+        streaming: u32,
+        /// The position in the transfer.
+        part: u32,
+        /// The key.
+        key: Bytes,
+        /// The piece's offset in the value.
+        offset: u64,
+        /// The piece's bytes.
+        data: Bytes,
+        /// Whether this is the value's last piece.
+        last: bool,
+        /// The key's current expiry.
+        expires_ms: Option<u64>,
+        /// The length of the whole value, or 0 from a build that does not send it.
+        #[serde(default)]
+        size: u64,
+    },
+    /// To a joining replica: writes made during the transfer. They use the same lane as the chunks, to stay in order with them (G8).
+    Streamed {
+        /// The transfer's number.
+        streaming: u32,
+        /// The position in the transfer.
+        part: u32,
+        /// The stamp of the write that precedes these.
+        previous: Stamp,
+        /// The writes, in order.
+        writes: Writes,
+    },
+    /// From a joining replica: acknowledges the parts of a transfer, so that the source may send more.
+    Received {
+        /// The transfer's number.
+        streaming: u32,
+        /// The last part applied.
         part: u32,
     },
-    /// From a parked head to the others: I never answer in this epoch again (G21).
+    /// From a parked head to the other members: it will never serve the range again in this epoch (G21).
     Released,
-    /// To the successor that serves, right behind the writes sent so far: tell the asker what you hold of this interval now,
-    /// and pass it on. So all of them look at the same stamp.
+    /// To a serving successor, for `MESH VERIFY`: report a digest of a keyspace interval to `asker`, and pass this message on. It follows
+    /// the writes sent so far, so all replicas compute their digests at the same stamp.
     Mark {
-        /// Who compares.
+        /// The node that compares the digests.
         asker: NodeId,
-        /// Its name for the asking.
+        /// That node's id for the request.
         id: u64,
-        /// The first place of the interval.
+        /// The keyspace position at which the interval starts.
         from: u64,
-        /// The place at which it ends; none for the end of the keyspace.
+        /// The position at which the interval ends. None for the end of the keyspace.
         to: Option<u64>,
     },
     /// Like [`ChainMessage::Chunk`], for records that are not all strings. Feature level 4.
     Records {
-        /// The transfer.
+        /// The transfer's number.
         streaming: u32,
-        /// Counts with the chunks.
+        /// The position in the transfer.
         part: u32,
         /// One put for each record.
         records: Vec<Change>,
@@ -133,17 +133,17 @@ pub enum ChainMessage {
     },
     /// Like [`ChainMessage::Piece`], for the value of an element. Feature level 4.
     ElementPiece {
-        /// The transfer.
+        /// The transfer's number.
         streaming: u32,
-        /// Counts with the chunks.
+        /// The position in the transfer.
         part: u32,
         /// The element key. Empty in all pieces but the first.
         key: Bytes,
-        /// Where in the value the piece begins.
+        /// The piece's offset in the value.
         offset: u64,
-        /// The piece.
+        /// The piece's bytes.
         data: Bytes,
-        /// Whether it is the last.
+        /// Whether this is the value's last piece.
         last: bool,
         /// The element's current expiry.
         expires_ms: Option<u64>,
@@ -152,56 +152,56 @@ pub enum ChainMessage {
     },
 }
 
-/// What a copy holds between two places of its keyspace.
+/// A summary of the keys that a replica has in an interval of its keyspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Contents {
-    /// How many keys.
+    /// The number of keys.
     pub keys: u64,
-    /// The sum of the digests of each with its value and end, so that their order does not matter.
+    /// The sum of the digests of each key with its value and expiry. A sum does not depend on the order of the keys.
     pub digest: u64,
 }
 
 impl Contents {
-    /// These and those.
+    /// Adds the summary of another interval.
     pub fn add(&mut self, more: Self) {
         self.keys += more.keys;
         self.digest = self.digest.wrapping_add(more.digest);
     }
 }
 
-/// What a member that serves says of an interval of its copy.
+/// A serving replica's summary of one keyspace interval, for `MESH VERIFY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counted {
-    /// Of which range.
+    /// The range.
     pub range: RangeId,
-    /// In which epoch.
+    /// The replica's epoch of the range.
     pub epoch: Epoch,
-    /// The last write it had applied.
+    /// The last write that the replica had applied.
     pub applied: Stamp,
-    /// Where the interval ends; none for the end of the keyspace.
+    /// The position at which the interval ends. None for the end of the keyspace.
     pub to: Option<u64>,
-    /// What it holds there.
+    /// The summary of the interval.
     pub contents: Contents,
 }
 
-/// One write of a range: what it made of its keys.
+/// One replicated write, as the changes that it made to a range.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Write {
-    /// What changed. Empty on the wire where a recipe is sent instead.
+    /// The changes. Empty on the wire if `recipe` is sent instead.
     pub changes: Vec<Change>,
-    /// How a member that has all that was before makes the same changes by itself.
+    /// The command that reproduces the changes on a replica that has all earlier writes.
     #[serde(default)]
     pub recipe: Option<Recipe>,
 }
 
-/// A command, to be carried out again as the head did.
+/// A command that a replica runs to reproduce a write of the head (command replication).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Recipe {
     /// Name and arguments.
     pub words: Vec<Bytes>,
-    /// The wall clock of the head when it did.
+    /// The head's wall clock when it ran the command.
     pub wall_ms: u64,
-    /// A digest of the changes that it made.
+    /// A digest of the changes that the command made on the head.
     pub digest: u64,
 }
 
@@ -248,25 +248,25 @@ impl Change {
     }
 }
 
-/// What a key holds.
+/// A stored value with its expiry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Value {
     /// The bytes.
     pub data: Bytes,
-    /// Milliseconds since 1970 at which it ends, if it does.
+    /// The expiry, in milliseconds since the Unix epoch.
     pub expires_ms: Option<u64>,
 }
 
-/// A [`Change`] whose bytes belong to somebody else.
+/// A borrowed [`Change`].
 #[derive(Clone, Copy, Debug)]
 pub enum ChangeRef<'a> {
-    /// The key now holds this, until then if it ends.
+    /// Sets a key to a string, with an optional expiry.
     Put(&'a [u8], DataRef<'a>, Option<u64>),
-    /// The key is gone.
+    /// Deletes a key.
     Delete(&'a [u8]),
-    /// The key's expiry changed, its value did not.
+    /// Sets or removes a key's expiry.
     Expire(&'a [u8], Option<u64>),
-    /// All keys of the range are gone.
+    /// Deletes all keys of the range.
     Clear,
     /// See [`Change::PutCollection`].
     PutCollection(&'a [u8], DataRef<'a>, Option<u64>),
@@ -276,12 +276,12 @@ pub enum ChangeRef<'a> {
     DeleteElement(&'a [u8]),
 }
 
-/// Bytes of a value: among others, or in memory of their own, which can be shared.
+/// The borrowed bytes of a value.
 #[derive(Clone, Copy, Debug)]
 pub enum DataRef<'a> {
-    /// Among others.
+    /// A slice of a larger buffer, which must be copied to be kept.
     Among(&'a [u8]),
-    /// In memory of their own.
+    /// A separate allocation, which can be shared by reference counting.
     Alone(&'a Bytes),
 }
 
@@ -369,7 +369,7 @@ impl PartialEq for DataRef<'_> {
 }
 
 impl<'a> DataRef<'a> {
-    /// These bytes, for who keeps them: up to [`COPIED`] to be copied, more to be shared.
+    /// Borrows bytes so that they are copied when kept if they are at most [`COPIED`] long, and otherwise shared.
     pub fn of(bytes: &'a Bytes) -> Self {
         if bytes.len() > COPIED { Self::Alone(bytes) } else { Self::Among(bytes) }
     }
@@ -382,7 +382,7 @@ impl<'a> DataRef<'a> {
         }
     }
 
-    /// The same, to keep: copied from among others, else shared.
+    /// An owned value: a copy of a slice, or another reference to a separate allocation.
     pub fn to_bytes(self) -> Bytes {
         match self {
             Self::Among(slice) => Bytes::copy_from_slice(slice),

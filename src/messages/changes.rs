@@ -1,8 +1,7 @@
-//! Many changes in little memory: one after the other as bytes, so that a small one costs no memory of its own, nor a thread the work of
-//! giving it back. Archives keep them as they are written here.
+//! Packs many changes into byte buffers, so that a small change needs no allocation of its own. Archives store this same encoding.
 //!
-//! A change is its kind, then each part behind its length, seven bits a byte (LEB128): a small SET costs three bytes over its own.
-//! No number that is read sizes an allocation, and who reads what may have been damaged is told, not stopped.
+//! A change is a kind byte, then its key and value, each prefixed with its length in LEB128, then its expiry if it has one. A small `SET`
+//! has three bytes of overhead. Decoding never sizes an allocation by a number that it has read, and reports damaged input as an error.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -13,16 +12,16 @@ use serde::{Deserialize, Serialize};
 use crate::chain::{Change, ChangeRef, DataRef, RecordKind, Value};
 use crate::pool::Pool;
 
-/// From here on a value is shared rather than copied.
+/// A change with at least this many bytes of key and value is shared rather than copied into the buffer.
 pub const LARGE: usize = 4 << 10;
 
-/// So much is written in one piece of memory.
+/// A new buffer is started once the current one has this many bytes.
 const FULL: usize = 64 << 10;
 
-/// No more memory is kept for the next changes when some were taken.
+/// [`Changes::take`] keeps a buffer for reuse only up to this capacity.
 const KEPT: usize = 4 << 10;
 
-/// From here on a key or a value has memory of its own when it is read: who keeps it would keep the whole piece otherwise.
+/// A decoded key or value of at least this length is copied, because a slice of it would keep the whole buffer alive.
 const LONG: usize = 512;
 
 const PUT: u8 = 0;
@@ -37,35 +36,35 @@ const PUT_ELEMENT: u8 = 8;
 const PUT_ELEMENT_WITH_END: u8 = 9;
 const DELETE_ELEMENT: u8 = 10;
 
-/// Changes in their order. A [`Change::Clear`] makes worthless what was before it, so it is noted, and the rest forgotten.
+/// A packed sequence of changes. A [`Change::Clear`] discards the changes before it, and is stored as a flag.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(into = "Vec<Change>", from = "Vec<Change>")]
 pub struct Changes {
     is_anew: bool,
     parts: Vec<Part>,
-    /// The newest small ones, behind all parts. They are here and not among these, for to follow one more pointer with each takes as long
-    /// as to write it.
+    /// The newest small changes, which follow `parts`. Kept outside `parts` because one more indirection per change would cost as much as
+    /// encoding it.
     text: BytesMut,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 enum Part {
-    /// Many, as their bytes.
+    /// Encoded small changes.
     Small(BytesMut),
     Large(Change),
 }
 
-/// Some whole changes, where they lie.
+/// A borrowed segment of [`Changes`]. It contains only whole changes.
 #[derive(Clone, Copy, Debug)]
 pub enum Text<'a> {
-    /// Any number, as their bytes.
+    /// Any number of encoded changes.
     Small(&'a [u8]),
-    /// One, which is not copied before it has to be.
+    /// One large change, which is encoded only on demand.
     Large(&'a Change),
 }
 
 impl<'a> Text<'a> {
-    /// How many bytes they take at most.
+    /// An upper bound on the encoded size.
     pub fn most_bytes(self) -> usize {
         match self {
             Self::Small(text) => text.len(),
@@ -73,7 +72,7 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// Their bytes.
+    /// The encoded bytes.
     pub fn written(self) -> Cow<'a, [u8]> {
         match self {
             Self::Small(text) => Cow::Borrowed(text),
@@ -83,8 +82,8 @@ impl<'a> Text<'a> {
 }
 
 impl Changes {
-    /// Takes all of them. A few are copied into memory that they share with others, and their own stays here for the next: so neither is
-    /// found anew each time, nor given back by another thread.
+    /// Takes all changes. A small batch is copied into the pool and this buffer is kept for reuse, which avoids an allocation here and a
+    /// deallocation on another thread.
     pub fn take(&mut self, pool: &mut Pool) -> Self {
         if self.text.capacity() > KEPT || !self.parts.is_empty() {
             return std::mem::take(self);
@@ -94,7 +93,7 @@ impl Changes {
         Self { is_anew: std::mem::take(&mut self.is_anew), parts: Vec::new(), text }
     }
 
-    /// Those that somebody pushes, in memory that they share with others.
+    /// Collects the changes that `push` adds, in a buffer from the pool.
     pub fn among(pool: &mut Pool, push: impl FnOnce(&mut Self)) -> Self {
         let mut changes = Self::default();
         let text = pool.text(|text| {
@@ -105,25 +104,25 @@ impl Changes {
         Self { text, ..changes }
     }
 
-    /// Whether nothing at all is said.
+    /// Whether there are no changes, not even a [`Change::Clear`].
     pub fn is_empty(&self) -> bool {
         !self.is_anew && self.parts.is_empty() && self.text.is_empty()
     }
 
-    /// Adds some as [`put_change`] wrote them: small ones, and no [`Change::Clear`].
+    /// Appends changes that [`put_change`] has encoded. They must be small, and must not include a [`Change::Clear`].
     #[inline]
     pub fn push_written(&mut self, some: &[u8]) {
         self.open().extend_from_slice(some);
     }
 
-    /// Adds one behind the others.
+    /// Appends a change.
     pub fn push<'a>(&mut self, change: impl Into<ChangeRef<'a>>) {
         match change.into() {
             ChangeRef::Clear if self.parts.is_empty() => {
                 self.is_anew = true;
                 self.text.clear();
             }
-            // The room behind a part would keep all of that part's memory.
+            // Drop the buffer too: its spare capacity shares an allocation with the last part, and would keep that alive.
             ChangeRef::Clear => *self = Self { is_anew: true, ..Self::default() },
             change if change.data_bytes() >= LARGE => self.push_large(change.to_change()),
             change => {
@@ -139,12 +138,12 @@ impl Changes {
         self.parts.push(Part::Large(change));
     }
 
-    /// The memory that the next small one goes to.
+    /// The buffer for the next small change.
     #[inline]
     fn open(&mut self) -> &mut BytesMut {
         if self.text.len() >= FULL {
             self.close();
-            // Who has filled one fills the next.
+            // A batch that has filled one buffer will probably fill the next.
             self.text.reserve(FULL + LARGE);
         }
         &mut self.text
@@ -156,17 +155,17 @@ impl Changes {
         }
     }
 
-    /// Whether nothing counts that was before them.
+    /// Whether the changes begin with a [`Change::Clear`].
     pub fn is_anew(&self) -> bool {
         self.is_anew
     }
 
-    /// How many bytes they are, about.
+    /// An upper bound on the encoded size.
     pub fn bytes(&self) -> usize {
         self.texts().map(Text::most_bytes).sum()
     }
 
-    /// All in a few pieces; without what says that nothing counts that was before.
+    /// The segments in order, without the leading [`Change::Clear`] if there is one.
     pub fn texts(&self) -> impl Iterator<Item = Text<'_>> {
         let parts = self.parts.iter().map(|part| match part {
             Part::Small(text) => Text::Small(text),
@@ -175,12 +174,12 @@ impl Changes {
         parts.chain((!self.text.is_empty()).then_some(Text::Small(&self.text)))
     }
 
-    /// The same as bytes.
+    /// The encoded bytes of each segment.
     pub fn written(&self) -> impl Iterator<Item = Cow<'_, [u8]>> {
         self.texts().map(Text::written)
     }
 
-    /// Each of them.
+    /// Decodes the changes, including a leading [`Change::Clear`].
     pub fn iter(&self) -> impl Iterator<Item = Change> {
         let small = |text: &[u8]| read_all(Bytes::copy_from_slice(text)).expect("it was written here");
         let parts = self.parts.iter().flat_map(move |part| match part {
@@ -212,14 +211,14 @@ fn written(change: &Change) -> Vec<u8> {
     text
 }
 
-/// How many bytes a change takes at most.
+/// An upper bound on the encoded size of a change.
 pub fn most_bytes(change: ChangeRef<'_>) -> usize {
     1 + 3 * 10 + change.data_bytes()
 }
 
-/// Appends a change.
+/// Appends the encoding of a change.
 pub fn put_change(text: &mut impl BufMut, change: ChangeRef<'_>) {
-    // Nearly all are such.
+    // Fast path for the most common change: a put with a short key and no expiry.
     if let ChangeRef::Put(key, data, None) = change
         && key.len() < 0x80
     {
@@ -269,7 +268,7 @@ fn record_kind(kind: u8) -> RecordKind {
     }
 }
 
-/// Appends a number, seven bits a byte, the lowest first.
+/// Appends a number in LEB128.
 pub fn put_number(text: &mut impl BufMut, mut number: u64) {
     while number >= 0x80 {
         text.put_u8(number as u8 | 0x80);
@@ -278,7 +277,7 @@ pub fn put_number(text: &mut impl BufMut, mut number: u64) {
     text.put_u8(number as u8);
 }
 
-/// How many of these bytes, which are changes, are whole ones that fit into so much room. One at least, be there room or not.
+/// The length of the longest prefix of whole encoded changes that fits in `room` bytes. It includes the first change even if that is larger.
 pub fn whole_within(text: &[u8], room: usize) -> usize {
     if text.len() <= room {
         return text.len();
@@ -293,10 +292,10 @@ pub fn whole_within(text: &[u8], room: usize) -> usize {
     whole
 }
 
-/// All changes that these bytes are.
+/// Decodes a buffer of changes.
 ///
 /// # Errors
-/// Where there is something else.
+/// If the buffer contains anything but valid changes.
 pub fn read_all(text: Bytes) -> Result<Vec<Change>, String> {
     let (mut reader, mut changes) = (Reader::new(text), Vec::new());
     while !reader.is_at_end() {
@@ -305,14 +304,14 @@ pub fn read_all(text: Bytes) -> Result<Vec<Change>, String> {
     Ok(changes)
 }
 
-/// Reads numbers and changes. None where there is none.
+/// Decodes numbers and changes. Its methods return `None` at the end of the input, and on invalid input.
 #[derive(Clone, Debug)]
 pub struct Reader<T = Bytes> {
     text: T,
     place: usize,
 }
 
-/// Where the parts of a change are.
+/// The kind and expiry of an encoded change, and the positions of its key and value.
 struct Outline {
     kind: u8,
     key: Range<usize>,
@@ -340,7 +339,7 @@ impl Reader {
 }
 
 impl<'a> Reader<&'a [u8]> {
-    /// The next change, where it lies.
+    /// The next change, borrowed from the input.
     pub fn change_here(&mut self) -> Option<ChangeRef<'a>> {
         let (text, Outline { kind, key, data, end }) = (self.text, self.outline()?);
         let key = &text[key];
@@ -353,29 +352,29 @@ impl<'a> Reader<&'a [u8]> {
         })
     }
 
-    /// What was read since that place.
+    /// The input from the given offset up to the current one.
     pub fn since(&self, place: usize) -> &'a [u8] {
         &self.text[place..self.place]
     }
 }
 
 impl<T: AsRef<[u8]>> Reader<T> {
-    /// Over these bytes.
+    /// A reader at the start of the input.
     pub fn new(text: T) -> Self {
         Self::at(text, 0)
     }
 
-    /// The same from this place on.
+    /// A reader at the given offset.
     pub fn at(text: T, place: usize) -> Self {
         Self { text, place }
     }
 
-    /// How far it is.
+    /// The current offset.
     pub fn place(&self) -> usize {
         self.place
     }
 
-    /// Whether all was read.
+    /// Whether the whole input has been read.
     pub fn is_at_end(&self) -> bool {
         self.place == self.text.as_ref().len()
     }
@@ -388,14 +387,14 @@ impl<T: AsRef<[u8]>> Reader<T> {
             let part = u64::from(byte & 0x7f);
             number |= part << shift;
             if byte < 0x80 {
-                // The tenth byte has one bit to give.
+                // Reject overflow: only one bit of the tenth byte fits in a u64.
                 return (part << shift >> shift == part).then_some(number);
             }
         }
         None
     }
 
-    /// The next change without reading more of it than where its key is. None for one that has none.
+    /// Skips the next change, and returns the position of its key. None for a [`Change::Clear`].
     pub fn key(&mut self) -> Option<Range<usize>> {
         self.outline().filter(|outline| outline.kind != CLEAR).map(|outline| outline.key)
     }

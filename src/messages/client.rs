@@ -1,4 +1,4 @@
-//! What clients ask and what they are told, whatever door they came in by, and how it travels between nodes.
+//! Client requests and replies, independent of the port that they use, and the messages that forward them between nodes.
 
 use std::fmt;
 use std::ops::Deref;
@@ -11,18 +11,17 @@ use smallvec::SmallVec;
 use crate::chain::COPIED;
 use keyval_types::{Epoch, RangeId};
 
-/// One command for one range: the words as the client sent them, name first. Keyless commands that concern a range
-/// (`FLUSHALL`, `DBSIZE`, `SCAN`) are sent once a range.
+/// One command for one range. Keyless commands that concern all ranges (`FLUSHALL`, `DBSIZE`, `SCAN`) are sent once per range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Where its keys lie.
+    /// The range of the command's keys.
     pub range: RangeId,
-    /// Name and arguments.
+    /// The command's name and arguments, as the client sent them.
     pub words: Words,
-    /// Whether it may change a key: then an unknown outcome must be called so.
+    /// Whether the command may change a key. If so, an unknown outcome is reported as `UNCERTAIN` instead of being retried.
     pub write: bool,
-    /// Names the session that asks, at the node whose door it came by; the door fills it in. A head that holds some commands
-    /// lets those of other sessions pass.
+    /// Identifies the client's session on the node that it is connected to; the router fills it in. A head that holds back one session's
+    /// commands lets those of other sessions pass.
     #[serde(default)]
     pub session: u64,
 }
@@ -32,12 +31,13 @@ impl Request {
     pub const NO_TOUCH: u64 = 1 << 62;
 }
 
-/// The words of a command. Copies share them: a door keeps what it sends on, and they may be a million. No words take no memory.
+/// A command's name and arguments. Clones share them, because the router keeps what it forwards and a command may have a million
+/// arguments. An empty list does not allocate.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "Vec<Bytes>")]
 pub struct Words(Option<Arc<WordList>>);
 
-/// The words of a command while one alone has them. Most have three at most, and need no memory for the list.
+/// A command's name and arguments before they are shared. Most commands have at most three, which are stored inline.
 pub type WordList = SmallVec<[Bytes; 3]>;
 
 impl From<WordList> for Words {
@@ -78,30 +78,30 @@ impl fmt::Debug for Words {
     }
 }
 
-/// An answer, in the terms of RESP3; the encoder puts it into RESP2 where the client speaks that.
+/// A reply in RESP3 types. The encoder converts it for clients that use RESP2.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
-    /// `+OK` and its like.
+    /// A simple string, such as `+OK`.
     Simple(std::borrow::Cow<'static, str>),
-    /// An error: first its code word, then the text.
+    /// An error: its code, then its message.
     Error(std::borrow::Cow<'static, str>),
-    /// A whole number.
+    /// An integer.
     Integer(i64),
-    /// Bytes.
+    /// A bulk string.
     Bulk(Bytes),
-    /// Nothing.
+    /// Null.
     Null,
-    /// A sequence.
+    /// An array.
     Array(Vec<Reply>),
-    /// Pairs; in RESP2 a flat array.
+    /// A map; in RESP2 a flat array.
     Map(Vec<(Reply, Reply)>),
-    /// In RESP2 an array.
+    /// A set; in RESP2 an array.
     Set(Vec<Reply>),
-    /// In RESP2 bytes.
+    /// A double; in RESP2 a bulk string.
     Double(f64),
-    /// In RESP2 1 or 0.
+    /// A boolean; in RESP2 1 or 0.
     Boolean(bool),
-    /// Text for people; in RESP2 bytes.
+    /// A verbatim string; in RESP2 a bulk string.
     Verbatim(String),
     /// Null, which RESP2 writes as a null array. This variant and those below need feature level 4.
     NullArray,
@@ -119,22 +119,22 @@ impl Reply {
         Self::Simple("OK".into())
     }
 
-    /// Bytes from anything that is bytes.
+    /// A bulk string from bytes.
     pub fn bulk(bytes: impl Into<Bytes>) -> Self {
         Self::Bulk(bytes.into())
     }
 
-    /// Bytes from text.
+    /// A bulk string from text.
     pub fn text(text: impl Into<String>) -> Self {
         Self::Bulk(Bytes::from(text.into()))
     }
 
-    /// An error; `text` begins with its code word.
+    /// An error. `text` begins with its code.
     pub fn error(text: impl Into<std::borrow::Cow<'static, str>>) -> Self {
         Self::Error(text.into())
     }
 
-    /// How many bytes of values are in it.
+    /// The total length of the bulk strings in the reply.
     #[inline]
     pub fn weight(&self) -> usize {
         match self {
@@ -147,7 +147,7 @@ impl Reply {
         }
     }
 
-    /// About how many bytes of memory would be free without it: a long value that it shares with its key is not among them.
+    /// About how much memory dropping the reply would free. A long value that it shares with the keyspace does not count.
     pub fn footprint(&self) -> usize {
         let own = match self {
             Self::Bulk(bytes) if bytes.len() <= COPIED || bytes.is_unique() => bytes.len(),
@@ -163,45 +163,45 @@ impl Reply {
     }
 }
 
-/// Between the node that a client asked and the node that heads the range.
+/// Forwards commands from the node that a client is connected to, to the head of their range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RelayMessage {
-    /// Carry these out, in this order. Answered whole.
+    /// A batch of commands to execute in order. Every command gets an outcome.
     Carry {
-        /// Names the batch on this link; never used again by the sender.
+        /// Identifies the batch on this link. The sender never reuses it.
         id: u64,
         /// The commands.
         requests: Vec<Request>,
     },
-    /// What became of them, in the same order. May come in several parts: `from` is the place of the first.
+    /// The outcomes of a batch, in the order of its commands. They may be split over several messages.
     Carried {
-        /// Which batch.
+        /// The id of the batch.
         id: u64,
-        /// Place in the batch of the first outcome here.
+        /// The index in the batch of the first outcome's command.
         from: u32,
-        /// One a command.
+        /// One outcome per command.
         outcomes: Vec<Outcome>,
     },
 }
 
-/// What became of a command at the node that should head its range.
+/// The outcome of a command at the node that it was routed to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Carried out; or refused for a reason that is the client's own.
+    /// The command was executed, or failed with an error that is meant for the client.
     Replied(Reply),
-    /// Surely not applied, and may be sent on: the reason says what the node knew.
+    /// The command was certainly not applied, and may be resent.
     NotApplied(NotApplied),
-    /// Numbered by a head that was dropped before the chain had it: it may or may not have happened.
+    /// The head ordered the write, but was removed from the chain before all replicas had it. It may or may not take effect.
     Uncertain,
 }
 
-/// Why a node did not carry out a command. In each case nothing of it happened.
+/// Why a node did not execute a command. In every case the command had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NotApplied {
-    /// This node does not head the range in the epoch it knows.
+    /// The node is not the range's head in this epoch, the newest that it knows.
     NotHead(Epoch),
-    /// It heads the range, but could not answer in the time that commands are held.
+    /// The node is the head, but could not serve the command within `client.park`.
     Held,
-    /// Its queues are full.
+    /// The node's queues are full.
     Busy,
 }

@@ -248,7 +248,7 @@ pub enum Overdue {
     },
 }
 
-/// What a cross-range transaction has cost.
+/// The statistics of one cross-range transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The ranges of its last attempt.

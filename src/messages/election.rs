@@ -1,7 +1,7 @@
-//! Votes and the agreed log: what voters say to each other and what they keep on disk.
+//! Raft's messages, log entries and durable state.
 //!
-//! These are our own plain types. The consensus library's types stay inside `machines::election`, so the wire and the disk
-//! do not depend on it.
+//! These are keyval's own types. The Raft library's types stay inside `machines::election`, so that the wire and disk formats do not
+//! depend on it.
 
 use std::fmt;
 
@@ -9,59 +9,58 @@ use serde::{Deserialize, Serialize};
 
 use keyval_types::{NodeId, Term};
 
-/// One message of the consensus, from one node of the roster to another. What is as usual does not travel: most are
-/// signs of life, and say little.
+/// A Raft message between two nodes on the roster. Fields with default values are omitted, because most messages are nearly empty heartbeats.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ElectionMessage {
-    /// The library's message kind, one of ours each.
+    /// The kind of message.
     pub kind: MessageKind,
     /// The sender's term (zero for some local kinds).
     pub term: Term,
     /// Term of the log entry at `index`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub log_term: u64,
-    /// A place in the log; its meaning depends on the kind.
+    /// A log index, whose meaning depends on the kind.
     #[serde(default, skip_serializing_if = "is_default")]
     pub index: u64,
     /// Entries to append.
     #[serde(default, skip_serializing_if = "is_default")]
     pub entries: Vec<Entry>,
-    /// How far the sender knows the log to be committed.
+    /// The sender's commit index.
     #[serde(default, skip_serializing_if = "is_default")]
     pub commit: u64,
     /// Term of the entry at `commit`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub commit_term: u64,
-    /// The state up to a place, for one who is too far behind. Rare and large: in a box, so that all other messages are small.
+    /// A snapshot for a follower that is too far behind. It is boxed so that all other messages stay small.
     #[serde(default, skip_serializing_if = "is_default")]
     pub snapshot: Option<Box<Snapshot>>,
-    /// Whether the sender says no.
+    /// Whether the sender rejects the request.
     #[serde(default, skip_serializing_if = "is_default")]
     pub reject: bool,
-    /// Where a rejecting follower would continue.
+    /// The index from which a rejecting follower suggests to continue.
     #[serde(default, skip_serializing_if = "is_default")]
     pub reject_hint: u64,
-    /// Names a quorum round.
+    /// Identifies a quorum round that confirms leadership.
     #[serde(default, with = "bytes_as_blob", skip_serializing_if = "is_default")]
     pub context: Vec<u8>,
-    /// How many nodes the sender hears, for elections between equals; zero where it does not say.
+    /// How many nodes the sender is in contact with, as a tie-breaker in elections. Zero if not given.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i64,
 }
 
-/// Whether it is what is read where nothing was said.
+/// Whether a field can be omitted, because a missing field deserializes to this value.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
 impl ElectionMessage {
-    /// Whether this belongs on the bulk lane.
+    /// Whether the message uses the bulk lane.
     pub fn is_bulk(&self) -> bool {
         self.snapshot.is_some()
     }
 }
 
-/// The kinds of consensus messages that travel.
+/// The kinds of Raft messages that are sent between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names are those of Raft's messages")]
 pub enum MessageKind {
@@ -77,21 +76,21 @@ pub enum MessageKind {
     TimeoutNow,
 }
 
-/// One record of the agreed log.
+/// An entry of the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Its place.
+    /// The entry's log index.
     pub index: u64,
-    /// The term in which it was proposed.
+    /// The term in which the entry was proposed.
     pub term: Term,
-    /// What it says.
+    /// The entry's content.
     pub payload: Payload,
 }
 
-/// What a record of the log says.
+/// The content of a log entry.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Payload {
-    /// Nothing: the first record of a term.
+    /// The no-op entry that begins a term.
     Empty,
     /// A command for the dictionary, encoded by `wire`.
     Command(#[serde(with = "bytes_as_blob")] Vec<u8>),
@@ -99,107 +98,107 @@ pub enum Payload {
     Seats(SeatsChange),
 }
 
-/// A change of who counts. One that changes more than one seat takes two steps (joint consensus): in between both the old
-/// and the new majority must agree. The empty change is the second step: from now on the new majority alone counts.
+/// A Raft membership change. Changing more than one voter takes two steps (joint consensus), between which both the old and the new
+/// majority must agree. An empty change is the second step, after which only the new majority counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeatsChange {
-    /// Who votes from now on.
+    /// The nodes that become voters.
     pub voters: Vec<NodeId>,
-    /// Who learns from now on, and does not vote.
+    /// The nodes that become learners.
     pub learners: Vec<NodeId>,
-    /// Who does neither.
+    /// The nodes that are removed.
     pub gone: Vec<NodeId>,
-    /// Why, as one line for an operator.
+    /// The reason, as one line for an operator.
     pub why: String,
 }
 
 impl SeatsChange {
-    /// Whether this is the second step of a change.
+    /// Whether this is the second step, which leaves joint consensus.
     pub fn completes(&self) -> bool {
         self.voters.is_empty() && self.learners.is_empty() && self.gone.is_empty()
     }
 }
 
-/// The dictionary as of one place of the log, with who counted there.
+/// A Raft snapshot: the dictionary and the membership as of one log index.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// The last record it contains.
+    /// The index of the last entry that the snapshot includes.
     pub index: u64,
-    /// That record's term.
+    /// That entry's term.
     pub term: Term,
-    /// Who counts as of there.
+    /// The membership as of that entry.
     pub seats: Seats,
     /// The encoded dictionary.
     #[serde(with = "bytes_as_blob")]
     pub data: Vec<u8>,
 }
 
-/// Who counts in elections. While `outgoing` is not empty, a majority of both sets is needed.
+/// The Raft membership. While `outgoing` is not empty, a quorum needs a majority of both sets of voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seats {
-    /// Who votes.
+    /// The voters.
     pub voters: Vec<NodeId>,
-    /// Who receives the log and does not count.
+    /// The nodes that receive the log but do not vote.
     pub learners: Vec<NodeId>,
-    /// Who voted before the change under way.
+    /// During joint consensus, the voters of the old configuration.
     pub outgoing: Vec<NodeId>,
-    /// Who becomes a learner once the change under way is complete.
+    /// The outgoing voters that become learners when joint consensus ends.
     pub learners_next: Vec<NodeId>,
-    /// Whether the change under way completes by itself.
+    /// Whether joint consensus ends automatically.
     pub auto_leave: bool,
 }
 
 impl Seats {
-    /// Whether this node votes, now or until the change under way is complete.
+    /// Whether the node is a voter in the new or the outgoing configuration.
     pub fn votes(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.outgoing.contains(&node)
     }
 }
 
-/// What must be on disk before anything that depends on it leaves: term, vote and what is known to be committed.
+/// Raft's hard state. It must be durable before any message that depends on it is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
     /// The newest term seen.
     pub term: Term,
-    /// Who got this node's vote in it.
+    /// The candidate that this node voted for in that term.
     pub vote: Option<NodeId>,
-    /// How far the log is known to be committed.
+    /// The commit index.
     pub commit: u64,
 }
 
-/// One write to the journal, all of it or nothing. Writes are stable in the order of their numbers.
+/// One atomic write to the journal. Writes become durable in the order of their numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Save {
-    /// Names this write; rises by one.
+    /// Identifies the write. Consecutive writes have consecutive numbers.
     pub number: u64,
     /// The new hard state, if it changed.
     pub hard: Option<HardState>,
-    /// A snapshot. Where the log holds the snapshot's last record (same place, same term), records up to that place are
-    /// dropped; otherwise the log has taken another course, and all records are.
+    /// A snapshot. If the log has the snapshot's last entry (same index and term), the entries up to it are dropped. Otherwise the log has
+    /// diverged, and all entries are dropped.
     pub snapshot: Option<Snapshot>,
-    /// Records to append; any record at or after the first one's place is removed before.
+    /// Entries to append. Existing entries at or after the first one's index are removed first.
     pub entries: Vec<Entry>,
 }
 
-/// What a journal holds when a node starts.
+/// The contents of the journal when a node starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovered {
-    /// Term, vote, commit.
+    /// The hard state.
     pub hard: HardState,
     /// The newest snapshot.
     pub snapshot: Option<Snapshot>,
-    /// The records after it, without gap.
+    /// The entries after the snapshot, without gaps.
     pub entries: Vec<Entry>,
 }
 
 impl Recovered {
-    /// Where its log ends.
+    /// The last log index.
     pub fn last(&self) -> u64 {
         let in_snapshot = || self.snapshot.as_ref().map(|taken| taken.index);
         self.entries.last().map(|entry| entry.index).or_else(in_snapshot).unwrap_or(0)
     }
 
-    /// What a journal holds after one more write: the meaning of [`Save`], for every journal there is.
+    /// Applies one write. This defines the meaning of [`Save`] for every journal implementation.
     pub fn absorb(&mut self, save: &Save) {
         if let Some(hard) = save.hard {
             self.hard = hard;
@@ -241,7 +240,7 @@ impl fmt::Debug for Snapshot {
     }
 }
 
-/// Byte vectors as CBOR byte strings, not as lists of numbers.
+/// Serializes byte vectors as CBOR byte strings instead of arrays of numbers.
 mod bytes_as_blob {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serializer};

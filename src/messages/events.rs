@@ -4,18 +4,18 @@ use serde::{Deserialize, Serialize};
 
 use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
-/// One thing that happened, with its cause.
+/// An event in the mesh, with its cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// What kind of thing.
+    /// The kind of event.
     pub kind: EventKind,
-    /// The term in which it was noticed.
+    /// The term in which the event was observed.
     pub term: Term,
-    /// The dictionary version it made, or that held when it happened.
+    /// The dictionary version that the event created, or that was current at the time.
     pub version: Version,
-    /// Whom it concerns, if one node.
+    /// The node concerned, if there is exactly one.
     pub node: Option<NodeId>,
-    /// The ranges it concerns, if any.
+    /// The ranges concerned, if any.
     pub ranges: Vec<RangeId>,
     /// What happened and why, as one line for an operator.
     pub text: String,
@@ -24,31 +24,31 @@ pub struct Event {
 /// Kinds of events, as `watch` names them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum EventKind {
-    /// A commander rules.
+    /// A commander was elected.
     CommanderElected,
-    /// The commander this node followed is not heard any more, or stepped down.
+    /// This node lost contact with its commander, or the commander stepped down.
     CommanderLost,
-    /// A node is on the roster, or is back with a new incarnation.
+    /// A node was added to the roster, or is back with a new incarnation.
     NodeAdmitted,
-    /// A node is heard.
+    /// The commander is in contact with a node.
     NodeUp,
-    /// A node was probed in vain.
+    /// A node failed to answer a probe.
     NodeSuspect,
     /// An incarnation is dead for certain, or was given up.
     NodeLost,
-    /// A node is off the roster.
+    /// A node was removed from the roster.
     NodeRemoved,
     /// Voters or learners changed.
     SeatsChanged,
     /// Chains changed.
     ChainsChanged,
-    /// All holders of ranges were gone: what was lost.
+    /// All replicas of some ranges were lost. The text says which data was lost.
     RangesLost,
     /// A mesh-wide setting changed.
     SettingChanged,
-    /// Something this node noticed of itself: a slow disk, a contradiction in its settings.
+    /// A node's observation about itself, such as a slow disk or conflicting settings.
     Noticed,
-    /// A node was told to give away what it holds and leave, or to stay after all.
+    /// A node was ordered to drain, or its drain was cancelled.
     NodeDraining,
     /// A node's wall clock is far from the commander's. Needs feature level 7.
     ClockSkew,

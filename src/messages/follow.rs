@@ -1,6 +1,6 @@
-//! What somebody says and is told who copies a range from outside of its chain, as a backup does (`MESH FOLLOW`).
+//! The requests and replies of `MESH FOLLOW`, with which a client such as a backup copies a range without joining its chain.
 //!
-//! All that is told of a range, one answer after the other, are the changes that make its copy out of nothing.
+//! Applying the changes of all replies in order builds a copy of the range from scratch.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,42 +8,42 @@ use serde::{Deserialize, Serialize};
 use crate::chain::Change;
 use keyval_types::{Sequence, Slot, Stamp};
 
-/// How far a copy has come.
+/// A follower's position in a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// It has every write up to here, as far as it has its key.
+    /// The follower has every write up to this stamp, for the keys that it has received so far.
     pub applied: Stamp,
-    /// The last key that it has, in the order of the keyspace, while more follow. None: it has all of them.
+    /// The last key received, in keyspace order. None once the follower has all keys.
     pub after: Option<Bytes>,
     /// Whether `after` is an element key. Elements follow all keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_elements: bool,
 }
 
-/// One answer.
+/// A reply to `MESH FOLLOW`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Followed {
-    /// What was told before is worth nothing: the copy begins anew with this.
+    /// Whether the follower must discard its copy before it applies these changes.
     pub anew: bool,
-    /// What changed, in order, and keys that were not told of yet.
+    /// New writes in order, and keys that the follower has not received yet.
     pub changes: Vec<Change>,
-    /// How far the copy has come with this.
+    /// The follower's position after these changes.
     pub place: Place,
-    /// How many more writes there are by now.
+    /// How many later writes the range already has.
     pub behind: u64,
 }
 
-/// How far the head of a range has come (`MESH STAMPS`).
+/// The position of a range's head (`MESH STAMPS`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Headed {
     /// The last write applied. All members of the chain have it.
     pub applied: Stamp,
-    /// Since when clients' writes are paused here, in milliseconds since 1970, and by which node's word; none: they go on.
+    /// If client writes are paused on the head: since when, in milliseconds since the Unix epoch, and the id of the node that ordered it.
     pub paused: Option<(u64, u64)>,
 }
 
-/// The command that asks for what comes next in the range of a slot: from its beginning where there is no place yet; no
-/// later write than `last`, if that is said.
+/// Builds the `MESH FOLLOW` command for the next changes of the range that contains `slot`. Without a position it starts from the
+/// beginning. With `last`, a follower that has all keys gets no later write than that.
 pub fn question(slot: Slot, place: Option<&Place>, last: Option<Sequence>) -> Vec<Bytes> {
     let text = |text: String| Bytes::from(text.into_bytes());
     let mut words = vec![Bytes::from_static(b"MESH"), Bytes::from_static(b"FOLLOW"), text(slot.to_string())];

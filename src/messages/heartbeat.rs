@@ -1,4 +1,4 @@
-//! Signs of life, leases, probes, and reports of silence.
+//! Heartbeats, lease grants, probes and failure reports.
 
 use std::collections::BTreeMap;
 
@@ -6,33 +6,33 @@ use serde::{Deserialize, Serialize};
 
 use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
-/// Names one asking for leases. Never used again, not even by a later life of the asker (G13).
+/// Identifies a lease request. It is never reused, not even by a later incarnation of the requester (G13).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AskId {
-    /// The asker's life.
+    /// The requester's incarnation.
     pub life: Incarnation,
-    /// Rises within it.
+    /// Increases with each request of that incarnation.
     pub number: u64,
 }
 
-/// Said between nodes on the control lane.
+/// The messages of the heartbeat machine, sent on the control lane.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HeartbeatMessage {
-    /// I live. One a beat for a pair of nodes, for all they share.
+    /// A heartbeat. One per interval covers all ranges that the two nodes share.
     Beacon(Beacon),
-    /// The lease that a beacon asked for.
+    /// The lease that a heartbeat requested.
     Grant(Grant),
-    /// Do you live? Asked by the commander before it decides that a node is lost.
+    /// The commander's liveness check before it declares a node suspect. Carries an id.
     Probe(u64),
-    /// Yes.
+    /// The reply to the probe with this id.
     Probed(u64),
-    /// To the commander: I do not hear this node. It suspects, probes, and decides; a report decides nothing.
+    /// To the commander: the sender cannot reach a node. The report only triggers a probe; the commander decides.
     Report {
-        /// Who is not heard.
+        /// The unreachable node.
         about: NodeId,
-        /// In which life.
+        /// Its newest incarnation that the sender knows.
         incarnation: Incarnation,
-        /// What was missed.
+        /// What the sender observed.
         why: Silence,
     },
     /// The sender is making progress with a large value, so commands that depend on it must not time out. Needs feature level 3.
@@ -45,36 +45,37 @@ pub enum HeartbeatMessage {
 /// The code of the entry in [`Beacon::ailing`] with which a node asks the commander to move its ranges to other nodes.
 pub const ARCHIVE_FAILED: &str = "ArchiveFailed";
 
-/// A sign of life.
+/// A heartbeat, which also requests leases and carries the sender's health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beacon {
-    /// The newest term the sender's own election machine knows: never hearsay, or a rumour would outlive its cause.
+    /// The newest term that the sender's own election machine knows. A term learnt from heartbeats is never relayed, or stale information
+    /// could circulate forever.
     pub term: Term,
-    /// Who rules in it, if that machine knows.
+    /// The commander of that term, if the election machine knows it.
     pub commander: Option<NodeId>,
     /// The dictionary version the sender has adopted.
     pub version: Version,
-    /// Asks the receiver for its leases: for all ranges that the sender heads and in which the receiver is a member,
-    /// and, if the receiver commands, for those that the sender holds as the only Serving member.
+    /// Requests the receiver's leases: for all ranges that the sender heads and the receiver is a member of, and, if the receiver is
+    /// commander, for those in which the sender is the only Serving member.
     pub ask: AskId,
-    /// How many roster members the sender hears, itself included: of two candidates the better connected is preferred.
+    /// How many nodes the sender is in contact with, including itself. Elections prefer the better connected candidate.
     pub hears: u16,
-    /// What does not work in the sender, in words; empty when all its actors are well.
+    /// Descriptions of the sender's health problems. Empty if all its actors are healthy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ailing: Vec<String>,
-    /// Bytes of keys and values that the sender has streamed to joiners in this life.
+    /// Bytes of keys and values that this incarnation has streamed to joining replicas.
     #[serde(default)]
     pub streamed: u64,
-    /// How far the moves of ranges have come; from the commander, while there are any.
+    /// From the commander: the progress of rebalancing, while ranges are moving.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
-    /// How full the sender's fullest store is, in thousandths of what it may hold; 0 where nothing bounds it.
+    /// The memory level of the sender's fullest store, in thousandths of its limit. 0 if there is no limit.
     #[serde(default)]
     pub filled: u16,
-    /// What some others have said that does not work in them; from the commander.
+    /// From the commander: the health problems that some other nodes have reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others_ailing: Vec<(NodeId, Vec<String>)>,
-    /// Which of the sender's stores are full, where it has several and one is. Else `filled` holds for all its ranges.
+    /// The level of each store, if the sender has several and one is full. If empty, `filled` applies to all the sender's ranges.
     #[serde(default, skip_serializing_if = "Levels::is_empty")]
     pub stores: Levels,
     /// The sender's wall clock, in milliseconds since the Unix epoch. Sent from feature level 7.
@@ -85,66 +86,66 @@ pub struct Beacon {
     pub skewed_clocks: Vec<(NodeId, i64)>,
 }
 
-/// How full the stores of a node are, by worker, in thousandths of what each may hold; 0 for one that has room.
+/// The memory levels of a node's stores, by worker, in thousandths of each store's limit. A store that has room is listed as 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Levels(pub Vec<u16>);
 
-/// The nodes of which a store is full.
+/// The nodes that have a full store, with their memory levels.
 pub type Full = BTreeMap<NodeId, Levels>;
 
 impl Levels {
-    /// Whether nothing is said.
+    /// Whether no level is listed.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// That of the fullest store.
+    /// The level of the fullest store.
     pub fn most(&self) -> u16 {
         self.0.iter().copied().max().unwrap_or_default()
     }
 
-    /// That of the store in which a range lies.
+    /// The level of the store that holds a range.
     pub fn of(&self, range: RangeId) -> u16 {
         if self.is_empty() { 0 } else { self.0[range.worker(self.0.len())] }
     }
 }
 
 impl From<u16> for Levels {
-    /// Of a node with one store.
+    /// The levels of a node with a single store.
     fn from(level: u16) -> Self {
         Self(vec![level])
     }
 }
 
-/// How far the moves of ranges have come, since they began or since this commander took them over.
+/// The progress of rebalancing, since it began or since the current commander was elected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
-    /// Ranges that have come to lie as they should.
+    /// Ranges that have been moved.
     pub done: u32,
-    /// Ranges that do not yet.
+    /// Ranges still to move.
     pub left: u32,
-    /// Bytes of keys and values streamed meanwhile, by all nodes.
+    /// Bytes of keys and values that all nodes have streamed in that time.
     pub bytes: u64,
-    /// Bytes a second, lately.
+    /// The recent transfer rate, in bytes per second.
     pub rate: u64,
-    /// Seconds to the end, should it go on as so far; none before the first range is through.
+    /// The estimated seconds left, at the average pace so far. None until the first range has moved.
     pub remaining_s: Option<u32>,
 }
 
 impl Progress {
-    /// For people: what is done.
+    /// Describes the ranges and bytes moved so far.
     pub fn moved(&self) -> String {
         let all = self.done.saturating_add(self.left);
         format!("{} of {all} ranges moved, {:.1} MB streamed", self.done, self.bytes as f64 / 1e6)
     }
 
-    /// For people: what is done, how fast, and for how long yet.
+    /// Describes what has been moved, the rate, and the time left.
     pub fn words(&self) -> String {
         format!("{} ({:.1} MB/s), {}", self.moved(), self.rate as f64 / 1e6, self.end())
     }
 
-    /// For people: when the end is expected.
+    /// Describes the estimated time left.
     pub fn end(&self) -> String {
         match self.remaining_s {
             Some(seconds) => format!("about {seconds}s to go"),
@@ -153,38 +154,38 @@ impl Progress {
     }
 }
 
-/// A lease for all ranges that it covers: those whose chain has not changed after `version`, which the receiver heads.
+/// A lease grant. It covers every range that the receiver heads and whose chain has not changed after `version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// Which asking this answers. The lease counts from the instant of asking.
+    /// The request that this grants. The lease starts when the request was sent.
     pub ask: AskId,
-    /// The giver's dictionary version.
+    /// The grantor's dictionary version.
     pub version: Version,
-    /// Set when the giver commands and a quorum confirmed it after the asking: the term.
+    /// The term, if the grantor is commander and a quorum confirmed that after the request arrived.
     pub commanding: Option<Term>,
-    /// True when the giver, as a member of chains that the receiver heads, promises not to lead them meanwhile.
+    /// Whether the grantor promises, as a member of the receiver's chains, not to take over as their head during the lease.
     pub as_member: bool,
 }
 
-/// Why a node is thought to be silent.
+/// Why a node is thought to have failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Silence {
-    /// No beacon for a failure_timeout.
+    /// No heartbeat arrived for a failure timeout.
     NoBeacon,
-    /// The link to it broke, and it could not be had again at once.
+    /// The link to the node broke, and an immediate reconnect failed.
     LinkBroken,
-    /// A client's command could not be brought to it.
+    /// A client's command could not be delivered to the node.
     Unreachable,
-    /// An order was not answered.
+    /// The node did not answer an order.
     Unanswered,
-    /// It is heard, but says that it hears nobody.
+    /// The node sends heartbeats, but reports that it receives no messages.
     Deaf,
-    /// It is heard, but has not come to what was agreed long ago.
+    /// The node sends heartbeats, but has not applied log entries that were committed long ago.
     Stuck,
 }
 
 impl Silence {
-    /// In words, for logs and `explain`.
+    /// A description for logs and `explain`.
     pub fn words(self) -> &'static str {
         match self {
             Self::NoBeacon => "no heartbeat",

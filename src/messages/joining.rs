@@ -1,48 +1,48 @@
-//! What a node that belongs to no mesh yet asks, and what it is told.
+//! The messages with which a new node asks to join a mesh.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ownership::{Candidate, MeshSettings};
 use keyval_types::{MeshId, NodeId, Term};
 
-/// Asked by a node that belongs to no mesh yet, at an address, in a connection of its own after the handshake.
+/// The join exchange. The new node opens a separate connection to a peer address, and sends its request after the handshake.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum JoinMessage {
-    /// Which mesh is this, and may I join it?
+    /// The request to join the receiver's mesh.
     Ask(Candidate),
-    /// What the asked node says.
+    /// The reply.
     Answer(JoinAnswer),
 }
 
-/// What a node answers to one that wants to join.
+/// The reply to a join request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum JoinAnswer {
-    /// You are on the roster of this mesh. Keep its id; the log will reach you.
+    /// The requester is now on the roster. It stores the mesh's id, and waits for the Raft log.
     Admitted {
-        /// Its id.
+        /// The mesh's id.
         mesh: MeshId,
-        /// Its settings.
+        /// The mesh's settings.
         settings: MeshSettings,
     },
-    /// Ask there: the commander's peer address.
+    /// A redirect to the commander.
     Elsewhere {
-        /// As host:port.
+        /// The commander's peer address, as `host:port`.
         peer: String,
-        /// In this term.
+        /// The commander's term.
         term: Term,
     },
-    /// There is a mesh, but nobody commands it now, or it is busy: ask again.
+    /// The mesh has no commander at the moment, or the commander is busy. The requester should retry.
     Later {
-        /// Its id.
+        /// The mesh's id.
         mesh: MeshId,
     },
-    /// I belong to no mesh myself.
+    /// The sender is not in a mesh either.
     NoMesh,
-    /// Never, under this id or with these settings; why.
+    /// The requester can never join with this id or these settings. Carries the reason.
     Refused(String),
-    /// I belong to no mesh either, and shall found one if I find none. Of two such nodes the one with the lower id does.
+    /// The sender is not in a mesh either, and will found one if it finds none. Of two such nodes, the one with the lower id founds it.
     Founding {
-        /// Who.
+        /// The sender's id.
         node: NodeId,
     },
 }

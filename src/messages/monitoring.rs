@@ -13,12 +13,12 @@ pub enum MonitoringMessage {
     Request {
         /// Identifies the request at the sender.
         id: u64,
-        /// Which report.
+        /// The report to send.
         request: ReportRequest,
     },
     /// The reply to a request.
     Report {
-        /// Which request.
+        /// The id of the request.
         id: u64,
         /// The report as JSON, in which a newer node may add fields.
         json: String,

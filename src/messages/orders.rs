@@ -1,4 +1,4 @@
-//! What operators order, on its way to the commander.
+//! Administrative orders, which any node accepts and forwards to the commander.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,89 +6,89 @@ use crate::config::ConfigChange;
 use crate::scripts::ScriptChange;
 use keyval_types::{Incarnation, NodeId, Version};
 
-/// What operators can order. Each is acknowledged, and doing it twice does no harm.
+/// An administrative order. Each is acknowledged and idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
-    /// The commander hands over, to a named node if wished.
+    /// Makes the commander transfer leadership.
     StepDown {
-        /// To whom.
+        /// The successor, if the operator chose one.
         to: Option<NodeId>,
     },
-    /// The operator vouches that this node's process has ended: off the roster at once.
+    /// Removes a node from the roster at once. The operator guarantees that its process has exited.
     Drop {
-        /// Whom.
+        /// The node to remove.
         node: NodeId,
     },
-    /// Clients' writes wait from now on, in the whole mesh; reads go on.
+    /// Pauses client writes in the whole mesh. Reads continue.
     Pause {
-        /// When that was asked, in milliseconds since 1970.
+        /// When the pause was requested, in milliseconds since the Unix epoch.
         since_ms: u64,
-        /// For how long at most, in milliseconds; none: until they are let go on.
+        /// The longest duration of the pause, in milliseconds. None pauses until writes are resumed.
         #[serde(default)]
         for_ms: Option<u64>,
     },
-    /// Clients' writes go on.
+    /// Resumes client writes.
     Resume,
-    /// This node gives away all it holds, then leaves the roster.
+    /// Moves all ranges off a node, and then removes it from the roster.
     Drain {
-        /// Which.
+        /// The node to drain.
         node: NodeId,
     },
-    /// A node that drains stays after all.
+    /// Cancels a drain.
     Abort {
-        /// Which.
+        /// The draining node.
         node: NodeId,
     },
-    /// Nothing is done: which moves would a drain of this node make, or which are outstanding?
+    /// A dry run: lists the moves that draining a node would cause, or those that are outstanding.
     Preview {
-        /// Which node would be drained, if any.
+        /// The node that would be drained, if any.
         drain: Option<NodeId>,
     },
-    /// Moves that were put off, for a head that was busy or for nodes that did not reach each other, are tried at once.
+    /// Retries at once the moves that were postponed because a head was busy or two nodes could not reach each other.
     Rebalance,
-    /// This node votes, as soon as it has the whole log; if there is no seat for it, instead of another.
+    /// Makes a node a voter once it has the whole log. If the number of voters is at its limit, the node replaces another.
     Promote {
-        /// Which.
+        /// The node to promote.
         node: NodeId,
     },
-    /// This node does not vote.
+    /// Makes a node a learner.
     Demote {
-        /// Which.
+        /// The node to demote.
         node: NodeId,
     },
-    /// A node says that its process is about to end, and will be back: nobody shall wait for it meanwhile.
+    /// From a node that is about to restart: the mesh should not wait for it while it is down.
     Rest {
-        /// Which.
+        /// The restarting node.
         node: NodeId,
-        /// In which life.
+        /// The incarnation that is about to exit.
         incarnation: Incarnation,
     },
-    /// This node takes such a share of the data from now on, whatever its own settings say.
+    /// Overrides the weight in a node's own settings.
     Weigh {
-        /// Which.
+        /// The node.
         node: NodeId,
-        /// Its weight; none: as it says itself.
+        /// The new weight. None removes the override.
         weight: Option<u32>,
     },
-    /// This node is in this zone, whatever its own settings say.
+    /// Overrides the zone in a node's own settings.
     Zone {
-        /// Which.
+        /// The node.
         node: NodeId,
-        /// Its zone, empty for none; none: as it says itself.
+        /// The new zone, or an empty string for no zone. None removes the override.
         zone: Option<String>,
     },
-    /// Clients' writes go on if they were paused for a while; what waits for an operator's word stays paused.
+    /// Ends a pause that has a time limit. A pause without one stays in effect until [`Order::Resume`].
     GoOn,
-    /// A majority of the voters is lost for good: the asked node goes on alone, with this version of the dictionary. Carried out there.
+    /// Makes the receiving node continue alone after a majority of voters is permanently lost. It is executed locally, not by a commander.
     TakeOver {
-        /// The version that it must know.
+        /// The dictionary version that the node must have.
         version: Version,
     },
-    /// A setting of the whole mesh is this from now on.
+    /// Changes a mesh-wide setting.
     Configure {
-        /// Its key, as in config/default.toml.
+        /// The setting's key, as in config/default.toml.
         key: String,
-        /// Its value, as there.
+        /// The new value, in the syntax of that file.
         value: String,
     },
     /// Commits a change of the scripts, or only waits for the earlier ones. The answer is their revision. Needs feature level 5.

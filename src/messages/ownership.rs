@@ -1,4 +1,4 @@
-//! The log's commands, the records of the dictionary, and what nodes and the commander say to each other about them.
+//! The records of the dictionary, the Raft commands that change them, and the messages about them between nodes and the commander.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,40 +13,38 @@ use crate::scripts::ScriptChange;
 use crate::tasks::Task;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, NodeId, RangeId, Stamp, Timing, Version};
 
-/// What all nodes of a mesh must agree on. Set by the founder's settings, travels in the dictionary.
+/// The settings that all nodes of a mesh must agree on. They are stored in the dictionary, and start as the founding node's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshSettings {
-    /// How many ranges the slots are cut into; a power of two from 16 to 16,384. Fixed at founding.
+    /// The number of ranges that the slots are divided into: a power of two from 16 to 16,384. Fixed at founding.
     pub ranges: u16,
-    /// The times that leases depend on. Fixed at founding.
+    /// The timeouts that leases depend on. Fixed at founding.
     pub timing: Timing,
-    /// How many holders each range should have.
+    /// How many replicas each range should have.
     pub factor: u8,
-    /// How many Serving holders a write needs before it is acknowledged.
+    /// How many Serving replicas a write needs before it is acknowledged.
     pub min_copies: u8,
-    /// What is replicated.
+    /// Whether values or commands are replicated.
     pub mode: ReplicationMode,
-    /// What to do when all holders of a range are gone.
+    /// What to do when all replicas of a range are lost.
     pub on_total_loss: OnTotalLoss,
-    /// After how long a silence holders are given up (G24): never, or a span. `None` in `give_up_after` of the settings
-    /// means "by the number of copies": 4 T with one, never with more.
+    /// When a silent replica is given up as dead (G24).
     pub give_up: GiveUp,
-    /// For how long the place of a holder that is merely silent is kept for it.
+    /// How long a silent node may be absent before its replicas are rebuilt elsewhere.
     #[serde(with = "keyval_types::span")]
     pub repair_after: Duration,
-    /// How many nodes vote at most.
+    /// The maximum number of voters.
     pub voters: u8,
-    /// After how long an absence a node leaves the roster.
+    /// How long a node may be absent before it is removed from the roster.
     #[serde(with = "keyval_types::span")]
     pub node_expiry: Duration,
-    /// How long a range that all its holders have lost from memory waits for the archive of each of them, where that of another
-    /// has it too.
+    /// When all replicas of a range have lost it from memory and one has it in its archive: how long to wait for the others' archives.
     #[serde(with = "keyval_types::span", default = "one_minute")]
     pub wait_for_members: Duration,
-    /// Since which version any member that serves answers reads; none: heads alone do.
+    /// The dictionary version since which any serving replica may answer reads. None if only heads do.
     #[serde(default)]
     pub read_any: Option<Version>,
-    /// By which version that was over last.
+    /// The dictionary version at which `read_any` was last turned off.
     #[serde(default)]
     pub read_any_until: Option<Version>,
     /// Whether database 0 is pinned instead of sharded. Needs feature level 5.
@@ -58,12 +56,12 @@ fn one_minute() -> Duration {
     Duration::from_secs(60)
 }
 
-/// When holders that are only silent are given up.
+/// When a replica that is silent, but not known to be dead, is given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GiveUp {
-    /// 4 T with one copy, never with two or more.
+    /// After four failure timeouts with a replication factor of one, and never with a higher one.
     ByCopies,
-    /// Silence is no death.
+    /// Never: silence is not taken as proof of death.
     Never,
     /// After this long.
     After(#[serde(with = "keyval_types::span")] Duration),
@@ -74,16 +72,16 @@ pub enum GiveUp {
 pub enum ReplicationMode {
     /// The resulting values.
     Value,
-    /// The command, where it is smaller and gives the same on every member.
+    /// The command, if it is smaller and has the same result on every replica.
     Command,
 }
 
-/// What to do when all holders of a range are gone.
+/// What to do when all replicas of a range are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnTotalLoss {
-    /// The newest surviving copy, else the archive, else empty; said aloud.
+    /// Continue from the newest surviving copy, or else from the archive, or else empty. An event reports the loss.
     Recover,
-    /// Wait for the operator's word.
+    /// Wait for an operator's decision.
     Wait,
 }
 
@@ -109,7 +107,7 @@ impl Default for MeshSettings {
 }
 
 impl MeshSettings {
-    /// The time of silence after which an incarnation may be given up, if ever.
+    /// How long an incarnation must be silent before it may be given up. None for never.
     pub fn give_up_after(&self) -> Option<Duration> {
         match self.give_up {
             GiveUp::Never => None,
@@ -120,86 +118,86 @@ impl MeshSettings {
     }
 }
 
-/// What a node does.
+/// A node's role in the mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
-    /// Holds data, votes, may command.
+    /// Holds data, votes, and may become commander.
     Drone,
-    /// Votes; holds no data and never stands.
+    /// Only votes. It holds no data and never stands for election.
     Witness,
 }
 
-/// Where others reach a node, each as `host:port`.
+/// A node's advertised addresses, each as `host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Addresses {
-    /// The peer door.
+    /// The peer port.
     pub peer: String,
-    /// The plain door.
+    /// The client port.
     pub client: String,
-    /// The cluster door.
+    /// The cluster port.
     pub cluster: String,
-    /// The console.
+    /// The HTTP console.
     pub console: String,
 }
 
-/// A node as it presents itself when it asks to be admitted, and again at each start.
+/// A node's description of itself, sent when it asks to join and after each restart.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Candidate {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its life.
+    /// The node's current incarnation.
     pub incarnation: Incarnation,
-    /// Its name, for people. Unique on a roster: the commander appends the id's end if it must.
+    /// The node's display name. It is unique on the roster: the commander appends the end of the id if necessary.
     pub name: String,
-    /// Where it listens.
+    /// The node's advertised addresses.
     pub addresses: Addresses,
-    /// Its zone; empty for none. Copies of a range go to different zones where there are enough.
+    /// The node's zone, or empty for none. The replicas of a range go to different zones if there are enough.
     pub zone: String,
-    /// Its share of the data, relative to others' weights; 100 is usual.
+    /// The node's share of the data, relative to the other nodes' weights. The default is 100.
     pub weight: u32,
-    /// What it does.
+    /// The node's role.
     pub role: Role,
-    /// Whether it keeps what it holds in an archive, and has it again when it is started anew.
+    /// Whether the node archives its ranges, and reloads them after a restart.
     #[serde(default)]
     pub archives: bool,
-    /// Whether that archive is one that all drones share: then any of them can go on with what this one kept.
+    /// Whether all drones share that archive, so that any of them can load what this node stored.
     #[serde(default)]
     pub shares: bool,
 }
 
-/// A node of the roster.
+/// A node on the roster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Short index, by which chains on the wire name it. Never given to another node while this one is on the roster.
+    /// A short index that stands for the node in encoded chains. It is not reused while the node is on the roster.
     pub index: u16,
-    /// What it said of itself, latest admission.
+    /// The node's description of itself at its latest admission.
     pub node: Candidate,
-    /// How it stands.
+    /// The node's state.
     pub standing: Standing,
-    /// The newest incarnation known to be dead (G22, G24): chains that list it, or an older one, list nobody.
+    /// The newest incarnation known to be dead (G22, G24). Chain entries for it, or for an older one, do not count as replicas.
     pub dead: Option<Incarnation>,
-    /// It is to give away all it holds, then to leave: an operator's word, which holds whatever life it lives.
+    /// Whether an operator has ordered the node to drain. The order outlasts restarts.
     #[serde(default)]
     pub drains: bool,
-    /// Whether an operator has said that it votes.
+    /// Whether an operator has promoted or demoted the node.
     #[serde(default)]
     pub franchise: Franchise,
-    /// What operators have said of its part in placement, which counts more than what it says itself.
+    /// The operator's overrides of the node's own weight and zone.
     #[serde(default)]
     pub part: Part,
 }
 
-/// What operators say of a node's part in placement; whatever they say nothing of is as the node says itself.
+/// An operator's overrides of a node's placement settings. Where a field is None, the node's own setting applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// Its share of the data.
+    /// The node's share of the data.
     pub weight: Option<u32>,
-    /// Its zone; empty for none.
+    /// The node's zone, or empty for none.
     pub zone: Option<String>,
 }
 
 impl Member {
-    /// A node as it comes on the roster.
+    /// A newly admitted node.
     pub fn new(index: u16, node: Candidate, standing: Standing) -> Self {
         Self { index, node, standing, dead: None, drains: false, franchise: Franchise::Any, part: Part::default() }
     }
@@ -214,39 +212,39 @@ impl Member {
         self.dead.is_some_and(|dead| self.node.incarnation <= dead)
     }
 
-    /// Its share of the data, relative to others' weights.
+    /// The node's effective weight: the operator's override, or else its own.
     pub fn weight(&self) -> u32 {
         self.part.weight.unwrap_or(self.node.weight)
     }
 
-    /// Its zone; empty for none.
+    /// The node's effective zone: the operator's override, or else its own. Empty for none.
     pub fn zone(&self) -> &str {
         self.part.zone.as_deref().unwrap_or(&self.node.zone)
     }
 }
 
-/// Whether a node votes, as far as operators have a word in it.
+/// An operator's choice of whether a node is a Raft voter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Franchise {
-    /// Where there is a seat for it.
+    /// No preference: the node votes if a voter is needed.
     #[default]
     Any,
-    /// Before others.
+    /// The node is preferred as a voter.
     Votes,
-    /// Never.
+    /// The node is always a learner.
     Learns,
 }
 
-/// How a node of the roster stands. The states of docs/protocol.md; `gone` is not on the roster any more.
+/// The state of a node on the roster. docs/protocol.md also has `gone`, for a node that has been removed from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Standing {
-    /// Admitted, not yet heard by the commander.
+    /// Admitted, but not yet in contact with the commander.
     Joining,
-    /// Heard.
+    /// In contact with the commander.
     Up,
-    /// Probed in vain. What it holds goes to others as the guards of docs/protocol.md allow.
+    /// Failed to answer a probe. Its ranges move to other nodes as far as the guards in docs/protocol.md allow.
     Suspect,
-    /// Gives away what it holds, then leaves.
+    /// Moving its ranges to other nodes before it leaves.
     Draining,
 }
 
@@ -261,19 +259,19 @@ impl fmt::Display for Standing {
     }
 }
 
-/// How a member of a chain holds the range.
+/// The state of a replica in its chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum HolderState {
-    /// Receives writes, is not read.
+    /// Still receiving its copy. It gets writes, but serves no reads.
     Loading,
     /// Has every acknowledged write.
     Serving,
-    /// Serving, and to go once another serves.
+    /// Serving, but to be removed once its replacement serves.
     Leaving,
 }
 
 impl HolderState {
-    /// Whether it has every acknowledged write. Leaving counts as Serving in every guard (G19).
+    /// Whether the replica has every acknowledged write. Leaving counts as Serving in every guard (G19).
     pub fn serves(self) -> bool {
         self != Self::Loading
     }
@@ -289,62 +287,62 @@ impl fmt::Display for HolderState {
     }
 }
 
-/// A member of a chain: a node in one life (G1).
+/// A member of a chain: one incarnation of a node (G1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Holder {
-    /// Which node.
+    /// The node.
     pub node: NodeId,
-    /// In which incarnation. The node with another one is no member.
+    /// The node's incarnation. Any other incarnation of the same node is not a member.
     pub incarnation: Incarnation,
-    /// How it holds the range.
+    /// The replica's state.
     pub state: HolderState,
 }
 
-/// Who holds one range.
+/// The replicas of one range, in replication order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chain {
     /// Rises with each change of this chain.
     pub epoch: Epoch,
-    /// Rises when the range was begun anew (G23).
+    /// Rises when the range is reinitialized after the loss of all its replicas (G23).
     pub generation: Generation,
     /// The dictionary version of the last change.
     pub changed: Version,
     /// Head first; at most one Loading, last.
     pub holders: Vec<Holder>,
-    /// Former members whose copies may survive, newest epoch of membership first (G22). Dropped when the range is whole.
+    /// Former members whose copies may survive, the most recent first (G22). Cleared once the range is fully replicated.
     pub former: Vec<Former>,
-    /// The epoch in which the range last began with nothing: what was written before is agreed to be lost, whoever still has it.
+    /// The epoch in which the range last started empty. Earlier writes are considered lost, even if some node still has them.
     pub begun: Epoch,
-    /// Whose copy the present generation began with; none when it began empty. Whoever meets a higher generation drops
-    /// its copy, this node alone keeps it (G22, G23). Stands here because epochs may be skipped, and causes with them.
+    /// The node whose copy the current generation started from, or None if it started empty. On seeing a higher generation, every node but
+    /// this one drops its copy (G22, G23). It is kept apart from `cause` because a node may skip epochs, and so miss their causes.
     pub revived: Option<NodeId>,
-    /// Why it last changed.
+    /// Why the chain last changed.
     pub cause: Cause,
 }
 
-/// A former member of a chain, which may still keep its copy unread.
+/// A former member of a chain, which may still have a copy that it does not serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Former {
-    /// Who.
+    /// The node.
     pub node: NodeId,
-    /// In which life.
+    /// The incarnation that was a member.
     pub incarnation: Incarnation,
     /// The last epoch in which it was a Serving member.
     pub until: Epoch,
 }
 
 impl Chain {
-    /// The head: the first member, if it serves. None while nobody who has the data is listed.
+    /// The head: the first member, if it serves. None while no listed member has the data.
     pub fn head(&self) -> Option<&Holder> {
         self.holders.first().filter(|holder| holder.state.serves())
     }
 
-    /// This node's place as the listed incarnation.
+    /// The chain's entry for this incarnation of a node.
     pub fn holder(&self, node: NodeId, incarnation: Incarnation) -> Option<&Holder> {
         self.holders.iter().find(|holder| holder.node == node && holder.incarnation == incarnation)
     }
 
-    /// Whether a copy that ends with this write is of a time before the range last began with nothing: that is agreed to be lost.
+    /// Whether a copy whose last write is `until` predates the range's last empty start, and so is considered lost.
     pub fn has_lost(&self, until: Stamp) -> bool {
         until != Stamp::default() && until.epoch < self.begun
     }
@@ -355,121 +353,121 @@ impl Chain {
     }
 }
 
-/// Why a chain or the roster changed: kept with the change, and told by `explain`.
+/// Why a chain or the roster changed. It is stored with the change, and shown by `explain`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
     /// The mesh was founded.
     Founded,
-    /// A node was admitted or its share was due.
+    /// Rebalancing: a node was admitted, or had less than its share.
     Placement,
-    /// A member was lost; what was missed, and by whom.
+    /// A member became unreachable.
     Lost {
         /// The lost node.
         node: NodeId,
-        /// What was missed, probed and decided, in words.
+        /// A description of the reports, the probe and the verdict.
         evidence: String,
     },
-    /// A member started anew and holds nothing.
+    /// A member restarted and lost its copy.
     Restarted(NodeId),
     /// A member's incarnation was silent so long that it was given up (G24).
     Expired(NodeId),
     /// The operator dropped a node.
     Dropped(NodeId),
-    /// A joiner has all.
+    /// A joining replica caught up.
     CaughtUp(NodeId),
-    /// A head handed over.
+    /// A head handed the range over to another member.
     HandedOver {
-        /// From this node.
+        /// The old head.
         from: NodeId,
-        /// To that one.
+        /// The new head.
         to: NodeId,
     },
-    /// A hand-over was called off.
+    /// A handover was cancelled.
     CalledOff,
-    /// A holder that was to leave has left.
+    /// A Leaving replica was removed.
     Left(NodeId),
-    /// All holders were gone: begun anew from the copy of a node, or empty.
+    /// All replicas were lost, and the range was reinitialized from a surviving copy, or empty.
     BegunAnew {
-        /// Whose copy, if any survived.
+        /// The node whose copy survived, if any.
         from: Option<NodeId>,
-        /// Who was lost.
+        /// The lost nodes.
         lost: Vec<NodeId>,
     },
-    /// A node was to leave, and has given away all it held.
+    /// A draining node has handed off all its ranges.
     Drained(NodeId),
-    /// All holders were gone from memory: goes on with what the archive of one of them has.
+    /// All replicas lost the range from memory, and it was recovered from the archive of one of them.
     Recalled {
-        /// Whose archive.
+        /// The node whose archive was used.
         from: NodeId,
-        /// Who served last.
+        /// The nodes that last served the range.
         lost: Vec<NodeId>,
     },
     /// The range of a pinned database was created.
     Created,
 }
 
-/// The log's commands: the only way the dictionary changes. Those that name an epoch have no effect on any other (G2).
+/// The commands of the Raft log, which are the only way to change the dictionary. One that names an epoch has no effect at any other (G2).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Put a node on the roster, or note its new incarnation and addresses.
+    /// Add a node to the roster, or record its new incarnation and addresses.
     Admit(Candidate),
-    /// Note how a node stands.
+    /// Set a node's state.
     Stand {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// In which life; no effect on a later one.
+        /// Its incarnation. The command has no effect on a later one.
         incarnation: Incarnation,
-        /// How.
+        /// The new state.
         standing: Standing,
-        /// Why, in words.
+        /// The reason, for operators.
         evidence: String,
     },
-    /// Note that this incarnation is dead for certain, or given up (G22, G24). It never counts again.
+    /// Mark an incarnation as dead, because it certainly is or has been given up (G22, G24). This is permanent.
     Bury {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// This life and all before it.
+        /// The dead incarnation. All earlier ones are dead too.
         incarnation: Incarnation,
-        /// Expired or Dropped or Restarted.
+        /// [`Cause::Expired`], [`Cause::Dropped`] or [`Cause::Restarted`].
         cause: Cause,
     },
-    /// Take a node off the roster. Refused while a chain lists it, unless its listed incarnation is dead.
+    /// Remove a node from the roster. Refused while a chain lists it, unless the listed incarnation is dead.
     Remove {
-        /// Which node.
+        /// The node.
         node: NodeId,
-        /// Why.
+        /// The reason for the removal.
         cause: Cause,
     },
-    /// Change chains, each by one step, each only if its epoch is still the one the change was computed from.
+    /// Change chains by one step each. A change applies only if the chain still has the epoch that it was computed from.
     SetChains(#[serde(with = "crate::causes_once")] Vec<SetChain>),
     /// Change a mesh-wide setting.
     Configure {
-        /// Its key, as in config/default.toml.
+        /// The setting's key, as in config/default.toml.
         key: String,
-        /// Its new value, as in config/default.toml.
+        /// The new value, in the syntax of that file.
         value: String,
     },
-    /// Clients' writes pause in the whole mesh, or go on.
+    /// Pause client writes in the whole mesh, or resume them with `None`.
     Pause(Option<Pause>),
-    /// A node gives away all it holds and leaves then, or stays after all.
+    /// Start or cancel the drain of a node.
     Drain {
-        /// Which node, whatever life it lives.
+        /// The node, in any incarnation.
         node: NodeId,
-        /// Whether it is to leave.
+        /// True starts the drain, and false cancels it.
         drains: bool,
     },
-    /// Who votes is left to the commander no longer, as far as this node goes.
+    /// Record an operator's choice of whether a node is a voter.
     Enfranchise {
-        /// Which node, whatever life it lives.
+        /// The node, in any incarnation.
         node: NodeId,
-        /// Whether it votes.
+        /// The operator's choice.
         franchise: Franchise,
     },
-    /// How much of the data a node takes, and in which zone it is, is not left to what it says of itself.
+    /// Override a node's weight and zone.
     Assign {
-        /// Which node, whatever life it lives.
+        /// The node, in any incarnation.
         node: NodeId,
-        /// What is said of it now; what was said before is forgotten.
+        /// The overrides, which replace all earlier ones.
         part: Part,
     },
     /// Commit a higher feature level. Proposed only when every node on the roster supports it.
@@ -518,14 +516,14 @@ impl Command {
     }
 }
 
-/// An operator's word that clients' writes shall wait.
+/// An operator's order to pause client writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pause {
-    /// The node at which it was given.
+    /// The node that received the order.
     pub by: NodeId,
-    /// When, by that node's clock, in milliseconds since 1970.
+    /// When the pause began, by that node's clock, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// For how long at most, in milliseconds; none: until they are let go on.
+    /// The longest duration of the pause, in milliseconds. None pauses until writes are resumed.
     #[serde(default)]
     pub for_ms: Option<u64>,
 }
@@ -533,132 +531,132 @@ pub struct Pause {
 /// A change of one chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetChain {
-    /// Which range.
+    /// The range.
     pub range: RangeId,
-    /// Computed from this epoch.
+    /// The epoch that the change was computed from.
     pub expected: Epoch,
     /// The new members.
     pub holders: Vec<Holder>,
-    /// Whether the range is begun anew (G23).
+    /// Whether the range starts a new generation (G23).
     pub anew: bool,
-    /// Why.
+    /// The reason for the change.
     pub cause: Cause,
 }
 
-/// What became of a command, at its place in the log.
+/// The result of applying a committed command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
-    /// It had its effect; the version it made.
+    /// The command took effect, and created this dictionary version.
     Changed(Version),
-    /// It had no effect, lawfully: another change came first, or it was so already. In words.
+    /// The command had no effect, because another change came first or the state already matched. Carries the reason; not an error.
     Nothing(String),
 }
 
-/// Between nodes and the commander, on the control lane.
+/// The messages of the ownership machine, mostly between a node and the commander. They use the control lane.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OwnershipMessage {
-    /// A node presents itself: admit me, or note that I am back. Sent until the roster shows it.
+    /// To the commander: admit this node, or record its new incarnation. Repeated until the roster shows it.
     Present(Candidate),
     /// An operator's order, on its way to the commander.
     Order {
-        /// Names the order at the sender.
+        /// Identifies the order at the sender.
         id: u64,
-        /// What is asked.
+        /// The order.
         order: Order,
     },
-    /// The commander's answer, or a node's that cannot bring the order to one.
+    /// The reply to an order, from the commander or from a node that could not forward it to one.
     Ordered {
-        /// Which order.
+        /// The id of the order.
         id: u64,
-        /// Lines for the operator, or why not.
+        /// The output lines for the operator, or an error message.
         result: Result<Vec<String>, String>,
     },
-    /// The source of a joiner says: bound, and the joiner has all (G15, G17).
+    /// From the source of a transfer: the joining replica has caught up, and writes now wait for its acknowledgement (G15, G17).
     CaughtUp {
-        /// Which range.
+        /// The range.
         range: RangeId,
-        /// In which epoch; counts for that one only.
+        /// The report is valid in this epoch only.
         epoch: Epoch,
-        /// Who.
+        /// The joining node.
         joiner: NodeId,
-        /// In which life.
+        /// The joining node's incarnation.
         incarnation: Incarnation,
-        /// What the range takes there; zero from versions that do not say.
+        /// The range's size in bytes. Zero from builds that do not report it.
         #[serde(default)]
         bytes: u64,
     },
-    /// A head says: no more numbered, all is clean (G20).
+    /// From a head: it has stopped ordering writes, and all earlier ones are acknowledged (G20).
     Parked {
-        /// Which range.
+        /// The range.
         range: RangeId,
-        /// In which epoch.
+        /// The epoch in which the head has parked.
         epoch: Epoch,
     },
-    /// The commander asks a head to hand over (G20).
+    /// To a head: stop ordering writes, in preparation for a handover (G20).
     Park {
-        /// Which range.
+        /// The range.
         range: RangeId,
-        /// In which epoch.
+        /// The epoch in which to park.
         epoch: Epoch,
     },
-    /// The commander asks, before it drops somebody: do you serve these ranges in these epochs? (G19)
+    /// From the commander, before it drops a replica: asks the receiver to confirm that it serves these ranges in these epochs (G19).
     Vouch {
-        /// Names the asking.
+        /// Identifies the request.
         id: u64,
-        /// Range and epoch.
+        /// Each range with its epoch.
         ranges: Vec<(RangeId, Epoch)>,
     },
-    /// Yes, for these.
+    /// The reply to [`OwnershipMessage::Vouch`].
     Vouched {
-        /// Which asking.
+        /// The id of the request.
         id: u64,
-        /// The ranges that this incarnation serves in the epoch asked for.
+        /// The ranges that this incarnation serves in the requested epoch.
         ranges: Vec<RangeId>,
     },
-    /// The commander asks, when nobody who served these ranges is left: up to which write have you a copy of them?
+    /// From the commander, when all serving replicas of these ranges are gone: asks for the last write of the receiver's copies.
     Recollect {
-        /// Names the asking.
+        /// Identifies the request.
         id: u64,
-        /// Range and epoch.
+        /// Each range with its epoch.
         ranges: Vec<(RangeId, Epoch)>,
     },
-    /// These, each with its last write, and nothing of the others whose epoch is known.
+    /// The reply to [`OwnershipMessage::Recollect`]. It covers the ranges whose requested epoch the sender knows.
     Recollected {
-        /// Which asking.
+        /// The id of the request.
         id: u64,
-        /// The last write of a whole copy, if there is one.
+        /// For each range, the last write of the sender's copy. None if it has no complete copy.
         copies: Vec<(RangeId, Option<Stamp>)>,
     },
-    /// To a head: what do the members of this chain hold from this place on? The head chooses how far it looks.
+    /// To a head, for `MESH VERIFY`: has each replica report a digest of its keys from `from` on. The head chooses where the interval ends.
     Count {
-        /// Names the asking at the sender.
+        /// Identifies the request at the sender.
         id: u64,
-        /// Which range.
+        /// The range.
         range: RangeId,
-        /// In which epoch.
+        /// The range's epoch.
         epoch: Epoch,
-        /// From which place of the keyspace on.
+        /// The keyspace position at which the interval starts.
         from: u64,
     },
-    /// This is what a member holds.
+    /// One replica's reply to [`OwnershipMessage::Count`].
     Counted {
-        /// Which asking.
+        /// The id of the request.
         id: u64,
-        /// What.
+        /// The replica's summary of the interval.
         counted: Counted,
     },
     /// To the commander: commands wait for this pinned range, which does not exist. Needs feature level 5.
     CreateRange(RangeId),
     /// To any node: do this for a client of the sender. Needs feature level 5.
     Task {
-        /// Names the task at the sender.
+        /// Identifies the task at the sender.
         id: u64,
         /// What to do.
         task: Task,
     },
     /// The outcome of a task.
     TaskDone {
-        /// Which task.
+        /// The id of the task.
         id: u64,
         /// Why it failed, if it did.
         result: Result<(), String>,

@@ -1,4 +1,4 @@
-//! What two nodes say to each other: the handshake first, and after it messages in one envelope.
+//! The peer protocol: the handshake, and the envelope for all messages after it.
 
 use std::fmt;
 
@@ -20,29 +20,29 @@ pub const MAGIC: [u8; 4] = *b"KVL1";
 /// The versions of the peer protocol that this build supports, oldest and newest: one for each feature level.
 pub const PROTOCOL: (u16, u16) = (FeatureLevel::BASE.protocol_version(), FeatureLevel::HIGHEST.protocol_version());
 
-/// Connections between two nodes are kept apart by what they carry, so that a beacon never waits behind a snapshot.
+/// The class of traffic on a connection. Each lane has its own connection, so that a heartbeat never waits behind a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Lane {
-    /// Beacons, votes, the log, orders.
+    /// Heartbeats, Raft messages and orders.
     Control,
-    /// Clients' commands on their way to a head, forwards and acknowledgements of chains.
+    /// Forwarded client commands, replicated writes and their acknowledgements.
     Data,
     /// Snapshots and chunks of ranges.
     Bulk,
 }
 
-/// One message after the handshake. Who sent it, and in which incarnation, the connection knows.
+/// A message after the handshake. The connection identifies the sender and its incarnation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PeerMessage {
-    /// Votes and the log.
+    /// Raft messages.
     Election(ElectionMessage),
-    /// Beacons, leases, probes.
+    /// Heartbeats, leases and probes.
     Heartbeat(HeartbeatMessage),
     /// Orders to the commander and their answers.
     Ownership(OwnershipMessage),
     /// Replication of one range.
     Chain(ChainFrame),
-    /// Clients' commands that another node must carry out, and the outcomes.
+    /// Forwarded client commands and their outcomes.
     Relay(RelayMessage),
     /// Subscriptions, published messages and invalidations.
     PubSub(PubSubMessage),
@@ -64,49 +64,49 @@ impl PeerMessage {
     }
 }
 
-/// What the side that dialled says first. Nothing else is heard before the handshake has succeeded.
+/// The caller's first handshake message. No other traffic is accepted until the handshake has succeeded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Greeting {
-    /// Oldest and newest protocol version spoken.
+    /// The oldest and newest protocol versions that the caller supports.
     pub versions: (u16, u16),
-    /// The mesh of the caller; none while it asks to join one.
+    /// The caller's mesh. None while it asks to join one.
     pub mesh: Option<MeshId>,
     /// The caller.
     pub node: NodeId,
-    /// Its life.
+    /// The caller's incarnation.
     pub incarnation: Incarnation,
-    /// Whom it believes to call; none while it asks to join, since it knows an address only.
+    /// The node that the caller expects to reach. None while it asks to join, because it knows only an address.
     pub to: Option<NodeId>,
     /// What the connection will carry.
     pub lane: Lane,
     /// Fresh random bytes, for the proof that the other side knows the mesh secret.
     pub nonce: [u8; 16],
-    /// The dictionary version the caller has. A node that has slept and knows an older one cannot say that the caller
-    /// is not on the roster.
+    /// The caller's dictionary version. A node with an older version may have missed the caller's admission, so it cannot conclude that the
+    /// caller is not on the roster.
     pub version: Version,
 }
 
-/// What the called side answers.
+/// The called node's handshake messages.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
-    /// Who I am; now prove that you know the secret.
+    /// Identifies the called node, and challenges the caller to prove that it knows the mesh secret.
     Challenge {
-        /// The version chosen: the newest both speak.
+        /// The chosen protocol version: the newest that both support.
         version: u16,
         /// The mesh of the called node; none while it has none itself.
         mesh: Option<MeshId>,
         /// The called node.
         node: NodeId,
-        /// Its life.
+        /// The called node's incarnation.
         incarnation: Incarnation,
         /// Fresh random bytes of the called side.
         nonce: [u8; 16],
         /// Proof over both nonces and both names that the called side knows the secret.
         proof: [u8; 32],
     },
-    /// All is well: messages may follow.
+    /// The handshake has succeeded, and messages may follow.
     Welcome,
-    /// It will not speak with the caller, and closes.
+    /// The called node refuses the caller, and closes the connection.
     Refused(PeerRefusal),
     /// Welcomes a caller that has proved a [`PeerKey`]. Sent only in reply to [`Credentials::Keyed`].
     KeyedWelcome {
@@ -147,40 +147,40 @@ impl fmt::Debug for PeerKey {
     }
 }
 
-/// Why a peer is not heard. Each has a stable name, said to the other side and in both logs.
+/// Why a peer is refused. Each reason has a stable code, which is sent to the peer and appears in both nodes' logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerRefusal {
     /// The first bytes are not those of this protocol.
     BadMagic,
-    /// No protocol version in common; mine are given.
+    /// The two nodes have no protocol version in common.
     BadVersion {
-        /// Oldest and newest version that the refusing side speaks.
+        /// The oldest and newest versions that the refusing side supports.
         mine: (u16, u16),
     },
-    /// Another mesh; mine is given.
+    /// The caller belongs to another mesh.
     WrongMesh {
         /// The mesh of the refusing side.
         mine: Option<MeshId>,
     },
-    /// The address belongs to another node than the caller believes.
+    /// The address belongs to a different node than the caller expects.
     WrongNode {
-        /// Who answers at this address.
+        /// The node at this address.
         mine: NodeId,
     },
-    /// Another living process has this identity: a data directory was copied or is used twice.
+    /// Another running process has this node id, so a data directory was copied or is used twice.
     NodeIdInUse,
     /// The caller is not on the roster of this dictionary version.
     NotOnRoster {
         /// The version the refusing side knows.
         version: Version,
-        /// True when it was on the roster and was removed: it will not be admitted under this id again.
+        /// True if the caller was removed from the roster. It will not be admitted under this id again.
         removed: bool,
     },
     /// The proof of the mesh secret or of a peer key is wrong or missing.
     BadSecret,
     /// A frame could not be read, or was larger than allowed.
     Malformed(String),
-    /// A message that may not be said now, as anything but the handshake before it has succeeded.
+    /// A message is not allowed at this point, such as other traffic before the handshake has succeeded.
     Unexpected,
     /// The mesh removed the caller because it was absent, so it may join again as a new node. Sent only to callers that support
     /// [`FeatureLevel::REJOINING`]; older ones get `NotOnRoster`.
@@ -199,7 +199,7 @@ impl PeerRefusal {
         }
     }
 
-    /// The stable name, as logs and docs/errors.md have it.
+    /// The stable code that logs and docs/errors.md use.
     pub fn code(&self) -> &'static str {
         match self {
             Self::BadMagic => "BadMagic",

@@ -1,39 +1,39 @@
-//! Memory that many short-lived texts share, one behind the other.
+//! A bump allocator for short-lived byte buffers.
 //!
-//! None of them asks the allocator, nor is given back to it by another thread. When the last one of a piece has gone, the piece is used again:
-//! what the allocator is given back goes to the system within moments, and each page of it would have to be asked for anew.
+//! Buffers are carved from a shared block, so most need neither an allocation nor a deallocation on another thread. A block is reused once
+//! all its buffers are dropped. Freeing it instead would soon return its pages to the system, and each would have to be faulted in again.
 
 use bytes::BytesMut;
 
-/// A pool keeps no larger piece: what one very long text took is not kept for others.
+/// The largest block that a pool keeps, so that one very large buffer does not pin its memory.
 const MOST: usize = 3 << 20;
 
-/// A text begins where a sixteenth of a piece is left at least, so that few have to move while they are written.
+/// A buffer starts only where at least this fraction (1/16) of a block is free, so that few have to be moved as they grow.
 const LEFT: usize = 16;
 
-/// Memory for texts. It takes none before the first.
+/// A pool of byte buffers. It allocates nothing until the first is requested.
 #[derive(Clone, Debug)]
 pub struct Pool {
-    /// What is left of the newest piece.
+    /// The unused part of the current block.
     free: BytesMut,
-    /// The usual size of a piece, in bytes.
+    /// The usual size of a block, in bytes.
     piece: usize,
 }
 
 impl Pool {
-    /// With pieces of so many bytes, where nobody asks for more.
+    /// Creates a pool with this usual block size in bytes. [`Pool::make_room`] can ask for a larger block.
     pub fn new(piece: usize) -> Self {
         Self { free: BytesMut::new(), piece }
     }
 
-    /// About so many bytes will be written next.
+    /// Reserves space for about this many bytes.
     pub fn make_room(&mut self, bytes: usize) {
         if !self.free.try_reclaim(bytes.min(MOST)) {
             self.free = BytesMut::with_capacity((bytes + bytes / 2).max(self.piece).min(MOST));
         }
     }
 
-    /// What somebody writes into an empty buffer, however much that is.
+    /// Passes an empty buffer to `write`, and returns what it wrote. The buffer grows as needed.
     pub fn text(&mut self, write: impl FnOnce(&mut BytesMut)) -> BytesMut {
         self.make_room(self.piece / LEFT);
         write(&mut self.free);

@@ -1,50 +1,50 @@
-//! What `MESH ...` answers, as `keyval ctl` reads it: JSON in a bulk string. Fields are added, never changed or taken away.
+//! The replies of the `MESH` commands, which `keyval ctl` reads as JSON in a bulk string. Fields may be added, but never changed or removed.
 //!
-//! Ids are hexadecimal text here, since not every reader of JSON keeps 64 bits of a number.
+//! Ids are hexadecimal strings, because not every JSON parser preserves 64-bit integers.
 
 use serde::{Deserialize, Serialize};
 
 use crate::heartbeat::Progress;
 
-/// A node as people know it.
+/// A node's id and display name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NodeName {
-    /// Its id.
+    /// The node's id.
     pub id: String,
-    /// Its name; the id where no name is known.
+    /// The node's name, or its id if no name is known.
     pub name: String,
 }
 
-/// `MESH STATUS`: how the mesh is, as the asked node sees it.
+/// `MESH STATUS`: the state of the mesh, as the queried node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// The asked node.
+    /// The queried node.
     pub me: NodeName,
-    /// Its state: joining, up, suspect, draining or gone.
+    /// The node's state: joining, up, suspect, draining or gone.
     pub state: String,
-    /// Its mesh, if it has one.
+    /// The id of the node's mesh, if it has joined one.
     pub mesh: Option<String>,
-    /// The newest term it knows.
+    /// The newest term that the node knows.
     pub term: u64,
-    /// Its dictionary's version.
+    /// The node's dictionary version.
     pub version: u64,
-    /// Who commands, as far as it knows.
+    /// The commander, if the node knows one.
     pub commander: Option<Commander>,
-    /// The roster in numbers.
+    /// Counts of the nodes on the roster.
     pub nodes: NodeCounts,
-    /// The ranges in numbers.
+    /// Counts of the ranges.
     pub ranges: RangeCounts,
-    /// How far the moves of ranges have come, while there are any.
+    /// The progress of rebalancing, while ranges are moving.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
-    /// Whether no problem is grave.
+    /// Whether the mesh is healthy, which means that no problem is critical.
     pub well: bool,
-    /// What is wrong or under way; grave ones first.
+    /// Problems and ongoing operations, the critical ones first.
     pub problems: Vec<Problem>,
     /// The feature level. Absent before the node has joined a mesh, and in replies of release 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level: Option<FeatureLevelStatus>,
-    /// The asked node's TLS state. Absent if it has no certificate.
+    /// The queried node's TLS state. Absent if it has no certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
 }
@@ -58,77 +58,77 @@ pub struct TlsStatus {
     pub expires_at: u64,
 }
 
-/// The mesh's feature level, as the asked node sees it.
+/// The mesh's feature level, as the queried node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeatureLevelStatus {
     /// The level that the mesh uses.
     pub committed: u16,
-    /// The highest level that the asked node supports.
+    /// The highest level that the queried node supports.
     pub supported: u16,
     /// The nodes that keep the mesh below `supported`, because they run an older build or are not up.
     pub held_back_by: Vec<NodeName>,
 }
 
-/// Who commands.
+/// The current commander.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Commander {
-    /// Its id.
+    /// The commander's node id.
     pub id: String,
-    /// Its name.
+    /// The commander's name.
     pub name: String,
-    /// Its plain door, host:port.
+    /// The address of its client port, as `host:port`.
     pub client: String,
 }
 
-/// The roster in numbers.
+/// Counts of the nodes on the roster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCounts {
-    /// On the roster.
+    /// All nodes on the roster.
     pub roster: usize,
-    /// Of these, up.
+    /// The nodes that are up.
     pub up: usize,
-    /// Of the roster, drones.
+    /// The nodes that are drones, not witnesses.
     pub drones: usize,
-    /// Who votes.
+    /// The Raft voters.
     pub voters: usize,
-    /// Who receives the log and does not vote.
+    /// The Raft learners, which receive the log but do not vote.
     pub learners: usize,
 }
 
-/// The ranges in numbers.
+/// Counts of the ranges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeCounts {
-    /// All.
+    /// All ranges.
     pub total: usize,
-    /// With a head that is up.
+    /// Ranges whose head is up.
     pub served: usize,
-    /// Without one.
+    /// Ranges without a head that is up.
     pub unserved: usize,
-    /// With a member that is still being sent its copy.
+    /// Ranges with a replica that is still receiving its copy.
     pub loading: usize,
-    /// With a member that is to leave.
+    /// Ranges with a replica that is about to be removed.
     pub leaving: usize,
 }
 
-/// Something that is wrong or under way, and what the mesh does about it.
+/// A problem or an ongoing operation, and what is being done about it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    /// A stable word, as docs/errors.md has it.
+    /// A stable code, listed in docs/errors.md.
     pub code: String,
-    /// False for what is only under way, or worth knowing.
+    /// Whether the problem is critical. False for ongoing operations and notices.
     pub grave: bool,
-    /// What it is.
+    /// A description of the problem.
     pub what: String,
-    /// What the mesh does about it, or what somebody should do.
+    /// What the mesh is doing about it, or what the operator should do.
     pub doing: String,
 }
 
 /// `MESH NODES`: the roster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nodes {
-    /// As of this dictionary version.
+    /// The dictionary version that the reply reflects.
     pub version: u64,
-    /// In the order of their names.
+    /// The nodes, sorted by name.
     pub nodes: Vec<NodeStatus>,
     /// The feature level. Absent before the node has joined a mesh, and in replies of release 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -138,50 +138,50 @@ pub struct Nodes {
 /// One node of the roster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// Its id.
+    /// The node's id.
     pub id: String,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// drone or witness.
+    /// The node's role: drone or witness.
     pub role: String,
-    /// joining, up, suspect or draining.
+    /// The node's state: joining, up, suspect or draining.
     pub state: String,
-    /// Whether it commands.
+    /// Whether the node is the commander.
     pub commander: bool,
-    /// voter, learner, or none: how it counts in elections.
+    /// The node's Raft role: voter, learner or none.
     pub seat: String,
-    /// Its life, as the roster lists it.
+    /// The node's incarnation on the roster.
     pub incarnation: u64,
-    /// Ranges it heads.
+    /// The number of ranges that the node heads.
     pub heads: usize,
-    /// Ranges of which it is a member in any state.
+    /// The number of ranges of which the node has a replica in any state.
     pub holds: usize,
-    /// Of these, still being sent to it.
+    /// How many of those replicas are still receiving their copy.
     pub loading: usize,
-    /// Its weight.
+    /// The node's placement weight.
     pub weight: u32,
-    /// Its zone; empty for none.
+    /// The node's zone, or empty for none.
     pub zone: String,
-    /// Plain door, host:port.
+    /// The address of the client port, as `host:port`.
     pub client: String,
-    /// Cluster door.
+    /// The address of the cluster port.
     pub cluster: String,
-    /// Console.
+    /// The address of the HTTP console.
     pub console: String,
-    /// Peer door.
+    /// The address of the peer port.
     pub peer: String,
-    /// Whether it is the asked node.
+    /// Whether this is the queried node.
     pub me: bool,
 }
 
-/// `MESH MAP`: who holds what, neighbouring ranges with the same members in one run.
+/// `MESH MAP`: the replicas of all ranges. Adjacent ranges with the same replicas are merged into one run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Map {
-    /// As of this dictionary version.
+    /// The dictionary version that the reply reflects.
     pub version: u64,
     /// How many sharded ranges there are.
     pub ranges: usize,
-    /// In the order of slots.
+    /// The runs, in slot order.
     pub runs: Vec<Run>,
     /// The pinned databases that exist, in the order of their ranges.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -197,11 +197,11 @@ pub struct PinnedDatabase {
     pub range: u16,
     /// Whether its head is up.
     pub served: bool,
-    /// Head first.
+    /// The replicas, head first.
     pub holders: Vec<HolderStatus>,
 }
 
-/// Neighbouring ranges with the same members.
+/// Adjacent ranges with the same replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     /// First and last slot, both included.
@@ -210,76 +210,76 @@ pub struct Run {
     pub ranges: (u16, u16),
     /// Whether their head is up.
     pub served: bool,
-    /// Head first.
+    /// The replicas, head first.
     pub holders: Vec<HolderStatus>,
 }
 
 /// A member of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HolderStatus {
-    /// Its id.
+    /// The node's id.
     pub id: String,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// loading, serving or leaving.
+    /// The replica's state: loading, serving or leaving.
     pub state: String,
 }
 
-/// `MESH LOCATE key`: where a key lies.
+/// `MESH LOCATE key`: where a key is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Location {
-    /// The key, as far as it is text.
+    /// The key, converted to text.
     pub key: String,
-    /// Its slot.
+    /// The key's slot.
     pub slot: u16,
-    /// Its range.
+    /// The key's range.
     pub range: u16,
     /// That range's epoch.
     pub epoch: u64,
-    /// How often the range was begun anew.
+    /// The range's generation, which rises when it is reinitialized after the loss of all replicas.
     pub generation: u64,
-    /// Whether its head is up.
+    /// Whether the range's head is up.
     pub served: bool,
-    /// Who heads it, with its doors.
+    /// The range's head, with its addresses.
     pub head: Option<Head>,
-    /// Head first.
+    /// The replicas, head first.
     pub holders: Vec<HolderStatus>,
 }
 
 /// The node that heads a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// Its id.
+    /// The node's id.
     pub id: String,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Plain door, host:port.
+    /// The address of the client port, as `host:port`.
     pub client: String,
-    /// Cluster door.
+    /// The address of the cluster port.
     pub cluster: String,
 }
 
-/// `MESH EXPLAIN what`: how it stands, and what led to it.
+/// `MESH EXPLAIN what`: the current state of a subject such as a node or a range, and the events that led to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
-    /// What was asked about.
+    /// The subject of the query.
     pub what: String,
-    /// How it stands, in lines.
+    /// The subject's current state, as lines of text.
     pub now: Vec<String>,
-    /// What happened to it, oldest first, as far as the asked node keeps it.
+    /// The subject's events that the queried node still has, oldest first.
     pub events: Vec<EventStatus>,
 }
 
-/// `MESH WATCH [after]`: what has happened after a number.
+/// `MESH WATCH [after]`: the events after a given event number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watched {
-    /// The asked node's incarnation. Below feature level 7, numbers start again with each one.
+    /// The queried node's incarnation. Below feature level 7, event numbers restart with each one.
     pub incarnation: u64,
-    /// Ask for those after this number next.
+    /// The number to pass as `after` in the next request.
     pub last: u64,
-    /// How many were asked for and are not kept any more.
+    /// How many of the requested events have already been discarded.
     pub missed: u64,
-    /// Oldest first.
+    /// The events, oldest first.
     pub events: Vec<EventStatus>,
 }
 
@@ -288,118 +288,118 @@ pub struct Watched {
 pub struct EventStatus {
     /// Its number in the history. 0 while the event is `local`.
     pub number: u64,
-    /// Whether only the asked node has it so far, because no commander could record it.
+    /// Whether only the queried node has the event so far, because no commander could record it.
     #[serde(default)]
     pub local: bool,
     /// When it happened, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// What kind of thing.
+    /// The kind of event.
     pub kind: String,
-    /// In which term.
+    /// The term in which it happened.
     pub term: u64,
-    /// At which dictionary version.
+    /// The dictionary version at which it happened.
     pub version: u64,
-    /// Whom it concerns, if one node.
+    /// The node concerned, if there is exactly one.
     pub node: Option<NodeName>,
-    /// The ranges it concerns, as in "3, 7-9".
+    /// The ranges concerned, formatted like "3, 7-9".
     pub ranges: String,
     /// What happened and why.
     pub text: String,
 }
 
-/// `MESH STEPDOWN [node]` and `MESH DROP node`: what the commander answered. A refusal is an error reply.
+/// The commander's reply to an order such as `MESH STEPDOWN` or `MESH DROP`. A refusal is an error reply instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderDone {
-    /// What was done, in lines.
+    /// What was done, as lines of text.
     pub lines: Vec<String>,
 }
 
-/// `MESH VERIFY [range:N|slot:N]`: whether all holders hold the same.
+/// `MESH VERIFY [range:N|slot:N]`: whether all replicas have the same data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verification {
-    /// As of this dictionary version.
+    /// The dictionary version that the reply reflects.
     pub version: u64,
-    /// Whether nobody differs and everybody answered.
+    /// Whether all replicas answered and none differs.
     pub well: bool,
-    /// How many keys the heads have of these ranges.
+    /// The number of keys on the heads of these ranges.
     pub keys: u64,
-    /// The sum of their digests, in hexadecimal: equal keys have equal ones, whatever ranges they lie in.
+    /// The sum of the keys' digests, in hexadecimal. It does not depend on how the keys are divided into ranges.
     #[serde(default)]
     pub digest: String,
-    /// In the order of their numbers.
+    /// The result for each range, sorted by id.
     pub ranges: Vec<RangeCompared>,
 }
 
-/// The copies of one range.
+/// The result of comparing the replicas of one range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeCompared {
-    /// Which.
+    /// The range's id.
     pub range: u16,
     /// First and last slot, both included.
     pub slots: (u16, u16),
     /// The database, if this is its pinned range.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<usize>,
-    /// In this epoch.
+    /// The epoch in which the replicas were compared.
     pub epoch: u64,
-    /// Whether nobody differs and everybody answered.
+    /// Whether all replicas answered and none differs.
     pub well: bool,
-    /// Head first.
+    /// The replicas, head first.
     pub holders: Vec<HolderCompared>,
 }
 
-/// One copy of a range.
+/// The result of the comparison for one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HolderCompared {
-    /// Its holder's id.
+    /// The node's id.
     pub id: String,
-    /// Its holder's name.
+    /// The node's name.
     pub name: String,
-    /// loading, serving or leaving.
+    /// The replica's state: loading, serving or leaving.
     pub state: String,
-    /// How it compares.
+    /// How the replica compares with the others.
     pub compared: Compared,
-    /// How many keys it has; none where it was not compared.
+    /// The replica's number of keys. None if it was not compared.
     pub keys: Option<u64>,
-    /// A digest of its keys, their values and ends, in hexadecimal; of copies that change meanwhile it is made up of intervals
-    /// at different instants, at each the same for all holders.
+    /// A digest of the replica's keys, values and expiries, in hexadecimal. Under concurrent writes it combines intervals that were read at
+    /// different times, but all replicas read each interval at the same stamp.
     pub digest: Option<String>,
 }
 
-/// `MESH CHECK`: what the asked node found when it read its archive through.
+/// `MESH CHECK`: the result of reading the queried node's whole archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveChecked {
-    /// Whether it has one.
+    /// Whether the node has an archive.
     pub archives: bool,
-    /// How many ranges there are in it.
+    /// The number of ranges in the archive.
     pub ranges: usize,
-    /// Bytes that it takes on the disk.
+    /// The archive's size on disk.
     pub bytes: u64,
-    /// Copies that are not what was written.
+    /// The ranges whose archived data is corrupt.
     pub damaged: Vec<ArchiveDamage>,
 }
 
-/// A copy that is not what was written.
+/// A corrupt range in an archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveDamage {
-    /// Of which range.
+    /// The range's id.
     pub range: u16,
-    /// What is wrong with it.
+    /// A description of the damage.
     pub what: String,
 }
 
-/// How a copy compares with the others.
+/// How a replica compares with the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Compared {
-    /// With most others, at the same stamps.
+    /// It matches the majority, at the same stamps.
     Same,
-    /// Not with most others; of two, not with the head.
+    /// It differs from the majority or, if there are two replicas, from the head.
     Differs,
-    /// Its holder did not answer.
+    /// Its node did not answer.
     Silent,
-    /// It could not be compared: another before or behind it did not answer, or they were never met at one stamp.
+    /// It could not be compared, because another replica did not answer or the replicas never reported at the same stamp.
     Unsettled,
-    /// It is being loaded, and not compared.
+    /// It is still receiving its copy, and was not compared.
     Loading,
 }

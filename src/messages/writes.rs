@@ -1,11 +1,10 @@
-//! Writes of a range that follow each other, in as little memory as they take.
+//! A compact encoding for consecutive writes of a range, as sent down a chain.
 //!
-//! Most writes make one small change. Such lie one behind the other as bytes, their changes as archives keep them: neither who sends
-//! them nor who hears them has to get memory for each, and to give it back. What is large is shared rather than copied, and what goes with
-//! its recipe is rare: both lie apart, as they were made.
+//! Most writes make one small change. These are packed into one buffer, in the encoding of [`crate::changes`], so that neither sender nor
+//! receiver allocates for each. A write that is large, or has a [`Recipe`], is stored *out of line* in a separate list instead.
 //!
-//! Sequences have no gaps, so none is written down. A write is by how much its epoch is higher than that of the one before, how many
-//! changes it made, and these; or zero for one that lies apart.
+//! Sequence numbers have no gaps, so they are not encoded. Each write is the increase of its epoch over the previous write's, its number
+//! of changes, and then the changes. A count of zero stands for the next out-of-line write.
 
 use std::slice::Iter;
 
@@ -16,7 +15,7 @@ use crate::chain::{Change, ChangeRef, Recipe, Write};
 use crate::changes::{LARGE, Reader, most_bytes, put_change, put_number};
 use keyval_types::{Epoch, Sequence, Stamp};
 
-/// Writes in a row. Behind which write the first stands is said beside them.
+/// Consecutive writes. The stamp that precedes the first is sent separately.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "Heard")]
 pub struct Writes {
@@ -25,7 +24,7 @@ pub struct Writes {
     apart: Vec<Write>,
 }
 
-/// What somebody says are writes.
+/// A deserialized [`Writes`] that has not been validated yet.
 #[derive(Deserialize)]
 struct Heard {
     text: Bytes,
@@ -33,50 +32,50 @@ struct Heard {
     apart: Vec<Write>,
 }
 
-/// What one write made of its keys, wherever that lies.
+/// A borrowed write, in any of its representations.
 #[derive(Clone, Copy, Debug)]
 pub enum WriteRef<'a> {
-    /// One change, which is all that most make.
+    /// A single change, which is the usual case.
     One(ChangeRef<'a>),
-    /// Several, one behind the other as bytes.
+    /// Several encoded changes.
     Packed(&'a [u8]),
-    /// As it was made.
+    /// A write that is not encoded.
     Apart(&'a Write),
 }
 
 impl Writes {
-    /// Such as [`put_write`] wrote them, with those that lie apart.
+    /// Combines a buffer that [`put_write`] has filled with its out-of-line writes.
     pub fn new(text: Bytes, apart: Vec<Write>) -> Self {
         Self { text, apart }
     }
 
-    /// From the bytes of writes of which none lies apart, if that is what they are.
+    /// Validates a buffer that has no out-of-line writes. None if it is malformed.
     pub fn read(text: Bytes) -> Option<Self> {
         Self::try_from(Heard { text, apart: Vec::new() }).ok()
     }
 
-    /// Their bytes, if none lies apart.
+    /// The encoded buffer, if there are no out-of-line writes.
     pub fn text_alone(&self) -> Option<&Bytes> {
         self.apart.is_empty().then_some(&self.text)
     }
 
-    /// Whether there is none.
+    /// Whether there are no writes.
     pub fn is_empty(&self) -> bool {
         self.text.is_empty()
     }
 
-    /// How many go with a recipe.
+    /// How many of the writes have a [`Recipe`].
     pub fn recipes(&self) -> usize {
         self.apart.iter().filter(|write| write.recipe.is_some()).count()
     }
 
-    /// Their approximate size in bytes.
+    /// The approximate size in bytes.
     pub fn bytes(&self) -> usize {
         let apart = self.apart.iter().flat_map(|write| &write.changes);
         self.text.len() + apart.map(|change| most_bytes(change.into())).sum::<usize>()
     }
 
-    /// Each with its stamp, the first of them behind this one.
+    /// Iterates over the writes with their stamps, given the stamp that precedes the first.
     pub fn behind(&self, previous: Stamp) -> impl Iterator<Item = (Stamp, WriteRef<'_>)> {
         let mut row = Row { reader: Reader::new(&self.text), apart: self.apart.iter(), last: previous };
         std::iter::from_fn(move || (!row.is_over()).then(|| row.next().expect("they were looked through")))
@@ -98,7 +97,7 @@ impl TryFrom<Heard> for Writes {
     }
 }
 
-/// Goes through writes.
+/// Decodes writes one by one, and computes their stamps.
 struct Row<'a> {
     reader: Reader<&'a [u8]>,
     apart: Iter<'a, Write>,
@@ -129,7 +128,7 @@ impl<'a> Row<'a> {
 }
 
 impl<'a> WriteRef<'a> {
-    /// What it made, in order.
+    /// The write's changes, in order.
     pub fn changes(self) -> impl Iterator<Item = ChangeRef<'a>> + Clone {
         let (one, packed, apart): (_, &[u8], &[Change]) = match self {
             Self::One(change) => (Some(change), &[], &[]),
@@ -141,12 +140,12 @@ impl<'a> WriteRef<'a> {
         one.into_iter().chain(packed).chain(apart.iter().map(ChangeRef::from))
     }
 
-    /// How to make the same anew, where that is known.
+    /// The command that reproduces the write, if it has one.
     pub fn recipe(self) -> Option<&'a Recipe> {
         if let Self::Apart(write) = self { write.recipe.as_ref() } else { None }
     }
 
-    /// The same, to keep.
+    /// An owned copy.
     pub fn to_write(self) -> Write {
         if let Self::Apart(write) = self {
             return write.clone();
@@ -154,7 +153,7 @@ impl<'a> WriteRef<'a> {
         Write { changes: self.changes().map(ChangeRef::to_change).collect(), recipe: None }
     }
 
-    /// Whether it lies apart from others.
+    /// Whether the write is stored out of line, because it has a large change, a [`Recipe`], or no changes.
     pub fn is_apart(self) -> bool {
         let is_large = |change: ChangeRef<'_>| change.data_bytes() >= LARGE;
         match self {
@@ -178,7 +177,7 @@ impl<'a> WriteRef<'a> {
     }
 }
 
-/// Appends a write to others. `epochs`: by how much its epoch is higher than that of the one before.
+/// Appends the encoding of a write. `epochs` is the increase of its epoch over the previous write's.
 pub fn put_write(text: &mut impl BufMut, epochs: u64, write: WriteRef<'_>) {
     put_number(text, epochs);
     match write {
@@ -194,7 +193,7 @@ pub fn put_write(text: &mut impl BufMut, epochs: u64, write: WriteRef<'_>) {
     }
 }
 
-/// The changes among what [`put_write`] appended for one write that does not lie apart.
+/// The encoded changes of one inline write that [`put_write`] has encoded.
 #[inline]
 pub fn changes_of(write: &[u8]) -> &[u8] {
     let mut reader = Reader::new(write);
@@ -210,7 +209,7 @@ mod tests {
     use super::*;
     use crate::chain::Value;
 
-    /// As another node hears them.
+    /// Serializes and deserializes the writes, as if sent to another node.
     fn heard(writes: &Writes) -> Result<Writes, serde_json::Error> {
         serde_json::from_slice(&serde_json::to_vec(writes)?)
     }

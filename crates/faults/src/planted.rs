@@ -1,27 +1,27 @@
-//! Bugs that can be planted, one at a time, to see that the simulator finds them: a check is worth what it finds.
+//! Bugs that can be planted, one at a time, to check that the simulator detects them.
 //!
-//! Each takes one guard out where its branch stands, as a slip of ours would. Without the feature `planted`, which no build has
-//! that anybody runs, [`is`] is the constant `false` and each such branch is gone (in tests it asks the thread). With it `keyval sim run --plant NAME`
-//! switches one on for the whole process, and `make teeth` plays them all; docs/proof.md has the table of what found which.
+//! Each bug disables one guard, at the place in the code that implements it. Production builds lack the feature `planted`, so [`is`] is the
+//! constant `false` and these branches are compiled out. Tests plant a bug per thread. With the feature, `keyval sim run --plant NAME`
+//! enables one bug for the whole process, and `make teeth` runs them all. docs/proof.md lists which check detects which bug.
 
 macro_rules! bugs {
     ($($bug:ident $name:literal $wrong:literal,)*) => {
-        /// A bug that can be planted. What it does wrong stands at each.
+        /// A bug that can be planted.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Bug {
             $(#[doc = $wrong] $bug,)*
         }
 
         impl Bug {
-            /// All of them, in the order of the table in docs/proof.md.
+            /// All bugs, in the order of the table in docs/proof.md.
             pub const ALL: &[Self] = &[$(Self::$bug),*];
 
-            /// By this name it is planted.
+            /// The bug's name for `--plant`.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$bug => $name,)* }
             }
 
-            /// What it does wrong, and which guard it takes out.
+            /// Describes the faulty behaviour, and the guard that the bug disables.
             pub const fn wrong(self) -> &'static str {
                 match self { $(Self::$bug => $wrong,)* }
             }

@@ -1,26 +1,26 @@
-//! Fault sites: places in the machines where something lawful and rare can be made to happen often.
+//! Fault sites: places in the state machines where the simulator makes rare but legal events frequent, like FoundationDB's "buggify".
 //!
-//! A full queue, a beacon that is not sent, a streaming where a repair would do: the rules allow each at any time, and by chance
-//! each is so rare that a run of ten minutes seldom meets two of them at once. In a random world a site is switched on
-//! for one life of a node with a chance of one in four, and then fires with a chance of one in four, by that life's own luck
-//! (the habit is FoundationDB's, "buggify"). Everywhere else all sites are off: [`fires`] is then one look at a word of this
-//! thread, and sites stand only where that costs nothing.
+//! Examples are a full queue, a skipped heartbeat, or a full copy where the backlog would do. The protocol allows each at any time, but a
+//! ten-minute run would seldom meet two at once by chance. In a random simulation run, each site is enabled for an incarnation with
+//! probability 1/4, and then fires with probability 1/4, using that incarnation's own generator.
+//!
+//! Outside the simulator all sites are off, and [`fires`] only reads a thread-local. Sites are placed where that cost is negligible.
 
 use std::cell::Cell;
 
 macro_rules! sites {
     ($($site:ident $name:literal $what:literal,)*) => {
-        /// A fault site. What happens when it fires stands at each.
+        /// A fault site. Each variant describes what happens when it fires.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Site {
             $(#[doc = $what] $site,)*
         }
 
         impl Site {
-            /// All of them.
+            /// All sites.
             pub const ALL: &[Self] = &[$(Self::$site),*];
 
-            /// As it is counted.
+            /// The site's name in the simulator's counters.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$site => $name,)* }
             }
@@ -46,7 +46,7 @@ sites! {
 /// How many sites there are.
 const COUNT: usize = Site::ALL.len();
 
-/// The luck of one life of a node: which sites are on, and how often each has fired.
+/// The fault state of one incarnation: which sites are enabled, the random generator, and how often each site has fired.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Luck {
     on: u32,
@@ -55,14 +55,14 @@ pub struct Luck {
 }
 
 impl Luck {
-    /// That of a life, by its seed.
+    /// Chooses the enabled sites from a seed.
     pub fn of(seed: u64) -> Self {
         let mut luck = Self { state: seed, ..Self::default() };
         luck.on = (0..COUNT).filter(|_| luck.one_in_four()).fold(0, |on, site| on | 1 << site);
         luck
     }
 
-    /// Switches all sites off; what has fired stays counted.
+    /// Disables all sites, and keeps the counts.
     pub fn calm(&mut self) {
         self.on = 0;
     }
@@ -72,7 +72,7 @@ impl Luck {
         Site::ALL.iter().copied().zip(self.fired)
     }
 
-    /// SplitMix64 (Steele, Lea and Flood, 2014): short, and good enough to toss coins.
+    /// Returns true with probability 1/4. The generator is SplitMix64 (Steele, Lea and Flood, 2014), which is short and good enough here.
     fn one_in_four(&mut self) -> bool {
         self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = (self.state ^ self.state >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -86,7 +86,7 @@ thread_local! {
     static LUCK: Cell<Luck> = const { Cell::new(Luck { on: 0, state: 0, fired: [0; COUNT] }) };
 }
 
-/// Whether what this site stands for happens now.
+/// Whether the site's fault should happen now.
 pub fn fires(site: Site) -> bool {
     let on = ON.get() & 1 << site as u32 != 0;
     on && toss(site)
@@ -101,9 +101,9 @@ fn toss(site: Site) -> bool {
     fires
 }
 
-/// Lets machines run with the luck of their life.
+/// Calls `run` with an incarnation's fault sites enabled on this thread.
 pub fn with<T>(luck: &mut Luck, run: impl FnOnce() -> T) -> T {
-    /// Ends it however the run ends.
+    /// Disables all sites when dropped, even if `run` panics.
     struct Off;
     impl Drop for Off {
         fn drop(&mut self) {

@@ -1,32 +1,31 @@
-//! What gives way when memory is full.
+//! The eviction policies.
 
 use serde::{Deserialize, Serialize};
 
-/// Which keys heads delete when a holder of their ranges has no room (`memory.policy`). The names are those that clients of Redis
-/// know.
+/// Which keys a head evicts when a replica of its range is out of memory (`memory.policy`). The policies have the names that Redis uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Eviction {
-    /// None: what may need more memory is refused.
+    /// `noeviction`: evicts nothing, and refuses commands that may need more memory.
     #[default]
     No,
-    /// What was not used for longest.
+    /// `allkeys-lru`: the least recently used keys.
     Idlest,
-    /// What is used least often.
+    /// `allkeys-lfu`: the least frequently used keys.
     Rarest,
-    /// Any.
+    /// `allkeys-random`: random keys.
     Random,
-    /// Of keys that have an end, what ends first.
+    /// `volatile-ttl`: the keys that expire soonest.
     EndingFirst,
-    /// Of keys that have an end, what was not used for longest.
+    /// `volatile-lru`: the least recently used keys that have an expiry.
     EndingIdlest,
-    /// Of keys that have an end, what is used least often.
+    /// `volatile-lfu`: the least frequently used keys that have an expiry.
     EndingRarest,
-    /// Of keys that have an end, any.
+    /// `volatile-random`: random keys that have an expiry.
     EndingRandom,
 }
 
 impl Eviction {
-    /// Each, with its name.
+    /// Every policy, with its name.
     pub const ALL: [(&str, Self); 8] = [
         ("noeviction", Self::No),
         ("allkeys-lru", Self::Idlest),
@@ -38,17 +37,17 @@ impl Eviction {
         ("volatile-random", Self::EndingRandom),
     ];
 
-    /// The name by which it is set and told.
+    /// The policy's name in settings and replies.
     pub fn name(self) -> &'static str {
         Self::ALL.into_iter().find(|(_, policy)| *policy == self).map_or("noeviction", |(name, _)| name)
     }
 
-    /// Whether anything gives way.
+    /// Whether the policy evicts any keys.
     pub fn evicts(self) -> bool {
         self != Self::No
     }
 
-    /// Whether keys without an end stay.
+    /// Whether the policy evicts only keys that have an expiry.
     pub fn spares_lasting(self) -> bool {
         matches!(self, Self::EndingFirst | Self::EndingIdlest | Self::EndingRarest | Self::EndingRandom)
     }

@@ -1,14 +1,14 @@
 //! Glob patterns, as `SCAN` and ACL rules take them: `*`, `?`, `[a-c]`, `[^x]`, and `\` to escape a character.
 
-/// Whether a short text is of the pattern. Takes at most pattern times text steps, whatever the pattern.
+/// Whether `text` matches the pattern. Takes at most `pattern.len() * text.len()` steps, so it is meant for short texts.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     matches_within(pattern, text, usize::MAX).is_some_and(|(is, _)| is)
 }
 
-/// The same of any text, with how many steps it took: one for each byte of the pattern that is looked at. None: that takes more than `most`.
+/// Like [`matches()`], but returns `None` after `max_steps`. Also returns the steps taken: one for each pattern byte examined.
 pub fn matches_within(pattern: &[u8], text: &[u8], most: usize) -> Option<(bool, usize)> {
     let (mut at, mut read, mut steps) = (0, 0, 0);
-    // Where to go on when what follows the last star does not fit: there in the pattern, one byte further in the text.
+    // The pattern and text positions after the last `*`. On a mismatch, matching resumes there, one byte further in the text.
     let mut retry: Option<(usize, usize)> = None;
     while steps <= most {
         if pattern.get(at) == Some(&b'*') {
@@ -42,7 +42,7 @@ pub fn matches_within(pattern: &[u8], text: &[u8], most: usize) -> Option<(bool,
     None
 }
 
-/// Whether one byte is of the part of the pattern that begins at `at`, and where the next part begins.
+/// Whether `byte` matches the pattern element that starts at `at`, and where the next element starts.
 fn one(pattern: &[u8], at: usize, byte: u8) -> (bool, usize) {
     match pattern[at] {
         b'?' => (true, at + 1),

@@ -1,17 +1,17 @@
-//! Names of things and counters of changes.
+//! Identifiers and counters.
 
 use std::fmt;
 
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A node: one process of the mesh and its data directory. Made once, at random, never zero, kept for life.
+/// Identifies a node and its data directory. It is random, never zero, and does not change across restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
-/// A mesh: made once, at random, when it was founded. Nodes of two meshes never speak to each other.
+/// Identifies a mesh. It is chosen at random when the mesh is founded. Nodes of different meshes refuse each other's connections.
 ///
-/// Encoded as sixteen bytes, since CBOR has no numbers above 64 bits; in text as it is shown, in hexadecimal.
+/// Binary formats encode it as sixteen bytes, because CBOR has no integers above 64 bits. Text formats use hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MeshId(pub u128);
 
@@ -24,7 +24,7 @@ macro_rules! counter {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The one after this one.
+            /// The next value.
             #[must_use]
             pub fn next(self) -> Self {
                 Self(self.0 + 1)
@@ -40,36 +40,36 @@ macro_rules! counter {
 }
 
 counter!(
-    /// One life of a node, from start to end of its process. A later life has a higher number.
+    /// Identifies one run of a node's process. Each restart gets a higher number.
     Incarnation
 );
 counter!(
-    /// The reign of one commander: at most one rules in a term.
+    /// A Raft term. It has at most one commander.
     Term
 );
 counter!(
-    /// How often the dictionary has changed.
+    /// The version of the dictionary, which rises with each change.
     Version
 );
 counter!(
-    /// How often the chain of one range has changed. Fences all its data.
+    /// The version of one range's chain, which rises with each change. It fences all replication traffic of the range.
     Epoch
 );
 counter!(
-    /// How often a range was begun anew because all who held it were gone.
+    /// Rises each time a range is reinitialized because all its replicas were lost.
     Generation
 );
 counter!(
-    /// The place of a write in its range.
+    /// The sequence number of a write within its range.
     Sequence
 );
 
-/// Which write: the epoch of the head that gave it, and its place. No two writes of a range have the same.
+/// Identifies a write. No two writes of a range have the same stamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp {
-    /// Epoch of the head that numbered the write.
+    /// The epoch of the head that ordered the write.
     pub epoch: Epoch,
-    /// The number it gave.
+    /// The sequence number that the head assigned.
     pub sequence: Sequence,
 }
 

@@ -1,20 +1,20 @@
-//! Memory that is needed in a moment is asked for now (prefetching).
+//! Prefetches memory into the CPU cache.
 //!
-//! A read that waits for memory holds up all behind it; a hint does not, so many are on their way at the same time. No hint changes what
-//! a program does, whatever it points at.
+//! A cache miss stalls the instructions after it, but a prefetch does not, so many can be in flight at once. A prefetch never changes a
+//! program's behaviour, whatever address it is given.
 
 use std::collections::VecDeque;
 
-/// So many bytes come at once.
+/// The size of a cache line, in bytes.
 const LINE: usize = 64;
 
-/// Brings near all of this.
+/// Prefetches a whole value.
 #[inline(always)]
 pub fn all<T: ?Sized>(it: &T) {
     front(it, size_of_val(it));
 }
 
-/// Brings near its first bytes, so many.
+/// Prefetches the first `bytes` bytes of a value.
 #[inline(always)]
 pub fn front<T: ?Sized>(it: &T, bytes: usize) {
     let start = std::ptr::from_ref(it).cast::<u8>();
@@ -24,19 +24,19 @@ pub fn front<T: ?Sized>(it: &T, bytes: usize) {
     hint(start.wrapping_add(bytes.saturating_sub(1)));
 }
 
-/// Brings near where something small will lie that is appended to these bytes.
+/// Prefetches the memory just after a slice, where a small append will go.
 #[inline(always)]
 pub fn behind(text: &[u8]) {
     front(&text[text.len()..], LINE + LINE / 2);
 }
 
-/// Brings near the first of a queue; of an empty one that was [rewound](rewind), where that will lie.
+/// Prefetches the front of a queue. For an empty queue that was [rewound](rewind), that is where the next element will go.
 #[inline(always)]
 pub fn first<T>(queue: &VecDeque<T>) {
     front(queue.as_slices().0, size_of::<T>());
 }
 
-/// A queue that is empty begins at the front of its memory again, rather than wander through all of it.
+/// Resets an empty queue to the start of its buffer, so that it reuses the same cache lines instead of cycling through all of them.
 #[inline]
 pub fn rewind<T>(queue: &mut VecDeque<T>) {
     if queue.is_empty() {

@@ -1,32 +1,32 @@
-//! Slots, the clients' unit, and ranges of them, the mesh's unit.
+//! Hash slots, as cluster clients see them, and the ranges of slots that the mesh manages.
 
 use std::fmt;
 
 use crc::{CRC_16_XMODEM, Crc, Table};
 use serde::{Deserialize, Serialize};
 
-/// How many slots there are: the number that Redis Cluster's clients know.
+/// The number of hash slots, as in Redis Cluster.
 pub const SLOTS: u16 = 16_384;
 
-/// With a table for sixteen bytes at a time: it is asked for every key.
+/// Uses the faster table that handles sixteen bytes at a time, because every key is hashed.
 static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
 
 /// CRC16 of a key, or of the tag in it, modulo [`SLOTS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Slot(pub u16);
 
-/// A run of neighbouring slots: the unit of ownership, placement, replication and movement.
+/// Identifies a range of adjacent slots: the unit of ownership, placement, replication and movement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RangeId(pub u16);
 
 impl Slot {
-    /// The slot of a key. Where the key has a `{tag}` that is not empty, the tag alone counts (Redis Cluster
-    /// specification, "Hash tags"), so that keys can be kept together.
+    /// The slot of a key. If the key has a non-empty `{tag}`, only the tag is hashed, so that related keys can be kept together
+    /// (Redis Cluster specification, "Hash tags").
     pub fn of_key(key: &[u8]) -> Self {
         Self(CRC16.checksum(tag(key)) % SLOTS)
     }
 
-    /// The range this slot lies in, in a mesh of `ranges` ranges (a power of two).
+    /// The range that contains this slot, in a mesh of `ranges` ranges (a power of two).
     pub fn range(self, ranges: usize) -> RangeId {
         RangeId((self.0 as usize * ranges / SLOTS as usize) as u16)
     }
@@ -38,7 +38,7 @@ impl RangeId {
         Slot::of_key(key).range(ranges)
     }
 
-    /// Which of so many workers of a node has this range; there is at least one.
+    /// The index of the worker that owns this range on a node. `workers` must not be zero.
     #[inline]
     pub fn worker(self, workers: usize) -> usize {
         usize::from(self.0) % workers

@@ -1,22 +1,22 @@
-//! Spans of time as whole nanoseconds, for `#[serde(with = "span")]`: serde's own form of a `Duration` names its fields, and the
-//! packed form of CBOR has no names.
+//! Serializes a `Duration` as whole nanoseconds, for `#[serde(with = "span")]`. Serde's own form has named fields, and packed CBOR has no
+//! field names.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serializer};
 
-/// The span as a number of nanoseconds; 584 years at most.
+/// Serializes a duration as nanoseconds, saturating at 584 years.
 ///
 /// # Errors
-/// Those of the serializer.
+/// If the serializer fails.
 pub fn serialize<S: Serializer>(span: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_u64(u64::try_from(span.as_nanos()).unwrap_or(u64::MAX))
 }
 
-/// The span of a number of nanoseconds.
+/// Deserializes a duration from nanoseconds.
 ///
 /// # Errors
-/// When there is no number.
+/// If the input is not an unsigned integer.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
     u64::deserialize(deserializer).map(Duration::from_nanos)
 }

@@ -1,4 +1,4 @@
-//! Time as machines are told it.
+//! The time that is passed to state machines, and the timeouts derived from the failure timeout.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -8,27 +8,27 @@ use serde::{Deserialize, Serialize};
 
 use keyval_faults::planted::{self, Bug};
 
-/// An instant of one node's monotonic clock that goes on while the machine sleeps (CLOCK_BOOTTIME), in nanoseconds.
-/// Instants of two nodes are never compared.
+/// An instant on one node's monotonic clock, in nanoseconds. The clock keeps running during suspend (`CLOCK_BOOTTIME`). Instants of
+/// different nodes are never compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Instant(pub u64);
 
-/// What a machine is told of the time, at each step.
+/// The current time, as passed to each step of a state machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// For leases, deadlines and all that must not jump.
+    /// The monotonic clock, for leases and deadlines.
     pub instant: Instant,
-    /// Milliseconds since 1970, for expiry times of keys alone. May jump.
+    /// The wall clock, in milliseconds since the Unix epoch, for key expiry and timestamps. It may jump.
     pub wall_ms: u64,
 }
 
-/// The times that follow from one `failure_timeout` T. The same on all nodes of a mesh: leases depend on it.
+/// The timeouts derived from the failure timeout T. They must be the same on all nodes of a mesh, because leases depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timing {
     /// T: how long a node may be silent before it is suspected.
     #[serde(with = "super::span")]
     pub failure_timeout: Duration,
-    /// By how much two clocks may run apart, in parts per million.
+    /// The maximum clock drift that leases allow for, in parts per million.
     pub drift_ppm: u32,
 }
 
@@ -39,32 +39,32 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// T/5: between two beacons, and how long a probe may take.
+    /// T/5: the interval between heartbeats, and the timeout of a probe.
     pub fn beat(&self) -> Duration {
         self.failure_timeout / 5
     }
 
-    /// T: how long a lease between members of a chain lasts.
+    /// T: the upper bound on a lease between members of a chain.
     pub fn lease(&self) -> Duration {
         self.failure_timeout
     }
 
-    /// 4 T: how long the commander's lease to a head without Serving peers lasts, so that an election does not stop it.
+    /// 4 T: the length of the commander's lease to a head without Serving peers. It is long enough to outlast an election.
     pub fn sole_lease(&self) -> Duration {
         self.failure_timeout * 4
     }
 
-    /// 10 T: after so long a silence a voter's seat goes to a learner.
+    /// 10 T: how long a voter may be silent before a learner replaces it.
     pub fn seat_timeout(&self) -> Duration {
         self.failure_timeout * 10
     }
 
-    /// A span as its holder must count it: shorter, in case this clock runs slowly.
+    /// A lease's duration as its holder must count it: shorter, in case the holder's clock runs slow.
     pub fn holder(&self, span: Duration) -> Duration {
         span - self.margin(span)
     }
 
-    /// A span as its giver must count it: longer, in case this clock runs fast.
+    /// A lease's duration as its grantor must count it: longer, in case the grantor's clock runs fast.
     pub fn giver(&self, span: Duration) -> Duration {
         span + self.margin(span)
     }
@@ -78,12 +78,12 @@ impl Timing {
 }
 
 impl Instant {
-    /// The time from `earlier` to here, or zero if it is later.
+    /// The time elapsed since `earlier`, or zero if `earlier` is in fact later.
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// Whole seconds since this clock began: by these the uses of keys are told apart.
+    /// Whole seconds since the clock started. The last access to a key is recorded at this resolution.
     #[inline]
     pub fn seconds(self) -> u32 {
         (self.0 / 1_000_000_000) as u32

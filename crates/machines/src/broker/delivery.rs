@@ -115,7 +115,7 @@ impl Broker {
         }
     }
 
-    /// A spared client goes on tracking the key, because it may have read the key again behind its write.
+    /// A `NOLOOP` client keeps tracking a key that it wrote, because it may have read the key again after its write.
     fn invalidate_read(&mut self, key: &Bytes, spared: Option<u64>, effects: &mut Vec<Effect>) {
         for client in self.read_keys.remove(key) {
             if Some(client) == spared {

@@ -38,7 +38,7 @@ const SUBSCRIPTION_BYTES: usize = 256;
 /// The limit on the distinct patterns, and on the distinct prefixes, that a node knows. Each is tried for every announcement.
 const MAX_PATTERNS: usize = 10_000;
 
-/// What a client receives without asking.
+/// An out-of-band message to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Push {
     /// A message, with the pattern that matched it if there is one.
@@ -49,20 +49,20 @@ pub enum Push {
         topic: Topic,
         /// False for unsubscribing.
         is_added: bool,
-        /// None if the client left all of no subscriptions.
+        /// None if the client unsubscribed from everything while it had no subscriptions.
         name: Option<Bytes>,
         /// The client's subscriptions afterwards. Shard channels are counted apart.
         count: usize,
     },
     /// These keys have changed. None stands for all keys.
     Invalidate(Option<Vec<Bytes>>),
-    /// The same, passed on by a client that tracks with `REDIRECT`.
+    /// Invalidated keys that are passed on from a client that tracks with `REDIRECT`.
     Redirected(Option<Vec<Bytes>>),
     /// A line of `MONITOR`, or the `OK` before the first.
     Monitor(Bytes),
 }
 
-/// What the broker asks for.
+/// The effects of the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Queues a push for the client with this id.
@@ -97,7 +97,7 @@ pub struct Stats {
     pub tracked_items: usize,
 }
 
-/// Who listens to one name. Never nobody.
+/// The listeners of one name. There is always at least one.
 #[derive(Debug, Default)]
 struct Listeners {
     clients: BTreeSet<u64>,
@@ -119,7 +119,7 @@ type Names = [BTreeSet<Bytes>; Topic::ALL.len()];
 #[derive(Debug)]
 pub struct Broker {
     me: NodeId,
-    /// By topic.
+    /// The listeners of each name, indexed by topic.
     listeners: [BTreeMap<Bytes, Listeners>; Topic::ALL.len()],
     clients: BTreeMap<u64, Names>,
     /// What counts toward [`MAX_TOTAL_BYTES`].

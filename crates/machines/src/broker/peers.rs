@@ -22,7 +22,7 @@ pub struct Mesh {
 }
 
 impl Mesh {
-    /// The state by a dictionary.
+    /// Derives the state from a dictionary.
     pub fn of(dictionary: &Dictionary) -> Self {
         let up = dictionary.roster.iter().filter(|(_, member)| member.standing != Standing::Suspect);
         Self {
@@ -51,7 +51,7 @@ pub(super) struct Peers {
     links: BTreeMap<NodeId, Link>,
     /// The peers whose interests are known, and as of when.
     known: BTreeMap<NodeId, (Incarnation, u64)>,
-    /// The other peers that are up, and since when they are missed.
+    /// The peers that are up but whose interests are unknown, and since when.
     unknown: BTreeMap<NodeId, Instant>,
 }
 
@@ -92,7 +92,7 @@ impl Broker {
         self.flush_caches(effects);
     }
 
-    /// That connection has broken.
+    /// This node's data connection to a peer has broken.
     pub fn link_down(&mut self, peer: NodeId, effects: &mut Vec<Effect>) {
         if self.peers.links.remove(&peer).is_some() {
             self.flush_caches(effects);

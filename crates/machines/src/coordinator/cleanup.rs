@@ -16,7 +16,7 @@ use super::links::{Links, Purpose};
 /// Decisions are collected for this long, so that one write deletes many.
 const FORGET_DELAY: Duration = Duration::from_millis(100);
 
-/// What a reply belongs to.
+/// The cleanup request that a reply belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Task {
     /// The `Apply` of a committed attempt.

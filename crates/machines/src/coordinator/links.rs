@@ -58,7 +58,7 @@ pub(super) struct Links {
     pub now: Now,
     pub dictionary: Option<Arc<Dictionary>>,
     pub stacks: Stacks,
-    /// For the coordinator's owner.
+    /// The effects to return from the current step.
     pub effects: Vec<Effect>,
     /// A transaction has been queued in this step.
     pub has_news: bool,
@@ -162,7 +162,7 @@ impl Links {
         self.unsubmitted.pop_front()
     }
 
-    /// What the request at a place of a submission was for, and its range.
+    /// The purpose and the range of the request at an index of a submission.
     pub fn take_answer(&mut self, ticket: u64, place: u32) -> Option<(Purpose, RangeId)> {
         let submission = self.submissions.get_mut(&ticket)?;
         let found = (submission.purpose, *submission.ranges.get(place as usize)?);

@@ -38,15 +38,15 @@ use crate::door::{self, Door, Effect, Input};
 /// How many transactions run at a time. Each has a stack, and the others queue.
 const MAX_RUNNING: usize = 1024;
 
-/// The same for transactions with scripts, each of which also has a Lua interpreter.
+/// How many transactions with scripts run at a time. Each also has a Lua interpreter.
 const MAX_RUNNING_SCRIPTS: usize = 32;
 
-/// How a coordinator is set up.
+/// The coordinator's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// That of its router.
+    /// The configuration of the coordinator's router.
     pub router: door::Config,
-    /// Its worker, counted from 0.
+    /// The index of the coordinator's worker.
     pub worker: usize,
     /// Limits the time of scripts. Without one, only their steps are limited.
     pub clock: Option<Clock>,
@@ -54,7 +54,7 @@ pub struct Config {
     pub confinement: Arc<Confinement>,
 }
 
-/// The machine. Each worker has one.
+/// The coordinator. Each worker has one.
 #[derive(Debug)]
 pub struct Coordinator {
     router: Door,
@@ -132,12 +132,12 @@ impl Coordinator {
         }
     }
 
-    /// The router inside.
+    /// The wrapped router.
     pub fn router(&self) -> &Door {
         &self.router
     }
 
-    /// Takes what concerns the coordinator from an input of the router.
+    /// Updates the coordinator's own state from an input that is meant for the router.
     fn observe(&mut self, input: &Input) {
         match input {
             Input::Adopt(adoption) => self.links.dictionary = Some(adoption.published.dictionary.clone()),

@@ -26,15 +26,15 @@ pub(super) struct Pipeline {
     session: u64,
     /// `passes_on` and `reads_here` of the submission.
     routing: (bool, bool),
-    /// Not started yet, each with its position.
+    /// The commands that have not started yet, each with its position.
     queued: VecDeque<(u32, Request)>,
     /// How many commands are under way.
     running: usize,
     /// The scripts of the running segment.
     scripts: BTreeMap<u32, Request>,
-    /// Those that have escaped.
+    /// The scripts that have turned out to need other ranges, and must rerun as transactions.
     escaped: BTreeMap<u32, Request>,
-    /// The last position of the segment that each range has answered otherwise.
+    /// For each range, the last position in the segment that was answered without such an escape.
     answered: BTreeMap<RangeId, u32>,
 }
 
@@ -144,7 +144,7 @@ impl Coordinator {
     }
 }
 
-/// For a script that escapes for the first time, when a later command for its range has already run.
+/// The error for a script that first turns out to need other ranges after a later command for its range has already run.
 fn overtaken() -> Reply {
     Reply::error(
         "TRYAGAIN the script used a key that it did not declare, and a later command of this pipeline ran first; nothing was applied",

@@ -24,7 +24,7 @@ const MAX_IDLE_STACKS: usize = 32;
 pub(super) enum Suspension {
     /// The results of these steps, range by range.
     Steps(Vec<(RangeId, Vec<Step>)>),
-    /// Only its next turn.
+    /// Nothing: the program has yielded, and only needs to be resumed.
     Pause,
 }
 

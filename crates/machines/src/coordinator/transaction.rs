@@ -38,20 +38,20 @@ const PATIENCE_PARKS: u32 = 4;
 /// The pause before another attempt, unless the last one only lost a lock.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The pause of a script that has used up a slice.
+/// How long a script yields after it has used up its time slice.
 const SCRIPT_PAUSE: Duration = Duration::from_micros(100);
 
 /// The most that one round counts toward the time limit.
 const MAX_CHARGE_PER_ROUND: Duration = Duration::from_millis(500);
 
-/// For how many restarts a script's slice that took too long is put down to the machine's load.
+/// For this many restarts, a script's overlong time slice is blamed on the host's load rather than on the script.
 const SLOW_SLICE_RESTARTS: u32 = 3;
 
 /// T14: how long after `Commit` a missing decision proves an abort. A head keeps one longer, whatever the drift of the clocks.
 const DOUBT_WINDOW: Duration = Duration::from_secs(30);
 const _: () = assert!(DOUBT_WINDOW.as_secs() * 3 / 2 <= DECISION_LIFETIME.as_secs());
 
-/// Which request of an attempt a reply belongs to.
+/// Identifies the request of an attempt that a reply belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Round {
     Run,
@@ -62,7 +62,7 @@ pub(super) enum Round {
     Status,
 }
 
-/// The end of a transaction.
+/// The result of a finished transaction.
 #[derive(Debug)]
 pub(super) struct Outcome {
     pub reply: Reply,
@@ -209,7 +209,7 @@ impl Transaction {
         }
     }
 
-    /// Waits for as long as a command is held, and then fails with `error`.
+    /// Waits for up to `client.park`, and then fails with `error`.
     fn stall(&mut self, error: Reply, links: &mut Links) {
         let now = links.now.instant;
         if now >= *self.stalled_since.get_or_insert(now) + links.park() {
@@ -281,7 +281,7 @@ impl Transaction {
         }
     }
 
-    /// Goes on if that was the last reply of a round.
+    /// Advances the transaction if the current round has all its replies.
     fn count_reply(&mut self, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
         attempt.outstanding -= 1;

@@ -1,7 +1,7 @@
 //! Blocking commands whose keys lie in several ranges.
 //!
 //! The session sends the coordinator the requests that it would send a head. An attempt is a transaction. If that finds nothing to take,
-//! the waiter joins the lines of all its ranges, and the first of them that wakes it starts the next attempt. A head checks the waiter's
+//! the waiter joins the wait queues of all its ranges, and the first to wake it starts the next attempt. A head checks the waiter's
 //! keys when it joins, so a write between the attempt and the join is not missed.
 
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ pub(super) struct Wait {
     request: Option<Request>,
     /// Empty until the waiter first joins.
     parts: Vec<Part>,
-    /// The session has been told that it is in line, so it will send `LEAVE`.
+    /// The session has been told that it is queued, so it will send `LEAVE`.
     has_joined: bool,
     joining: Option<Joining>,
     /// The ranges that hold an `AWAIT`.
@@ -84,7 +84,7 @@ impl Coordinator {
         }
     }
 
-    /// Answers an attempt that has not joined. The waiter keeps its places only if the session will try again and leave by itself.
+    /// Answers an attempt that has not joined. The waiter stays queued only if the session will try again and leave by itself.
     fn end_attempt(&mut self, waiter: WaiterId, origin: Origin, reply: Reply) {
         let is_transient =
             (has_code(&reply, "TRYAGAIN") || has_code(&reply, "CLUSTERDOWN")) && reply != errors::database_moved();

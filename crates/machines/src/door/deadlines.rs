@@ -51,7 +51,7 @@ impl Door {
     pub(super) fn may_stay_parked(&self, now: Instant, which: Which) -> bool {
         let request = self.request(which);
         let is_queued = match self.batches[&which.batch].commands[which.place as usize].why {
-            // Its receipt is not kept for longer.
+            // The receipt of a transaction that may have been applied is not kept long enough for a later resend.
             _ if self.uncertain_reply(which).is_some() => false,
             Why::Order => true,
             // Each retry of a large command would count as progress, and extend its own deadline.

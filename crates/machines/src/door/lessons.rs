@@ -1,6 +1,8 @@
-//! What clients of the cluster door have yet to learn. One that is told `MOVED` reads the map anew, and so learns of all other
-//! ranges that have gone as well: until it has, what it still sends here is passed on, as at the plain door, for that costs it one
-//! hop within the mesh and not another journey of its own. While many ranges move, one command in a hundred would be sent back, else.
+//! Avoids repeated `MOVED` replies on the cluster port while many ranges move.
+//!
+//! A client that gets `MOVED` reloads the slot map, and so learns of all other moved ranges too. Until it has had time to do that, its
+//! commands for ranges that just left this node are forwarded, as on the client port. That costs one hop within the mesh instead of a
+//! client round trip. Without it, about one command in a hundred is redirected during rebalancing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,25 +12,25 @@ use crate::dictionary::Dictionary;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Incarnation, Instant, NodeId, RangeId};
 
-/// How long a client that was told so has to read the map anew; clients do so a few times a second at most.
+/// How long a redirected client has to reload the slot map. Clients reload at most a few times a second.
 const LEARNS: Duration = Duration::from_millis(250);
 
-/// How long after its head has left commands for a range are passed on. Whoever sends some here after that has not looked.
+/// How long commands for a range are forwarded after its head has left this node. A client that sends one later has not reloaded its map.
 const LATELY: Duration = Duration::from_secs(1);
 
-/// Who was told, and which ranges are gone.
+/// The sessions that were recently redirected, and the ranges that recently left this node.
 #[derive(Debug, Default)]
 pub(super) struct Lessons {
-    /// Sessions that were told `MOVED` since then, and in the span before.
+    /// The sessions that got `MOVED` in the current window, which began at `since`. `previous` has those of the window before.
     told: BTreeSet<u64>,
     before: BTreeSet<u64>,
     since: Instant,
-    /// Ranges that this node headed lately, and when they went.
+    /// The ranges that this node recently stopped heading, and when.
     left: Vec<(RangeId, Instant)>,
 }
 
 impl Lessons {
-    /// Takes note of ranges that this life of this node heads no more.
+    /// Records the ranges that this incarnation heads in `known` but not in `dictionary`.
     pub fn follow(&mut self, now: Instant, known: &Dictionary, dictionary: &Dictionary, me: (NodeId, Incarnation)) {
         self.left.retain(|(_, at)| now.since(*at) < LATELY);
         let heads = |chain: &Arc<Chain>| chain.head().is_some_and(|head| (head.node, head.incarnation) == me);
@@ -37,14 +39,14 @@ impl Lessons {
         self.left.extend(gone.map(|(range, _)| (range, now)));
     }
 
-    /// Whether a session's command for a range that another node heads is passed on rather than sent back.
+    /// Whether to forward a session's command for a range that another node heads, rather than reply `MOVED`.
     pub fn spares(&self, now: Instant, session: u64, range: RangeId) -> bool {
         let is_told = (self.told.contains(&session) && now.since(self.since) < 2 * LEARNS)
             || (self.before.contains(&session) && now.since(self.since) < LEARNS);
         is_told && self.left.iter().any(|(gone, at)| *gone == range && now.since(*at) < LATELY)
     }
 
-    /// A session is told where a range has gone.
+    /// Records that a session was sent `MOVED`.
     pub fn tell(&mut self, now: Instant, session: u64) {
         let span = now.since(self.since);
         if span >= LEARNS {
@@ -71,7 +73,7 @@ mod tests {
         assert!(lessons.spares(at(1_249), 1, RangeId(7)));
         assert!(!lessons.spares(at(1_000), 2, RangeId(7)), "another one");
         assert!(!lessons.spares(at(1_000), 1, RangeId(8)), "a range that was never here");
-        // Others are told, and it is forgotten in time all the same.
+        // Redirects of other sessions do not extend the first session's grace period.
         lessons.tell(at(1_260), 2);
         assert!(lessons.spares(at(1_260), 1, RangeId(7)));
         assert!(!lessons.spares(at(1_520), 1, RangeId(7)));

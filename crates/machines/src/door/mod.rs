@@ -1,19 +1,19 @@
-//! The way of a client's command: to the node that heads its range, wherever that is, and back.
+//! Routes each client command to the head of its range, on this node or another, and returns the reply.
 //!
-//! A door never decides who heads a range; it goes by the dictionary, and while that is in motion it holds commands rather
-//! than refuse them: a client then sees latency, not errors. A command is *parked* (nothing of it has happened) or *sent*
-//! (its fate is the other side's to tell). From this follows the rule of G25: it is sent again only after the other side
-//! said that it was not applied, or when none of its bytes had left; a read may be sent again besides. When the holding time
-//! is over, a parked command is refused with a word that clients resend on; a sent write whose answer will not come is
-//! `UNCERTAIN`, which no client resends by itself. The exception is a transaction with an id (`resending`).
+//! The router follows the dictionary and never decides who heads a range. During a failover or a move it holds commands rather than
+//! refusing them, so clients see latency instead of errors. A command is either *parked* (certainly not applied) or *sent* (only the
+//! receiver knows its outcome).
 //!
-//! Commands of one session for one range (a *line*) keep their order: none is sent while an earlier one is parked, or flies in another
-//! message, for a store keeps the order of what it refuses only within one. One that comes back not applied after a later one was
-//! carried out all the same is refused rather than applied out of order.
+//! - A write is resent only if the receiver said that it was not applied, or if none of its bytes were sent (G25). A read may always be
+//!   resent, and so may a transaction with an id (`resending`).
+//! - A command that is still parked after `client.park` is refused with an error that clients retry. A sent write whose reply will never
+//!   come gets `UNCERTAIN`, which no client retries automatically.
+//! - The commands of one session for one range form a *queue*, and keep their order. None is sent while an earlier one is parked or in
+//!   flight in another message, because a store keeps the order of the commands that it refuses only within one message.
+//! - A command that comes back not applied after a later one of its queue was applied is refused, not applied out of order.
 //!
-//! `parking` holds and resumes, `outcomes` hears what became of what was sent, `deadlines` times out, `refusals` are the words,
-//! `lessons` knows whom the cluster door need not send back. Not here: which
-//! range a command belongs to (sessions), and whether a head may answer (`chain`).
+//! `parking` holds and resumes commands, `outcomes` handles replies and broken links, `deadlines` handles timeouts, `refusals` builds the
+//! errors, and `redirects` limits `MOVED` replies. Sessions decide which range a command belongs to, and `chain` whether a head may serve.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,77 +39,77 @@ mod resending;
 mod tests;
 mod traffic;
 
-/// How a door is set up.
+/// The router's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
     /// This node.
     pub me: NodeId,
-    /// Its life.
+    /// This node's incarnation.
     pub incarnation: Incarnation,
-    /// How long a command is held while its range changes hands (`client.park`).
+    /// How long a command is held while its range has no reachable head (`client.park`).
     pub park: Duration,
 }
 
-/// While so many commands are parked in one door, new ones that would have to be are refused at once.
+/// The most commands parked in one router. Beyond it, new commands that would be parked are refused at once.
 const PARKED: usize = 65_536;
-/// The same in bytes.
+/// The most bytes parked in one router.
 const PARKED_BYTES: usize = 64 << 20;
 /// The most commands of one `Carry`.
 const CARRY: usize = 512;
 /// The most bytes of one `Carry`; a larger command travels alone.
 const CARRY_BYTES: usize = 1 << 20;
 
-/// What a door machine can be told.
+/// The inputs of the router.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline has come.
+    /// The machine's deadline has passed.
     Timer,
-    /// This is agreed now (from the heartbeat machine).
+    /// New committed state, from the heartbeat machine.
     Adopt(Arc<Adoption>),
-    /// A session has commands. Answered by one `Effect::Answer` for each, in any order.
+    /// A batch of commands from a session. Each gets one `Effect::Answer`, in any order.
     Submit {
-        /// Names the batch; unique in this door.
+        /// Identifies the batch. Unique within this router.
         ticket: u64,
-        /// Names the session; unique in this door. Its commands for one range are applied in the order they came in.
+        /// Identifies the session within this router. Its commands for one range are applied in submission order.
         session: u64,
         /// The commands.
         requests: Vec<Request>,
-        /// Whether this door passes on what another node heads (plain) or says MOVED (cluster).
+        /// Whether to forward commands that another node heads (client port), or to reply `MOVED` (cluster port).
         passes_on: bool,
-        /// Whether this node may answer reads though another heads the range.
+        /// Whether this node may serve reads from its replica although another node heads the range.
         reads_here: bool,
     },
-    /// A local store says what became of commands.
+    /// The outcomes of commands that were sent to a local store.
     Outcomes {
-        /// Which batch: the name that `Effect::Local` gave it.
+        /// The ticket from `Effect::Local`.
         ticket: u64,
-        /// Place of the first.
+        /// The index in the batch of the first outcome's command.
         from: u32,
-        /// One a command.
+        /// One outcome per command, in order.
         outcomes: Vec<Outcome>,
     },
-    /// Another node says what became of commands.
+    /// The outcomes of commands that were forwarded to another node.
     Carried {
-        /// Which node.
+        /// The node that replied.
         peer: NodeId,
-        /// Which batch (`Effect::Carry`).
+        /// The id from `Effect::Carry`.
         id: u64,
-        /// Place of the first.
+        /// The index in the batch of the first outcome's command.
         from: u32,
-        /// One a command.
+        /// One outcome per command, in order.
         outcomes: Vec<Outcome>,
     },
-    /// A batch could not be handed to the link: none of its bytes has left. Told before the `LinkDown` of the same break,
-    /// or what could be sent again is called uncertain.
+    /// A forwarded batch could not be handed to the link, so none of its bytes were sent. This must arrive before the `LinkDown` of the
+    /// same failure, or writes that are safe to resend get `UNCERTAIN`.
     NotSent {
-        /// To whom.
+        /// The intended receiver.
         peer: NodeId,
-        /// Which batch.
+        /// The id from `Effect::Carry`.
         id: u64,
     },
-    /// The data link to a node broke: what was sent and not answered is unknown.
+    /// The data link to a node broke. The outcomes of its unanswered commands are unknown.
     LinkDown(NodeId),
-    /// The data link to a node is there.
+    /// The data link to a node is connected.
     LinkUp(NodeId),
     /// These nodes are busy with large values.
     LargeTransfers(Arc<LargeTransfers>),
@@ -119,82 +119,82 @@ pub enum Input {
     Overdue(Overdue),
 }
 
-/// What a door machine can ask for.
+/// The effects of the router.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// To the local stores: carry these out (the postman splits them by worker if there are several).
+    /// Execute commands in the local stores. The actor splits them by worker if there are several.
     Local {
-        /// Names the batch: the door's own name, no session's ticket.
+        /// Identifies the batch in `Input::Outcomes`. The router assigns it; it is not a session's ticket.
         ticket: u64,
         /// The commands.
         requests: Vec<Request>,
     },
-    /// To another node: carry these out (`RelayMessage::Carry`).
+    /// Forward commands to another node (`RelayMessage::Carry`).
     Carry {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// Names the batch in this door; never used again. A node of several doors makes it unique among them.
+        /// Identifies the batch, and is never reused by this router. A node with several routers makes it unique across them.
         id: u64,
         /// The commands.
         requests: Vec<Request>,
     },
-    /// The answer to one command of a session's batch.
+    /// The reply to one command of a session's batch.
     Answer {
-        /// Which batch.
+        /// The ticket from `Input::Submit`.
         ticket: u64,
-        /// Which command of it.
+        /// The command's index in the batch.
         place: u32,
-        /// What it is told.
+        /// The reply for the client.
         reply: Reply,
     },
-    /// A node could not be reached for clients' commands (to the heartbeat machine).
+    /// To the heartbeat machine: client commands could not be delivered to this node.
     Unreachable(NodeId),
     /// Commands wait for this pinned range, which does not exist (to the ownership machine). Repeated while they do.
     CreateRange(RangeId),
     /// A cross-range transaction has ended. Only a coordinator has this effect, ahead of the command's answer.
     Coordinated {
-        /// Which batch.
+        /// The ticket from `Input::Submit`.
         ticket: u64,
-        /// Which command of it.
+        /// The command's index in the batch.
         place: u32,
-        /// What it has cost.
+        /// The transaction's statistics.
         report: Report,
     },
 }
 
-/// The machine. One a worker thread.
+/// The router. Each worker thread has one.
 #[derive(Debug)]
 pub struct Door {
     config: Config,
     adoption: Option<Arc<Adoption>>,
-    /// What sessions asked and was not wholly answered yet, by our own number.
+    /// The submitted batches that have unanswered commands, by batch number.
     batches: BTreeMap<u64, Batch>,
-    /// What was sent and not wholly answered yet, oldest first.
+    /// The sent messages that have outstanding outcomes, by id, and so oldest first.
     sent: BTreeMap<u64, Sent>,
     batch: u64,
     carry: u64,
     lines: Lines,
-    /// Range by range.
+    /// The cached route and the backoff of each range, indexed by range id.
     traffic: Vec<Traffic>,
-    /// All that is parked, oldest first: so also in the order in which it ends.
+    /// All parked commands, oldest first, which is also the order of their deadlines.
     parked: BTreeSet<Which>,
     parked_bytes: usize,
-    /// Lines with something parked, by range and session.
+    /// The queues that have parked commands, by range and session.
     standing: BTreeSet<(RangeId, u64)>,
-    /// Lines of which the last flight has ended in this step, or the last that was parked.
+    /// The queues whose last in-flight or last parked command left in this step. At its end they are resumed, or removed if empty.
     eased: Vec<(RangeId, u64)>,
-    /// Ranges that are tried again by time.
+    /// The ranges in backoff, ordered by the time of their next attempt.
     retries: BTreeSet<(Instant, RangeId)>,
     paths: BTreeMap<NodeId, Path>,
     lessons: Lessons,
     large_transfers: Arc<LargeTransfers>,
     /// While overdue commands wait for a large value: when the deadlines are checked next.
     recheck_at: Option<Instant>,
-    /// What this step sends.
+    /// The messages to send at the end of this step.
     outgoing: Vec<Outgoing>,
 }
 
-/// What is done with a command now.
+/// What to do with a new command.
 enum Turn {
     Send(Destination),
     Park(Why),
@@ -236,7 +236,7 @@ impl Machine for Door {
 }
 
 impl Door {
-    /// A door that knows no dictionary yet, and parks all.
+    /// Creates a router. It parks all commands until it adopts its first dictionary.
     pub fn new(config: Config) -> Self {
         Self {
             config,
@@ -310,7 +310,7 @@ impl Door {
         Turn::Send(to)
     }
 
-    /// Whether this node serves a range that another heads, and members are read in this mesh. If the store cannot answer, the head is asked.
+    /// Whether this node may serve reads of a range as a replica that is not the head. If the store then cannot, the read goes to the head.
     fn is_read_here(&self, range: RangeId) -> bool {
         let Some(adoption) = &self.adoption else { return false };
         let dictionary = &adoption.published.dictionary;
@@ -324,8 +324,8 @@ impl Door {
         serves && !heads
     }
 
-    /// Who heads a range, by the newest dictionary here: none while the listed head is known to be dead, or is an earlier
-    /// life of this node.
+    /// The head of a range in the adopted dictionary. There is no route while the listed head is known to be dead, or is an earlier
+    /// incarnation of this node.
     fn route(&self, range: RangeId) -> Route {
         let Some(adoption) = &self.adoption else { return Route::Nobody };
         let dictionary = &adoption.published.dictionary;
@@ -341,7 +341,7 @@ impl Door {
         }
     }
 
-    /// The same, worked out once for each dictionary: the chains of a thousand ranges lie far apart.
+    /// Like `route`, but cached until the next adoption, because looking up one of a thousand chains causes cache misses.
     fn remembered_route(&mut self, range: RangeId) -> Route {
         let route = self.traffic_of(range).route.unwrap_or_else(|| self.route(range));
         debug_assert_eq!(route, self.route(range), "{range}");
@@ -353,7 +353,7 @@ impl Door {
         self.adoption.as_ref().is_some_and(|adoption| adoption.published.dictionary.key_map_of(range).is_pinned())
     }
 
-    /// Whether this life is on the roster and not known to be over.
+    /// Whether this incarnation is on the roster and not known to be dead.
     fn may_live(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.adoption.as_ref().is_some_and(|adoption| !adoption.published.dictionary.is_dead(node, incarnation))
     }
@@ -366,13 +366,13 @@ impl Door {
         &mut self.traffic[place]
     }
 
-    /// A command that is not answered yet, which names its session.
+    /// The request of a command that has not been answered yet.
     fn request(&self, which: Which) -> &Request {
         self.batches[&which.batch].commands[which.place as usize].request.as_ref().expect("it is not answered")
     }
 
-    /// Puts a command on its way; it leaves at the end of this step, with all others of this step that go there. False, and nothing has
-    /// happened: others of its line fly in a message that it cannot leave with.
+    /// Adds a command to the message that goes to `to` at the end of this step. Returns false and does nothing if earlier commands of its
+    /// queue are in flight in a message that it cannot join.
     fn send(&mut self, which: Which, to: Destination) -> bool {
         let batch = &self.batches[&which.batch];
         let request = batch.commands[which.place as usize].request.clone().expect("it is not answered");
@@ -406,7 +406,7 @@ impl Door {
         }
     }
 
-    /// Answers a command; nothing is left of it but flights that will be ignored.
+    /// Replies to a command and forgets it. Any outcome that arrives for it later is ignored.
     fn answer(&mut self, which: Which, reply: Reply, effects: &mut Vec<Effect>) {
         let Some(batch) = self.batches.get_mut(&which.batch) else { return };
         let answered = batch.commands[which.place as usize].request.take();

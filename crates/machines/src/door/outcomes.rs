@@ -1,4 +1,4 @@
-//! What became of what was sent: an outcome, a broken link, a new dictionary, or nothing for too long.
+//! Settles sent commands when their outcome arrives, their link breaks, the dictionary changes, or they time out.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use keyval_messages::ownership::Standing;
 use keyval_types::{Instant, NodeId, RangeId};
 
 impl Door {
-    /// Outcomes of a message that was sent, to the stores here or to `peer`.
+    /// Handles the outcomes of a message that was sent to `peer`, or to the local stores if that is `None`.
     pub(super) fn on_outcomes(
         &mut self,
         now: Instant,
@@ -22,7 +22,7 @@ impl Door {
         outcomes: Vec<Outcome>,
         effects: &mut Vec<Effect>,
     ) {
-        // Late, or of another life's link: nobody waits for it.
+        // The reply is late, or came over a link to another incarnation. No command waits for it.
         let Some(mut sent) = self.sent.remove(&id) else { return };
         if peer == node_of(sent.to) {
             let slots = sent.slots.get_mut(from as usize..).unwrap_or_default();
@@ -48,7 +48,7 @@ impl Door {
         effects: &mut Vec<Effect>,
     ) {
         let (range, write) = self.land(which);
-        // What another member answers says nothing of the head. Where the dictionary has changed since, the new head is asked at once.
+        // Only the current head's outcomes affect the range's backoff. If the head has changed since, the new one is tried at once.
         let is_of_head = |door: &Self| door.route(range) == Route::To(to);
         let why = match outcome {
             Outcome::Replied(reply) => {
@@ -65,14 +65,14 @@ impl Door {
             Outcome::NotApplied(NotApplied::Held) => Why::Held,
             Outcome::NotApplied(NotApplied::Busy) => Why::Busy,
         };
-        // One that held the command as long as may be has answered others meanwhile: they need not wait for this one.
+        // A head that timed out holding this command has served others meanwhile, so the range needs no backoff.
         if is_of_head(self) && why != Why::Held {
             self.hold_back(now, range);
         }
         self.park(now, which, why, effects);
     }
 
-    /// Answers a command that was carried out, or may have been.
+    /// Replies to a command that was applied, or may have been.
     pub(super) fn conclude(&mut self, which: Which, reply: Reply, effects: &mut Vec<Effect>) {
         if !self.standing.is_empty() {
             self.refuse_overtaken(which, effects);
@@ -99,11 +99,11 @@ impl Door {
         if self.lose(now, &reply, effects, |sent| node_of(sent.to) == Some(peer)) {
             self.tell_unreachable(now, peer, effects);
         }
-        // A read that came back may go to another head already.
+        // A read that was just parked may already have another head.
         self.resume_all(now, effects);
     }
 
-    /// Lives that the dictionary now calls dead will not answer any more.
+    /// Stops waiting for incarnations that the dictionary now marks as dead.
     pub(super) fn forget_lost(&mut self, effects: &mut Vec<Effect>, now: Instant) {
         let waited = self.sent.values().filter_map(|sent| match sent.to {
             Destination::There(node, life) => Some((node, life)),
@@ -146,7 +146,7 @@ impl Door {
         }
     }
 
-    /// Gives up all messages of a kind. True when something was waited for.
+    /// Abandons all sent messages that match `lost`. Returns whether there were any.
     fn lose(&mut self, now: Instant, reply: &Reply, effects: &mut Vec<Effect>, lost: impl Fn(&Sent) -> bool) -> bool {
         let ids: Vec<u64> = self.sent.iter().filter(|(_, sent)| lost(sent)).map(|(id, _)| *id).collect();
         for id in &ids {
@@ -156,7 +156,7 @@ impl Door {
         !ids.is_empty()
     }
 
-    /// The answer will not come: a write may have happened, a read may be sent again.
+    /// Abandons a message whose reply will never come. Its writes may have been applied; its reads are parked to be resent.
     fn lose_one(&mut self, now: Instant, sent: Sent, reply: &Reply, effects: &mut Vec<Effect>) {
         for which in sent.slots.into_iter().flatten() {
             let (_, write) = self.land(which);
@@ -168,8 +168,7 @@ impl Door {
         }
     }
 
-    /// Where a range has another head now, its reads are sent there at once; the late answers are ignored. Writes are
-    /// waited for.
+    /// Resends in-flight reads at once if their range has a new head, and ignores the old head's late replies. Writes keep waiting.
     pub(super) fn follow_heads(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         for (id, mut sent) in std::mem::take(&mut self.sent) {
             self.call_back_reads(now, &mut sent, effects);
@@ -179,7 +178,7 @@ impl Door {
         }
     }
 
-    /// From the last to the first, up to a line's last write: a read before it must not be answered after it.
+    /// Takes back the reads of one message, from the end up to each queue's last write: an earlier read must not see that write.
     fn call_back_reads(&mut self, now: Instant, sent: &mut Sent, effects: &mut Vec<Effect>) {
         let mut stay = BTreeSet::new();
         for slot in sent.slots.iter_mut().rev() {
@@ -197,7 +196,7 @@ impl Door {
         }
     }
 
-    /// A command is not waited for any more where it was sent. Gives its range, and whether it may write.
+    /// Marks a command as no longer in flight. Returns its range, and whether it is a write.
     fn land(&mut self, which: Which) -> (RangeId, bool) {
         let Request { range, session, write, .. } = *self.request(which);
         let line = self.lines.of(range, session);

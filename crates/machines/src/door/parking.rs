@@ -1,4 +1,4 @@
-//! Hold and resume: what waits for a head, and what lets it go on.
+//! Parks commands that cannot be sent yet, and resumes them when their range has a reachable head.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +11,16 @@ use keyval_messages::client::Request;
 use keyval_messages::ownership::Standing;
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
-/// The pauses between two tries, of a range whose head said no and of a node that cannot be reached, grow between these.
+/// The bounds of the exponential backoff for a range whose head refused a command, and for an unreachable node.
 const SHORT: Duration = Duration::from_millis(5);
 const LONG: Duration = Duration::from_millis(80);
 
-/// How long a cluster door waits for the dictionary to settle before it sends a client to a node whose link just broke.
+/// After a link breaks, the cluster port waits this long for a new dictionary before it redirects clients to that node.
 const SETTLE: Duration = Duration::from_millis(900);
 
 impl Door {
-    /// Holds a command that has just come, or refuses it at once if too much is held. One that comes back is always taken: what waits
-    /// behind it would else be carried out without it.
+    /// Parks a new command, or refuses it if too much is parked. The limit does not apply to commands that come back from a head, because
+    /// those queued behind them would then run without them.
     pub(super) fn park_new(&mut self, now: Instant, which: Which, why: Why, effects: &mut Vec<Effect>) {
         let bytes = refusals::bytes_of(self.request(which));
         if self.parked.len() >= PARKED || self.parked_bytes > 0 && self.parked_bytes + bytes > PARKED_BYTES {
@@ -29,7 +29,7 @@ impl Door {
         self.park(now, which, why, effects);
     }
 
-    /// Holds a command until its range can be reached, or refuses it if its time is over.
+    /// Parks a command until its range is reachable, or refuses it if its deadline has passed.
     pub(super) fn park(&mut self, now: Instant, which: Which, why: Why, effects: &mut Vec<Effect>) {
         let Some(batch) = self.batches.get_mut(&which.batch) else { return };
         let entry = &mut batch.commands[which.place as usize];
@@ -46,7 +46,7 @@ impl Door {
         self.request_creation(now, range, effects);
     }
 
-    /// Asks for a pinned range that does not exist, unless that was done just now.
+    /// Requests the creation of a missing pinned range, unless the range is in backoff from the last request.
     fn request_creation(&mut self, now: Instant, range: RangeId, effects: &mut Vec<Effect>) {
         let is_missing = self.adoption.as_ref().is_some_and(|adoption| adoption.published.dictionary.can_create(range));
         if is_missing && self.traffic_of(range).not_before.is_none_or(|at| at <= now) {
@@ -82,7 +82,7 @@ impl Door {
         self.batches.values_mut().filter(|batch| batch.session == session).for_each(|batch| batch.end = now);
     }
 
-    /// This command was carried out, or may have been: earlier ones of its line that came back must not follow it.
+    /// Refuses the parked commands that precede `by` in its queue. `by` may have been applied, so they would run out of order.
     pub(super) fn refuse_overtaken(&mut self, by: Which, effects: &mut Vec<Effect>) {
         let Request { range, session, .. } = *self.request(by);
         while let Some(which) = self.first_parked(range, session).filter(|which| *which < by) {
@@ -94,7 +94,7 @@ impl Door {
         self.lines.get(range, session)?.parked.first().copied()
     }
 
-    /// Does not ask the head of this range again at once.
+    /// Starts a backoff for a range, twice as long as its last, unless one is running.
     pub(super) fn hold_back(&mut self, now: Instant, range: RangeId) {
         let traffic = self.traffic_of(range);
         if traffic.not_before.is_some_and(|at| now < at) {
@@ -106,19 +106,19 @@ impl Door {
         self.retries.insert((at, range));
     }
 
-    /// The head of this range may be asked at once. True: it was not to be.
+    /// Resets a range's backoff. Returns whether one was running.
     pub(super) fn let_go(&mut self, range: RangeId) -> bool {
         let traffic = self.traffic_of(range);
         traffic.pause = Duration::ZERO;
         traffic.not_before.take().is_some_and(|at| self.retries.remove(&(at, range)))
     }
 
-    /// Whether the head of a range has said no since it last answered.
+    /// Whether the head of a range has refused a command since its last successful reply.
     pub(super) fn was_held_back(&self, range: RangeId) -> bool {
         self.traffic.get(usize::from(range.0)).is_some_and(|traffic| !traffic.pause.is_zero())
     }
 
-    /// Does not try this node again at once.
+    /// Starts a backoff for a node, twice as long as its last, unless one is running.
     pub(super) fn block(&mut self, now: Instant, node: NodeId) {
         let path = self.paths.entry(node).or_default();
         if path.is_blocked() {
@@ -128,7 +128,7 @@ impl Door {
         path.blocked = Some(now + path.pause);
     }
 
-    /// Whether a client that is sent to this node would probably find nobody there.
+    /// Whether a client that is redirected to this node would probably find it down.
     pub(super) fn is_unsettled(&self, now: Instant, node: NodeId) -> bool {
         let broken = self.paths.get(&node).and_then(|path| path.unsettled).is_some_and(|until| now < until);
         let roster = self.adoption.as_ref().map(|adoption| &adoption.published.dictionary.roster);
@@ -171,24 +171,24 @@ impl Door {
         self.resume_all(now, effects);
     }
 
-    /// Goes on with all that can go on.
+    /// Resumes every queue that has parked commands.
     pub(super) fn resume_all(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         self.resume_lines(now, self.standing.iter().copied().collect(), effects);
     }
 
-    /// The same of one range.
+    /// Resumes the queues of one range.
     pub(super) fn resume(&mut self, now: Instant, range: RangeId, effects: &mut Vec<Effect>) {
         self.resume_lines(now, self.standing.range((range, 0)..=(range, u64::MAX)).copied().collect(), effects);
     }
 
-    /// The same of the lines that waited for their own flights. Those with nothing left are forgotten.
+    /// Resumes the queues that were waiting for their own in-flight commands, and removes those that are now empty.
     pub(super) fn resume_eased(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let standing = self.eased.iter().filter(|line| self.standing.contains(line));
         self.resume_lines(now, standing.copied().collect(), effects);
         self.lines.end(self.eased.drain(..));
     }
 
-    /// Who has waited longest goes first.
+    /// Resumes these queues, starting with the one that has waited longest.
     fn resume_lines(&mut self, now: Instant, mut lines: Vec<(RangeId, u64)>, effects: &mut Vec<Effect>) {
         lines.sort_by_cached_key(|(range, session)| self.first_parked(*range, *session));
         for (range, session) in lines {
@@ -196,7 +196,7 @@ impl Door {
         }
     }
 
-    /// Goes on with what is parked of a line, in order, as far as it can.
+    /// Sends or redirects the parked commands of a queue in order, until one must stay parked.
     fn resume_line(&mut self, now: Instant, range: RangeId, session: u64, effects: &mut Vec<Effect>) {
         let Route::To(to) = self.route(range) else { return self.request_creation(now, range, effects) };
         if self.traffic_of(range).not_before.is_some_and(|at| now < at) || self.lines.of(range, session).flying > 0 {
@@ -212,7 +212,7 @@ impl Door {
         }
     }
 
-    /// False when the command must stay parked.
+    /// Sends or redirects one parked command. Returns false if it must stay parked.
     fn go_on(
         &mut self,
         now: Instant,
@@ -253,7 +253,7 @@ impl Door {
         }
     }
 
-    /// Ends the pauses that are over. True when there was one.
+    /// Ends the expired backoffs and redirect delays of nodes. Returns whether there were any.
     fn open_paths(&mut self, now: Instant) -> bool {
         let mut opened = false;
         for path in self.paths.values_mut() {

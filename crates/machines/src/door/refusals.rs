@@ -1,7 +1,7 @@
-//! The words in which a door refuses. docs/errors.md lists the codes; clients act on them, so they do not change.
+//! The router's error replies. docs/errors.md lists the codes, which must not change because clients act on them.
 //!
-//! `TRYAGAIN` and `CLUSTERDOWN` are resent by half of all clients, so they are said only when nothing of the command has
-//! happened. `UNCERTAIN` is known to none and so resent by none.
+//! Many clients retry on `TRYAGAIN` and `CLUSTERDOWN`, so these are sent only if nothing of the command was applied. No client knows
+//! `UNCERTAIN`, so none retries on it.
 
 use super::{Door, Effect, Route, Which};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
@@ -11,7 +11,7 @@ use keyval_types::{Instant, NodeId, RangeId, Slot};
 /// Why a command is parked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Why {
-    /// The range changes hands.
+    /// The range is moving to another head.
     Moving,
     /// The head has the range, but could not answer in time.
     Held,
@@ -23,7 +23,7 @@ pub(super) enum Why {
     Order,
 }
 
-/// What a request costs to keep.
+/// The approximate memory that a request takes, in bytes.
 pub(super) fn bytes_of(request: &Request) -> usize {
     64 + request.words.iter().map(|word| word.len() + 32).sum::<usize>()
 }
@@ -63,7 +63,7 @@ pub fn life_ended(name: &str) -> Reply {
 }
 
 impl Door {
-    /// The refusal of a command that was held as long as may be.
+    /// The error for a parked command whose deadline has passed.
     pub(super) fn refusal(&self, which: Which) -> Reply {
         if let Some(uncertain) = self.uncertain_reply(which) {
             return uncertain.clone();
@@ -106,14 +106,14 @@ impl Door {
         Reply::error(format!("TRYAGAIN {slots} {cause}; nothing was applied"))
     }
 
-    /// Tells a client of the cluster door who heads the range now.
+    /// Replies `MOVED` to a client of the cluster port.
     pub(super) fn send_back(&mut self, now: Instant, which: Which, node: NodeId, effects: &mut Vec<Effect>) {
         let reply = self.moved(node, which);
         self.lessons.tell(now, self.batches[&which.batch].session);
         self.answer(which, reply, effects);
     }
 
-    /// Where the cluster door sends a client: always a concrete address.
+    /// The `MOVED` error that points to `node`. It always has an explicit address.
     pub(super) fn moved(&self, node: NodeId, which: Which) -> Reply {
         let entry = self.batches.get(&which.batch).map(|batch| &batch.commands[which.place as usize]);
         let slot = entry.and_then(|entry| entry.request.as_ref()).map_or(Slot(0), |request| self.slot(request));
@@ -144,7 +144,7 @@ impl Door {
         format!("slots {first}-{last}")
     }
 
-    /// A node's name for people.
+    /// A node's name, for error messages.
     pub(super) fn name(&self, node: NodeId) -> String {
         let roster = self.adoption.as_ref().map(|adoption| &adoption.published.dictionary.roster);
         let member = roster.and_then(|roster| roster.get(&node));

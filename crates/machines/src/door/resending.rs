@@ -4,7 +4,7 @@
 //!
 //! - The transaction gets an id, and the head keeps its reply in a receipt that is part of the same write. Any later head therefore
 //!   either returns that reply or runs the transaction for the first time.
-//! - It is sent without other commands of its line, so a resend cannot change their order.
+//! - It is sent without other commands of its queue, so a resend cannot change their order.
 //! - Once it may have been applied, it is never refused as not applied.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Small facts of holding, sending and refusing. Random worlds stand in `random`.
+//! Unit tests of parking, sending and refusing. `random` has the randomized test.
 
 mod random;
 mod resending;
@@ -56,7 +56,7 @@ fn chain(head: Option<NodeId>, changed: u64) -> Arc<Chain> {
     })
 }
 
-/// All ranges at one head.
+/// A dictionary in which all ranges have the same head.
 fn dictionary(version: u64, head: Option<NodeId>) -> Dictionary {
     let settings = MeshSettings { ranges: RANGES, ..MeshSettings::default() };
     let roster = [ME, TWO, THREE].map(|id| (id, member(id))).into();
@@ -81,7 +81,7 @@ fn request(key: &str, write: bool) -> Request {
     Request { range: RangeId::of_key(key.as_bytes(), RANGES as usize), words: words.into(), write, session: 0 }
 }
 
-/// A write of a value of so many bytes.
+/// A `SET` with a value of this size.
 fn set_of(bytes: usize) -> Request {
     Request { words: vec!["SET".into(), "a".into(), vec![0; bytes].into()].into(), ..request("a", true) }
 }
@@ -145,7 +145,7 @@ fn not_head() -> Outcome {
     Outcome::NotApplied(NotApplied::NotHead(Epoch(1)))
 }
 
-/// Ticket, place, and the first word of the reply.
+/// The ticket, the index and the first word of each reply.
 fn answers(effects: &[Effect]) -> Vec<(u64, u32, String)> {
     let answer = |effect: &Effect| match effect {
         Effect::Answer { ticket, place, reply } => Some((*ticket, *place, text(reply).split(' ').next()?.to_owned())),
@@ -169,7 +169,7 @@ fn said(effects: &[Effect]) -> String {
     effects.iter().find_map(answer).expect("an answer")
 }
 
-/// Destination (none for here), name, and how many commands.
+/// The destination (`None` for this node), the id and the number of commands of each sent message.
 fn sent(effects: &[Effect]) -> Vec<(Option<NodeId>, u64, usize)> {
     let sent = |effect: &Effect| match effect {
         Effect::Local { ticket, requests } => Some((None, *ticket, requests.len())),
@@ -179,7 +179,7 @@ fn sent(effects: &[Effect]) -> Vec<(Option<NodeId>, u64, usize)> {
     effects.iter().filter_map(sent).collect()
 }
 
-// Where commands go
+// Routing
 
 #[test]
 fn commands_for_this_node_leave_as_one_batch_and_are_answered_by_place() {
@@ -226,7 +226,7 @@ fn an_earlier_life_of_this_node_heads_nothing() {
     assert!(said(&case.until(ms(2_500))).starts_with("CLUSTERDOWN no node serves slots "));
 }
 
-// Holding
+// Parking
 
 #[test]
 fn commands_are_parked_while_nobody_heads_and_resumed_in_order() {
@@ -372,7 +372,7 @@ fn the_cluster_door_sends_nobody_to_a_node_whose_link_just_broke() {
     case.step(Input::LinkDown(TWO));
     assert_eq!(answers(&case.submit_at(1, &[request("foo", true)], false)), []);
     assert_eq!(said(&case.step(adopt(dictionary(2, Some(THREE))))), "MOVED 12182 10.0.0.3:7234");
-    // Where nothing settles it, the client is sent where the dictionary says.
+    // If no new dictionary arrives in time, the client is redirected to the listed head after all.
     case.step(Input::LinkDown(THREE));
     assert_eq!(answers(&case.submit_at(1, &[request("foo", true)], false)), []);
     assert_eq!(said(&case.until(ms(1_900))), "MOVED 12182 10.0.0.3:7234");

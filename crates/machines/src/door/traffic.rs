@@ -1,4 +1,4 @@
-//! What is under way: commands, the batches they came in, the batches they left in, and the order of a session in a range.
+//! The router's bookkeeping: submitted batches, sent messages, ordering queues, and the backoff of ranges and nodes.
 
 use std::collections::{BTreeSet, hash_map};
 use std::time::Duration;
@@ -11,22 +11,22 @@ use super::{CARRY, CARRY_BYTES};
 use keyval_messages::client::Request;
 use keyval_types::{Incarnation, Instant, NodeId, RangeId};
 
-/// Room for so many lines is kept when there is none.
+/// The capacity that the table of queues keeps when it is empty.
 const USUAL: usize = 4_096;
 
-/// A command: in the order of coming in.
+/// Identifies a command. Ids sort in submission order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Which {
     pub batch: u64,
     pub place: u32,
 }
 
-/// A head.
+/// Where a command is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Destination {
     /// The stores of this node.
     Here,
-    /// Another node, in the life that the dictionary lists.
+    /// Another node, in the incarnation that the dictionary lists.
     There(NodeId, Incarnation),
 }
 
@@ -34,16 +34,16 @@ pub(super) enum Destination {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     To(Destination),
-    /// Nobody who could answer is listed.
+    /// The dictionary lists no live head.
     Nobody,
 }
 
-/// What a session asked at once.
+/// The commands that a session submitted together.
 #[derive(Debug)]
 pub(super) struct Batch {
     pub ticket: u64,
     pub session: u64,
-    /// What is parked then is refused.
+    /// Commands that are parked at or after this instant are refused.
     pub end: Instant,
     pub passes_on: bool,
     pub commands: Vec<Entry>,
@@ -52,12 +52,12 @@ pub(super) struct Batch {
     pub resendable: Option<Box<Resendable>>,
 }
 
-/// One command of it.
+/// One command of a [`Batch`].
 #[derive(Debug)]
 pub(super) struct Entry {
-    /// None once it is answered.
+    /// None once the command is answered.
     pub request: Option<Request>,
-    /// Why it was parked last.
+    /// Why the command was last parked.
     pub why: Why,
 }
 
@@ -67,17 +67,17 @@ impl Entry {
     }
 }
 
-/// What left as one message.
+/// A message that was sent and has outstanding outcomes.
 #[derive(Debug)]
 pub(super) struct Sent {
     pub to: Destination,
     pub at: Instant,
-    /// The commands in it; none where the outcome has come or is not waited for any more.
+    /// The message's commands. A slot is `None` once its outcome has arrived or is no longer awaited.
     pub slots: Vec<Option<Which>>,
     pub open: u32,
 }
 
-/// What will leave as one message.
+/// A message that is being assembled in the current step.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     pub id: u64,
@@ -103,23 +103,23 @@ impl Outgoing {
     }
 }
 
-/// What one session has under way for one range, and has to be carried out in its order.
+/// One session's outstanding commands for one range, which must be applied in order.
 #[derive(Debug, Default)]
 pub(super) struct Line {
-    /// How many of its commands were sent and are waited for.
+    /// How many of the commands are sent and await their outcome.
     pub flying: u32,
-    /// The one message in which all of those left.
+    /// The id of the single message that holds all in-flight commands.
     pub carry: u64,
     /// The command in that message may be resent, so no other joins it.
     pub is_exclusive: bool,
-    /// In the order of coming in.
+    /// The parked commands, in submission order.
     pub parked: BTreeSet<Which>,
 }
 
-/// All lines, by range and session; none that is empty outlives a step.
+/// All queues, by range and session. Empty ones are removed at the end of each step.
 ///
-/// Each command that is passed on begins one and ends it, so they lie in one table, which takes no memory for that. Nobody can go through
-/// it, and so its order shows nowhere.
+/// Most commands create a queue and remove it again, which a hash table does without allocating. The table cannot be iterated, so its
+/// order does not affect determinism.
 #[derive(Debug, Default)]
 pub(super) struct Lines(FxHashMap<(RangeId, u64), Line>);
 
@@ -128,12 +128,12 @@ impl Lines {
         self.0.get(&(range, session))
     }
 
-    /// It is begun if there is none.
+    /// The queue of a range and session, created if there is none.
     pub fn of(&mut self, range: RangeId, session: u64) -> &mut Line {
         self.0.entry((range, session)).or_default()
     }
 
-    /// Those of these end that have nothing under way.
+    /// Removes those of the given queues that are empty.
     pub fn end(&mut self, lines: impl Iterator<Item = (RangeId, u64)>) {
         for line in lines {
             if let hash_map::Entry::Occupied(line) = self.0.entry(line)
@@ -154,25 +154,25 @@ impl Lines {
     }
 }
 
-/// Where the commands of a range go, and how soon.
+/// The cached route and the backoff of a range.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
-    /// By the dictionary adopted, once somebody has asked.
+    /// The route in the adopted dictionary, filled in on first use.
     pub route: Option<Route>,
-    /// The head said no: it is not asked again before this instant, unless the chain changes.
+    /// The head refused a command, and is not tried again before this instant unless the chain changes.
     pub not_before: Option<Instant>,
     pub pause: Duration,
 }
 
-/// The way to another node.
+/// The state of the link to another node.
 #[derive(Debug, Default)]
 pub(super) struct Path {
-    /// Nothing is sent there before this instant.
+    /// Nothing is sent to the node before this instant.
     pub blocked: Option<Instant>,
     pub pause: Duration,
-    /// Its link broke lately: until this instant clients are not sent there.
+    /// The link broke recently, so clients are not redirected to the node before this instant.
     pub unsettled: Option<Instant>,
-    /// When the heartbeat machine was last told that it cannot be reached.
+    /// When the node was last reported to the heartbeat machine as unreachable.
     pub told: Option<Instant>,
 }
 

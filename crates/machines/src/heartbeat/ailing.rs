@@ -1,5 +1,7 @@
-//! What does not work in other nodes: each says it in its beacons, and the commander, who hears all, says it on in its own. So an operator
-//! learns of a full disk at whichever node is asked. Only `ARCHIVE_FAILED` moves ranges (`ownership`).
+//! Spreads health problems, so that an operator sees a full disk whichever node is asked.
+//!
+//! Each node lists its own problems in its heartbeats. The commander receives heartbeats from all nodes, and relays their problems in
+//! its own. Only `ARCHIVE_FAILED` causes ranges to move (see `ownership`).
 
 use std::collections::BTreeMap;
 
@@ -7,11 +9,11 @@ use super::Heartbeat;
 use super::peers::Peer;
 use keyval_types::{Instant, NodeId};
 
-/// The commander speaks of so many at most: where a database fails that all share, all ail.
+/// The commander relays the problems of at most this many nodes. If a shared database fails, every node has a problem.
 const NAMED: usize = 8;
 
 impl Heartbeat {
-    /// What ails others these days, as they say themselves, or else as the commander does.
+    /// The current health problems of other nodes. A node's own report takes precedence over the commander's relayed one.
     pub fn others_ailing(&self, now: Instant) -> BTreeMap<NodeId, Vec<String>> {
         let hearsay = self.lately(now).flat_map(|(_, peer)| peer.others_ailing.iter().cloned());
         let mut all: BTreeMap<_, _> = hearsay.collect();
@@ -20,7 +22,7 @@ impl Heartbeat {
         all
     }
 
-    /// What a beacon says of others: never hearsay, or a rumour would outlive its cause.
+    /// The problems that the commander relays. Only first-hand reports qualify, or a report could circulate after its cause is gone.
     pub(super) fn ailing_to_say_on(&self, now: Instant) -> Vec<(NodeId, Vec<String>)> {
         if self.reign.is_none() {
             return Vec::new();
@@ -29,7 +31,7 @@ impl Heartbeat {
         ailing.take(NAMED).map(|(node, peer)| (node, peer.ailing.clone())).collect()
     }
 
-    /// Those whose last beacon is younger than a failure timeout.
+    /// The peers whose last heartbeat arrived less than a failure timeout ago.
     pub(super) fn lately(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Peer)> {
         let span = self.timing().map(|timing| timing.failure_timeout).unwrap_or_default();
         let peers = self.peers.iter().map(|(node, peer)| (*node, peer));

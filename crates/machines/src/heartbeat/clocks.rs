@@ -45,7 +45,7 @@ pub(super) struct PeerClock {
     /// By how many milliseconds the peer is ahead of this node.
     ahead_ms: Option<i64>,
     is_skewed: bool,
-    /// The skewed clocks that its last heartbeat named.
+    /// The skewed clocks that the peer's last heartbeat named.
     named: Vec<(NodeId, i64)>,
 }
 

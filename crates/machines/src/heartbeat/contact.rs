@@ -15,9 +15,9 @@ use keyval_types::{Instant, NodeId, Timing};
 pub(super) enum Contact {
     /// The peer has no reason to send any, so its silence means nothing.
     NotExpected,
-    /// Its silence counts from this instant.
+    /// The peer should send heartbeats. Its silence counts from this instant.
     ExpectedSince(Instant),
-    /// It has been silent for a failure timeout, or its process has exited.
+    /// The peer has been silent for a failure timeout, or its process has exited.
     Lost,
 }
 

@@ -1,4 +1,4 @@
-//! What follows from a dictionary for signs of life and leases: who shares a chain with this node, and who heads them.
+//! Derives from the dictionary which nodes share a chain with this one, and which of them need its leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,26 +6,25 @@ use crate::dictionary::Dictionary;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Incarnation, NodeId, Version};
 
-/// A node in one life.
+/// One incarnation of one node.
 pub(super) type Life = (NodeId, Incarnation);
 
-/// Read off a dictionary once, at its adoption; asked at every beacon.
+/// This node's relations to the others. Updated when a dictionary is adopted, so that handling a heartbeat needs no scan of the chains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Facts {
-    /// All who share a chain with this life of this node.
+    /// The nodes that share a chain with this incarnation.
     pub neighbours: Tally<NodeId>,
-    /// The others who answer for a chain in which this life of this node is: to these it grants. That is its head, and all who serve
-    /// where any member is read.
+    /// The nodes to which this one grants leases: the heads of its chains, and with `read_any` also their other serving replicas.
     pub answer: Tally<Life>,
-    /// Those of them whose chain with this node is new: what they were granted before does not cover it.
+    /// The heads of this node's chains that changed in the last update. Earlier grants do not cover those chains.
     pub fresh_heads: BTreeSet<Life>,
-    /// Anywhere in the mesh, heads without another Serving member, of chains that are new: these wait for the commander.
+    /// The heads, anywhere in the mesh, that are the only Serving member of a changed chain. They need a new lease from the commander.
     pub fresh_sole: BTreeSet<Life>,
-    /// Former members, of chains whose Serving members are all dead: their copies may be the newest there are (G22).
+    /// Former members of chains whose Serving members are all dead. Their copies may be the newest that exist (G22).
     pub keepers: Tally<Life>,
 }
 
-/// Nodes, and for how many chains each is among them.
+/// A set of nodes that counts how many chains put each node in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Tally<K>(BTreeMap<K, u32>);
 
@@ -44,7 +43,7 @@ impl<K: Copy + Ord> Tally<K> {
         self.0.keys()
     }
 
-    /// One chain more, or one less.
+    /// Adds one chain to the node's count if `add`, and otherwise removes one.
     fn count(&mut self, node: K, more: bool) {
         let chains = self.0.entry(node).or_default();
         *chains = if more { *chains + 1 } else { *chains - 1 };
@@ -54,7 +53,7 @@ impl<K: Copy + Ord> Tally<K> {
     }
 }
 
-/// One chain, as one dictionary has it, for one life of a node.
+/// A chain with the dictionary that it belongs to, and the incarnation from whose point of view it is read.
 struct Reading<'a> {
     dictionary: &'a Dictionary,
     chain: &'a Chain,
@@ -62,8 +61,8 @@ struct Reading<'a> {
 }
 
 impl Facts {
-    /// The facts of `dictionary` for one life of a node that knew those of `known` before. Few chains change at a time, and the
-    /// records of all others are the same: only what has changed is read.
+    /// Updates the topology from the previous dictionary, `known`, to `dictionary`. Few chains change at a time, so only the changed
+    /// ones are read.
     pub fn follow(&mut self, known: Option<&Dictionary>, dictionary: &Dictionary, me: Life) {
         self.fresh_heads.clear();
         self.fresh_sole.clear();
@@ -85,7 +84,7 @@ impl Facts {
         debug_assert!(known.is_none() || self.is_what_follows(dictionary, me), "{self:?}");
     }
 
-    /// Whether no chain was counted twice or forgotten.
+    /// Whether the incremental counts equal those of a full rebuild.
     fn is_what_follows(&self, dictionary: &Dictionary, me: Life) -> bool {
         let mut anew = Self::default();
         anew.follow(None, dictionary, me);
@@ -118,7 +117,7 @@ impl Facts {
     }
 }
 
-/// Whether a chain that is the same in both says the same in both: it counts who is dead, and whether all members are read.
+/// Whether an unchanged chain contributes the same under both dictionaries. That also depends on which nodes are dead, and on `read_any`.
 fn is_comparable(known: &Dictionary, dictionary: &Dictionary) -> bool {
     let lives = known.roster.values().zip(dictionary.roster.values());
     let mut lives =

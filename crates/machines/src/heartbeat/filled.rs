@@ -1,4 +1,4 @@
-//! How full nodes are: each says it in its beacons, and heads hear of those that have no room (`chain::memory`).
+//! Tracks which nodes are out of memory. Each node reports its level in its heartbeats, and heads act on it (see `chain::memory`).
 
 use std::sync::Arc;
 
@@ -7,12 +7,12 @@ use crate::store::FULL;
 use keyval_messages::heartbeat::{Beacon, Full, Levels};
 use keyval_types::{Instant, NodeId};
 
-/// What is known of it.
+/// The memory levels that this node knows.
 #[derive(Debug, Default)]
 pub(super) struct Filled {
-    /// This node's stores, by worker, in thousandths of what each may hold.
+    /// This node's stores, by worker, in thousandths of each store's limit.
     stores: Levels,
-    /// Who is full.
+    /// The nodes that have a full store, including this one.
     full: Arc<Full>,
 }
 
@@ -22,19 +22,20 @@ impl Filled {
         self.stores.most()
     }
 
-    /// What beacons say beside that: to delete keys of one store makes no room in another.
+    /// The per-store levels to send in heartbeats. They matter because evicting keys from one store frees no memory in another.
     pub fn stores(&self) -> Levels {
         if self.stores.0.len() > 1 && self.level() >= FULL { without_room(&self.stores) } else { Levels::default() }
     }
 }
 
-/// How much room a store has is no news to anybody.
+/// Zeroes the levels of stores that have room, so that their fluctuations do not count as changes.
 fn without_room(levels: &Levels) -> Levels {
     Levels(levels.0.iter().map(|level| if *level >= FULL { *level } else { 0 }).collect())
 }
 
 impl Heartbeat {
-    /// Heads hear at once that a store has become full, or has room again: until then they go on writing, or refusing.
+    /// Records a store's level. If it became full or stopped being full, heartbeats go out at once, because heads keep accepting or
+    /// refusing writes until they learn of it.
     pub(super) fn on_filled(
         &mut self,
         now: Instant,
@@ -51,7 +52,7 @@ impl Heartbeat {
         }
     }
 
-    /// Who is off the roster, or has nothing to do with this node any more, would be called full for ever: nobody hears otherwise.
+    /// Forgets nodes that no longer send heartbeats to this one. Nothing would ever clear their entries otherwise.
     pub(super) fn forget_filled(&mut self, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
         let (me, hears_all) = (self.me, self.reign.is_some());
@@ -66,13 +67,13 @@ impl Heartbeat {
         effects.push(Effect::Full(Arc::clone(&self.filled.full)));
     }
 
-    /// Another node says how full it is.
+    /// Records the memory levels in a peer's heartbeat.
     pub(super) fn hear_filled(&mut self, node: NodeId, beacon: &Beacon, effects: &mut Vec<Effect>) {
         let levels = || if beacon.stores.is_empty() { beacon.filled.into() } else { beacon.stores.clone() };
         self.note_full(node, (beacon.filled >= FULL).then(levels), effects);
     }
 
-    /// Who has room is not spoken of.
+    /// Updates the set of full nodes, and tells the stores if it changed. A node with room has no entry.
     fn note_full(&mut self, node: NodeId, levels: Option<Levels>, effects: &mut Vec<Effect>) {
         let levels = levels.filter(|levels| levels.most() >= FULL);
         if self.filled.full.get(&node) == levels.as_ref() {

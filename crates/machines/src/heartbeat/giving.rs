@@ -1,8 +1,10 @@
-//! The leases this node gives: as a member of chains at once, as commander after a quorum has confirmed it.
+//! Grants leases: immediately as a chain member, and after a quorum round as the commander.
 //!
-//! A member's grant is a promise not to lead, kept here by the asker's name and told with every adoption, so that whoever
-//! takes over waits it out (G13). The commander's grant says that nobody else commands: it is given only for askings that
-//! had come before the confirming round began, or a deposed commander would keep holders alive for ever.
+//! A member's grant is a promise not to take over as head. Promises are stored by grantee and passed on with every adoption, so that a
+//! new head waits them out (G13).
+//!
+//! The commander's grant asserts that no other commander exists. It answers only requests that arrived before the confirming round
+//! began. Otherwise a deposed commander could keep renewing leases forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,30 +16,30 @@ use crate::dictionary::Dictionary;
 use keyval_messages::heartbeat::AskId;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Timing};
 
-/// More rounds than this are never under way at once.
+/// The most confirmation rounds in flight at once.
 const ROUNDS: usize = 4;
 
-/// An asking of one life of a node.
+/// A request for a lease, with the incarnation that sent it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
     pub incarnation: Incarnation,
     pub ask: AskId,
 }
 
-/// Promises, and askings on their way through a quorum.
+/// The promises that this node has made, and the lease requests that wait for a quorum round.
 #[derive(Debug, Default)]
 pub(super) struct Giving {
-    /// Until when this node will not lead what it shares with a head.
+    /// For each head, until when this node has promised not to take over the ranges that they share.
     promises: BTreeMap<NodeId, Instant>,
-    /// Came after the last round began; the newest of each node.
+    /// Each node's newest request that arrived after the last round began.
     waiting: BTreeMap<NodeId, Asked>,
-    /// Came before a round began that is under way.
+    /// The rounds in flight, by number, each with the requests that arrived before it began.
     rounds: BTreeMap<u64, Round>,
     number: u64,
     last_round: Option<Instant>,
-    /// Whether somebody waits who should not wait for the next beat.
+    /// Whether a waiting request is urgent, so that the next round must not wait for the next heartbeat interval.
     hurried: bool,
-    /// Who has had a grant in this reign. The first is hurried: its ranges stand still until it comes.
+    /// The incarnations granted a lease in this term. A node's first request is urgent, because its ranges are unavailable until the grant.
     granted: BTreeSet<Life>,
 }
 
@@ -48,19 +50,19 @@ struct Round {
 }
 
 impl Giving {
-    /// Promises `head` not to lead before `until`.
+    /// Promises `head` not to take over before `until`.
     pub fn promise(&mut self, head: NodeId, until: Instant) {
         let promised = self.promises.entry(head).or_insert(until);
         *promised = until.max(*promised);
     }
 
-    /// All promises that still bind. They bind whatever the dictionary says by now.
+    /// The unexpired promises. They bind this node whatever the dictionary says by now.
     pub fn promises(&mut self, now: Instant) -> BTreeMap<NodeId, Instant> {
         self.promises.retain(|_, until| now < *until);
         self.promises.clone()
     }
 
-    /// Nobody is granted anything by this reign any more, or yet.
+    /// Drops all commander state. Called when this node becomes commander or steps down.
     pub fn forget_reign(&mut self) {
         self.waiting.clear();
         self.rounds.clear();
@@ -68,19 +70,19 @@ impl Giving {
         self.hurried = false;
     }
 
-    /// An asking came to the commander.
+    /// Queues a request to the commander for the next round.
     pub fn on_ask(&mut self, from: NodeId, asked: Asked) {
         self.hurried |= !self.granted.contains(&(from, asked.incarnation));
         self.waiting.insert(from, asked);
     }
 
-    /// Answers this asking, which may have been answered before, as soon as can be: its ranges are new.
+    /// Queues a request as urgent, because the sender's chains have changed. The request may have been granted before.
     pub fn hurry(&mut self, from: NodeId, asked: Asked) {
         self.hurried = true;
         self.waiting.insert(from, asked);
     }
 
-    /// Begins a round for all who wait.
+    /// Starts a quorum round for all waiting requests.
     pub fn confirm(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if self.waiting.is_empty() || self.rounds.len() >= ROUNDS {
             return;
@@ -92,21 +94,21 @@ impl Giving {
         effects.push(Effect::Confirm { ask: self.number });
     }
 
-    /// The askings of a round that was confirmed.
+    /// Ends a confirmed round, and returns the requests that may now be granted.
     pub fn on_confirmed(&mut self, number: u64) -> BTreeMap<NodeId, Asked> {
         let asked = self.rounds.remove(&number).map(|round| round.asked).unwrap_or_default();
         self.granted.extend(asked.iter().map(|(node, asked)| (*node, asked.incarnation)));
         asked
     }
 
-    /// A round was not confirmed: its askings wait for the next, unless newer ones do.
+    /// Ends an unconfirmed round. Its requests wait for the next one, unless newer requests have replaced them.
     pub fn on_again(&mut self, number: u64) {
         for (node, asked) in self.rounds.remove(&number).map(|round| round.asked).unwrap_or_default() {
             self.waiting.entry(node).or_insert(asked);
         }
     }
 
-    /// Does what is due: begins a hurried round, and gives up rounds that nobody answered.
+    /// Abandons rounds that have timed out, and starts an urgent round if one is due.
     pub fn on_timer(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
         let lost = |round: &Round| round.begun + patience(timing) <= now;
         let lost: Vec<u64> = self.rounds.iter().filter(|(_, round)| lost(round)).map(|(number, _)| *number).collect();
@@ -116,7 +118,7 @@ impl Giving {
         }
     }
 
-    /// When something is due.
+    /// When `on_timer` next has work to do.
     pub fn deadline(&self, timing: &Timing) -> Option<Instant> {
         let lost = self.rounds.values().map(|round| round.begun + patience(timing)).min();
         lost.into_iter().chain(self.hurry_at(timing)).min()
@@ -137,12 +139,12 @@ pub(super) fn promise_length(dictionary: &Dictionary) -> Duration {
     timing.giver(if may_have_older_holders { timing.lease() } else { member_lease(timing) })
 }
 
-/// T/160: between two rounds that are hurried. Ranges of sole holders stand still meanwhile.
+/// The least time between urgent rounds: T/160. It is short because ranges with a single replica are unavailable meanwhile.
 fn pace(timing: &Timing) -> Duration {
     timing.beat() / 32
 }
 
-/// T: a round that takes longer is taken for lost.
+/// A round that takes longer than this (T) is considered lost.
 fn patience(timing: &Timing) -> Duration {
     timing.failure_timeout
 }

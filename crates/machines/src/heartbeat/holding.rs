@@ -1,7 +1,7 @@
-//! The leases this node holds: what it asked when, and what was granted.
+//! Tracks this node's lease requests and the leases granted for them.
 //!
-//! A lease runs from the instant *before* its asking left, by this node's clock, and is counted shorter than it was given
-//! (G13). So whatever the network did to the asking or the grant, the lease ends here before its giver is free again.
+//! A lease starts just *before* its request is sent, by this node's clock, and is shortened by the allowed clock drift (G13). So however
+//! the network delays the request or the grant, the lease expires here before the grantor's promise does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use keyval_messages::heartbeat::{AskId, Grant};
 use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
-/// More askings than this are never remembered: those of the longest lease are about twenty, plus some out of turn.
+/// The most requests remembered. The longest lease spans about twenty heartbeats, plus a few unscheduled ones.
 const ASKS: usize = 128;
 
-/// More leases of one giver than this are never kept. An older one matters only while chains change at every beat.
+/// The most leases kept per grantor. Older ones matter only while chains change with every heartbeat.
 const LEASES: usize = 8;
 
 /// 0.9 T: how long a lease from another replica lasts. With the default drift it outlasts three lost heartbeats, and the grantor can
@@ -24,7 +24,7 @@ pub(super) fn member_lease(timing: &Timing) -> Duration {
     timing.lease() - timing.beat() / 2
 }
 
-/// Askings and the leases they brought.
+/// The send times of recent lease requests, and the leases that they obtained.
 #[derive(Debug)]
 pub(super) struct Holding {
     life: Incarnation,
@@ -32,7 +32,7 @@ pub(super) struct Holding {
     asks: BTreeMap<AskId, Instant>,
     commander: Vec<Lease>,
     members: BTreeMap<NodeId, Vec<Lease>>,
-    /// When the newest asking left that a confirmed commander has answered (G24).
+    /// The send time of the newest request that a quorum-confirmed commander has granted (G24).
     heard: Option<Instant>,
 }
 
@@ -41,11 +41,11 @@ impl Holding {
         Self { life, number: 0, asks: BTreeMap::new(), commander: Vec::new(), members: BTreeMap::new(), heard: None }
     }
 
-    /// A new asking, about to leave.
+    /// Registers a lease request that is about to be sent.
     pub fn ask(&mut self, now: Instant, timing: &Timing) -> AskId {
         self.number += 1;
         let ask = AskId { life: self.life, number: self.number };
-        // A grant of an asking older than the longest lease would have run out on arrival.
+        // The grant for a request older than the longest lease would be expired on arrival.
         let useless = now - timing.sole_lease();
         while self.asks.first_key_value().is_some_and(|(_, asked)| *asked < useless) || self.asks.len() >= ASKS {
             self.asks.pop_first();
@@ -54,7 +54,7 @@ impl Holding {
         ask
     }
 
-    /// Takes in what a life of a node granted. False when nothing is held by it that was not held before.
+    /// Records a grant. Returns false if it yields no lease, as when its request is unknown.
     pub fn on_grant(&mut self, now: Instant, giver: (NodeId, Incarnation), grant: &Grant, timing: &Timing) -> bool {
         let Some(asked) = self.asks.get(&grant.ask).copied() else { return false };
         let asked = if planted::is(Bug::LeaseFromArrival) { now } else { asked };
@@ -69,7 +69,7 @@ impl Holding {
         grant.as_member || grant.commanding.is_some()
     }
 
-    /// All that is held, for a node that has adopted this version and these settings.
+    /// Prunes the leases and returns the rest, given the dictionary version that this node has adopted.
     pub fn leases(&mut self, now: Instant, adopted: Version, settings: &MeshSettings) -> Leases {
         prune(&mut self.commander, now, adopted);
         self.members.retain(|_, leases| {
@@ -77,27 +77,27 @@ impl Holding {
             !leases.is_empty()
         });
         Leases {
-            // One given at a version that is not adopted here yet counts later; the one before it counts now.
+            // A lease granted at a version that is not adopted yet cannot be used, so the previous lease still applies.
             commander: self.commander.iter().filter(|lease| lease.version <= adopted).max_by_key(|l| l.until).copied(),
             members: self.members.clone(),
             silent_after: self.silent_after(settings),
         }
     }
 
-    /// Until when this node may answer and grant, if that ends by itself (G24). Before a commander was heard at all,
-    /// that instant is long past.
+    /// When this node must stop serving and granting unless the commander renews its lease (G24). None if `replication.give_up` sets no
+    /// limit. Before the first grant from a commander, the instant is in the past.
     pub fn silent_after(&self, settings: &MeshSettings) -> Option<Instant> {
         let span = settings.timing.holder(settings.give_up_after()?);
         Some(self.heard.map_or(Instant(0), |heard| heard + span))
     }
 
-    /// When the newest asking left that a confirmed commander has answered.
+    /// The send time of the newest request that a quorum-confirmed commander has granted.
     pub fn heard(&self) -> Option<Instant> {
         self.heard
     }
 }
 
-/// Drops what has run out and what another lease covers; keeps the rest, oldest first.
+/// Drops expired leases and those that another lease covers. Sorts the rest by expiry.
 fn prune(leases: &mut Vec<Lease>, now: Instant, adopted: Version) {
     leases.retain(|lease| now < lease.until);
     leases.sort_by_key(|lease| lease.until);
@@ -115,8 +115,8 @@ fn prune(leases: &mut Vec<Lease>, now: Instant, adopted: Version) {
     }
 }
 
-/// Whether `newer`, which ends no earlier, counts wherever `older` does. One of a version that is not adopted here yet
-/// counts for nothing yet, and covers only its equals.
+/// Whether `newer`, which expires no earlier, is valid wherever `older` is. A lease of a version that is not adopted yet is unusable, so
+/// it covers only leases of that same version.
 fn covers(newer: &Lease, older: &Lease, adopted: Version) -> bool {
     newer.giver == older.giver
         && newer.version >= older.version

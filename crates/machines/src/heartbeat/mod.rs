@@ -1,13 +1,17 @@
-//! Signs of life: who is late, who is gone, and the leases that go with them.
+//! Heartbeats, leases and failure detection.
 //!
-//! One beacon a beat for a pair of nodes says that the sender lives and asks for all leases the two share; the answer is one
-//! grant. Between the election machine and the data plane this machine is a lock: what is agreed is *adopted* here first,
-//! together with the promises this node has given, and only then heard by stores; so no grant contradicts what was adopted
-//! before it. Leases and promises are docs/protocol.md's (G12, G13, sole holders, G24); holding and giving them stands in
-//! `holding` and `giving`.
+//! Every T/5, where T is the failure timeout, a node sends one heartbeat to the commander and to each node that shares a chain with it.
+//! The commander sends one to every node. A heartbeat also requests all leases between the two nodes, and one grant answers for all their
+//! ranges. `lease_holder` and `grantor` implement the two sides; docs/protocol.md has the rules (G12, G13, G24, sole replicas).
 //!
-//! Silence is suspected, never believed. Whoever misses somebody reports it to the commander; the commander probes and
-//! then says its verdict (`watch`). Not here: what follows from a verdict (`ownership`), and who commands (`election`).
+//! A node that stops receiving a neighbour's heartbeats reports that to the commander. The commander probes the node, and declares it
+//! suspect if the probe goes unanswered (`failure_detector`). `ownership` decides what happens to its ranges, and `election` decides who
+//! the commander is.
+//!
+//! - Every committed dictionary is *adopted* here before the stores see it, together with the promises that this node has made. So no
+//!   grant contradicts a dictionary that was adopted before it.
+//! - A lease expires at its holder before the promise expires at its grantor, as long as clock drift stays within its bound.
+//! - Silence is grounds for suspicion, not proof of death. A report alone changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,186 +49,186 @@ mod watch;
 
 pub use clocks::{Clocks, describe_skew};
 
-/// Up to so many nodes, all speak to all while nobody is known to command, and each passes on who does once a term.
+/// Up to this many nodes, all send heartbeats to all while no commander is known, and each announces a new commander to all once a term.
 const SMALL_MESH: usize = 50;
 
-/// A lease as its holder keeps it: counts for a range when the chain has not changed after `version`, and the holder
-/// has adopted at least that version.
+/// A lease that this node holds. It is valid for a range if the chain has not changed after `version`, and this node has adopted at
+/// least that version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The giver's life; a lease of one that is not listed counts for nothing.
+    /// The grantor's incarnation. The lease is valid only if the chain lists that incarnation.
     pub giver: Incarnation,
-    /// The giver's dictionary version.
+    /// The grantor's dictionary version.
     pub version: Version,
-    /// It ends here, by the holder's clock.
+    /// When the lease expires, by this node's clock.
     pub until: Instant,
 }
 
 /// All leases this node holds. A new set replaces the old.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leases {
-    /// From the commander, for ranges this node holds as the only Serving member.
+    /// The commander's lease, for ranges in which this node is the only Serving member.
     pub commander: Option<Lease>,
-    /// From other members, for the ranges in which they are and which this node heads. The newest grants of each giver,
-    /// oldest first: an older one may cover a range that a newer does not.
+    /// The leases from other chain members, for ranges that this node heads. Each grantor's recent leases are kept, oldest first, because
+    /// an older one may cover a range that a newer one does not.
     pub members: BTreeMap<NodeId, Vec<Lease>>,
-    /// With `replication.give_up`: past this instant this node neither answers nor grants, unless a commander is heard
-    /// again (G24). None where nothing is given up by time.
+    /// After this instant the node neither serves nor grants, unless a commander renews its lease (G24). None if `replication.give_up`
+    /// sets no time limit.
     pub silent_after: Option<Instant>,
 }
 
-/// What is agreed, with what this node has promised about it. Heard by stores in the order of versions.
+/// The committed cluster state, with the promises that this node has made. Stores receive adoptions in version order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Adoption {
-    /// What is agreed.
+    /// The committed dictionary, and the current term and commander.
     pub published: Arc<Published>,
-    /// Until when this node has promised each head not to lead the ranges it shared with it, at the time of adoption.
-    /// Whoever adopts an epoch must wait out the promise made to the head of the epoch adopted before (G13).
+    /// For each head, until when this node has promised not to take over the ranges that they shared, as of this adoption.
+    /// A replica that adopts a new epoch must wait out the promise to the head of the epoch that it adopted before (G13).
     pub promises: BTreeMap<NodeId, Instant>,
 }
 
-/// What the heartbeat machine can be told.
+/// The inputs of the heartbeat machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline has come.
+    /// The machine's deadline has passed.
     Timer,
-    /// Another roster member says something.
+    /// A message from another node on the roster.
     Peer {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// In which life.
+        /// The sender's incarnation.
         incarnation: Incarnation,
-        /// What.
+        /// The message.
         message: HeartbeatMessage,
     },
-    /// This is agreed now (from the election machine).
+    /// New committed state, from the election machine.
     Published(Arc<Published>),
-    /// The control link to a peer broke, and dialling again at once failed.
+    /// The control link to a peer broke, and an immediate reconnect failed.
     LinkBroken(NodeId),
     /// A peer's host refused a connection, so its process has probably exited. Repeated with each attempt.
     PortClosed(NodeId),
-    /// Clients' commands or chain frames cannot be brought to a node.
+    /// Client commands or chain frames cannot be delivered to a node.
     Unreachable(NodeId, Silence),
-    /// A quorum confirmed that this node commands, in a round begun after the asking (from the election machine).
+    /// From the election machine: a quorum has confirmed that this node is commander, in a round that began after [`Effect::Confirm`].
     Confirmed {
-        /// Which asking.
+        /// The number of the confirmation request.
         ask: u64,
-        /// In which term.
+        /// The confirmed term.
         term: Term,
-        /// At which dictionary version.
+        /// The dictionary version at the confirmation.
         version: Version,
     },
-    /// It could not be confirmed.
+    /// From the election machine: a confirmation request failed, and may be repeated.
     Again {
-        /// Which asking.
+        /// The number of the confirmation request.
         ask: u64,
     },
-    /// What does not work in this process; empty when all is well.
+    /// The health problems of this process. Empty if it is healthy.
     Ailing(Vec<String>),
-    /// How many bytes of copies this process has streamed.
+    /// The total bytes that this process has streamed to joining replicas.
     Streamed(u64),
-    /// This worker's store is so full, in thousandths of what it may hold.
+    /// The memory level of one worker's store.
     Filled {
-        /// Which.
+        /// The worker's index.
         worker: usize,
-        /// Of how many.
+        /// The number of workers.
         workers: usize,
-        /// How full.
+        /// Memory in use, in thousandths of the store's limit.
         level: u16,
     },
-    /// On the commander, how many ranges have come to lie as they should, and how many do not yet (from ownership).
+    /// From the ownership machine on the commander: the progress of rebalancing.
     Moves {
-        /// Since there was something to move, or this node commands.
+        /// Ranges moved since rebalancing began, or since this node became commander.
         done: u32,
-        /// Of these, none: all is through.
+        /// Ranges still to move. Zero ends the rebalancing.
         left: u32,
     },
 }
 
-/// What the heartbeat machine can ask for.
+/// The effects of the heartbeat machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Say this to a roster member; may be lost.
+    /// Send a message to a node on the roster. It may be lost.
     Send {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The message.
         message: HeartbeatMessage,
     },
-    /// Have it confirmed that this node commands (to the election machine).
+    /// To the election machine: confirm with a quorum that this node is still commander.
     Confirm {
-        /// Names the asking.
+        /// Identifies the request in the reply.
         ask: u64,
     },
-    /// Adopt this: to all stores, doors, and ownership. No grant that contradicts it is given afterwards.
+    /// To all stores, routers and the ownership machine: adopt this state. No later grant contradicts it.
     Adopt(Arc<Adoption>),
-    /// These leases are held now: to all stores.
+    /// To all stores: the leases that this node now holds.
     Leases(Arc<Leases>),
-    /// These roster members are heard now: to the election machine, when the set changes.
+    /// To the election machine: the nodes from which a message arrived within the failure timeout. Sent when the set changes.
     Hears(BTreeSet<NodeId>),
-    /// The commander's verdict: probed in vain (to ownership).
+    /// To the ownership machine: the commander suspects a node, which has failed a probe.
     Suspect {
-        /// Whom.
+        /// The suspected node.
         node: NodeId,
-        /// In which life.
+        /// Its incarnation.
         incarnation: Incarnation,
-        /// What was missed, by whom, and the probe, in words.
+        /// A description for operators: who reported what, and how long the probe went unanswered.
         evidence: String,
-        /// Its process has ended, as far as can be seen, rather than being paused or cut off.
+        /// Whether the process appears to have exited, rather than being paused or partitioned.
         gone: bool,
-        /// It is heard, but cannot do its part. Said again without this when it falls silent.
+        /// Whether the node still sends heartbeats but cannot do its work. If it then falls silent, the effect is repeated with `false`.
         heard: bool,
     },
-    /// The commander hears this node, in this life (to ownership; on each change of either).
+    /// To the ownership machine: the commander is in contact with a node. Sent when contact begins or resumes, and when a field changes.
     Alive {
-        /// Whom.
+        /// The live node.
         node: NodeId,
-        /// In which life.
+        /// Its incarnation.
         incarnation: Incarnation,
-        /// What does not work in it.
+        /// Its health problems.
         ailing: Vec<String>,
     },
-    /// A node that the commander hears was missed by another for a failure_timeout: the two may not reach each other (to
-    /// ownership). Said with each report, so it counts for something only when it is said again.
+    /// To the ownership machine: a live node's heartbeats have not reached another node for a failure timeout, so the two may be
+    /// partitioned from each other. Sent for each report; only a repeated one is significant.
     Apart {
-        /// Who missed it.
+        /// The node that reported the silence.
         by: NodeId,
-        /// Whom.
+        /// The node whose heartbeats did not arrive.
         about: NodeId,
-        /// Both have been heard for so long that the links between them would be mended, if they could be.
+        /// Whether the commander has been in contact with both for long enough that they would have reconnected if they could.
         lasting: bool,
     },
-    /// This incarnation has been silent to the commander for so long that it has ended by itself, and with it all before
-    /// (G24; to ownership). Counted anew from this commander's election; said once in a reign and never taken back in it,
-    /// and only of a node that ranges wait for: a holder, or a former one of a range whose Serving members are all dead.
+    /// To the ownership machine: this incarnation has been out of contact with the commander for so long that it has fenced itself, as have
+    /// all earlier ones (G24). The time counts from this commander's election at the earliest. Sent once a term and never retracted in it,
+    /// and only for a node that ranges wait for: a replica, or a former replica of a range whose Serving members are all dead.
     Expired {
-        /// Whom.
+        /// The silent node.
         node: NodeId,
-        /// In which life.
+        /// The incarnation that has expired.
         incarnation: Incarnation,
-        /// For how long.
+        /// How long the node has been silent.
         silent_for: Duration,
     },
-    /// How far the moves of ranges have come; none when there are none, or nothing is known of any.
+    /// The progress of rebalancing. None if no ranges are moving, or the commander has not reported yet.
     Progress(Option<Progress>),
-    /// These nodes, this one included, hold as much as they may, as far as it hears them: to all stores, when that changes.
+    /// To all stores: the nodes known to be at their memory limit, including this one. Sent when that changes.
     Full(Arc<Full>),
-    /// Something to remember for people.
+    /// Record an event for operators.
     Note(Event),
 }
 
-/// The machine. One a node.
+/// The heartbeat machine. Each node has one.
 #[derive(Debug)]
 pub struct Heartbeat {
     me: NodeId,
     incarnation: Incarnation,
     rng: ChaCha8Rng,
-    /// What the election machine said last. Before that this machine knows nobody and only answers probes.
+    /// The latest state from the election machine. Until the first, this machine knows no peers and only answers probes.
     published: Option<Arc<Published>>,
     facts: Facts,
-    /// The roster but this node.
+    /// All other nodes on the roster.
     peers: BTreeMap<NodeId, Peer>,
-    /// Who gets a beacon each beat.
+    /// The nodes that get a heartbeat in every interval.
     targets: BTreeSet<NodeId>,
     hears: BTreeSet<NodeId>,
     holding: Holding,
@@ -232,22 +236,21 @@ pub struct Heartbeat {
     giving: Giving,
     rumour: Option<Rumour>,
     ailing: Vec<String>,
-    /// Bytes of copies that this node has streamed, and that all have since this one first heard of them.
+    /// Bytes that this node has streamed to joining replicas.
     streamed: u64,
     streamed_everywhere: u64,
     filled: Filled,
-    /// What this node reckons as commander.
+    /// The rebalancing in progress. Only the commander tracks it.
     moves: Option<Moves>,
-    /// As last shown.
+    /// The progress last reported in [`Effect::Progress`].
     progress: Option<Progress>,
     beat: Instant,
     probes: u64,
-    /// Since when this node has commanded in its term.
+    /// When this node became commander in the current term. None if it is not the commander.
     reign: Option<Instant>,
-    /// The version at which `give_up` was seen to become shorter: a node that has not adopted it does not end by itself
-    /// so early.
+    /// The dictionary version that last shortened `give_up`. A node that has not adopted it still fences itself by the longer limit.
     shortened: Option<Version>,
-    /// Whether people were told that this node has stopped by itself (G24).
+    /// Whether the last event about self-fencing (G24) said that this node has stopped serving.
     silenced: bool,
     last_step: Instant,
     /// The wall clock at the current step.
@@ -293,7 +296,7 @@ impl Machine for Heartbeat {
 }
 
 impl Heartbeat {
-    /// The machine of one life of a node. `seed` spreads the beats of many nodes.
+    /// Creates the machine for one incarnation. `seed` staggers the heartbeats of different nodes.
     pub fn new(me: NodeId, incarnation: Incarnation, seed: u64) -> Self {
         Self {
             me,
@@ -342,7 +345,7 @@ impl Heartbeat {
     }
 
     fn perform_beat(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
-        // After a pause the beats that were missed are not made up for.
+        // Heartbeats that were missed during a pause are skipped, not sent in a burst.
         let next = self.beat + timing.beat();
         self.beat = if next <= now { now + timing.beat() } else { next };
         self.reckon(now, effects);
@@ -357,13 +360,13 @@ impl Heartbeat {
         }
     }
 
-    /// The commander is a drone too, and holds its own lease by the same round as all others.
+    /// The commander holds ranges too, and gets its own lease through the same quorum round as other nodes.
     fn ask_myself(&mut self, now: Instant, timing: &Timing) {
         let ask = self.holding.ask(now, timing);
         self.giving.on_ask(self.me, Asked { incarnation: self.incarnation, ask });
     }
 
-    /// One asking for all: each giver answers for itself.
+    /// Sends a heartbeat to each node in `to`. All carry the same lease request, which each receiver grants independently.
     fn send_beacons(&mut self, now: Instant, to: &BTreeSet<NodeId>, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone().filter(|_| !to.is_empty()) else { return };
         let beacon = Beacon {
@@ -391,7 +394,7 @@ impl Heartbeat {
         message: HeartbeatMessage,
         effects: &mut Vec<Effect>,
     ) {
-        // Answered whatever else is known: a node that waits for its first dictionary lives.
+        // Probes are always answered: a node that still waits for its first dictionary is alive.
         if let HeartbeatMessage::Probe(id) = message {
             effects.push(send(from.0, HeartbeatMessage::Probed(id)));
         }
@@ -437,7 +440,7 @@ impl Heartbeat {
         self.compare_clock(now, from.0, &beacon, effects);
     }
 
-    /// A grant for the adopted version, if the asker answers for a chain that this node is in, and a promise with it.
+    /// Grants a lease at the adopted version and records the promise, if the requester serves clients for a chain that this node is in.
     fn grant_as_member(&mut self, now: Instant, to: (NodeId, Incarnation), ask: AskId, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
         let settings = &published.dictionary.settings;
@@ -452,8 +455,8 @@ impl Heartbeat {
 
     fn on_confirmed(&mut self, now: Instant, round: u64, term: Term, version: Version, effects: &mut Vec<Effect>) {
         for (node, asked) in self.giving.on_confirmed(round) {
-            // A round that outlived its reign still says what was true when it began; but who was given up since then
-            // must not be held alive by it.
+            // A round that ends after its term still proves leadership as of its start. But a node that has been given up since then must not
+            // get a lease from it.
             if self.is_given_up((node, asked.incarnation)) {
                 continue;
             }
@@ -498,7 +501,7 @@ impl Heartbeat {
         let version = known.as_ref().map_or(Version(0), |known| known.dictionary.version);
         assert!(version <= published.dictionary.version, "the dictionary falls from {version}");
         if known.is_none() {
-            // Beats of nodes that started together spread over one.
+            // Stagger the heartbeats of nodes that started together across one interval.
             self.beat = now + published.dictionary.settings.timing.beat().mul_f64(self.rng.gen_range(0.0..1.0));
         }
         let changed = known.is_none() || version < published.dictionary.version;
@@ -527,7 +530,7 @@ impl Heartbeat {
         self.tell_hears(now, effects);
     }
 
-    /// What the election machine knows, or what others have told of a newer commander.
+    /// Emits an adoption of the election machine's state, with a newer commander filled in if peers have reported one.
     fn adopt(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
         let published = match &self.rumour {
@@ -537,7 +540,7 @@ impl Heartbeat {
         effects.push(Effect::Adopt(Arc::new(Adoption { published, promises: self.giving.promises(now) })));
     }
 
-    /// Chains that are new stand still until their heads have been granted anew: their last askings will do.
+    /// Changed chains are unavailable until their heads get new leases, so this grants their last requests again without waiting for more.
     fn grant_fresh(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let recent = now - self.timing().expect("just adopted").failure_timeout;
         let fresh = self.facts.fresh_heads.clone();
@@ -568,7 +571,7 @@ impl Heartbeat {
         self.giving.on_timer(now, &timing, effects);
     }
 
-    /// G24 is felt by every client of this node, so people are told when it begins and ends.
+    /// Raises an event when this node fences itself (G24) and when it resumes, because every client of the node is affected.
     fn tell_silence(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
         let Some(heard) = self.holding.heard() else { return };

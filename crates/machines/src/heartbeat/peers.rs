@@ -1,4 +1,4 @@
-//! The other nodes of the roster: whom to send signs of life, who is heard, and what they tell of a newer commander.
+//! Tracks the other nodes on the roster: which get heartbeats, which are in contact, and what they report about a newer commander.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,33 +12,33 @@ use crate::election::Published;
 use keyval_messages::heartbeat::{AskId, Beacon};
 use keyval_types::{Incarnation, Instant, NodeId, Term, Version};
 
-/// Another node of the roster.
+/// What this node knows about another node on the roster.
 #[derive(Debug)]
 pub(super) struct Peer {
-    /// Its newest life known, by the roster or from itself. Older ones are not heard any more.
+    /// The peer's newest known incarnation, from the roster or from its messages. Messages from older ones are ignored.
     pub incarnation: Incarnation,
-    /// The last sign of that life.
+    /// When the last message from that incarnation arrived.
     pub heard: Option<Instant>,
-    /// Since when no two signs of it were a failure_timeout apart.
+    /// Since when the peer's messages have arrived without a gap of a failure timeout.
     pub heard_since: Instant,
-    /// Its silence is not counted from before this instant.
+    /// The peer's silence counts from this instant at the earliest.
     pub since: Instant,
-    /// Its last asking, and when it came.
+    /// The peer's last lease request, and when it arrived.
     pub asked: Option<(AskId, Instant)>,
-    /// What it had adopted when it asked.
+    /// The dictionary version in the peer's last heartbeat.
     pub version: Version,
-    /// What does not work in it.
+    /// The peer's own health problems.
     pub ailing: Vec<String>,
-    /// And in others, as it says.
+    /// The health problems of other nodes that the peer has relayed.
     pub others_ailing: Vec<(NodeId, Vec<String>)>,
-    /// Bytes of copies that it has streamed, as it last said.
+    /// The peer's last reported total of bytes streamed to joining replicas.
     pub streamed: Option<u64>,
-    /// When it last got a beacon out of turn, for it lacked news.
+    /// When the peer was last sent an extra heartbeat because its term or commander was out of date.
     told: Option<Instant>,
-    /// The link to it broke and was not to be had again at once: its process has ended, as far as one can see from here.
-    /// One that is paused or cut off is merely silent.
+    /// The link broke and an immediate reconnect failed, so the peer's process has probably exited. A paused or partitioned peer is only
+    /// silent.
     pub gone: bool,
-    /// What is thought of its silence.
+    /// The failure detector's state for the peer.
     pub suspicion: Suspicion,
     /// Whether its heartbeats reach this node, for status replies.
     pub contact: Contact,
@@ -66,12 +66,12 @@ impl Peer {
         }
     }
 
-    /// From when its silence counts.
+    /// The instant from which the peer's silence counts.
     pub fn last(&self) -> Instant {
         self.heard.map_or(self.since, |heard| heard.max(self.since))
     }
 
-    /// Whatever was due while this node was paused is not held against the others.
+    /// Restarts the peer's timeouts, so that a pause of this node is not blamed on the peer.
     fn begin_anew(&mut self, now: Instant) {
         self.since = now;
         self.suspicion.forget_probe();
@@ -87,23 +87,23 @@ impl Peer {
     }
 }
 
-/// What others say of a commander that this node's own election machine does not know (K15): a node that is cut off from
-/// the commander alone learns its name so. Ends when nobody repeats it.
+/// A commander that peers report but this node's election machine does not know. This is how a node that is partitioned from only
+/// the commander learns its name. The hint expires unless it is repeated.
 #[derive(Debug)]
 pub(super) struct Rumour {
     term: Term,
     commander: NodeId,
-    /// Believed until then.
+    /// When the hint expires.
     pub until: Instant,
 }
 
 impl Rumour {
-    /// Whether it is news to one who knows this.
+    /// Whether the hint has a newer term than `published`, or names the commander that `published` lacks.
     pub fn tells_more_than(&self, published: &Published) -> bool {
         self.term > published.term || (self.term == published.term && published.commander.is_none())
     }
 
-    /// What is known, with this believed. It gives nobody a right: who commands, commands by the log alone.
+    /// `published` with the hinted term and commander. A hint confers no authority: only Raft makes a node commander.
     pub fn laid_over(&self, published: &Published) -> Published {
         let mut published = published.clone();
         published.term = self.term;
@@ -114,7 +114,7 @@ impl Rumour {
 }
 
 impl Heartbeat {
-    /// After a step that came far too late this node was paused: others may have spoken, and wait to be heard.
+    /// Detects from a long gap between steps that this node was paused, and restarts all timeouts: peers' messages may still be queued.
     pub(super) fn notice_absence(&mut self, now: Instant) {
         let last = std::mem::replace(&mut self.last_step, now);
         let absent = self.timing().is_some_and(|timing| now.since(last) > timing.failure_timeout / 2);
@@ -123,7 +123,7 @@ impl Heartbeat {
         }
     }
 
-    /// Notes that this life of a node was heard. False when it is none of the roster, or a life that has ended.
+    /// Records that a message arrived. Returns false if the sender is not on the roster, or is an outdated incarnation.
     pub(super) fn note_sign(&mut self, now: Instant, (from, incarnation): (NodeId, Incarnation)) -> bool {
         let patience = self.timing().map_or(Duration::ZERO, |timing| timing.failure_timeout);
         let Some(peer) = self.peers.get_mut(&from) else { return false };
@@ -144,7 +144,7 @@ impl Heartbeat {
         true
     }
 
-    /// Keeps one peer for each other node of the roster. Who was no neighbour before had no cause to be heard.
+    /// Syncs `peers` with the roster. A new neighbour's silence counts from now, because it had no reason to send heartbeats before.
     pub(super) fn follow_roster(&mut self, now: Instant, neighbours: &Tally<NodeId>) {
         let Some(published) = self.published.clone() else { return };
         let roster = &published.dictionary.roster;
@@ -161,7 +161,7 @@ impl Heartbeat {
         }
     }
 
-    /// Recomputes who gets beacons; those who are new get one at once, and with `news` everybody does.
+    /// Recomputes the heartbeat targets, and sends a heartbeat to the new ones at once. With `announce`, a small mesh sends one to every peer.
     pub(super) fn retarget(&mut self, now: Instant, news: bool, effects: &mut Vec<Effect>) {
         let targets = self.wanted_targets();
         let mut at_once: BTreeSet<NodeId> = targets.difference(&self.targets).copied().collect();
@@ -179,7 +179,7 @@ impl Heartbeat {
         let mut targets: BTreeSet<NodeId> = match published.commander {
             Some(commander) if commander == self.me => all(),
             Some(commander) => neighbours().chain([commander]).collect(),
-            // Nobody is known to command: whoever is heard now decides who will.
+            // No commander is known. The election prefers well-connected candidates, so all nodes must measure their connectivity.
             None if self.peers.len() < SMALL_MESH => all(),
             None => {
                 let seats = &published.seats;
@@ -191,14 +191,14 @@ impl Heartbeat {
         targets
     }
 
-    /// Compares what a beacon tells of the commander with what is known here: the one who knows less learns.
+    /// Compares a heartbeat's term and commander with this node's. An outdated sender gets a heartbeat back; newer information becomes a hint.
     pub(super) fn hear_news(&mut self, now: Instant, from: NodeId, beacon: &Beacon, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
         let (timing, mine) = (published.dictionary.settings.timing, (published.term, published.commander.is_some()));
         if (beacon.term, beacon.commander.is_some()) < mine {
             let peer = self.peers.get_mut(&from).expect("a sign was noted");
             let due = peer.told.is_none_or(|told| told + timing.beat() <= now);
-            // Whoever gets a beacon each beat learns it by that.
+            // A regular target learns it from the next scheduled heartbeat.
             if due && !self.targets.contains(&from) {
                 peer.told = Some(now);
                 self.send_beacons(now, &BTreeSet::from([from]), effects);
@@ -220,7 +220,7 @@ impl Heartbeat {
         }
     }
 
-    /// Tells the election machine who is heard, when that changes.
+    /// Tells the election machine which nodes are in contact, if that has changed.
     pub(super) fn tell_hears(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(timing) = self.timing() else { return };
         let heard = |at: Instant| now < at + timing.failure_timeout;
@@ -232,7 +232,7 @@ impl Heartbeat {
         }
     }
 
-    /// When somebody who is heard falls silent.
+    /// When the next peer drops out of `connected` unless a message from it arrives.
     pub(super) fn hears_deadline(&self) -> Option<Instant> {
         let timeout = self.timing()?.failure_timeout;
         let heard = self.hears.iter().filter_map(|node| self.peers.get(node)?.heard);

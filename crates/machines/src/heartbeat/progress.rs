@@ -1,7 +1,7 @@
-//! How far the moves of ranges have come: the commander counts and reckons, its beacons tell everybody.
+//! Reports the progress of rebalancing to operators. No decision depends on it.
 //!
-//! Ownership says how many ranges have come to lie as they should, and how many do not yet; each node's beacons say how many
-//! bytes of copies it has streamed. Nothing follows from it: it is for people.
+//! The ownership machine counts the ranges that are moved and still to move, and each node's heartbeats carry the bytes that it has
+//! streamed. The commander combines these into a rate and an estimate, and sends the result in its own heartbeats.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,23 +11,23 @@ use keyval_messages::events::EventKind;
 use keyval_messages::heartbeat::Progress;
 use keyval_types::{Instant, NodeId};
 
-/// The rate is that of so long.
+/// The transfer rate is averaged over this window.
 const LATELY: Duration = Duration::from_secs(5);
 
-/// Moves that take longer are told of, and again each time so much has passed.
+/// A rebalancing raises a progress event at this interval. A shorter one raises none.
 const TELLING: Duration = Duration::from_secs(10);
 
-/// Moves under way, at the commander.
+/// The commander's record of a rebalancing in progress.
 #[derive(Debug)]
 pub(super) struct Moves {
     began: Instant,
     done: u32,
     left: u32,
-    /// All that was streamed in the mesh before.
+    /// The mesh's total of streamed bytes when the rebalancing began.
     before: u64,
-    /// What had been streamed, and when: not much longer than lately.
+    /// Samples of that total, covering about `RATE_WINDOW`.
     samples: VecDeque<(Instant, u64)>,
-    /// When people are told next.
+    /// When the next progress event is due.
     tell_at: Instant,
 }
 
@@ -43,7 +43,7 @@ impl Moves {
         }
     }
 
-    /// One more sample, and what follows from all.
+    /// Adds a sample, and computes the current progress.
     fn progress(&mut self, now: Instant, streamed: u64) -> Progress {
         self.samples.push_back((now, streamed));
         while self.samples.get(1).is_some_and(|(at, _)| now.since(*at) >= LATELY) {
@@ -65,7 +65,7 @@ impl Moves {
 }
 
 impl Heartbeat {
-    /// From ownership, on the commander: so many ranges have come to lie as they should, so many do not yet.
+    /// Records the ownership machine's counts of ranges that are moved and still to move. Ignored unless this node is commander.
     pub(super) fn on_moves(&mut self, now: Instant, done: u32, left: u32, effects: &mut Vec<Effect>) {
         if self.reign.is_none() {
             return;
@@ -87,7 +87,7 @@ impl Heartbeat {
         self.show_progress(None, effects);
     }
 
-    /// Each beat of the commander.
+    /// Recomputes the progress on the commander. Runs once per heartbeat interval.
     pub(super) fn reckon(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let streamed = self.streamed_everywhere;
         let Some(moves) = &mut self.moves else { return };
@@ -99,13 +99,13 @@ impl Heartbeat {
         self.show_progress(Some(progress), effects);
     }
 
-    /// This node has streamed so much since it began.
+    /// Records the total bytes that this process has streamed.
     pub(super) fn on_streamed(&mut self, bytes: u64) {
         self.streamed_everywhere += bytes.saturating_sub(self.streamed);
         self.streamed = bytes;
     }
 
-    /// Another node has. What it streamed before this node heard of it is not counted.
+    /// Records a peer's streamed bytes, and the progress if the peer is commander. Bytes streamed before its first heartbeat do not count.
     pub(super) fn hear_progress(
         &mut self,
         from: NodeId,
@@ -122,10 +122,10 @@ impl Heartbeat {
         }
     }
 
-    /// Another commander reckons anew, and until it is heard nothing is known.
+    /// Clears the progress when the commander changes, because the new one counts from zero.
     pub(super) fn forget_progress(&mut self, effects: &mut Vec<Effect>) {
         self.moves = None;
-        // Who was a neighbour once, and not since, has streamed meanwhile: that is no part of what follows.
+        // A peer that has sent no heartbeats for a while has a stale total. What it streamed meanwhile must not count as new progress.
         self.peers.values_mut().for_each(|peer| peer.streamed = None);
         self.show_progress(None, effects);
     }

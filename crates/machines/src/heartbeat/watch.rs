@@ -1,10 +1,12 @@
-//! Silence: a drone reports it, the commander probes and then says its verdict.
+//! Detects failed nodes: drones report silence, and the commander probes the node and then declares it suspect.
 //!
-//! A report decides nothing: however many come about a node that lives, they cost one probe each T/5 and change nothing. Any
-//! sign of life later than a complaint settles it; but for those of a node that is heard and hears nobody, which grants no
-//! lease and takes no write, and of one that does not follow what is agreed, most often since its disk hangs: their chains stand still
-//! as if they were dead. They are probed like silent ones. What was missed, by whom, and how long the probe went unanswered is told
-//! with the verdict, so that every later change of a chain can be explained.
+//! A report decides nothing. Any number of reports about a live node cost one probe per T/5, and any later message from the node clears
+//! them. There are two exceptions, which stall their chains just as a dead node does, and so are probed like silent nodes:
+//!
+//! - A *deaf* node sends heartbeats but receives nothing, so it grants no lease and accepts no write.
+//! - A *stuck* node does not apply the Raft log, usually because its disk hangs.
+//!
+//! The verdict says who reported what and how long the probe went unanswered, so that each resulting chain change can be explained.
 
 use std::time::Duration;
 
@@ -13,55 +15,55 @@ use super::{Effect, Heartbeat, Published, send};
 use keyval_messages::heartbeat::{HeartbeatMessage, Silence};
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
-/// More complaints than this about one silence are not told.
+/// The most reports kept about one node.
 const MISSES: usize = 8;
 
-/// After so many failure_timeouts, but not before so long, links are mended after a cut that has healed: a connection that has lost
-/// its other end lasts four, and a second at least; then it is dialled again, which may take a second, after a pause of one at most.
+/// How long nodes may take to reconnect after a partition heals: a number of failure timeouts, and a minimum. A dead connection times out
+/// after four failure timeouts, and a second at least. The redial may then take a second, after a backoff of up to a second.
 const MENDED: (u32, Duration) = (6, Duration::from_secs(3));
 
-/// For so many failure_timeouts a node may be behind what is agreed: disks are slow at times, and nobody is given up for that.
+/// A node may lag behind the committed dictionary for this many failure timeouts before it is stuck. Disks are slow at times.
 const BEHIND: u32 = 10;
 
-/// Each time that it happens again it has to keep up for twice as long before it counts again, so many times at most...
+/// Each time a node gets stuck again, it must keep up for twice as long before it is trusted. This bounds the number of doublings.
 const RELAPSES: u32 = 6;
 
-/// ...unless it has kept up for so many times as long.
+/// A node's relapses are forgotten once it has kept up for this many times its probation.
 const FORGOTTEN: u32 = 4;
 
 fn probation(patience: Duration, relapses: u32) -> Duration {
     patience * (1 << relapses.min(RELAPSES))
 }
 
-/// What is thought of one node's silence.
+/// The failure detector's state for one peer.
 #[derive(Debug, Default)]
 pub(super) struct Suspicion {
-    /// Commander: the verdict was said, and no sign has come since.
+    /// On the commander: the peer was declared suspect, and has not recovered since.
     suspect: bool,
-    /// Commander: when that was said it was heard all the same.
+    /// On the commander: the suspect still sends heartbeats, but is deaf or stuck.
     ails: bool,
-    /// Commander: the verdict was that its process has exited.
+    /// On the commander: the verdict was that the peer's process has exited.
     exited: bool,
-    /// Commander: in which life, and with what ailments, it was last said to be alive.
+    /// On the commander: the incarnation and health problems in the last `Effect::Alive` for the peer.
     told: Option<(Incarnation, Vec<String>)>,
-    /// Complaints since the last sign. Who does not command keeps them for the case that it soon will.
+    /// Reports since the peer's last message. Other nodes keep them too, in case they are about to become commander.
     misses: Vec<Miss>,
-    /// Commander: it said that it hears nobody, and nothing has come since that shows the contrary.
+    /// On the commander: the peer reported that it receives no messages, and nothing has shown otherwise since.
     deaf: bool,
-    /// Commander: which version it has still to come to, and since when it has been waited for.
+    /// On the commander: the dictionary version that the peer has yet to adopt, and since when.
     awaited: Option<(Version, Instant)>,
-    /// Commander: it has been waited for in vain, and has not kept up for long enough since.
+    /// On the commander: the peer lagged for too long, and has not completed its probation since.
     stuck: bool,
-    /// Commander: when that was last so, and how often it has begun again. A disk that is slow time and again does more harm than one that
-    /// hangs.
+    /// On the commander: when the peer last lagged for too long, and its number of relapses. A disk that is slow again and again does more
+    /// harm than one that hangs.
     late: Option<(Instant, u32)>,
-    /// Commander: the probe that is under way.
+    /// On the commander: the outstanding probe.
     probe: Option<Probe>,
-    /// Commander: when the last probe left.
+    /// On the commander: when the last probe was sent.
     probed: Option<Instant>,
-    /// Commander: the life that was given up in this reign (G24).
+    /// On the commander: the incarnation that was given up in this term (G24).
     given_up: Option<Incarnation>,
-    /// Drone: when it was last reported.
+    /// On other nodes: when the peer was last reported to the commander.
     reported: Option<Instant>,
 }
 
@@ -69,9 +71,9 @@ pub(super) struct Suspicion {
 struct Miss {
     by: NodeId,
     why: Silence,
-    /// When it was said last.
+    /// When the report was last repeated.
     at: Instant,
-    /// Both have been heard here for long.
+    /// Whether the reporter and the peer have both been in contact with this node for `RECONNECT_TIME`.
     lasting: bool,
 }
 
@@ -90,31 +92,31 @@ impl Suspicion {
         }
     }
 
-    /// What is left of it when a reign begins or ends: the complaints that were said after `since`.
+    /// Resets the state when this node becomes commander or steps down. Keeps only the reports made at or after `since`.
     fn begin_anew(&mut self, since: Instant) {
         let mut misses = std::mem::take(&mut self.misses);
         misses.retain(|miss| miss.at >= since);
         *self = Self { misses, ..Self::default() };
     }
 
-    /// What was found of the life before says nothing of this one.
+    /// Forgets the lag of the previous incarnation, which says nothing about the new one.
     pub(super) fn begin_life(&mut self) {
         (self.awaited, self.stuck) = (None, false);
     }
 
-    /// While nothing is heard nobody can say how far it has come.
+    /// Restarts the lag timer after a silence, during which the peer's version was unknown.
     pub(super) fn await_anew(&mut self) {
         self.awaited = None;
     }
 
-    /// What speaks for the node may be waiting to be heard.
+    /// Cancels the probe and the lag timer after this node was paused, because the peer's replies may still be queued.
     pub(super) fn forget_probe(&mut self) {
         self.probe = None;
         self.probed = None;
         self.awaited = None;
     }
 
-    /// It says that it has come to this version, and this commander is at that one.
+    /// Updates `stuck`, given that the peer has adopted version `adopted` and the commander has `committed`.
     fn follow(&mut self, now: Instant, has: Version, agreed: Version, patience: Duration) {
         match self.awaited {
             Some((version, since)) if has < version => {
@@ -135,7 +137,7 @@ impl Suspicion {
         self.stuck &= self.awaited.is_some() || !self.late.is_none_or(is_old);
     }
 
-    /// Why it cannot do its part, though it is heard.
+    /// Why the peer cannot do its work although its messages arrive.
     fn ailment(&self) -> Option<Silence> {
         match () {
             () if self.deaf => Some(Silence::Deaf),
@@ -144,24 +146,25 @@ impl Suspicion {
         }
     }
 
-    /// When the commander has something to do about a node whose silence counts from `last`, giving up apart.
+    /// When the commander must next probe or judge a peer whose silence counts from `last`. Giving up (G24) has its own deadline.
     fn deadline(&self, last: Instant, timing: &Timing) -> Option<Instant> {
         match &self.probe {
-            // It may fall silent as well.
+            // A deaf or stuck suspect may also fall silent, which changes the verdict.
             _ if self.suspect => self.ails.then_some(last + timing.failure_timeout * 2),
             Some(probe) => Some(probe.sent + timing.beat()),
             None if self.misses.is_empty() => Some(last + timing.failure_timeout),
-            // Deferred, not dropped: the node may have died right after it answered the last one.
+            // The probe is deferred rather than dropped: the node may have died right after it answered the last one.
             None => Some(self.probed.map_or(last, |probed| probed + timing.beat())),
         }
     }
 }
 
 impl Heartbeat {
-    /// Begins or ends to watch as commander. A new one gives everybody a fresh grace, and knows of nobody given up: what the
-    /// one before said of that is in the log by now, or came to nothing. But who is missed already is probed at once: drones
-    /// report to an elected commander before it has committed in its own term, and most often it misses its predecessor
-    /// itself.
+    /// Resets failure detection when this node becomes commander or steps down.
+    ///
+    /// A new commander restarts every peer's timeout and considers no peer given up: its predecessor's decisions are either in the log by
+    /// now or void. But peers that are already missing are probed at once. Drones report to an elected commander before it has committed
+    /// in its own term, and usually the missing node is its predecessor.
     pub(super) fn follow_reign(&mut self, now: Instant, known: Option<&Published>, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
         let was = known.filter(|known| known.commanding).map(|known| known.term);
@@ -189,7 +192,7 @@ impl Heartbeat {
         }
     }
 
-    /// A node cannot start anew while it is given up by itself, so a longer wait needs no care, but a shorter one does.
+    /// Records the version that shortened `give_up`. A longer limit needs no care, but a shorter one is safe only for nodes that know of it.
     pub(super) fn note_shortening(&mut self, known: Option<&Published>, published: &Published) {
         let Some(known) = known else { return };
         let before = known.dictionary.settings.give_up_after().unwrap_or(Duration::MAX);
@@ -223,7 +226,7 @@ impl Heartbeat {
         }
     }
 
-    /// This node misses another.
+    /// Handles this node's own observation that a peer is unreachable: the commander probes it, and any other node reports it.
     pub(super) fn miss(&mut self, now: Instant, about: NodeId, why: Silence, effects: &mut Vec<Effect>) {
         if self.reign.is_some() {
             self.complain(now, about, self.me, why, effects);
@@ -232,7 +235,7 @@ impl Heartbeat {
         }
     }
 
-    /// Another node misses one.
+    /// Handles another node's report that a peer is unreachable.
     pub(super) fn on_report(&mut self, now: Instant, by: NodeId, about: Life, why: Silence, effects: &mut Vec<Effect>) {
         let Some(peer) = self.peers.get_mut(&about.0).filter(|peer| peer.incarnation <= about.1) else { return };
         if self.reign.is_some() {
@@ -242,8 +245,8 @@ impl Heartbeat {
         }
     }
 
-    /// What a message says against its sender, though it is heard, as far as that is this node's to judge. One that the commander
-    /// has not yet known for alive may begin with hearing nobody.
+    /// On the commander: whether a message shows its sender to be deaf or stuck. A node that has not been announced as alive yet is not
+    /// deaf, because a node that has just started has no contacts.
     pub(super) fn ailment(&mut self, now: Instant, from: Life, message: &HeartbeatMessage) -> Option<Silence> {
         let dictionary = &self.published.as_ref().filter(|_| self.reign.is_some())?.dictionary;
         let suspicion = &mut self.peers.get_mut(&from.0)?.suspicion;
@@ -254,14 +257,14 @@ impl Heartbeat {
                 let patience = dictionary.settings.timing.failure_timeout * BEHIND;
                 suspicion.follow(now, beacon.version, dictionary.version, patience);
             }
-            // What a deaf one misses it can still say.
+            // A deaf node can still send reports, so a report does not show that it receives.
             HeartbeatMessage::Report { .. } => {}
             _ => suspicion.deaf = false,
         }
         suspicion.ailment()
     }
 
-    /// A sign of life came: complaints before it are settled.
+    /// Clears the reports about a peer, and the suspicion, because a message from it has arrived.
     pub(super) fn pardon(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
         let commanding = self.reign.is_some();
         let Some(peer) = self.peers.get(&node) else { return };
@@ -274,7 +277,7 @@ impl Heartbeat {
         if !commanding || given_up {
             return;
         }
-        // It lives, and yet another waited for its beacons in vain.
+        // The peer is alive, yet its heartbeats did not reach the reporters.
         let missed_by = misses.iter().filter(|miss| miss.why == Silence::NoBeacon && miss.by != self.me);
         effects.extend(missed_by.map(|miss| Effect::Apart { by: miss.by, about: node, lasting: miss.lasting }));
         let told =
@@ -287,14 +290,14 @@ impl Heartbeat {
         effects.push(Effect::Alive { node, incarnation: peer.incarnation, ailing: peer.ailing.clone() });
     }
 
-    /// Whether this life must not be kept alive by the commander: off the roster, dead by the log, or given up just now.
+    /// Whether the commander must refuse leases to this incarnation: it is off the roster, dead in the dictionary, or was just given up.
     pub(super) fn is_given_up(&self, (node, incarnation): Life) -> bool {
         let given_up = self.peers.get(&node).and_then(|peer| peer.suspicion.given_up);
         let dead = self.published.as_ref().is_none_or(|known| known.dictionary.is_dead(node, incarnation));
         dead || given_up.is_some_and(|dead| incarnation <= dead)
     }
 
-    /// Does what silence makes due.
+    /// Sends the reports, probes and verdicts that are due.
     pub(super) fn watch(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in nodes {
@@ -307,7 +310,7 @@ impl Heartbeat {
         }
     }
 
-    /// When silence next makes something due.
+    /// When the next report, probe or verdict is due.
     pub(super) fn watch_deadline(&self) -> Option<Instant> {
         let timing = self.timing()?;
         if self.reign.is_none() {
@@ -320,7 +323,7 @@ impl Heartbeat {
 
     fn report(&mut self, now: Instant, about: NodeId, why: Silence, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
-        // Of the commander's own silence the election machine thinks its part.
+        // The election machine handles a silent commander.
         let Some(commander) = published.commander.filter(|commander| *commander != about && *commander != self.me)
         else {
             return;
@@ -355,7 +358,7 @@ impl Heartbeat {
         let lasting = self.have_been_heard(now, [about, by]);
         let Some(peer) = self.peers.get_mut(&about) else { return };
         if peer.suspicion.suspect {
-            // It was silent for a while, and is heard again: it still cannot do its part, but it is there.
+            // The suspect was silent and is sending again. It is still deaf or stuck, but its process is running.
             let is_back = by == self.me && peer.suspicion.ailment() == Some(why) && !peer.suspicion.ails;
             if is_back {
                 (peer.suspicion.ails, peer.suspicion.exited) = (true, false);
@@ -368,8 +371,8 @@ impl Heartbeat {
         self.judge(now, about, effects);
     }
 
-    /// Whether others were heard by this node for so long that what a cut has left of the links between them is mended: who was
-    /// cut off from all is not back with all in one instant.
+    /// Whether both nodes have been in contact with this one for long enough to have reconnected to each other. A node that was
+    /// partitioned from all others does not regain all its links at the same moment.
     fn have_been_heard(&self, now: Instant, nodes: [NodeId; 2]) -> bool {
         let Some(timing) = self.timing() else { return false };
         let span = (timing.failure_timeout * MENDED.0).max(MENDED.1);
@@ -428,9 +431,10 @@ impl Heartbeat {
         member.map_or_else(|| node.to_string(), |member| member.node.name.clone())
     }
 
-    /// Says once that a life has ended by itself (G24). It has: its last lease from a commander, of whatever term, was asked
-    /// for before its last sign came here, or before this commander was elected. It is the life that the roster lists: a later one,
-    /// which was heard and has not presented itself, has nothing to be given up, and may be heard again.
+    /// Announces, once, that an incarnation has fenced itself (G24). That is certain, because it requested its last lease from any
+    /// commander before its last message arrived here, or before this commander was elected.
+    ///
+    /// Only the incarnation on the roster is given up. A later one that has not been admitted yet holds nothing, and may come back.
     fn give_up(&mut self, now: Instant, node: NodeId, effects: &mut Vec<Effect>) {
         if self.give_up_at(node).is_none_or(|at| now < at) {
             return;
@@ -442,12 +446,12 @@ impl Heartbeat {
         effects.push(Effect::Expired { node, incarnation, silent_for });
     }
 
-    /// The life of a node that the roster lists.
+    /// The node's incarnation on the roster.
     fn listed(&self, node: NodeId) -> Option<Incarnation> {
         Some(self.published.as_ref()?.dictionary.roster.get(&node)?.node.incarnation)
     }
 
-    /// When silence ends a life by itself. Only one that ranges wait for: any other may come back as it is.
+    /// When a silent node will have fenced itself. None unless ranges wait for it: any other node may return without restarting.
     fn give_up_at(&self, node: NodeId) -> Option<Instant> {
         let dictionary = &self.published.as_ref()?.dictionary;
         let settings = &dictionary.settings;

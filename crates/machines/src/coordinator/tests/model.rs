@@ -151,7 +151,7 @@ pub enum Fate {
 pub type Violation = &'static str;
 
 impl Request {
-    /// Those that differ in their effect: `Run` writes nothing, and nobody needs the replies to the last three requests.
+    /// The fates that differ in their effect: `Run` writes nothing, and no sender needs the replies to the last three requests.
     fn fates(self) -> &'static [Fate] {
         match self {
             Self::Run => &[Fate::Answered, Fate::ReplyLost],

@@ -1,11 +1,11 @@
-//! Random worlds in which every command has one fate, in time and in order.
+//! Checks under random faults that every command gets exactly one reply, in time and in order.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
 
-/// What is on its way in a world.
+/// An event that is scheduled in a simulation run.
 #[derive(Clone, Debug)]
 enum News {
     /// Commands reach a node.
@@ -15,7 +15,7 @@ enum News {
         id: u64,
         requests: Vec<Request>,
     },
-    /// Outcomes reach the door.
+    /// Outcomes reach the router.
     Told {
         node: usize,
         link: u64,
@@ -40,12 +40,12 @@ enum News {
 #[derive(Clone, Debug, Default)]
 struct Node {
     known: usize,
-    /// Which connection to it stands; the door hears later that one broke.
+    /// The number of the current connection. Messages of an earlier connection are dropped.
     link: u64,
     up: bool,
-    /// Nothing leaves it before this instant.
+    /// The node sends nothing before this instant.
     paused: u64,
-    /// The link keeps order.
+    /// The last delivery time in each direction, so that the link keeps its order.
     last_in: u64,
     last_out: u64,
 }
@@ -68,11 +68,11 @@ struct World {
     nodes: Vec<Node>,
     news: BTreeMap<(u64, u64), News>,
     count: u64,
-    /// Dictionaries by version; the heads of all ranges.
+    /// The dictionary of each version.
     history: Vec<Dictionary>,
     asked: Vec<Asked>,
     names: BTreeMap<(u64, u32), usize>,
-    /// Commands that are out, by their number, with whether they may be sent again.
+    /// The numbers of the writes that were sent and must not be sent again.
     out: BTreeSet<usize>,
     serial: u64,
 }
@@ -112,7 +112,7 @@ impl World {
         self.rng.gen_range(1..most_ms * 1_000_000)
     }
 
-    /// Plans faults and batches over ten seconds, and lets them happen.
+    /// Schedules faults and batches over ten seconds, runs them, and checks the results.
     fn run(mut self) -> (usize, BTreeMap<String, usize>) {
         for _ in 0..120 {
             let at = self.span(10_000);
@@ -135,7 +135,7 @@ impl World {
         self.check()
     }
 
-    /// A new version, which nodes and the door learn in their own time.
+    /// Schedules a new dictionary version, which each node and the router adopt after a random delay.
     fn plan_change(&mut self) {
         let version = self.history.len() + 1;
         let mut next = self.history.last().expect("one").clone();
@@ -222,7 +222,7 @@ impl World {
             return;
         }
         let mut outcomes = Vec::new();
-        // A store answers whole messages alike for a range, as it stands at one instant; now and then it is full.
+        // A store treats all of a message's commands for a range alike, because it handles them in one step. Sometimes it is full.
         let busy = self.rng.gen_bool(0.03);
         for request in requests {
             let head = self.history[self.nodes[node].known].chain(request.range).head().map(|head| head.node);
@@ -260,7 +260,7 @@ impl World {
         if link != self.nodes[node].link {
             return;
         }
-        // What was said not to have happened may be sent again.
+        // Commands that were reported as not applied may be sent again.
         if let Some(sent) = self.case.door.sent.get(&id) {
             let slots = sent.slots[from as usize..].iter().zip(&outcomes);
             let no: Vec<Which> = slots
@@ -357,7 +357,7 @@ impl World {
                 "UNCERTAIN" => assert!(asked.write && asked.executions.len() <= 1, "{asked:?}"),
                 _ => assert!(!asked.write || asked.executions.is_empty(), "refused, and yet carried out: {asked:?}"),
             }
-            // One of unknown fate may yet happen at any time; the answered ones are in order.
+            // A command with an unknown outcome may still be applied at any time. Those with a reply must be in order.
             if let Some(serial) = asked.serial {
                 let before = last.insert((asked.session, asked.range), serial);
                 assert!(before.is_none_or(|before| before < serial), "command {number} was overtaken: {asked:?}");

@@ -1,4 +1,4 @@
-//! To whom beacons go, and what else they carry.
+//! Which nodes get heartbeats, and what heartbeats carry besides lease requests.
 
 use super::*;
 use keyval_messages::heartbeat::Levels;
@@ -33,7 +33,7 @@ fn hearsay_of_ailments_yields_to_a_node_s_own_word_and_is_not_said_on() {
     assert!(node.machine.others_ailing(node.now + Duration::from_secs(5)).is_empty(), "that was long ago");
 }
 
-// Who speaks to whom
+// Heartbeat targets
 
 #[test]
 fn a_node_without_a_dictionary_answers_probes_and_nothing_else() {
@@ -109,7 +109,7 @@ fn news_of_a_commander_reaches_one_that_does_not_hear_it() {
     assert_eq!((adopted.published.term, adopted.published.commander), (Term(6), Some(ONE)));
     assert!(!adopted.published.commanding);
 
-    // Nobody repeats it: it is forgotten.
+    // The hint expires because no peer repeats it.
     let seen = only(node.until(ms(10_600)));
     assert_eq!(adoption(&seen).published.commander, None);
 }
@@ -125,4 +125,3 @@ fn one_that_knows_less_is_told_but_not_more_often_than_each_beat() {
     assert_eq!(asks(&node.hear(THREE, HeartbeatMessage::Beacon(old))), []);
 }
 
-// Clocks that run apart

@@ -32,7 +32,7 @@ fn a_lease_ends_before_its_promise_whatever_the_clocks_within_the_drift_and_the_
             truth = back + rng.gen_range(1e6..400e6);
             sent = asks(&only(head.until(one.at(truth))));
         }
-        // Two becomes head now, and must wait out what it promised.
+        // Node 2 becomes head now, and must wait out its promise.
         let effects = other.publish(published(2, &[chain(&[TWO], 2)], None, TWO));
         let free = adoption(&effects).promises.get(&ONE).copied().unwrap_or(other.now);
         assert!(held <= two.truth(free), "one answers until {held}, two from {free}");
@@ -41,7 +41,7 @@ fn a_lease_ends_before_its_promise_whatever_the_clocks_within_the_drift_and_the_
     assert!(counted > 250, "only {counted} runs held a lease");
 }
 
-/// A clock that runs at its own rate and stands anywhere when the true time is zero.
+/// A clock with its own rate and an arbitrary offset from true time.
 #[derive(Clone, Copy)]
 struct Clock {
     rate: f64,
@@ -51,7 +51,7 @@ struct Clock {
 impl Clock {
     fn random(rng: &mut ChaCha8Rng) -> Self {
         let drift = Timing::default().drift_ppm as f64 / 1e6;
-        // As fast or as slow as may be, more often than not.
+        // Favour the extremes of the allowed drift.
         let skew = if rng.gen_bool(0.3) { rng.gen_range(-0.999..0.999) } else { [-0.999, 0.999][rng.gen_range(0..2)] };
         Self { rate: 1.0 + drift * skew, start: rng.gen_range(1_000_000_000..2_000_000_000) }
     }
@@ -65,7 +65,7 @@ impl Clock {
     }
 }
 
-/// Node 1 commands and holds node 2 alive, until node 3 is elected, which never hears node 2.
+/// Node 1 is commander and renews node 2's lease until node 3 is elected. Node 3 never receives a message from node 2.
 #[test]
 fn a_life_that_is_given_up_has_ended_by_itself_whatever_the_clocks_within_the_drift_do() {
     let mut rng = ChaCha8Rng::seed_from_u64(9);
@@ -93,10 +93,10 @@ fn a_life_that_is_given_up_has_ended_by_itself_whatever_the_clocks_within_the_dr
             let confirmed_at = there + rng.gen_range(25e6..100e6);
             begun.extend(rounds(&only(old.until(clocks[0].at(confirmed_at)))));
             truth = confirmed_at;
-            // A quorum that has elected another confirms nothing any more.
+            // Once a quorum has elected another commander, it confirms no more rounds.
             for round in begun.into_iter().filter(|_| confirmed_at < elected) {
                 let given = grants(&old.step(confirmed(round, 1)));
-                // However late the grant arrives.
+                // The grant may arrive arbitrarily late.
                 holder.until(clocks[1].at(confirmed_at + rng.gen_range(0.0..500e6)).max(holder.now));
                 truth = truth.max(clocks[1].truth(holder.now));
                 for (_, grant) in given.into_iter().filter(|(to, _)| *to == TWO) {

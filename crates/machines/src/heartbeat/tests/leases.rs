@@ -1,4 +1,4 @@
-//! Leases and promises, given and held.
+//! Granting and holding leases.
 
 use super::*;
 
@@ -14,7 +14,7 @@ fn a_member_grants_to_the_listed_head_alone_and_remembers_its_promise() {
     let other_life = Incarnation(2);
     assert_eq!(grants(&node.hear_life(ONE, other_life, beacon_of(other_life, 1))), [], "the chain lists another life");
 
-    // The chain goes to two alone; the promise to one is told with the version that takes it away.
+    // Node 2 becomes the only replica. The adoption that removes node 1 carries the promise made to it.
     let adopted = adoption(&node.publish(published(2, &[chain(&[TWO], 2), chain(&[THREE], 1)], None, TWO)));
     assert_eq!(adopted.promises, BTreeMap::from([(ONE, ms(10_000) + Duration::from_micros(472_500))]));
     node.until(ms(10_600));

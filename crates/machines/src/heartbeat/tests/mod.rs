@@ -1,4 +1,4 @@
-//! Small facts of beacons, leases and suspicion, one machine at a time; and two clocks that drift apart.
+//! Unit tests of the heartbeat machine, and their shared fixtures.
 
 mod beacons;
 mod clocks;
@@ -56,7 +56,7 @@ fn member(id: NodeId) -> Member {
     Member::new(id.0 as u16, node, Standing::Up)
 }
 
-/// Nodes 1, 2, 3; `chains` at `version`; never given up by time.
+/// A mesh of nodes 1, 2 and 3 with `chains` at `version`, which never gives up silent nodes.
 fn published(version: u64, chains: &[Arc<Chain>], commander: Option<NodeId>, me: NodeId) -> Published {
     let settings = MeshSettings { give_up: GiveUp::Never, ..MeshSettings::default() };
     let roster = [ONE, TWO, THREE].map(|id| (id, member(id))).into();
@@ -83,7 +83,7 @@ impl Node {
         Self { machine: Heartbeat::new(me, LIFE, 42), now: ms(10_000) }
     }
 
-    /// Node 1 in command of chains held by 1 and 2.
+    /// Node 1 as commander of a mesh with these chains.
     fn commander(chains: &[Arc<Chain>]) -> Self {
         let mut node = Self::new(ONE);
         node.publish(published(1, chains, Some(ONE), ONE));
@@ -112,7 +112,7 @@ impl Node {
         self.hear(from, HeartbeatMessage::Report { about, incarnation: LIFE, why: Silence::Unreachable })
     }
 
-    /// Lets time pass as an actor would: told at each deadline, at its very instant.
+    /// Advances time to `end`, firing the timer exactly at each deadline.
     fn until(&mut self, end: Instant) -> Vec<(Instant, Effect)> {
         let mut seen = Vec::new();
         while let Some(at) = self.machine.deadline().filter(|at| *at <= end) {
@@ -203,4 +203,3 @@ fn confirmed(ask: u64, version: u64) -> Input {
     Input::Confirmed { ask, term: Term(5), version: Version(version) }
 }
 
-// Leases given

@@ -1,4 +1,4 @@
-//! How far moves have come, reckoned by the commander and heard by others.
+//! Rebalancing progress, as the commander computes it and other nodes receive it.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn notes(effects: &[Effect]) -> Vec<String> {
         .collect()
 }
 
-/// Lets time pass until `end`, while node 2 is heard each tenth of a second and streams so much in each second.
+/// Advances time to `end`, while node 2 sends a heartbeat every 100 ms and streams `bytes_per_second`.
 fn stream_until(node: &mut Node, end: Instant, from: u64, a_second: u64) -> Vec<Effect> {
     let began = node.now;
     let mut seen = Vec::new();

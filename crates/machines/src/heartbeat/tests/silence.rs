@@ -1,4 +1,4 @@
-//! Who is late, who is gone, and who says so.
+//! Failure detection: reports, probes, verdicts and giving up.
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn a_life_that_no_range_waits_for_is_suspected_but_not_given_up() {
     let effects = node.hear(TWO, beacon(1));
     assert!(effects.contains(&Effect::Alive { node: TWO, incarnation: LIFE, ailing: Vec::new() }), "it comes back");
 
-    // Its copy is the only one once those who served are gone.
+    // Once the serving replicas are gone, node 2 has the only copy.
     node.until(ms(40_000));
     node.publish(at(2, &[], &[TWO]));
     let seen = only(node.until(ms(40_000)));
@@ -156,11 +156,11 @@ fn one_that_is_heard_and_hears_nobody_is_probed_like_a_silent_one() {
     };
     let alive = Effect::Alive { node: TWO, incarnation: LIFE, ailing: Vec::new() };
     let mut node = Node::commander(&[chain(&[ONE, TWO], 1)]);
-    // Who has just begun has heard nobody yet.
+    // A node that has just started has no contacts yet, and is not deaf.
     assert!(node.hear(TWO, says(1, 1)).contains(&alive));
     let probe = probes(&node.hear(TWO, says(2, 1)), TWO)[0];
     node.hear(TWO, HeartbeatMessage::Probed(probe));
-    // It goes on saying so, and does not answer any more.
+    // Node 2 keeps reporting no contacts, and stops answering probes.
     node.now = ms(10_100);
     assert_eq!(probes(&node.hear(TWO, says(3, 1)), TWO).len(), 1);
     node.now = ms(10_150);
@@ -192,7 +192,7 @@ fn a_live_node_that_another_misses_is_apart_from_it() {
     assert!(!node.hear(TWO, beacon(1_002)).contains(&apart(true)), "said once a report");
     node.report(THREE, TWO);
     assert!(!node.hear(TWO, beacon(1_003)).contains(&apart(true)), "a command that was not brought there is no proof");
-    // Nobody heard it for a while. Others may hear it again later than the commander does.
+    // Node 2 was silent for a while. Other nodes may regain contact with it later than the commander does.
     node.now = node.now + Duration::from_millis(600);
     live_for(&mut node, 29);
     node.hear(THREE, missed.clone());
@@ -239,7 +239,7 @@ fn whom_a_new_commander_misses_already_is_probed_at_once() {
         node.hear(TWO, beacon(1));
         node
     };
-    // It was reported after the election and before anything was committed in the new term.
+    // Node 2 is reported after the election, but before anything is committed in the new term.
     let mut node = follower();
     node.until(ms(10_400));
     assert_eq!(probes(&node.report(THREE, TWO), TWO), [0u64; 0], "it does not command yet");
@@ -247,12 +247,12 @@ fn whom_a_new_commander_misses_already_is_probed_at_once() {
     assert_eq!(probes(&effects, TWO).len(), 1);
     let seen = node.until(ms(10_500));
     assert!(seen.iter().any(|(at, effect)| *at == ms(10_500) && matches!(effect, Effect::Suspect { node: TWO, .. })));
-    // The commander has missed it for a failure_timeout itself.
+    // The new commander itself has had no message from node 2 for a failure timeout.
     let mut node = follower();
     node.until(ms(10_500));
     let effects = node.publish(published(1, &chains, Some(ONE), ONE));
     assert_eq!(probes(&effects, TWO).len(), 1);
-    // A sign of life settles a complaint, and so does time.
+    // A message from the node clears a report, and an old report expires.
     let mut node = follower();
     node.report(THREE, TWO);
     node.hear(TWO, beacon(2));
