@@ -1,7 +1,7 @@
 //! The records that a node writes to its archive, and the archive's metadata about each range.
 //!
-//! After each record, the archive holds a range exactly as the node held it at one instant, never a state in between. So every invariant
-//! of a replica in memory also holds for one loaded from the archive, which may only be older.
+//! After each record, the archive holds a range exactly as the node held it at one instant, never a state in between. So every
+//! invariant of a replica in memory also holds for one loaded from the archive, which may only be older.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Replication of one range between the members of its chain.
 //!
-//! Each frame carries the sender's epoch of the range. The receiver accepts it only at the same epoch, and only from a chain neighbour in
-//! the incarnation that the chain lists (G4). The sender's incarnation comes from the connection.
+//! Each frame carries the sender's epoch of the range. The receiver accepts it only at the same epoch, and only from a chain
+//! neighbour in the incarnation that the chain lists (G4). The sender's incarnation comes from the connection.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -57,7 +57,8 @@ pub enum ChainMessage {
         #[serde(default)]
         unkept: u64,
     },
-    /// To a joining replica: the next keys of a full copy, in the order in which the source read them. The first chunk clears the replica.
+    /// To a joining replica: the next keys of a full copy, in the order in which the source read them. The first chunk clears the
+    /// replica.
     Chunk {
         /// The transfer's number. It counts from 1 in each epoch, so that leftovers of an earlier transfer are recognized.
         streaming: u32,
@@ -108,8 +109,8 @@ pub enum ChainMessage {
     },
     /// From a parked head to the other members: it will never serve the range again in this epoch (G21).
     Released,
-    /// To a serving successor, for `MESH VERIFY`: report a digest of a keyspace interval to `asker`, and pass this message on. It follows
-    /// the writes sent so far, so all replicas compute their digests at the same stamp.
+    /// To a serving successor, for `MESH VERIFY`: report a digest of a keyspace interval to `asker`, and pass this message on. It
+    /// follows the writes sent so far, so all replicas compute their digests at the same stamp.
     Mark {
         /// The node that compares the digests.
         asker: NodeId,

@@ -1,7 +1,8 @@
 //! Packs many changes into byte buffers, so that a small change needs no allocation of its own. Archives store this same encoding.
 //!
-//! A change is a kind byte, then its key and value, each prefixed with its length in LEB128, then its expiry if it has one. A small `SET`
-//! has three bytes of overhead. Decoding never sizes an allocation by a number that it has read, and reports damaged input as an error.
+//! A change is a kind byte, then its key and value, each prefixed with its length in LEB128, then its expiry if it has one. A
+//! small `SET` has three bytes of overhead. Decoding never sizes an allocation by a number that it has read, and reports damaged
+//! input as an error.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -16,24 +17,24 @@ use crate::pool::Pool;
 pub const LARGE: usize = 4 << 10;
 
 /// A new buffer is started once the current one has this many bytes.
-const FULL: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// [`Changes::take`] keeps a buffer for reuse only up to this capacity.
-const KEPT: usize = 4 << 10;
+const MAX_KEPT_CAPACITY: usize = 4 << 10;
 
 /// A decoded key or value of at least this length is copied, because a slice of it would keep the whole buffer alive.
-const LONG: usize = 512;
+const MIN_COPIED_BYTES: usize = 512;
 
 const PUT: u8 = 0;
-const PUT_WITH_END: u8 = 1;
+const PUT_WITH_EXPIRY: u8 = 1;
 const DELETE: u8 = 2;
-const KEEP: u8 = 3;
-const END: u8 = 4;
+const PERSIST: u8 = 3;
+const EXPIRE: u8 = 4;
 const CLEAR: u8 = 5;
 const PUT_COLLECTION: u8 = 6;
-const PUT_COLLECTION_WITH_END: u8 = 7;
+const PUT_COLLECTION_WITH_EXPIRY: u8 = 7;
 const PUT_ELEMENT: u8 = 8;
-const PUT_ELEMENT_WITH_END: u8 = 9;
+const PUT_ELEMENT_WITH_EXPIRY: u8 = 9;
 const DELETE_ELEMENT: u8 = 10;
 
 /// A packed sequence of changes. A [`Change::Clear`] discards the changes before it, and is stored as a flag.
@@ -42,9 +43,9 @@ const DELETE_ELEMENT: u8 = 10;
 pub struct Changes {
     is_anew: bool,
     parts: Vec<Part>,
-    /// The newest small changes, which follow `parts`. Kept outside `parts` because one more indirection per change would cost as much as
-    /// encoding it.
-    text: BytesMut,
+    /// The newest small changes, which follow `parts`. Kept outside `parts` because one more indirection per change would cost as
+    /// much as encoding it.
+    buffer: BytesMut,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -67,7 +68,7 @@ impl<'a> Text<'a> {
     /// An upper bound on the encoded size.
     pub fn most_bytes(self) -> usize {
         match self {
-            Self::Small(text) => text.len(),
+            Self::Small(buffer) => buffer.len(),
             Self::Large(change) => most_bytes(change.into()),
         }
     }
@@ -75,44 +76,44 @@ impl<'a> Text<'a> {
     /// The encoded bytes.
     pub fn written(self) -> Cow<'a, [u8]> {
         match self {
-            Self::Small(text) => Cow::Borrowed(text),
+            Self::Small(buffer) => Cow::Borrowed(buffer),
             Self::Large(change) => Cow::Owned(written(change)),
         }
     }
 }
 
 impl Changes {
-    /// Takes all changes. A small batch is copied into the pool and this buffer is kept for reuse, which avoids an allocation here and a
-    /// deallocation on another thread.
+    /// Takes all changes. A small batch is copied into the pool and this buffer is kept for reuse, which avoids an allocation
+    /// here and a deallocation on another thread.
     pub fn take(&mut self, pool: &mut Pool) -> Self {
-        if self.text.capacity() > KEPT || !self.parts.is_empty() {
+        if self.buffer.capacity() > MAX_KEPT_CAPACITY || !self.parts.is_empty() {
             return std::mem::take(self);
         }
-        let text = pool.text(|text| text.extend_from_slice(&self.text));
-        self.text.clear();
-        Self { is_anew: std::mem::take(&mut self.is_anew), parts: Vec::new(), text }
+        let buffer = pool.text(|buffer| buffer.extend_from_slice(&self.buffer));
+        self.buffer.clear();
+        Self { is_anew: std::mem::take(&mut self.is_anew), parts: Vec::new(), buffer }
     }
 
     /// Collects the changes that `push` adds, in a buffer from the pool.
     pub fn among(pool: &mut Pool, push: impl FnOnce(&mut Self)) -> Self {
         let mut changes = Self::default();
-        let text = pool.text(|text| {
-            std::mem::swap(text, &mut changes.text);
+        let buffer = pool.text(|buffer| {
+            std::mem::swap(buffer, &mut changes.buffer);
             push(&mut changes);
-            std::mem::swap(text, &mut changes.text);
+            std::mem::swap(buffer, &mut changes.buffer);
         });
-        Self { text, ..changes }
+        Self { buffer, ..changes }
     }
 
     /// Whether there are no changes, not even a [`Change::Clear`].
     pub fn is_empty(&self) -> bool {
-        !self.is_anew && self.parts.is_empty() && self.text.is_empty()
+        !self.is_anew && self.parts.is_empty() && self.buffer.is_empty()
     }
 
     /// Appends changes that [`put_change`] has encoded. They must be small, and must not include a [`Change::Clear`].
     #[inline]
-    pub fn push_written(&mut self, some: &[u8]) {
-        self.open().extend_from_slice(some);
+    pub fn push_written(&mut self, encoded: &[u8]) {
+        self.open().extend_from_slice(encoded);
     }
 
     /// Appends a change.
@@ -120,15 +121,15 @@ impl Changes {
         match change.into() {
             ChangeRef::Clear if self.parts.is_empty() => {
                 self.is_anew = true;
-                self.text.clear();
+                self.buffer.clear();
             }
             // Drop the buffer too: its spare capacity shares an allocation with the last part, and would keep that alive.
             ChangeRef::Clear => *self = Self { is_anew: true, ..Self::default() },
             change if change.data_bytes() >= LARGE => self.push_large(change.to_change()),
             change => {
-                let text = self.open();
-                text.reserve(most_bytes(change));
-                put_change(text, change);
+                let buffer = self.open();
+                buffer.reserve(most_bytes(change));
+                put_change(buffer, change);
             }
         }
     }
@@ -141,17 +142,17 @@ impl Changes {
     /// The buffer for the next small change.
     #[inline]
     fn open(&mut self) -> &mut BytesMut {
-        if self.text.len() >= FULL {
+        if self.buffer.len() >= BUFFER_BYTES {
             self.close();
             // A batch that has filled one buffer will probably fill the next.
-            self.text.reserve(FULL + LARGE);
+            self.buffer.reserve(BUFFER_BYTES + LARGE);
         }
-        &mut self.text
+        &mut self.buffer
     }
 
     fn close(&mut self) {
-        if !self.text.is_empty() {
-            self.parts.push(Part::Small(self.text.split()));
+        if !self.buffer.is_empty() {
+            self.parts.push(Part::Small(self.buffer.split()));
         }
     }
 
@@ -168,10 +169,10 @@ impl Changes {
     /// The segments in order, without the leading [`Change::Clear`] if there is one.
     pub fn texts(&self) -> impl Iterator<Item = Text<'_>> {
         let parts = self.parts.iter().map(|part| match part {
-            Part::Small(text) => Text::Small(text),
+            Part::Small(buffer) => Text::Small(buffer),
             Part::Large(change) => Text::Large(change),
         });
-        parts.chain((!self.text.is_empty()).then_some(Text::Small(&self.text)))
+        parts.chain((!self.buffer.is_empty()).then_some(Text::Small(&self.buffer)))
     }
 
     /// The encoded bytes of each segment.
@@ -181,12 +182,12 @@ impl Changes {
 
     /// Decodes the changes, including a leading [`Change::Clear`].
     pub fn iter(&self) -> impl Iterator<Item = Change> {
-        let small = |text: &[u8]| read_all(Bytes::copy_from_slice(text)).expect("it was written here");
+        let small = |buffer: &[u8]| read_all(Bytes::copy_from_slice(buffer)).expect("this process encoded the buffer");
         let parts = self.parts.iter().flat_map(move |part| match part {
-            Part::Small(text) => small(text),
+            Part::Small(buffer) => small(buffer),
             Part::Large(change) => vec![change.clone()],
         });
-        self.is_anew.then_some(Change::Clear).into_iter().chain(parts).chain(small(&self.text))
+        self.is_anew.then_some(Change::Clear).into_iter().chain(parts).chain(small(&self.buffer))
     }
 }
 
@@ -206,9 +207,9 @@ impl From<Changes> for Vec<Change> {
 
 fn written(change: &Change) -> Vec<u8> {
     let change = ChangeRef::from(change);
-    let mut text = Vec::with_capacity(most_bytes(change));
-    put_change(&mut text, change);
-    text
+    let mut buffer = Vec::with_capacity(most_bytes(change));
+    put_change(&mut buffer, change);
+    buffer
 }
 
 /// An upper bound on the encoded size of a change.
@@ -217,43 +218,45 @@ pub fn most_bytes(change: ChangeRef<'_>) -> usize {
 }
 
 /// Appends the encoding of a change.
-pub fn put_change(text: &mut impl BufMut, change: ChangeRef<'_>) {
+pub fn put_change(buffer: &mut impl BufMut, change: ChangeRef<'_>) {
     // Fast path for the most common change: a put with a short key and no expiry.
     if let ChangeRef::Put(key, data, None) = change
         && key.len() < 0x80
     {
-        text.put_slice(&[PUT, key.len() as u8]);
-        text.put_slice(key);
-        put_number(text, data.slice().len() as u64);
-        return text.put_slice(data.slice());
+        buffer.put_slice(&[PUT, key.len() as u8]);
+        buffer.put_slice(key);
+        put_number(buffer, data.slice().len() as u64);
+        return buffer.put_slice(data.slice());
     }
-    let (kind, parts, end): (u8, [&[u8]; 2], Option<u64>) = match change {
+    let (kind, parts, expires_ms): (u8, [&[u8]; 2], Option<u64>) = match change {
         ChangeRef::Put(key, data, None) => (PUT, [key, data.slice()], None),
-        ChangeRef::Put(key, data, end) => (PUT_WITH_END, [key, data.slice()], end),
+        ChangeRef::Put(key, data, expires_ms) => (PUT_WITH_EXPIRY, [key, data.slice()], expires_ms),
         ChangeRef::Delete(key) => (DELETE, [key, &[]], None),
-        ChangeRef::Expire(key, None) => (KEEP, [key, &[]], None),
-        ChangeRef::Expire(key, end) => (END, [key, &[]], end),
+        ChangeRef::Expire(key, None) => (PERSIST, [key, &[]], None),
+        ChangeRef::Expire(key, expires_ms) => (EXPIRE, [key, &[]], expires_ms),
         ChangeRef::Clear => (CLEAR, [&[], &[]], None),
         ChangeRef::PutCollection(key, data, None) => (PUT_COLLECTION, [key, data.slice()], None),
-        ChangeRef::PutCollection(key, data, end) => (PUT_COLLECTION_WITH_END, [key, data.slice()], end),
+        ChangeRef::PutCollection(key, data, expires_ms) => {
+            (PUT_COLLECTION_WITH_EXPIRY, [key, data.slice()], expires_ms)
+        }
         ChangeRef::PutElement(key, data, None) => (PUT_ELEMENT, [key, data.slice()], None),
-        ChangeRef::PutElement(key, data, end) => (PUT_ELEMENT_WITH_END, [key, data.slice()], end),
+        ChangeRef::PutElement(key, data, expires_ms) => (PUT_ELEMENT_WITH_EXPIRY, [key, data.slice()], expires_ms),
         ChangeRef::DeleteElement(key) => (DELETE_ELEMENT, [key, &[]], None),
     };
-    text.put_u8(kind);
-    for part in &parts[..count_of_parts(kind)] {
-        put_number(text, part.len() as u64);
-        text.put_slice(part);
+    buffer.put_u8(kind);
+    for part in &parts[..field_count(kind)] {
+        put_number(buffer, part.len() as u64);
+        buffer.put_slice(part);
     }
-    if let Some(end) = end {
-        put_number(text, end);
+    if let Some(expires_ms) = expires_ms {
+        put_number(buffer, expires_ms);
     }
 }
 
-fn count_of_parts(kind: u8) -> usize {
+fn field_count(kind: u8) -> usize {
     match kind {
         CLEAR => 0,
-        DELETE | KEEP | END | DELETE_ELEMENT => 1,
+        DELETE | PERSIST | EXPIRE | DELETE_ELEMENT => 1,
         _ => 2,
     }
 }
@@ -262,31 +265,32 @@ fn count_of_parts(kind: u8) -> usize {
 #[inline]
 fn record_kind(kind: u8) -> RecordKind {
     match kind {
-        PUT | PUT_WITH_END => RecordKind::String,
-        PUT_COLLECTION | PUT_COLLECTION_WITH_END => RecordKind::Collection,
+        PUT | PUT_WITH_EXPIRY => RecordKind::String,
+        PUT_COLLECTION | PUT_COLLECTION_WITH_EXPIRY => RecordKind::Collection,
         _ => RecordKind::Element,
     }
 }
 
 /// Appends a number in LEB128.
-pub fn put_number(text: &mut impl BufMut, mut number: u64) {
+pub fn put_number(buffer: &mut impl BufMut, mut number: u64) {
     while number >= 0x80 {
-        text.put_u8(number as u8 | 0x80);
+        buffer.put_u8(number as u8 | 0x80);
         number >>= 7;
     }
-    text.put_u8(number as u8);
+    buffer.put_u8(number as u8);
 }
 
-/// The length of the longest prefix of whole encoded changes that fits in `room` bytes. It includes the first change even if that is larger.
-pub fn whole_within(text: &[u8], room: usize) -> usize {
-    if text.len() <= room {
-        return text.len();
+/// The length of the longest prefix of whole encoded changes that fits in `room` bytes. It includes the first change even if that
+/// is larger.
+pub fn whole_within(buffer: &[u8], room: usize) -> usize {
+    if buffer.len() <= room {
+        return buffer.len();
     }
-    let (mut reader, mut whole) = (Reader::new(text), 0);
+    let (mut reader, mut whole) = (Reader::new(buffer), 0);
     while whole == 0 || reader.place() <= room {
         whole = reader.place();
-        if reader.outline().is_none() {
-            return text.len();
+        if reader.next_layout().is_none() {
+            return buffer.len();
         }
     }
     whole
@@ -296,8 +300,8 @@ pub fn whole_within(text: &[u8], room: usize) -> usize {
 ///
 /// # Errors
 /// If the buffer contains anything but valid changes.
-pub fn read_all(text: Bytes) -> Result<Vec<Change>, String> {
-    let (mut reader, mut changes) = (Reader::new(text), Vec::new());
+pub fn read_all(buffer: Bytes) -> Result<Vec<Change>, String> {
+    let (mut reader, mut changes) = (Reader::new(buffer), Vec::new());
     while !reader.is_at_end() {
         changes.push(reader.change().ok_or_else(|| format!("no valid change at byte {}", reader.place))?);
     }
@@ -307,66 +311,66 @@ pub fn read_all(text: Bytes) -> Result<Vec<Change>, String> {
 /// Decodes numbers and changes. Its methods return `None` at the end of the input, and on invalid input.
 #[derive(Clone, Debug)]
 pub struct Reader<T = Bytes> {
-    text: T,
+    input: T,
     place: usize,
 }
 
 /// The kind and expiry of an encoded change, and the positions of its key and value.
-struct Outline {
+struct Layout {
     kind: u8,
     key: Range<usize>,
     data: Range<usize>,
-    end: Option<u64>,
+    expires_ms: Option<u64>,
 }
 
 impl Reader {
     /// The next change.
     pub fn change(&mut self) -> Option<Change> {
-        let Outline { kind, key, data, end } = self.outline()?;
+        let Layout { kind, key, data, expires_ms } = self.next_layout()?;
         let key = self.bytes(key);
         Some(match kind {
             DELETE => Change::Delete(key),
-            KEEP | END => Change::Expire(key, end),
+            PERSIST | EXPIRE => Change::Expire(key, expires_ms),
             CLEAR => Change::Clear,
             DELETE_ELEMENT => Change::DeleteElement(key),
-            _ => Change::put(record_kind(kind), key, Value { data: self.bytes(data), expires_ms: end }),
+            _ => Change::put(record_kind(kind), key, Value { data: self.bytes(data), expires_ms }),
         })
     }
 
     fn bytes(&self, here: Range<usize>) -> Bytes {
-        if here.len() < LONG { self.text.slice(here) } else { Bytes::copy_from_slice(&self.text[here]) }
+        if here.len() < MIN_COPIED_BYTES { self.input.slice(here) } else { Bytes::copy_from_slice(&self.input[here]) }
     }
 }
 
 impl<'a> Reader<&'a [u8]> {
     /// The next change, borrowed from the input.
     pub fn change_here(&mut self) -> Option<ChangeRef<'a>> {
-        let (text, Outline { kind, key, data, end }) = (self.text, self.outline()?);
-        let key = &text[key];
+        let (buffer, Layout { kind, key, data, expires_ms }) = (self.input, self.next_layout()?);
+        let key = &buffer[key];
         Some(match kind {
             DELETE => ChangeRef::Delete(key),
-            KEEP | END => ChangeRef::Expire(key, end),
+            PERSIST | EXPIRE => ChangeRef::Expire(key, expires_ms),
             CLEAR => ChangeRef::Clear,
             DELETE_ELEMENT => ChangeRef::DeleteElement(key),
-            _ => ChangeRef::put(record_kind(kind), key, DataRef::Among(&text[data]), end),
+            _ => ChangeRef::put(record_kind(kind), key, DataRef::Among(&buffer[data]), expires_ms),
         })
     }
 
     /// The input from the given offset up to the current one.
     pub fn since(&self, place: usize) -> &'a [u8] {
-        &self.text[place..self.place]
+        &self.input[place..self.place]
     }
 }
 
 impl<T: AsRef<[u8]>> Reader<T> {
     /// A reader at the start of the input.
-    pub fn new(text: T) -> Self {
-        Self::at(text, 0)
+    pub fn new(buffer: T) -> Self {
+        Self::at(buffer, 0)
     }
 
     /// A reader at the given offset.
-    pub fn at(text: T, place: usize) -> Self {
-        Self { text, place }
+    pub fn at(buffer: T, place: usize) -> Self {
+        Self { input: buffer, place }
     }
 
     /// The current offset.
@@ -376,7 +380,7 @@ impl<T: AsRef<[u8]>> Reader<T> {
 
     /// Whether the whole input has been read.
     pub fn is_at_end(&self) -> bool {
-        self.place == self.text.as_ref().len()
+        self.place == self.input.as_ref().len()
     }
 
     /// The next number.
@@ -396,27 +400,27 @@ impl<T: AsRef<[u8]>> Reader<T> {
 
     /// Skips the next change, and returns the position of its key. None for a [`Change::Clear`].
     pub fn key(&mut self) -> Option<Range<usize>> {
-        self.outline().filter(|outline| outline.kind != CLEAR).map(|outline| outline.key)
+        self.next_layout().filter(|layout| layout.kind != CLEAR).map(|layout| layout.key)
     }
 
-    fn outline(&mut self) -> Option<Outline> {
+    fn next_layout(&mut self) -> Option<Layout> {
         let kind = self.byte().filter(|kind| *kind <= DELETE_ELEMENT)?;
-        let parts = count_of_parts(kind);
+        let parts = field_count(kind);
         let key = if parts > 0 { self.part()? } else { 0..0 };
         let data = if parts > 1 { self.part()? } else { 0..0 };
-        let expires = matches!(kind, PUT_WITH_END | END | PUT_COLLECTION_WITH_END | PUT_ELEMENT_WITH_END);
-        let end = if expires { Some(self.number()?) } else { None };
-        Some(Outline { kind, key, data, end })
+        let expires = matches!(kind, PUT_WITH_EXPIRY | EXPIRE | PUT_COLLECTION_WITH_EXPIRY | PUT_ELEMENT_WITH_EXPIRY);
+        let expires_ms = if expires { Some(self.number()?) } else { None };
+        Some(Layout { kind, key, data, expires_ms })
     }
 
     fn part(&mut self) -> Option<Range<usize>> {
         let length = usize::try_from(self.number()?).ok()?;
-        let end = self.place.checked_add(length).filter(|end| *end <= self.text.as_ref().len())?;
+        let end = self.place.checked_add(length).filter(|end| *end <= self.input.as_ref().len())?;
         Some(std::mem::replace(&mut self.place, end)..end)
     }
 
     fn byte(&mut self) -> Option<u8> {
-        let byte = *self.text.as_ref().get(self.place)?;
+        let byte = *self.input.as_ref().get(self.place)?;
         self.place += 1;
         Some(byte)
     }
@@ -431,7 +435,7 @@ mod tests {
 
     fn any_change() -> impl Strategy<Value = Change> {
         let key = || vec(any::<u8>(), 0..9).prop_map(Bytes::from);
-        let length = prop_oneof![20 => 0..700_usize, 1 => LARGE - 20..LARGE + 20, 1 => FULL..FULL + 2];
+        let length = prop_oneof![20 => 0..700_usize, 1 => LARGE - 20..LARGE + 20, 1 => BUFFER_BYTES..BUFFER_BYTES + 2];
         let value = (length, any::<u8>(), any::<Option<u64>>());
         let value = value.prop_map(|(length, byte, expires_ms)| Value { data: vec![byte; length].into(), expires_ms });
         let kind = prop::sample::select(&[RecordKind::String, RecordKind::Collection, RecordKind::Element][..]);
@@ -439,42 +443,42 @@ mod tests {
             10 => (kind, key(), value).prop_map(|(kind, key, value)| Change::put(kind, key, value)),
             2 => key().prop_map(Change::DeleteElement),
             2 => key().prop_map(Change::Delete),
-            2 => (key(), any::<Option<u64>>()).prop_map(|(key, end)| Change::Expire(key, end)),
+            2 => (key(), any::<Option<u64>>()).prop_map(|(key, expires_ms)| Change::Expire(key, expires_ms)),
             1 => Just(Change::Clear),
         ]
     }
 
     #[test]
-    fn shared_memory_is_used_again_once_nobody_has_what_lay_there() {
-        let mut pool = Pool::new(FULL);
-        let mut tell = |byte| {
+    fn pool_memory_is_reused_once_its_buffers_are_dropped() {
+        let mut pool = Pool::new(BUFFER_BYTES);
+        let mut build = |byte| {
             pool.make_room(1 << 20);
             let value = [byte; 1_000];
             let put = ChangeRef::Put(b"k", DataRef::Among(&value), None);
             [5, 500, 400].map(|count| Changes::among(&mut pool, |all| (0..count).for_each(|_| all.push(put))))
         };
-        let (first, second) = (tell(1), tell(2));
-        let is_all = |told: &[Changes; 3], byte| {
+        let (first, second) = (build(1), build(2));
+        let is_all = |batches: &[Changes; 3], byte| {
             let is_it = |change: &Change| matches!(change, Change::Put(_, value) if value.data[..] == [byte; 1_000]);
-            told.iter().flat_map(Changes::iter).filter(is_it).count() == 905
+            batches.iter().flat_map(Changes::iter).filter(is_it).count() == 905
         };
         assert!(is_all(&first, 1) && is_all(&second, 2));
         drop((first, second));
-        let counted = allocation_counter::measure(|| drop(tell(3)));
+        let counted = allocation_counter::measure(|| drop(build(3)));
         assert!(counted.bytes_total < 4 << 10, "{counted:?}");
     }
 
     proptest! {
         #[test]
-        fn what_is_left_of_changes_is_what_came_since_the_last_clearing(changes in vec(any_change(), 0..300)) {
+        fn packing_keeps_only_the_changes_since_the_last_clear(changes in vec(any_change(), 0..300)) {
             let packed = Changes::from(changes.clone());
             let last = changes.iter().rposition(|change| *change == Change::Clear);
             let since = &changes[last.map_or(0, |last| last + 1)..];
             prop_assert_eq!(packed.is_anew(), last.is_some());
             prop_assert_eq!(packed.iter().collect::<Vec<_>>(), &changes[last.unwrap_or(0)..]);
-            let (mut gathered, mut pool) = (Changes::default(), Pool::new(FULL));
-            let taken = changes.chunks(7).map(|some| {
-                some.iter().for_each(|change| gathered.push(change));
+            let (mut gathered, mut pool) = (Changes::default(), Pool::new(BUFFER_BYTES));
+            let taken = changes.chunks(7).map(|chunk| {
+                chunk.iter().for_each(|change| gathered.push(change));
                 gathered.take(&mut pool)
             });
             let taken: Vec<Changes> = taken.collect();
@@ -488,13 +492,13 @@ mod tests {
         }
 
         #[test]
-        fn changes_are_parted_between_them(changes in vec(any_change(), 1..50), room in 0..2_000_usize) {
+        fn encoded_changes_are_split_only_at_change_boundaries(changes in vec(any_change(), 1..50), room in 0..2_000_usize) {
             let each: Vec<Vec<u8>> = changes.iter().map(written).collect();
-            let text = each.concat();
+            let buffer = each.concat();
             let (mut from, mut whole) = (0, Vec::new());
-            while from < text.len() {
-                let fits = whole_within(&text[from..], room);
-                let part = read_all(Bytes::copy_from_slice(&text[from..from + fits])).expect("whole ones");
+            while from < buffer.len() {
+                let fits = whole_within(&buffer[from..], room);
+                let part = read_all(Bytes::copy_from_slice(&buffer[from..from + fits])).expect("whole changes");
                 prop_assert!(fits <= room || part.len() == 1);
                 let next = each.get(whole.len() + part.len()).map_or(usize::MAX / 2, Vec::len);
                 prop_assert!(fits + next > room, "one more fits");
@@ -505,10 +509,10 @@ mod tests {
         }
 
         #[test]
-        fn numbers_that_are_written_are_read(numbers: Vec<u64>) {
-            let mut text = Vec::new();
-            numbers.iter().for_each(|number| put_number(&mut text, *number));
-            let mut reader = Reader::new(Bytes::from(text));
+        fn numbers_round_trip(numbers: Vec<u64>) {
+            let mut buffer = Vec::new();
+            numbers.iter().for_each(|number| put_number(&mut buffer, *number));
+            let mut reader = Reader::new(Bytes::from(buffer));
             prop_assert_eq!(std::iter::from_fn(|| reader.number()).collect::<Vec<u64>>(), numbers);
         }
     }

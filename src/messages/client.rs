@@ -20,8 +20,8 @@ pub struct Request {
     pub words: Words,
     /// Whether the command may change a key. If so, an unknown outcome is reported as `UNCERTAIN` instead of being retried.
     pub write: bool,
-    /// Identifies the client's session on the node that it is connected to; the router fills it in. A head that holds back one session's
-    /// commands lets those of other sessions pass.
+    /// Identifies the client's session on the node that it is connected to; the router fills it in. A head that holds back one
+    /// session's commands lets those of other sessions pass.
     #[serde(default)]
     pub session: u64,
 }

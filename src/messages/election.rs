@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use keyval_types::{NodeId, Term};
 
-/// A Raft message between two nodes on the roster. Fields with default values are omitted, because most messages are nearly empty heartbeats.
+/// A Raft message between two nodes on the roster. Fields with default values are omitted, because most messages are nearly empty
+/// heartbeats.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ElectionMessage {
     /// The kind of message.
@@ -173,8 +174,8 @@ pub struct Save {
     pub number: u64,
     /// The new hard state, if it changed.
     pub hard: Option<HardState>,
-    /// A snapshot. If the log has the snapshot's last entry (same index and term), the entries up to it are dropped. Otherwise the log has
-    /// diverged, and all entries are dropped.
+    /// A snapshot. If the log has the snapshot's last entry (same index and term), the entries up to it are dropped. Otherwise
+    /// the log has diverged, and all entries are dropped.
     pub snapshot: Option<Snapshot>,
     /// Entries to append. Existing entries at or after the first one's index are removed first.
     pub entries: Vec<Entry>,

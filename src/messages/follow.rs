@@ -38,7 +38,8 @@ pub struct Followed {
 pub struct Headed {
     /// The last write applied. All members of the chain have it.
     pub applied: Stamp,
-    /// If client writes are paused on the head: since when, in milliseconds since the Unix epoch, and the id of the node that ordered it.
+    /// If client writes are paused on the head: since when, in milliseconds since the Unix epoch, and the id of the node that
+    /// ordered it.
     pub paused: Option<(u64, u64)>,
 }
 
@@ -46,13 +47,13 @@ pub struct Headed {
 /// beginning. With `last`, a follower that has all keys gets no later write than that.
 pub fn question(slot: Slot, place: Option<&Place>, last: Option<Sequence>) -> Vec<Bytes> {
     let text = |text: String| Bytes::from(text.into_bytes());
-    let mut words = vec![Bytes::from_static(b"MESH"), Bytes::from_static(b"FOLLOW"), text(slot.to_string())];
-    let Some(place) = place else { return words };
-    words.extend([text(place.applied.epoch.to_string()), text(place.applied.sequence.to_string())]);
+    let mut arguments = vec![Bytes::from_static(b"MESH"), Bytes::from_static(b"FOLLOW"), text(slot.to_string())];
+    let Some(place) = place else { return arguments };
+    arguments.extend([text(place.applied.epoch.to_string()), text(place.applied.sequence.to_string())]);
     if let Some(key) = &place.after {
-        words.extend([Bytes::from_static(if place.in_elements { b"AFTERELEMENT" } else { b"AFTER" }), key.clone()]);
+        arguments.extend([Bytes::from_static(if place.in_elements { b"AFTERELEMENT" } else { b"AFTER" }), key.clone()]);
     } else if let Some(last) = last {
-        words.extend([Bytes::from_static(b"UNTIL"), text(last.to_string())]);
+        arguments.extend([Bytes::from_static(b"UNTIL"), text(last.to_string())]);
     }
-    words
+    arguments
 }

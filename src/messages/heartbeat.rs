@@ -48,8 +48,8 @@ pub const ARCHIVE_FAILED: &str = "ArchiveFailed";
 /// A heartbeat, which also requests leases and carries the sender's health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beacon {
-    /// The newest term that the sender's own election machine knows. A term learnt from heartbeats is never relayed, or stale information
-    /// could circulate forever.
+    /// The newest term that the sender's own election machine knows. A term learnt from heartbeats is never relayed, or stale
+    /// information could circulate forever.
     pub term: Term,
     /// The commander of that term, if the election machine knows it.
     pub commander: Option<NodeId>,

@@ -4,7 +4,6 @@
 
 pub mod activity;
 pub mod archive;
-mod causes_once;
 pub mod chain;
 pub mod changes;
 pub mod client;
@@ -25,6 +24,7 @@ pub mod peer;
 pub mod pool;
 pub mod pubsub;
 pub mod scripts;
+mod shared_causes;
 #[doc(hidden)]
 pub mod statistics;
 pub mod status;

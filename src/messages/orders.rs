@@ -79,7 +79,8 @@ pub enum Order {
     },
     /// Ends a pause that has a time limit. A pause without one stays in effect until [`Order::Resume`].
     GoOn,
-    /// Makes the receiving node continue alone after a majority of voters is permanently lost. It is executed locally, not by a commander.
+    /// Makes the receiving node continue alone after a majority of voters is permanently lost. It is executed locally, not by a
+    /// commander.
     TakeOver {
         /// The dictionary version that the node must have.
         version: Version,

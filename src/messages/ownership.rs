@@ -313,8 +313,9 @@ pub struct Chain {
     pub former: Vec<Former>,
     /// The epoch in which the range last started empty. Earlier writes are considered lost, even if some node still has them.
     pub begun: Epoch,
-    /// The node whose copy the current generation started from, or None if it started empty. On seeing a higher generation, every node but
-    /// this one drops its copy (G22, G23). It is kept apart from `cause` because a node may skip epochs, and so miss their causes.
+    /// The node whose copy the current generation started from, or None if it started empty. On seeing a higher generation, every
+    /// node but this one drops its copy (G22, G23). It is kept apart from `cause` because a node may skip epochs, and so miss
+    /// their causes.
     pub revived: Option<NodeId>,
     /// Why the chain last changed.
     pub cause: Cause,
@@ -406,7 +407,8 @@ pub enum Cause {
     Created,
 }
 
-/// The commands of the Raft log, which are the only way to change the dictionary. One that names an epoch has no effect at any other (G2).
+/// The commands of the Raft log, which are the only way to change the dictionary. One that names an epoch has no effect at any
+/// other (G2).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Add a node to the roster, or record its new incarnation and addresses.
@@ -439,7 +441,7 @@ pub enum Command {
         cause: Cause,
     },
     /// Change chains by one step each. A change applies only if the chain still has the epoch that it was computed from.
-    SetChains(#[serde(with = "crate::causes_once")] Vec<SetChain>),
+    SetChains(#[serde(with = "crate::shared_causes")] Vec<SetChain>),
     /// Change a mesh-wide setting.
     Configure {
         /// The setting's key, as in config/default.toml.
@@ -627,7 +629,8 @@ pub enum OwnershipMessage {
         /// For each range, the last write of the sender's copy. None if it has no complete copy.
         copies: Vec<(RangeId, Option<Stamp>)>,
     },
-    /// To a head, for `MESH VERIFY`: has each replica report a digest of its keys from `from` on. The head chooses where the interval ends.
+    /// To a head, for `MESH VERIFY`: has each replica report a digest of its keys from `from` on. The head chooses where the
+    /// interval ends.
     Count {
         /// Identifies the request at the sender.
         id: u64,

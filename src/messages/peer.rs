@@ -81,8 +81,8 @@ pub struct Greeting {
     pub lane: Lane,
     /// Fresh random bytes, for the proof that the other side knows the mesh secret.
     pub nonce: [u8; 16],
-    /// The caller's dictionary version. A node with an older version may have missed the caller's admission, so it cannot conclude that the
-    /// caller is not on the roster.
+    /// The caller's dictionary version. A node with an older version may have missed the caller's admission, so it cannot
+    /// conclude that the caller is not on the roster.
     pub version: Version,
 }
 

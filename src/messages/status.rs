@@ -1,4 +1,5 @@
-//! The replies of the `MESH` commands, which `keyval ctl` reads as JSON in a bulk string. Fields may be added, but never changed or removed.
+//! The replies of the `MESH` commands, which `keyval ctl` reads as JSON in a bulk string. Fields may be added, but never changed
+//! or removed.
 //!
 //! Ids are hexadecimal strings, because not every JSON parser preserves 64-bit integers.
 
@@ -361,8 +362,8 @@ pub struct HolderCompared {
     pub compared: Compared,
     /// The replica's number of keys. None if it was not compared.
     pub keys: Option<u64>,
-    /// A digest of the replica's keys, values and expiries, in hexadecimal. Under concurrent writes it combines intervals that were read at
-    /// different times, but all replicas read each interval at the same stamp.
+    /// A digest of the replica's keys, values and expiries, in hexadecimal. Under concurrent writes it combines intervals that
+    /// were read at different times, but all replicas read each interval at the same stamp.
     pub digest: Option<String>,
 }
 

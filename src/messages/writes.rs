@@ -1,10 +1,11 @@
 //! A compact encoding for consecutive writes of a range, as sent down a chain.
 //!
-//! Most writes make one small change. These are packed into one buffer, in the encoding of [`crate::changes`], so that neither sender nor
-//! receiver allocates for each. A write that is large, or has a [`Recipe`], is stored *out of line* in a separate list instead.
+//! Most writes make one small change. These are packed into one buffer, in the encoding of [`crate::changes`], so that neither
+//! sender nor receiver allocates for each. A write that is large, or has a [`Recipe`], is stored *out of line* in a separate list
+//! instead.
 //!
-//! Sequence numbers have no gaps, so they are not encoded. Each write is the increase of its epoch over the previous write's, its number
-//! of changes, and then the changes. A count of zero stands for the next out-of-line write.
+//! Sequence numbers have no gaps, so they are not encoded. Each write is the increase of its epoch over the previous write's, its
+//! number of changes, and then the changes. A count of zero stands for the next out-of-line write.
 
 use std::slice::Iter;
 
@@ -17,7 +18,7 @@ use keyval_types::{Epoch, Sequence, Stamp};
 
 /// Consecutive writes. The stamp that precedes the first is sent separately.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(try_from = "Heard")]
+#[serde(try_from = "UncheckedWrites")]
 pub struct Writes {
     text: Bytes,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -26,7 +27,7 @@ pub struct Writes {
 
 /// A deserialized [`Writes`] that has not been validated yet.
 #[derive(Deserialize)]
-struct Heard {
+struct UncheckedWrites {
     text: Bytes,
     #[serde(default)]
     apart: Vec<Write>,
@@ -51,7 +52,7 @@ impl Writes {
 
     /// Validates a buffer that has no out-of-line writes. None if it is malformed.
     pub fn read(text: Bytes) -> Option<Self> {
-        Self::try_from(Heard { text, apart: Vec::new() }).ok()
+        Self::try_from(UncheckedWrites { text, apart: Vec::new() }).ok()
     }
 
     /// The encoded buffer, if there are no out-of-line writes.
@@ -77,20 +78,20 @@ impl Writes {
 
     /// Iterates over the writes with their stamps, given the stamp that precedes the first.
     pub fn behind(&self, previous: Stamp) -> impl Iterator<Item = (Stamp, WriteRef<'_>)> {
-        let mut row = Row { reader: Reader::new(&self.text), apart: self.apart.iter(), last: previous };
-        std::iter::from_fn(move || (!row.is_over()).then(|| row.next().expect("they were looked through")))
+        let mut decoder = Decoder { reader: Reader::new(&self.text), apart: self.apart.iter(), last: previous };
+        std::iter::from_fn(move || (!decoder.is_at_end()).then(|| decoder.next().expect("the writes were validated")))
     }
 }
 
-impl TryFrom<Heard> for Writes {
+impl TryFrom<UncheckedWrites> for Writes {
     type Error = &'static str;
 
-    fn try_from(Heard { text, apart }: Heard) -> Result<Self, Self::Error> {
-        let mut row = Row { reader: Reader::new(&text), apart: apart.iter(), last: Stamp::default() };
-        while !row.is_over() {
-            row.next().ok_or("no writes")?;
+    fn try_from(UncheckedWrites { text, apart }: UncheckedWrites) -> Result<Self, Self::Error> {
+        let mut decoder = Decoder { reader: Reader::new(&text), apart: apart.iter(), last: Stamp::default() };
+        while !decoder.is_at_end() {
+            decoder.next().ok_or("no writes")?;
         }
-        if row.apart.len() > 0 {
+        if decoder.apart.len() > 0 {
             return Err("a write without a valid position");
         }
         Ok(Self { text, apart })
@@ -98,14 +99,14 @@ impl TryFrom<Heard> for Writes {
 }
 
 /// Decodes writes one by one, and computes their stamps.
-struct Row<'a> {
+struct Decoder<'a> {
     reader: Reader<&'a [u8]>,
     apart: Iter<'a, Write>,
     last: Stamp,
 }
 
-impl<'a> Row<'a> {
-    fn is_over(&self) -> bool {
+impl<'a> Decoder<'a> {
+    fn is_at_end(&self) -> bool {
         self.reader.is_at_end()
     }
 
@@ -197,7 +198,7 @@ pub fn put_write(text: &mut impl BufMut, epochs: u64, write: WriteRef<'_>) {
 #[inline]
 pub fn changes_of(write: &[u8]) -> &[u8] {
     let mut reader = Reader::new(write);
-    reader.number().and(reader.number()).expect("it was written here");
+    reader.number().and(reader.number()).expect("this process encoded the buffer");
     &write[reader.place()..]
 }
 
@@ -210,7 +211,7 @@ mod tests {
     use crate::chain::Value;
 
     /// Serializes and deserializes the writes, as if sent to another node.
-    fn heard(writes: &Writes) -> Result<Writes, serde_json::Error> {
+    fn round_trip(writes: &Writes) -> Result<Writes, serde_json::Error> {
         serde_json::from_slice(&serde_json::to_vec(writes)?)
     }
 
@@ -232,11 +233,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn writes_are_heard_as_they_were_said(row in vec((0..3_u64, any_write()), 0..30)) {
+        fn writes_round_trip(batch in vec((0..3_u64, any_write()), 0..30)) {
             let (mut text, mut apart) = (Vec::new(), Vec::new());
             let previous = Stamp { epoch: Epoch(4), sequence: Sequence(9) };
-            let (mut last, mut said) = (previous, Vec::new());
-            for (epochs, write) in &row {
+            let (mut last, mut sent) = (previous, Vec::new());
+            for (epochs, write) in &batch {
                 let here = WriteRef::Apart(write);
                 let before = text.len();
                 put_write(&mut text, *epochs, here);
@@ -245,20 +246,20 @@ mod tests {
                     apart.push(write.clone());
                 }
                 last = Stamp { epoch: Epoch(last.epoch.0 + epochs), sequence: last.sequence.next() };
-                said.push((last, write.clone()));
+                sent.push((last, write.clone()));
             }
             let writes = Writes::new(text.into(), apart);
-            let writes = heard(&writes).expect("they are writes");
-            let heard: Vec<_> = writes.behind(previous).map(|(stamp, write)| (stamp, write.to_write())).collect();
-            prop_assert_eq!(heard, said);
+            let writes = round_trip(&writes).expect("valid writes");
+            let received: Vec<_> = writes.behind(previous).map(|(stamp, write)| (stamp, write.to_write())).collect();
+            prop_assert_eq!(received, sent);
         }
 
         #[test]
-        fn any_bytes_are_writes_or_refused(text in vec(0..9_u8, 0..40), apart in vec(any_write(), 0..3)) {
-            let row = Writes::new(text.into(), apart);
-            if let Ok(writes) = heard(&row) {
+        fn arbitrary_bytes_decode_to_writes_or_are_refused(text in vec(0..9_u8, 0..40), apart in vec(any_write(), 0..3)) {
+            let unchecked = Writes::new(text.into(), apart);
+            if let Ok(writes) = round_trip(&unchecked) {
                 let apart = writes.behind(Stamp::default()).filter(|(_, write)| matches!(write, WriteRef::Apart(_)));
-                prop_assert_eq!(apart.count(), row.apart.len());
+                prop_assert_eq!(apart.count(), unchecked.apart.len());
             }
         }
     }

@@ -1,8 +1,9 @@
 //! Bugs that can be planted, one at a time, to check that the simulator detects them.
 //!
-//! Each bug disables one guard, at the place in the code that implements it. Production builds lack the feature `planted`, so [`is`] is the
-//! constant `false` and these branches are compiled out. Tests plant a bug per thread. With the feature, `keyval sim run --plant NAME`
-//! enables one bug for the whole process, and `make teeth` runs them all. docs/proof.md lists which check detects which bug.
+//! Each bug disables one guard, at the place in the code that implements it. Production builds lack the feature `planted`, so
+//! [`is`] is the constant `false` and these branches are compiled out. Tests plant a bug per thread. With the feature, `keyval
+//! sim run --plant NAME` enables one bug for the whole process, and `make teeth` runs them all. docs/proof.md lists which check
+//! detects which bug.
 
 macro_rules! bugs {
     ($($bug:ident $name:literal $wrong:literal,)*) => {
@@ -138,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_has_a_name_of_its_own_and_none_is_planted() {
+    fn bug_names_are_unique_and_no_bug_is_planted_by_default() {
         let names: BTreeSet<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
         assert_eq!(names.len(), Bug::ALL.len());
         assert!(names.iter().all(|name| name.chars().all(|it| it.is_ascii_lowercase() || it == '-')));

@@ -1,8 +1,8 @@
 //! Fault sites: places in the state machines where the simulator makes rare but legal events frequent, like FoundationDB's "buggify".
 //!
-//! Examples are a full queue, a skipped heartbeat, or a full copy where the backlog would do. The protocol allows each at any time, but a
-//! ten-minute run would seldom meet two at once by chance. In a random simulation run, each site is enabled for an incarnation with
-//! probability 1/4, and then fires with probability 1/4, using that incarnation's own generator.
+//! Examples are a full queue, a skipped heartbeat, or a full copy where the backlog would do. The protocol allows each at any
+//! time, but a ten-minute run would seldom meet two at once by chance. In a random simulation run, each site is enabled for an
+//! incarnation with probability 1/4, and then fires with probability 1/4, using that incarnation's own generator.
 //!
 //! Outside the simulator all sites are off, and [`fires`] only reads a thread-local. Sites are placed where that cost is negligible.
 
@@ -57,9 +57,9 @@ pub struct Luck {
 impl Luck {
     /// Chooses the enabled sites from a seed.
     pub fn of(seed: u64) -> Self {
-        let mut luck = Self { state: seed, ..Self::default() };
-        luck.on = (0..COUNT).filter(|_| luck.one_in_four()).fold(0, |on, site| on | 1 << site);
-        luck
+        let mut sites = Self { state: seed, ..Self::default() };
+        sites.on = (0..COUNT).filter(|_| sites.one_in_four()).fold(0, |on, site| on | 1 << site);
+        sites
     }
 
     /// Disables all sites, and keeps the counts.
@@ -72,7 +72,8 @@ impl Luck {
         Site::ALL.iter().copied().zip(self.fired)
     }
 
-    /// Returns true with probability 1/4. The generator is SplitMix64 (Steele, Lea and Flood, 2014), which is short and good enough here.
+    /// Returns true with probability 1/4. The generator is SplitMix64 (Steele, Lea and Flood, 2014), which is short and good
+    /// enough here.
     fn one_in_four(&mut self) -> bool {
         self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = (self.state ^ self.state >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -82,43 +83,43 @@ impl Luck {
 }
 
 thread_local! {
-    static ON: Cell<u32> = const { Cell::new(0) };
-    static LUCK: Cell<Luck> = const { Cell::new(Luck { on: 0, state: 0, fired: [0; COUNT] }) };
+    static ENABLED: Cell<u32> = const { Cell::new(0) };
+    static STATE: Cell<Luck> = const { Cell::new(Luck { on: 0, state: 0, fired: [0; COUNT] }) };
 }
 
 /// Whether the site's fault should happen now.
 pub fn fires(site: Site) -> bool {
-    let on = ON.get() & 1 << site as u32 != 0;
+    let on = ENABLED.get() & 1 << site as u32 != 0;
     on && toss(site)
 }
 
 #[cold]
 fn toss(site: Site) -> bool {
-    let mut luck = LUCK.get();
-    let fires = luck.one_in_four();
-    luck.fired[site as usize] += u32::from(fires);
-    LUCK.set(luck);
+    let mut sites = STATE.get();
+    let fires = sites.one_in_four();
+    sites.fired[site as usize] += u32::from(fires);
+    STATE.set(sites);
     fires
 }
 
 /// Calls `run` with an incarnation's fault sites enabled on this thread.
-pub fn with<T>(luck: &mut Luck, run: impl FnOnce() -> T) -> T {
+pub fn with<T>(sites: &mut Luck, run: impl FnOnce() -> T) -> T {
     /// Disables all sites when dropped, even if `run` panics.
     struct Off;
     impl Drop for Off {
         fn drop(&mut self) {
-            ON.set(0);
+            ENABLED.set(0);
         }
     }
-    if luck.on == 0 {
+    if sites.on == 0 {
         return run();
     }
-    ON.set(luck.on);
-    LUCK.set(*luck);
+    ENABLED.set(sites.on);
+    STATE.set(*sites);
     let off = Off;
     let result = run();
     drop(off);
-    *luck = LUCK.get();
+    *sites = STATE.get();
     result
 }
 
@@ -131,10 +132,10 @@ mod tests {
         assert!(!Site::ALL.iter().any(|site| fires(*site)), "outside of a run all are off");
         let (mut on, mut fired) = (0, 0);
         for seed in 0..1_000 {
-            let mut luck = Luck::of(seed);
-            on += luck.on.count_ones();
-            fired += with(&mut luck, || (0..40).filter(|_| fires(Site::ALL[0])).count());
-            assert_eq!(luck.fired().map(|(_, times)| times as usize).sum::<usize>() > 0, luck.fired[0] > 0);
+            let mut sites = Luck::of(seed);
+            on += sites.on.count_ones();
+            fired += with(&mut sites, || (0..40).filter(|_| fires(Site::ALL[0])).count());
+            assert_eq!(sites.fired().map(|(_, times)| times as usize).sum::<usize>() > 0, sites.fired[0] > 0);
         }
         let all = 1_000 * COUNT as u32;
         assert!((all / 5..all / 3).contains(&on), "{on} of {all} are on");
@@ -142,8 +143,8 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_has_the_same_luck_and_a_calm_life_has_none() {
-        let play = |luck: &mut Luck| with(luck, || (0..100).map(|_| fires(Site::NoRoom)).collect::<Vec<_>>());
+    fn the_same_seed_fires_the_same_faults_and_disabled_sites_never_fire() {
+        let play = |sites: &mut Luck| with(sites, || (0..100).map(|_| fires(Site::NoRoom)).collect::<Vec<_>>());
         assert_eq!(play(&mut Luck::of(3)), play(&mut Luck::of(3)));
         let mut calm = Luck::of(3);
         calm.calm();
@@ -152,8 +153,8 @@ mod tests {
 
     #[test]
     fn a_run_that_panics_leaves_all_sites_off() {
-        let mut luck = Luck { on: u32::MAX, ..Luck::default() };
-        let panics = std::panic::AssertUnwindSafe(|| with(&mut luck, || panic!("a false belief")));
+        let mut sites = Luck { on: u32::MAX, ..Luck::default() };
+        let panics = std::panic::AssertUnwindSafe(|| with(&mut sites, || panic!("a failed assertion")));
         std::panic::catch_unwind(panics).unwrap_err();
         assert!((0..100).all(|_| !fires(Site::NoRoom)));
     }

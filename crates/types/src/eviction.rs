@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Which keys a head evicts when a replica of its range is out of memory (`memory.policy`). The policies have the names that Redis uses.
+/// Which keys a head evicts when a replica of its range is out of memory (`memory.policy`). The policies have the names that
+/// Redis uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Eviction {
     /// `noeviction`: evicts nothing, and refuses commands that may need more memory.

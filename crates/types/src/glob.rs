@@ -2,15 +2,15 @@
 
 /// Whether `text` matches the pattern. Takes at most `pattern.len() * text.len()` steps, so it is meant for short texts.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    matches_within(pattern, text, usize::MAX).is_some_and(|(is, _)| is)
+    matches_within(pattern, text, usize::MAX).is_some_and(|(is_match, _)| is_match)
 }
 
 /// Like [`matches()`], but returns `None` after `max_steps`. Also returns the steps taken: one for each pattern byte examined.
-pub fn matches_within(pattern: &[u8], text: &[u8], most: usize) -> Option<(bool, usize)> {
+pub fn matches_within(pattern: &[u8], text: &[u8], max_steps: usize) -> Option<(bool, usize)> {
     let (mut at, mut read, mut steps) = (0, 0, 0);
     // The pattern and text positions after the last `*`. On a mismatch, matching resumes there, one byte further in the text.
     let mut retry: Option<(usize, usize)> = None;
-    while steps <= most {
+    while steps <= max_steps {
         if pattern.get(at) == Some(&b'*') {
             (at, steps) = (at + 1, steps + 1);
             if at == pattern.len() {
@@ -22,9 +22,9 @@ pub fn matches_within(pattern: &[u8], text: &[u8], most: usize) -> Option<(bool,
         match (pattern.get(at), text.get(read)) {
             (None, None) => return Some((true, steps)),
             (Some(_), Some(byte)) => {
-                let (fits, next) = one(pattern, at, *byte);
+                let (is_match, next) = match_element(pattern, at, *byte);
                 steps += next - at;
-                if fits {
+                if is_match {
                     (at, read) = (next, read + 1);
                     continue;
                 }
@@ -43,7 +43,7 @@ pub fn matches_within(pattern: &[u8], text: &[u8], most: usize) -> Option<(bool,
 }
 
 /// Whether `byte` matches the pattern element that starts at `at`, and where the next element starts.
-fn one(pattern: &[u8], at: usize, byte: u8) -> (bool, usize) {
+fn match_element(pattern: &[u8], at: usize, byte: u8) -> (bool, usize) {
     match pattern[at] {
         b'?' => (true, at + 1),
         b'[' => class(pattern, at + 1, byte),
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn no_pattern_takes_for_ever() {
+    fn pathological_patterns_do_not_take_exponential_time() {
         assert!(!matches("a*".repeat(100).as_bytes(), "a".repeat(99).as_bytes()));
         assert!(!matches(format!("{}b", "*a".repeat(500)).as_bytes(), "a".repeat(5000).as_bytes()));
     }

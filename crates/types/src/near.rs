@@ -6,28 +6,28 @@
 use std::collections::VecDeque;
 
 /// The size of a cache line, in bytes.
-const LINE: usize = 64;
+const CACHE_LINE: usize = 64;
 
 /// Prefetches a whole value.
 #[inline(always)]
-pub fn all<T: ?Sized>(it: &T) {
-    front(it, size_of_val(it));
+pub fn all<T: ?Sized>(value: &T) {
+    front(value, size_of_val(value));
 }
 
 /// Prefetches the first `bytes` bytes of a value.
 #[inline(always)]
-pub fn front<T: ?Sized>(it: &T, bytes: usize) {
-    let start = std::ptr::from_ref(it).cast::<u8>();
-    for line in 0..bytes.div_ceil(LINE) {
-        hint(start.wrapping_add(line * LINE));
+pub fn front<T: ?Sized>(value: &T, bytes: usize) {
+    let start = std::ptr::from_ref(value).cast::<u8>();
+    for line in 0..bytes.div_ceil(CACHE_LINE) {
+        hint(start.wrapping_add(line * CACHE_LINE));
     }
     hint(start.wrapping_add(bytes.saturating_sub(1)));
 }
 
 /// Prefetches the memory just after a slice, where a small append will go.
 #[inline(always)]
-pub fn behind(text: &[u8]) {
-    front(&text[text.len()..], LINE + LINE / 2);
+pub fn behind(bytes: &[u8]) {
+    front(&bytes[bytes.len()..], CACHE_LINE + CACHE_LINE / 2);
 }
 
 /// Prefetches the front of a queue. For an empty queue that was [rewound](rewind), that is where the next element will go.

@@ -1,5 +1,5 @@
-//! Serializes a `Duration` as whole nanoseconds, for `#[serde(with = "span")]`. Serde's own form has named fields, and packed CBOR has no
-//! field names.
+//! Serializes a `Duration` as whole nanoseconds, for `#[serde(with = "span")]`. Serde's own form has named fields, and packed
+//! CBOR has no field names.
 
 use std::time::Duration;
 

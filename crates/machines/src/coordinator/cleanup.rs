@@ -1,7 +1,7 @@
 //! What follows a decision: applying or aborting the intents, and then deleting the decision.
 //!
-//! A coordinator does this for its own transactions after it has replied, and for the overdue records that the heads of its node report.
-//! Every step is idempotent and is tried once. What is left over becomes overdue, and so is tried again.
+//! A coordinator does this for its own transactions after it has replied, and for the overdue records that the heads of its node
+//! report. Every step is idempotent and is tried once. What is left over becomes overdue, and so is tried again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -61,7 +61,7 @@ pub(super) struct Links {
     /// The effects to return from the current step.
     pub effects: Vec<Effect>,
     /// A transaction has been queued in this step.
-    pub has_news: bool,
+    pub has_queued_transaction: bool,
     /// The highest priority value that this coordinator has issued or heard of.
     clock: u64,
     last_number: u64,
@@ -77,7 +77,7 @@ impl Links {
             dictionary: None,
             stacks: Stacks::default(),
             effects: Vec::new(),
-            has_news: false,
+            has_queued_transaction: false,
             clock: 0,
             last_number: 0,
             unsubmitted: VecDeque::new(),
@@ -88,7 +88,7 @@ impl Links {
     /// Whether this step concerns the router alone.
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.submissions.is_empty() && self.effects.is_empty() && !self.has_news
+        self.submissions.is_empty() && self.effects.is_empty() && !self.has_queued_transaction
     }
 
     pub fn owns(ticket: u64) -> bool {

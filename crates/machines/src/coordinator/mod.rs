@@ -202,11 +202,11 @@ impl Coordinator {
         let transaction = Transaction::new(number, request, &mut self.links);
         self.lanes[usize::from(transaction.has_script())].queued.push_back(number);
         self.transactions.insert(number, Entry { transaction, origin, waiter, timer: None, is_queued: true });
-        self.links.has_news = true;
+        self.links.has_queued_transaction = true;
     }
 
     fn start_queued(&mut self) {
-        self.links.has_news = false;
+        self.links.has_queued_transaction = false;
         loop {
             let mut lanes = self.lanes.iter_mut().zip([MAX_RUNNING, MAX_RUNNING_SCRIPTS]);
             let Some((lane, _)) = lanes.find(|(lane, limit)| lane.running < *limit && !lane.queued.is_empty()) else {

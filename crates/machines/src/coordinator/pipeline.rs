@@ -1,8 +1,8 @@
 //! Keeps the commands of one submission in order around its cross-range transactions.
 //!
-//! A transaction may touch any key. So it starts when all earlier commands are answered, and later ones wait for it. The commands between
-//! two transactions go to the router together, as a *segment*. A script may turn out to be a transaction, so it ends its segment
-//! unless it is known to stay within its range.
+//! A transaction may touch any key. So it starts when all earlier commands are answered, and later ones wait for it. The commands
+//! between two transactions go to the router together, as a *segment*. A script may turn out to be a transaction, so it ends its
+//! segment unless it is known to stay within its range.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -113,7 +113,7 @@ struct Participant {
     /// None before the first reply, and once the range has confirmed.
     token: Option<LockToken>,
     writes: bool,
-    /// Those of the current round.
+    /// The range's results in the current round.
     results: Option<Vec<StepResult>>,
 }
 

@@ -1,8 +1,8 @@
 //! Blocking commands whose keys lie in several ranges.
 //!
-//! The session sends the coordinator the requests that it would send a head. An attempt is a transaction. If that finds nothing to take,
-//! the waiter joins the wait queues of all its ranges, and the first to wake it starts the next attempt. A head checks the waiter's
-//! keys when it joins, so a write between the attempt and the join is not missed.
+//! The session sends the coordinator the requests that it would send a head. An attempt is a transaction. If that finds nothing
+//! to take, the waiter joins the wait queues of all its ranges, and the first to wake it starts the next attempt. A head checks
+//! the waiter's keys when it joins, so a write between the attempt and the join is not missed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

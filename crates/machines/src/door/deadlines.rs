@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::refusals::{self, Why};
-use super::traffic::{Destination, Route, Sent, Which};
+use super::refusals::{self, ParkReason};
+use super::state::{CommandId, Destination, Route, Sent};
 use super::{Door, Effect};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_messages::ownership::Standing;
@@ -17,7 +17,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Door {
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        let parked = self.parked.first().map(|which| self.batches[&which.batch].end);
+        let parked = self.parked.first().map(|command| self.batches[&command.batch].deadline);
         let sent = self.sent.first_key_value().map(|(_, sent)| self.deadline_of(sent));
         let first = parked.into_iter().chain(sent).min()?;
         Some(self.recheck_at.unwrap_or(first))
@@ -29,12 +29,12 @@ impl Door {
 
     pub(super) fn time_out(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         self.recheck_at = None;
-        let overdue = self.parked.iter().take_while(|which| self.batches[&which.batch].end <= now);
-        for which in overdue.copied().collect::<Vec<_>>() {
-            if self.may_stay_parked(now, which) {
+        let overdue = self.parked.iter().take_while(|command| self.batches[&command.batch].deadline <= now);
+        for command in overdue.copied().collect::<Vec<_>>() {
+            if self.may_stay_parked(now, command) {
                 self.recheck_at = Some(now + RECHECK_INTERVAL);
             } else {
-                self.refuse_parked(which, false, effects);
+                self.refuse_parked(command, false, effects);
             }
         }
         let overdue = self.sent.iter().take_while(|(_, sent)| self.deadline_of(sent) <= now);
@@ -48,21 +48,21 @@ impl Door {
     }
 
     /// Whether a parked command is only queued behind a large value.
-    pub(super) fn may_stay_parked(&self, now: Instant, which: Which) -> bool {
-        let request = self.request(which);
-        let is_queued = match self.batches[&which.batch].commands[which.place as usize].why {
+    pub(super) fn may_stay_parked(&self, now: Instant, command: CommandId) -> bool {
+        let request = self.request(command);
+        let is_queued = match self.batches[&command.batch].commands[command.index as usize].park_reason {
             // The receipt of a transaction that may have been applied is not kept long enough for a later resend.
-            _ if self.uncertain_reply(which).is_some() => false,
-            Why::Order => true,
+            _ if self.uncertain_reply(command).is_some() => false,
+            ParkReason::Order => true,
             // Each retry of a large command would count as progress, and extend its own deadline.
-            Why::Busy => refusals::bytes_of(request) < LARGE_TRANSFER_BYTES,
-            Why::Moving | Why::Held | Why::Unreachable => false,
+            ParkReason::Busy => refusals::bytes_of(request) < LARGE_TRANSFER_BYTES,
+            ParkReason::Moving | ParkReason::Held | ParkReason::Unreachable => false,
         };
         is_queued && matches!(self.route(request.range), Route::To(head) if self.is_delayed(now, request.range, head))
     }
 
     fn may_be_answered(&self, now: Instant, sent: &Sent) -> bool {
-        sent.slots.iter().flatten().any(|which| self.is_delayed(now, self.request(*which).range, sent.to))
+        sent.slots.iter().flatten().any(|command| self.is_delayed(now, self.request(*command).range, sent.to))
     }
 
     /// Whether this node or a replica of the range is busy with a large value. A suspected node is not waited for.

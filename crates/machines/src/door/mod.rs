@@ -6,22 +6,23 @@
 //!
 //! - A write is resent only if the receiver said that it was not applied, or if none of its bytes were sent (G25). A read may always be
 //!   resent, and so may a transaction with an id (`resending`).
-//! - A command that is still parked after `client.park` is refused with an error that clients retry. A sent write whose reply will never
-//!   come gets `UNCERTAIN`, which no client retries automatically.
+//! - A command that is still parked after `client.park` is refused with an error that clients retry. A sent write whose reply
+//!   will never come gets `UNCERTAIN`, which no client retries automatically.
 //! - The commands of one session for one range form a *queue*, and keep their order. None is sent while an earlier one is parked or in
 //!   flight in another message, because a store keeps the order of the commands that it refuses only within one message.
 //! - A command that comes back not applied after a later one of its queue was applied is refused, not applied out of order.
 //!
-//! `parking` holds and resumes commands, `outcomes` handles replies and broken links, `deadlines` handles timeouts, `refusals` builds the
-//! errors, and `redirects` limits `MOVED` replies. Sessions decide which range a command belongs to, and `chain` whether a head may serve.
+//! `parking` holds and resumes commands, `outcomes` handles replies and broken links, `deadlines` handles timeouts, `refusals`
+//! builds the errors, and `redirects` limits `MOVED` replies. Sessions decide which range a command belongs to, and `chain`
+//! whether a head may serve.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::lessons::Lessons;
-use self::refusals::Why;
-use self::traffic::{Batch, Destination, Entry, Lines, Outgoing, Path, Route, Sent, Traffic, Which};
+use self::redirects::RecentRedirects;
+use self::refusals::ParkReason;
+use self::state::{Batch, CommandId, Destination, Entry, LinkState, Outgoing, Queues, RangeState, Route, Sent};
 use crate::Machine;
 use crate::heartbeat::Adoption;
 use crate::large_transfers::LargeTransfers;
@@ -30,14 +31,14 @@ use keyval_messages::cross_range::{Overdue, Report};
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
 pub(crate) mod deadlines;
-mod lessons;
 mod outcomes;
 mod parking;
+mod redirects;
 pub(crate) mod refusals;
 mod resending;
+mod state;
 #[cfg(test)]
 mod tests;
-mod traffic;
 
 /// The router's configuration.
 #[derive(Clone, Copy, Debug)]
@@ -51,13 +52,13 @@ pub struct Config {
 }
 
 /// The most commands parked in one router. Beyond it, new commands that would be parked are refused at once.
-const PARKED: usize = 65_536;
+const MAX_PARKED: usize = 65_536;
 /// The most bytes parked in one router.
-const PARKED_BYTES: usize = 64 << 20;
+const MAX_PARKED_BYTES: usize = 64 << 20;
 /// The most commands of one `Carry`.
-const CARRY: usize = 512;
+const MAX_MESSAGE_COMMANDS: usize = 512;
 /// The most bytes of one `Carry`; a larger command travels alone.
-const CARRY_BYTES: usize = 1 << 20;
+const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 /// The inputs of the router.
 #[derive(Clone, Debug)]
@@ -166,27 +167,35 @@ pub enum Effect {
 #[derive(Debug)]
 pub struct Door {
     config: Config,
+    /// The latest committed state. None until the first dictionary arrives.
     adoption: Option<Arc<Adoption>>,
     /// The submitted batches that have unanswered commands, by batch number.
     batches: BTreeMap<u64, Batch>,
     /// The sent messages that have outstanding outcomes, by id, and so oldest first.
     sent: BTreeMap<u64, Sent>,
-    batch: u64,
-    carry: u64,
-    lines: Lines,
+    /// The number of the last submitted batch.
+    last_batch: u64,
+    /// The id of the last message that was started.
+    last_message: u64,
+    /// The order of each session's commands for each range.
+    queues: Queues,
     /// The cached route and the backoff of each range, indexed by range id.
-    traffic: Vec<Traffic>,
+    range_states: Vec<RangeState>,
     /// All parked commands, oldest first, which is also the order of their deadlines.
-    parked: BTreeSet<Which>,
+    parked: BTreeSet<CommandId>,
+    /// The total size of the parked commands.
     parked_bytes: usize,
     /// The queues that have parked commands, by range and session.
-    standing: BTreeSet<(RangeId, u64)>,
+    parked_queues: BTreeSet<(RangeId, u64)>,
     /// The queues whose last in-flight or last parked command left in this step. At its end they are resumed, or removed if empty.
-    eased: Vec<(RangeId, u64)>,
+    unblocked: Vec<(RangeId, u64)>,
     /// The ranges in backoff, ordered by the time of their next attempt.
     retries: BTreeSet<(Instant, RangeId)>,
-    paths: BTreeMap<NodeId, Path>,
-    lessons: Lessons,
+    /// The backoff and redirect delay of nodes that were recently unreachable.
+    links: BTreeMap<NodeId, LinkState>,
+    /// The recent `MOVED` replies of the cluster port.
+    redirects: RecentRedirects,
+    /// The nodes that are busy with a large value, for which deadlines are extended.
     large_transfers: Arc<LargeTransfers>,
     /// While overdue commands wait for a large value: when the deadlines are checked next.
     recheck_at: Option<Instant>,
@@ -195,9 +204,9 @@ pub struct Door {
 }
 
 /// What to do with a new command.
-enum Turn {
+enum Action {
     Send(Destination),
-    Park(Why),
+    Park(ParkReason),
     Moved(NodeId),
 }
 
@@ -224,13 +233,13 @@ impl Machine for Door {
             Input::Withdraw(session) => self.on_withdraw(now, session, effects),
             Input::Overdue(_) => {}
         }
-        self.resume_eased(now, effects);
-        self.perform_send(now, effects);
+        self.resume_unblocked(now, effects);
+        self.flush_outgoing(now, effects);
     }
 
     fn deadline(&self) -> Option<Instant> {
         let retry = self.retries.first().map(|(at, _)| *at);
-        let paths = self.paths.values().filter_map(Path::deadline);
+        let paths = self.links.values().filter_map(LinkState::deadline);
         [self.next_timeout(), retry].into_iter().flatten().chain(paths).min()
     }
 }
@@ -243,17 +252,17 @@ impl Door {
             adoption: None,
             batches: BTreeMap::new(),
             sent: BTreeMap::new(),
-            batch: 0,
-            carry: 0,
-            lines: Lines::default(),
-            traffic: Vec::new(),
+            last_batch: 0,
+            last_message: 0,
+            queues: Queues::default(),
+            range_states: Vec::new(),
             parked: BTreeSet::new(),
             parked_bytes: 0,
-            standing: BTreeSet::new(),
-            eased: Vec::new(),
+            parked_queues: BTreeSet::new(),
+            unblocked: Vec::new(),
             retries: BTreeSet::new(),
-            paths: BTreeMap::new(),
-            lessons: Lessons::default(),
+            links: BTreeMap::new(),
+            redirects: RecentRedirects::default(),
             large_transfers: Arc::default(),
             recheck_at: None,
             outgoing: Vec::new(),
@@ -265,52 +274,57 @@ impl Door {
         now: Instant,
         (ticket, session): (u64, u64),
         mut requests: Vec<Request>,
-        (passes_on, reads_here): (bool, bool),
+        (forwards, reads_here): (bool, bool),
         effects: &mut Vec<Effect>,
     ) {
         if requests.is_empty() {
             return;
         }
-        self.batch += 1;
-        let (batch, open) = (self.batch, requests.len() as u32);
+        self.last_batch += 1;
+        let (batch, unanswered) = (self.last_batch, requests.len() as u32);
         let resendable = self.make_resendable(batch, session, &mut requests);
-        let asked: Vec<(RangeId, bool)> = requests.iter().map(|request| (request.range, !request.write)).collect();
+        let ranges: Vec<(RangeId, bool)> = requests.iter().map(|request| (request.range, !request.write)).collect();
         let commands = requests.into_iter().map(|request| Entry::new(Request { session, ..request })).collect();
-        let end = now + self.config.park;
-        self.batches.insert(batch, Batch { ticket, session, end, passes_on, commands, open, resendable });
-        for (place, (range, reads)) in asked.into_iter().enumerate() {
-            let which = Which { batch, place: place as u32 };
-            let is_next = !self.standing.contains(&(range, session));
-            if is_next && reads && reads_here && self.is_read_here(range) && self.send(which, Destination::Here) {
+        let deadline = now + self.config.park;
+        self.batches.insert(batch, Batch { ticket, session, deadline, forwards, commands, unanswered, resendable });
+        for (place, (range, reads)) in ranges.into_iter().enumerate() {
+            let command = CommandId { batch, index: place as u32 };
+            let is_next = !self.parked_queues.contains(&(range, session));
+            if is_next && reads && reads_here && self.is_read_here(range) && self.send(command, Destination::Here) {
                 continue;
             }
-            match self.turn(now, session, range, passes_on || self.is_pinned(range)) {
-                Turn::Send(to) if is_next && self.send(which, to) => {}
-                Turn::Send(_) => self.park_new(now, which, Why::Order, effects),
-                Turn::Park(why) => self.park_new(now, which, why, effects),
-                Turn::Moved(node) => self.send_back(now, which, node, effects),
+            match self.decide(now, session, range, forwards || self.is_pinned(range)) {
+                Action::Send(to) if is_next && self.send(command, to) => {}
+                Action::Send(_) => self.park_new(now, command, ParkReason::Order, effects),
+                Action::Park(reason) => self.park_new(now, command, reason, effects),
+                Action::Moved(node) => self.redirect(now, command, node, effects),
             }
         }
     }
 
     /// What to do with a new command of this session for this range, if no earlier one is in its way.
-    fn turn(&mut self, now: Instant, session: u64, range: RangeId, passes_on: bool) -> Turn {
-        let Route::To(to) = self.remembered_route(range) else { return Turn::Park(Why::Moving) };
+    fn decide(&mut self, now: Instant, session: u64, range: RangeId, forwards: bool) -> Action {
+        let Route::To(to) = self.cached_route(range) else { return Action::Park(ParkReason::Moving) };
         if let Destination::There(node, _) = to {
-            if !passes_on && !self.lessons.spares(now, session, range) {
-                return if self.is_unsettled(now, node) { Turn::Park(Why::Unreachable) } else { Turn::Moved(node) };
+            if !forwards && !self.redirects.should_forward(now, session, range) {
+                return if self.is_probably_down(now, node) {
+                    Action::Park(ParkReason::Unreachable)
+                } else {
+                    Action::Moved(node)
+                };
             }
-            if self.paths.get(&node).is_some_and(Path::is_blocked) {
-                return Turn::Park(Why::Unreachable);
+            if self.links.get(&node).is_some_and(LinkState::is_blocked) {
+                return Action::Park(ParkReason::Unreachable);
             }
         }
-        if self.traffic_of(range).not_before.is_some_and(|at| now < at) {
-            return Turn::Park(Why::Moving);
+        if self.range_state(range).not_before.is_some_and(|at| now < at) {
+            return Action::Park(ParkReason::Moving);
         }
-        Turn::Send(to)
+        Action::Send(to)
     }
 
-    /// Whether this node may serve reads of a range as a replica that is not the head. If the store then cannot, the read goes to the head.
+    /// Whether this node may serve reads of a range as a replica that is not the head. If the store then cannot, the read goes to
+    /// the head.
     fn is_read_here(&self, range: RangeId) -> bool {
         let Some(adoption) = &self.adoption else { return false };
         let dictionary = &adoption.published.dictionary;
@@ -318,9 +332,9 @@ impl Door {
         else {
             return false;
         };
-        let (me, life) = (self.config.me, self.config.incarnation);
+        let (me, incarnation) = (self.config.me, self.config.incarnation);
         let heads = chain.head().is_some_and(|head| head.node == me);
-        let serves = chain.holder(me, life).is_some_and(|holder| holder.state.serves());
+        let serves = chain.holder(me, incarnation).is_some_and(|holder| holder.state.serves());
         serves && !heads
     }
 
@@ -334,7 +348,7 @@ impl Door {
             Some(head) if head.node == self.config.me && head.incarnation == self.config.incarnation => {
                 Route::To(Destination::Here)
             }
-            Some(head) if head.node != self.config.me && self.may_live(head.node, head.incarnation) => {
+            Some(head) if head.node != self.config.me && self.may_be_alive(head.node, head.incarnation) => {
                 Route::To(Destination::There(head.node, head.incarnation))
             }
             _ => Route::Nobody,
@@ -342,10 +356,10 @@ impl Door {
     }
 
     /// Like `route`, but cached until the next adoption, because looking up one of a thousand chains causes cache misses.
-    fn remembered_route(&mut self, range: RangeId) -> Route {
-        let route = self.traffic_of(range).route.unwrap_or_else(|| self.route(range));
+    fn cached_route(&mut self, range: RangeId) -> Route {
+        let route = self.range_state(range).route.unwrap_or_else(|| self.route(range));
         debug_assert_eq!(route, self.route(range), "{range}");
-        *self.traffic_of(range).route.insert(route)
+        *self.range_state(range).route.insert(route)
     }
 
     /// Cluster clients cannot be redirected to a pinned range, because it has no slots. Both ports forward its commands.
@@ -354,51 +368,54 @@ impl Door {
     }
 
     /// Whether this incarnation is on the roster and not known to be dead.
-    fn may_live(&self, node: NodeId, incarnation: Incarnation) -> bool {
+    fn may_be_alive(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.adoption.as_ref().is_some_and(|adoption| !adoption.published.dictionary.is_dead(node, incarnation))
     }
 
-    fn traffic_of(&mut self, range: RangeId) -> &mut Traffic {
+    fn range_state(&mut self, range: RangeId) -> &mut RangeState {
         let place = range.0 as usize;
-        if self.traffic.len() <= place {
-            self.traffic.resize_with(place + 1, Traffic::default);
+        if self.range_states.len() <= place {
+            self.range_states.resize_with(place + 1, RangeState::default);
         }
-        &mut self.traffic[place]
+        &mut self.range_states[place]
     }
 
     /// The request of a command that has not been answered yet.
-    fn request(&self, which: Which) -> &Request {
-        self.batches[&which.batch].commands[which.place as usize].request.as_ref().expect("it is not answered")
+    fn request(&self, command: CommandId) -> &Request {
+        self.batches[&command.batch].commands[command.index as usize]
+            .request
+            .as_ref()
+            .expect("the command is not answered yet")
     }
 
-    /// Adds a command to the message that goes to `to` at the end of this step. Returns false and does nothing if earlier commands of its
-    /// queue are in flight in a message that it cannot join.
-    fn send(&mut self, which: Which, to: Destination) -> bool {
-        let batch = &self.batches[&which.batch];
-        let request = batch.commands[which.place as usize].request.clone().expect("it is not answered");
+    /// Adds a command to the message that goes to `to` at the end of this step. Returns false and does nothing if earlier
+    /// commands of its queue are in flight in a message that it cannot join.
+    fn send(&mut self, command: CommandId, to: Destination) -> bool {
+        let batch = &self.batches[&command.batch];
+        let request = batch.commands[command.index as usize].request.clone().expect("the command is not answered yet");
         let is_exclusive = batch.resendable.is_some();
         let (bytes, last) =
             (refusals::bytes_of(&request), self.outgoing.iter().rposition(|outgoing| outgoing.to == to));
-        let place = last.filter(|place| to == Destination::Here || self.outgoing[*place].takes(bytes));
-        let carry = place.map_or(self.carry + 1, |place| self.outgoing[place].id);
-        let line = self.lines.of(request.range, request.session);
-        if line.flying > 0 && (line.carry != carry || line.is_exclusive || is_exclusive) {
+        let place = last.filter(|place| to == Destination::Here || self.outgoing[*place].has_room_for(bytes));
+        let message_id = place.map_or(self.last_message + 1, |place| self.outgoing[place].id);
+        let queue = self.queues.get_or_create(request.range, request.session);
+        if queue.in_flight > 0 && (queue.message_id != message_id || queue.is_exclusive || is_exclusive) {
             return false;
         }
-        (line.flying, line.carry, line.is_exclusive) = (line.flying + 1, carry, is_exclusive);
+        (queue.in_flight, queue.message_id, queue.is_exclusive) = (queue.in_flight + 1, message_id, is_exclusive);
         let place = place.unwrap_or_else(|| {
-            self.carry = carry;
-            self.outgoing.push(Outgoing::new(carry, to));
+            self.last_message = message_id;
+            self.outgoing.push(Outgoing::new(message_id, to));
             self.outgoing.len() - 1
         });
-        self.outgoing[place].add(which, request, bytes);
+        self.outgoing[place].add(command, request, bytes);
         true
     }
 
-    fn perform_send(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    fn flush_outgoing(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         for Outgoing { id, to, requests, slots, .. } in self.outgoing.drain(..) {
-            let open = slots.len() as u32;
-            self.sent.insert(id, Sent { to, at: now, slots: slots.into_iter().map(Some).collect(), open });
+            let outstanding = slots.len() as u32;
+            self.sent.insert(id, Sent { to, at: now, slots: slots.into_iter().map(Some).collect(), outstanding });
             effects.push(match to {
                 Destination::Here => Effect::Local { ticket: id, requests },
                 Destination::There(node, _) => Effect::Carry { to: node, id, requests },
@@ -407,14 +424,14 @@ impl Door {
     }
 
     /// Replies to a command and forgets it. Any outcome that arrives for it later is ignored.
-    fn answer(&mut self, which: Which, reply: Reply, effects: &mut Vec<Effect>) {
-        let Some(batch) = self.batches.get_mut(&which.batch) else { return };
-        let answered = batch.commands[which.place as usize].request.take();
-        assert!(answered.is_some(), "command {which:?} is answered twice");
-        effects.push(Effect::Answer { ticket: batch.ticket, place: which.place, reply });
-        batch.open -= 1;
-        if batch.open == 0 {
-            self.batches.remove(&which.batch);
+    fn answer(&mut self, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
+        let Some(batch) = self.batches.get_mut(&command.batch) else { return };
+        let answered = batch.commands[command.index as usize].request.take();
+        assert!(answered.is_some(), "command {command:?} is answered twice");
+        effects.push(Effect::Answer { ticket: batch.ticket, place: command.index, reply });
+        batch.unanswered -= 1;
+        if batch.unanswered == 0 {
+            self.batches.remove(&command.batch);
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::refusals::{self, Why};
-use super::traffic::{Destination, Route, Sent, Which};
+use super::refusals::{self, ParkReason};
+use super::state::{CommandId, Destination, Route, Sent};
 use super::{Door, Effect};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
@@ -27,15 +27,15 @@ impl Door {
         if peer == node_of(sent.to) {
             let slots = sent.slots.get_mut(from as usize..).unwrap_or_default();
             for (slot, outcome) in slots.iter_mut().zip(outcomes) {
-                let Some(which) = slot.take() else { continue };
-                sent.open -= 1;
-                self.on_outcome(now, (which, sent.to), outcome, effects);
+                let Some(command) = slot.take() else { continue };
+                sent.outstanding -= 1;
+                self.on_outcome(now, (command, sent.to), outcome, effects);
             }
-            if let Some(path) = peer.and_then(|peer| self.paths.get_mut(&peer)) {
-                path.pause = Duration::ZERO;
+            if let Some(link) = peer.and_then(|peer| self.links.get_mut(&peer)) {
+                link.backoff = Duration::ZERO;
             }
         }
-        if sent.open > 0 {
+        if sent.outstanding > 0 {
             self.sent.insert(id, sent);
         }
     }
@@ -43,86 +43,86 @@ impl Door {
     fn on_outcome(
         &mut self,
         now: Instant,
-        (which, to): (Which, Destination),
+        (command, to): (CommandId, Destination),
         outcome: Outcome,
         effects: &mut Vec<Effect>,
     ) {
-        let (range, write) = self.land(which);
+        let (range, write) = self.end_flight(command);
         // Only the current head's outcomes affect the range's backoff. If the head has changed since, the new one is tried at once.
-        let is_of_head = |door: &Self| door.route(range) == Route::To(to);
-        let why = match outcome {
+        let is_of_head = |router: &Self| router.route(range) == Route::To(to);
+        let reason = match outcome {
             Outcome::Replied(reply) => {
-                self.conclude(which, reply, effects);
-                if self.was_held_back(range) && is_of_head(self) && self.let_go(range) {
+                self.answer_applied(command, reply, effects);
+                if self.has_backoff(range) && is_of_head(self) && self.reset_backoff(range) {
                     self.resume(now, range, effects);
                 }
                 return;
             }
             Outcome::Uncertain if write => {
-                return self.on_unknown_outcome(now, which, refusals::unconfirmed(), effects);
+                return self.on_unknown_outcome(now, command, refusals::unconfirmed(), effects);
             }
-            Outcome::Uncertain | Outcome::NotApplied(NotApplied::NotHead(_)) => Why::Moving,
-            Outcome::NotApplied(NotApplied::Held) => Why::Held,
-            Outcome::NotApplied(NotApplied::Busy) => Why::Busy,
+            Outcome::Uncertain | Outcome::NotApplied(NotApplied::NotHead(_)) => ParkReason::Moving,
+            Outcome::NotApplied(NotApplied::Held) => ParkReason::Held,
+            Outcome::NotApplied(NotApplied::Busy) => ParkReason::Busy,
         };
         // A head that timed out holding this command has served others meanwhile, so the range needs no backoff.
-        if is_of_head(self) && why != Why::Held {
-            self.hold_back(now, range);
+        if is_of_head(self) && reason != ParkReason::Held {
+            self.back_off_range(now, range);
         }
-        self.park(now, which, why, effects);
+        self.park(now, command, reason, effects);
     }
 
     /// Replies to a command that was applied, or may have been.
-    pub(super) fn conclude(&mut self, which: Which, reply: Reply, effects: &mut Vec<Effect>) {
-        if !self.standing.is_empty() {
-            self.refuse_overtaken(which, effects);
+    pub(super) fn answer_applied(&mut self, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
+        if !self.parked_queues.is_empty() {
+            self.refuse_overtaken(command, effects);
         }
-        self.answer(which, reply, effects);
+        self.answer(command, reply, effects);
     }
 
     pub(super) fn on_not_sent(&mut self, now: Instant, peer: NodeId, id: u64, effects: &mut Vec<Effect>) {
         let Some(sent) = self.sent.get(&id).filter(|sent| node_of(sent.to) == Some(peer)) else { return };
-        assert!(sent.open > 0, "nothing of it is waited for");
-        let sent = self.sent.remove(&id).expect("just seen");
-        self.block(now, peer);
-        self.tell_unreachable(now, peer, effects);
-        for which in sent.slots.into_iter().flatten() {
-            self.land(which);
-            self.park(now, which, Why::Unreachable, effects);
+        assert!(sent.outstanding > 0, "a sent message has no outstanding outcome");
+        let sent = self.sent.remove(&id).expect("the entry was just looked up");
+        self.back_off_node(now, peer);
+        self.report_unreachable(now, peer, effects);
+        for command in sent.slots.into_iter().flatten() {
+            self.end_flight(command);
+            self.park(now, command, ParkReason::Unreachable, effects);
         }
     }
 
     pub(super) fn on_link_down(&mut self, now: Instant, peer: NodeId, effects: &mut Vec<Effect>) {
-        self.block(now, peer);
-        self.unsettle(now, peer);
+        self.back_off_node(now, peer);
+        self.delay_redirects(now, peer);
         let reply = refusals::link_broke(&self.name(peer));
-        if self.lose(now, &reply, effects, |sent| node_of(sent.to) == Some(peer)) {
-            self.tell_unreachable(now, peer, effects);
+        if self.abandon_matching(now, &reply, effects, |sent| node_of(sent.to) == Some(peer)) {
+            self.report_unreachable(now, peer, effects);
         }
         // A read that was just parked may already have another head.
         self.resume_all(now, effects);
     }
 
     /// Stops waiting for incarnations that the dictionary now marks as dead.
-    pub(super) fn forget_lost(&mut self, effects: &mut Vec<Effect>, now: Instant) {
+    pub(super) fn abandon_dead(&mut self, effects: &mut Vec<Effect>, now: Instant) {
         let waited = self.sent.values().filter_map(|sent| match sent.to {
-            Destination::There(node, life) => Some((node, life)),
+            Destination::There(node, incarnation) => Some((node, incarnation)),
             Destination::Here => None,
         });
-        let lost: BTreeSet<_> = waited.filter(|(node, life)| !self.may_live(*node, *life)).collect();
-        for (node, life) in lost {
+        let lost: BTreeSet<_> = waited.filter(|(node, incarnation)| !self.may_be_alive(*node, *incarnation)).collect();
+        for (node, incarnation) in lost {
             let reply = refusals::life_ended(&self.name(node));
-            self.lose(now, &reply, effects, |sent| sent.to == Destination::There(node, life));
+            self.abandon_matching(now, &reply, effects, |sent| sent.to == Destination::There(node, incarnation));
         }
     }
 
     /// Stops waiting for a suspected node once all the ranges asked of it have other heads. Otherwise a client whose write was
     /// forwarded to a frozen node would wait for its timeout, long after the failover.
-    pub(super) fn forget_replaced(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    pub(super) fn abandon_replaced(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let replaced = self.sent.iter().filter_map(|(id, sent)| Some((*id, self.replaced_suspect(sent)?)));
         for (id, node) in replaced.collect::<Vec<_>>() {
-            let sent = self.sent.remove(&id).expect("just seen");
-            self.lose_one(now, sent, &refusals::life_ended(&self.name(node)), effects);
+            let sent = self.sent.remove(&id).expect("the entry was just looked up");
+            self.abandon(now, sent, &refusals::life_ended(&self.name(node)), effects);
         }
     }
 
@@ -130,8 +130,7 @@ impl Door {
     fn replaced_suspect(&self, sent: &Sent) -> Option<NodeId> {
         let node = node_of(sent.to)?;
         let is_suspect = self.adoption.as_ref()?.published.dictionary.member(node)?.standing == Standing::Suspect;
-        let has_moved =
-            |which: &Which| matches!(self.route(self.request(*which).range), Route::To(head) if head != sent.to);
+        let has_moved = |command: &CommandId| matches!(self.route(self.request(*command).range), Route::To(head) if head != sent.to);
         (is_suspect && sent.slots.iter().flatten().all(has_moved)).then_some(node)
     }
 
@@ -140,79 +139,85 @@ impl Door {
         let sent = self.sent.remove(&id).expect("the batch is outstanding");
         let peer = node_of(sent.to);
         let name = peer.map_or_else(|| "this node's store".to_owned(), |node| self.name(node));
-        self.lose_one(now, sent, &refusals::unanswered(&name), effects);
+        self.abandon(now, sent, &refusals::unanswered(&name), effects);
         if let Some(node) = peer {
-            self.tell_unreachable(now, node, effects);
+            self.report_unreachable(now, node, effects);
         }
     }
 
     /// Abandons all sent messages that match `lost`. Returns whether there were any.
-    fn lose(&mut self, now: Instant, reply: &Reply, effects: &mut Vec<Effect>, lost: impl Fn(&Sent) -> bool) -> bool {
+    fn abandon_matching(
+        &mut self,
+        now: Instant,
+        reply: &Reply,
+        effects: &mut Vec<Effect>,
+        lost: impl Fn(&Sent) -> bool,
+    ) -> bool {
         let ids: Vec<u64> = self.sent.iter().filter(|(_, sent)| lost(sent)).map(|(id, _)| *id).collect();
         for id in &ids {
-            let sent = self.sent.remove(id).expect("just seen");
-            self.lose_one(now, sent, reply, effects);
+            let sent = self.sent.remove(id).expect("the entry was just looked up");
+            self.abandon(now, sent, reply, effects);
         }
         !ids.is_empty()
     }
 
     /// Abandons a message whose reply will never come. Its writes may have been applied; its reads are parked to be resent.
-    fn lose_one(&mut self, now: Instant, sent: Sent, reply: &Reply, effects: &mut Vec<Effect>) {
-        for which in sent.slots.into_iter().flatten() {
-            let (_, write) = self.land(which);
+    fn abandon(&mut self, now: Instant, sent: Sent, reply: &Reply, effects: &mut Vec<Effect>) {
+        for command in sent.slots.into_iter().flatten() {
+            let (_, write) = self.end_flight(command);
             if write && !planted::is(Bug::Resent) {
-                self.on_unknown_outcome(now, which, reply.clone(), effects);
+                self.on_unknown_outcome(now, command, reply.clone(), effects);
             } else {
-                self.park(now, which, Why::Unreachable, effects);
+                self.park(now, command, ParkReason::Unreachable, effects);
             }
         }
     }
 
     /// Resends in-flight reads at once if their range has a new head, and ignores the old head's late replies. Writes keep waiting.
-    pub(super) fn follow_heads(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    pub(super) fn reroute_reads(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         for (id, mut sent) in std::mem::take(&mut self.sent) {
-            self.call_back_reads(now, &mut sent, effects);
-            if sent.open > 0 {
+            self.take_back_reads(now, &mut sent, effects);
+            if sent.outstanding > 0 {
                 self.sent.insert(id, sent);
             }
         }
     }
 
     /// Takes back the reads of one message, from the end up to each queue's last write: an earlier read must not see that write.
-    fn call_back_reads(&mut self, now: Instant, sent: &mut Sent, effects: &mut Vec<Effect>) {
+    fn take_back_reads(&mut self, now: Instant, sent: &mut Sent, effects: &mut Vec<Effect>) {
         let mut stay = BTreeSet::new();
         for slot in sent.slots.iter_mut().rev() {
-            let Some(which) = *slot else { continue };
-            let Request { range, session, write, .. } = *self.request(which);
+            let Some(command) = *slot else { continue };
+            let Request { range, session, write, .. } = *self.request(command);
             let has_moved = matches!(self.route(range), Route::To(head) if head != sent.to);
             if has_moved && write {
                 stay.insert((range, session));
             }
             if has_moved && !stay.contains(&(range, session)) {
-                (*slot, sent.open) = (None, sent.open - 1);
-                self.land(which);
-                self.park(now, which, Why::Moving, effects);
+                (*slot, sent.outstanding) = (None, sent.outstanding - 1);
+                self.end_flight(command);
+                self.park(now, command, ParkReason::Moving, effects);
             }
         }
     }
 
     /// Marks a command as no longer in flight. Returns its range, and whether it is a write.
-    fn land(&mut self, which: Which) -> (RangeId, bool) {
-        let Request { range, session, write, .. } = *self.request(which);
-        let line = self.lines.of(range, session);
-        line.flying -= 1;
-        if line.flying == 0 {
-            self.eased.push((range, session));
+    fn end_flight(&mut self, command: CommandId) -> (RangeId, bool) {
+        let Request { range, session, write, .. } = *self.request(command);
+        let queue = self.queues.get_or_create(range, session);
+        queue.in_flight -= 1;
+        if queue.in_flight == 0 {
+            self.unblocked.push((range, session));
         }
         (range, write)
     }
 
-    fn tell_unreachable(&mut self, now: Instant, node: NodeId, effects: &mut Vec<Effect>) {
+    fn report_unreachable(&mut self, now: Instant, node: NodeId, effects: &mut Vec<Effect>) {
         let Some(adoption) = &self.adoption else { return };
         let beat = adoption.published.dictionary.settings.timing.beat();
-        let path = self.paths.entry(node).or_default();
-        if path.told.is_none_or(|told| told + beat <= now) {
-            path.told = Some(now);
+        let link = self.links.entry(node).or_default();
+        if link.last_reported.is_none_or(|reported| reported + beat <= now) {
+            link.last_reported = Some(now);
             effects.push(Effect::Unreachable(node));
         }
     }

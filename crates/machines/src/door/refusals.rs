@@ -3,14 +3,14 @@
 //! Many clients retry on `TRYAGAIN` and `CLUSTERDOWN`, so these are sent only if nothing of the command was applied. No client knows
 //! `UNCERTAIN`, so none retries on it.
 
-use super::{Door, Effect, Route, Which};
+use super::{CommandId, Door, Effect, Route};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::{Reply, Request};
 use keyval_types::{Instant, NodeId, RangeId, Slot};
 
 /// Why a command is parked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Why {
+pub(super) enum ParkReason {
     /// The range is moving to another head.
     Moving,
     /// The head has the range, but could not answer in time.
@@ -28,7 +28,7 @@ pub(super) fn bytes_of(request: &Request) -> usize {
     64 + request.words.iter().map(|word| word.len() + 32).sum::<usize>()
 }
 
-pub(super) fn overfull() -> Reply {
+pub(super) fn too_many_parked() -> Reply {
     Reply::error("TRYAGAIN too many commands are held at this node; nothing was applied")
 }
 
@@ -64,18 +64,18 @@ pub fn life_ended(name: &str) -> Reply {
 
 impl Door {
     /// The error for a parked command whose deadline has passed.
-    pub(super) fn refusal(&self, which: Which) -> Reply {
-        if let Some(uncertain) = self.uncertain_reply(which) {
+    pub(super) fn refusal(&self, command: CommandId) -> Reply {
+        if let Some(uncertain) = self.uncertain_reply(command) {
             return uncertain.clone();
         }
-        let Some(batch) = self.batches.get(&which.batch) else { return overfull() };
-        let entry = &batch.commands[which.place as usize];
-        let Some(range) = entry.request.as_ref().map(|request| request.range) else { return overfull() };
-        if !batch.passes_on
+        let Some(batch) = self.batches.get(&command.batch) else { return too_many_parked() };
+        let entry = &batch.commands[command.index as usize];
+        let Some(range) = entry.request.as_ref().map(|request| request.range) else { return too_many_parked() };
+        if !batch.forwards
             && !self.is_pinned(range)
             && let Route::To(super::Destination::There(node, _)) = self.route(range)
         {
-            return self.moved(node, which);
+            return self.moved(node, command);
         }
         let Some(adoption) = &self.adoption else {
             return Reply::error("CLUSTERDOWN this node has no dictionary yet; nothing was applied");
@@ -91,31 +91,31 @@ impl Door {
             ));
         }
         let write = entry.request.as_ref().is_some_and(|request| request.write);
-        if write && entry.why == Why::Held && adoption.published.dictionary.paused.is_some() {
+        if write && entry.park_reason == ParkReason::Held && adoption.published.dictionary.paused.is_some() {
             return Reply::error(
                 "TRYAGAIN writes are paused by an operator (keyval ctl resume or MESH RESUME resumes them); nothing was applied",
             );
         }
-        let cause = match entry.why {
-            Why::Moving => "are moving to another head",
-            Why::Order => "timed out on an earlier command of this connection",
-            Why::Held => "could not be served by their head in time",
-            Why::Busy => "are headed by a node whose queues are full",
-            Why::Unreachable => "are headed by a node that cannot be reached",
+        let cause = match entry.park_reason {
+            ParkReason::Moving => "are moving to another head",
+            ParkReason::Order => "timed out on an earlier command of this connection",
+            ParkReason::Held => "could not be served by their head in time",
+            ParkReason::Busy => "are headed by a node whose queues are full",
+            ParkReason::Unreachable => "are headed by a node that cannot be reached",
         };
         Reply::error(format!("TRYAGAIN {slots} {cause}; nothing was applied"))
     }
 
     /// Replies `MOVED` to a client of the cluster port.
-    pub(super) fn send_back(&mut self, now: Instant, which: Which, node: NodeId, effects: &mut Vec<Effect>) {
-        let reply = self.moved(node, which);
-        self.lessons.tell(now, self.batches[&which.batch].session);
-        self.answer(which, reply, effects);
+    pub(super) fn redirect(&mut self, now: Instant, command: CommandId, node: NodeId, effects: &mut Vec<Effect>) {
+        let reply = self.moved(node, command);
+        self.redirects.record_redirect(now, self.batches[&command.batch].session);
+        self.answer(command, reply, effects);
     }
 
     /// The `MOVED` error that points to `node`. It always has an explicit address.
-    pub(super) fn moved(&self, node: NodeId, which: Which) -> Reply {
-        let entry = self.batches.get(&which.batch).map(|batch| &batch.commands[which.place as usize]);
+    pub(super) fn moved(&self, node: NodeId, command: CommandId) -> Reply {
+        let entry = self.batches.get(&command.batch).map(|batch| &batch.commands[command.index as usize]);
         let slot = entry.and_then(|entry| entry.request.as_ref()).map_or(Slot(0), |request| self.slot(request));
         let roster = self.adoption.as_ref().map(|adoption| &adoption.published.dictionary.roster);
         match roster.and_then(|roster| roster.get(&node)) {

@@ -13,8 +13,8 @@ use keyval_engine::commands::transaction_id::TransactionId;
 use keyval_messages::client::{Reply, Request};
 use keyval_types::Instant;
 
-use super::refusals::Why;
-use super::traffic::{Destination, Route, Which};
+use super::refusals::ParkReason;
+use super::state::{CommandId, Destination, Route};
 use super::{Door, Effect};
 use crate::chain::RECEIPT_LIFETIME;
 
@@ -57,21 +57,27 @@ impl Door {
     }
 
     /// Handles a write that may or may not have been applied: parks it if it may be resent, and otherwise answers it with `reply`.
-    pub(super) fn on_unknown_outcome(&mut self, now: Instant, which: Which, reply: Reply, effects: &mut Vec<Effect>) {
-        let batch = self.batches.get_mut(&which.batch).expect("the command is not answered");
+    pub(super) fn on_unknown_outcome(
+        &mut self,
+        now: Instant,
+        command: CommandId,
+        reply: Reply,
+        effects: &mut Vec<Effect>,
+    ) {
+        let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
         let (Some(resendable), Some(request)) = (&mut batch.resendable, &mut batch.commands[0].request) else {
-            return self.conclude(which, reply, effects);
+            return self.answer_applied(command, reply, effects);
         };
-        if batch.end <= now {
-            return self.conclude(which, reply, effects);
+        if batch.deadline <= now {
+            return self.answer_applied(command, reply, effects);
         }
         request.words = TransactionId { is_resent: true, ..resendable.id }.prefix(&request.words);
         resendable.uncertain = Some(reply);
-        self.park(now, which, Why::Unreachable, effects);
+        self.park(now, command, ParkReason::Unreachable, effects);
     }
 
     /// The reply that takes the place of a refusal, if the command may have been applied.
-    pub(super) fn uncertain_reply(&self, which: Which) -> Option<&Reply> {
-        self.batches.get(&which.batch)?.resendable.as_ref()?.uncertain.as_ref()
+    pub(super) fn uncertain_reply(&self, command: CommandId) -> Option<&Reply> {
+        self.batches.get(&command.batch)?.resendable.as_ref()?.uncertain.as_ref()
     }
 }

@@ -18,7 +18,7 @@ use keyval_types::{Epoch, Generation, MeshId, Term, Version};
 const ME: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 const THREE: NodeId = NodeId(3);
-const LIFE: Incarnation = Incarnation(1);
+const INCARNATION: Incarnation = Incarnation(1);
 const RANGES: u16 = 16;
 const PARK: Duration = Duration::from_millis(1_500);
 
@@ -30,7 +30,7 @@ fn member(id: NodeId) -> Member {
     let addresses = Addresses { cluster: format!("10.0.0.{}:7234", id.0), ..Addresses::default() };
     let node = Candidate {
         id,
-        incarnation: LIFE,
+        incarnation: INCARNATION,
         name: format!("drone-{}", id.0),
         addresses,
         zone: String::new(),
@@ -43,7 +43,7 @@ fn member(id: NodeId) -> Member {
 }
 
 fn chain(head: Option<NodeId>, changed: u64) -> Arc<Chain> {
-    let holder = |node| Holder { node, incarnation: LIFE, state: HolderState::Serving };
+    let holder = |node| Holder { node, incarnation: INCARNATION, state: HolderState::Serving };
     Arc::new(Chain {
         epoch: Epoch(changed),
         generation: Generation(1),
@@ -94,7 +94,7 @@ struct Case {
 
 impl Case {
     fn new(head: Option<NodeId>) -> Self {
-        let config = Config { me: ME, incarnation: LIFE, park: PARK };
+        let config = Config { me: ME, incarnation: INCARNATION, park: PARK };
         let mut case = Self { door: Door::new(config), now: ms(1_000), ticket: 0 };
         case.step(adopt(dictionary(1, head)));
         case
@@ -130,7 +130,7 @@ impl Case {
         while let Some(at) = self.door.deadline().filter(|at| *at <= end) {
             self.now = at.max(self.now);
             seen.extend(self.step(Input::Timer));
-            assert!(self.door.deadline().is_none_or(|next| next > self.now), "a deadline is not met by its timer");
+            assert!(self.door.deadline().is_none_or(|next| next > self.now), "the timer did not advance the deadline");
         }
         self.now = end;
         seen
@@ -161,7 +161,7 @@ fn text(reply: &Reply) -> &str {
     }
 }
 
-fn said(effects: &[Effect]) -> String {
+fn first_reply(effects: &[Effect]) -> String {
     let answer = |effect: &Effect| match effect {
         Effect::Answer { reply, .. } => Some(text(reply).to_owned()),
         _ => None,
@@ -182,7 +182,7 @@ fn sent(effects: &[Effect]) -> Vec<(Option<NodeId>, u64, usize)> {
 // Routing
 
 #[test]
-fn commands_for_this_node_leave_as_one_batch_and_are_answered_by_place() {
+fn commands_for_this_node_leave_as_one_batch_and_are_answered_by_index() {
     let mut case = Case::new(Some(ME));
     let effects = case.submit(1, &[request("a", true), request("b", false), request("c", true)]);
     let [(None, id, 3)] = sent(&effects)[..] else { panic!("{effects:?}") };
@@ -196,17 +196,17 @@ fn commands_for_this_node_leave_as_one_batch_and_are_answered_by_place() {
 }
 
 #[test]
-fn the_plain_door_carries_and_the_cluster_door_says_where() {
+fn the_client_port_forwards_and_the_cluster_port_redirects() {
     let mut case = Case::new(Some(TWO));
     let effects = case.submit(1, &[request("foo", true), request("bar", false)]);
     assert_eq!(sent(&effects), [(Some(TWO), 1, 2)]);
     let effects = case.submit_at(2, &[request("foo", true)], false);
-    assert_eq!(said(&effects), "MOVED 12182 10.0.0.2:7234");
+    assert_eq!(first_reply(&effects), "MOVED 12182 10.0.0.2:7234");
     assert_eq!(sent(&effects), []);
 }
 
 #[test]
-fn a_long_batch_is_carried_in_parts() {
+fn a_long_batch_is_forwarded_in_parts() {
     let mut case = Case::new(Some(TWO));
     let in_range = |range: u16| Request { range: RangeId(range), ..request("k", true) };
     let many: Vec<Request> = (0..1_200).map(|place| in_range(place / 128)).collect();
@@ -218,18 +218,18 @@ fn a_long_batch_is_carried_in_parts() {
 }
 
 #[test]
-fn an_earlier_life_of_this_node_heads_nothing() {
+fn an_earlier_incarnation_of_this_node_heads_nothing() {
     let mut case = Case::new(Some(ME));
     case.door.config.incarnation = Incarnation(2);
     let effects = case.submit(1, &[request("a", true)]);
     assert_eq!(effects, []);
-    assert!(said(&case.until(ms(2_500))).starts_with("CLUSTERDOWN no node serves slots "));
+    assert!(first_reply(&case.until(ms(2_500))).starts_with("CLUSTERDOWN no node serves slots "));
 }
 
 // Parking
 
 #[test]
-fn commands_are_parked_while_nobody_heads_and_resumed_in_order() {
+fn commands_are_parked_while_there_is_no_head_and_resumed_in_order() {
     let mut case = Case::new(None);
     assert_eq!(case.submit(1, &[request("a", true), request("b", true)]), []);
     assert_eq!(case.submit(2, &[request("a", false)]), []);
@@ -238,15 +238,15 @@ fn commands_are_parked_while_nobody_heads_and_resumed_in_order() {
     let Some(Effect::Carry { to: TWO, requests, .. }) = effects.first() else { panic!("{effects:?}") };
     let a = request("a", true).range;
     let of_a: Vec<bool> = requests.iter().filter(|request| request.range == a).map(|request| request.write).collect();
-    assert_eq!((requests.len(), of_a), (3, vec![true, false]), "one carry, in order");
+    assert_eq!((requests.len(), of_a), (3, vec![true, false]), "one message, in order");
 }
 
 #[test]
-fn what_is_parked_for_too_long_is_refused_with_a_word_that_says_it_did_not_happen() {
+fn a_command_parked_for_too_long_is_refused_as_not_applied() {
     let mut case = Case::new(None);
     case.submit(1, &[request("a", true)]);
     assert_eq!(case.until(ms(2_499)), []);
-    let refused = said(&case.until(ms(2_500)));
+    let refused = first_reply(&case.until(ms(2_500)));
     assert!(refused.starts_with("CLUSTERDOWN") && refused.ends_with("nothing was applied"), "{refused}");
 
     let mut case = Case::new(Some(TWO));
@@ -257,12 +257,12 @@ fn what_is_parked_for_too_long_is_refused_with_a_word_that_says_it_did_not_happe
     assert_eq!(refused, []);
     let [(_, id, _)] = sent(&case.until(ms(2_455)))[..] else { panic!("tried again after a pause") };
     case.now = ms(2_501);
-    let refused = said(&case.carried(TWO, id, vec![Outcome::NotApplied(NotApplied::Held)]));
+    let refused = first_reply(&case.carried(TWO, id, vec![Outcome::NotApplied(NotApplied::Held)]));
     assert!(refused.starts_with("TRYAGAIN slots ") && refused.contains("could not be served"), "{refused}");
 }
 
 #[test]
-fn a_no_is_followed_to_the_next_head() {
+fn a_write_refused_by_the_old_head_is_sent_to_the_new_one() {
     let mut case = Case::new(Some(TWO));
     let [(_, id, _)] = sent(&case.submit(1, &[request("a", true)]))[..] else { panic!() };
     assert_eq!(sent(&case.step(adopt(dictionary(2, Some(THREE))))), [], "a write is waited for");
@@ -280,15 +280,15 @@ fn a_read_follows_its_head_at_once_and_the_late_answer_is_ignored() {
 }
 
 #[test]
-fn what_may_be_held_is_bounded() {
+fn parked_commands_are_bounded_in_number_and_size() {
     let mut case = Case::new(None);
     let large = set_of(40 << 20);
     assert_eq!(case.submit(1, std::slice::from_ref(&large)), []);
-    assert!(said(&case.submit(1, &[large])).starts_with("TRYAGAIN too many commands"));
-    let small: Vec<Request> = (0..PARKED).map(|_| request("b", true)).collect();
+    assert!(first_reply(&case.submit(1, &[large])).starts_with("TRYAGAIN too many commands"));
+    let small: Vec<Request> = (0..MAX_PARKED).map(|_| request("b", true)).collect();
     assert_eq!(answers(&case.submit(2, &small)).len(), 1);
     case.until(ms(10_000));
-    assert_eq!((case.door.parked_bytes, case.door.parked.len(), case.door.standing.len()), (0, 0, 0));
+    assert_eq!((case.door.parked_bytes, case.door.parked.len(), case.door.parked_queues.len()), (0, 0, 0));
 }
 
 // Links
@@ -304,23 +304,23 @@ fn a_broken_link_makes_writes_uncertain_and_sends_reads_again() {
 }
 
 #[test]
-fn what_was_not_sent_is_tried_again_with_growing_pauses() {
+fn an_unsent_batch_is_retried_with_backoff() {
     let mut case = Case::new(Some(TWO));
     let mut effects = case.submit(1, &[request("a", true)]);
-    let (mut tries, mut told) = (0, 0);
+    let (mut tries, mut reported) = (0, 0);
     while let [(Some(TWO), id, 1)] = sent(&effects)[..] {
         tries += 1;
         let refused = case.step(Input::NotSent { peer: TWO, id });
-        told += refused.iter().filter(|effect| **effect == Effect::Unreachable(TWO)).count();
+        reported += refused.iter().filter(|effect| **effect == Effect::Unreachable(TWO)).count();
         assert_eq!(answers(&refused), []);
         effects = case.until(case.door.deadline().expect("it is parked"));
     }
-    assert!(said(&effects).starts_with("TRYAGAIN") && case.now == ms(2_500), "{effects:?}");
-    assert!((10..40).contains(&tries) && told <= 16, "{tries} tries, told {told} times");
+    assert!(first_reply(&effects).starts_with("TRYAGAIN") && case.now == ms(2_500), "{effects:?}");
+    assert!((10..40).contains(&tries) && reported <= 16, "{tries} tries, reported {reported} times");
 }
 
 #[test]
-fn silence_after_sending_ends_at_the_bound() {
+fn a_sent_batch_without_a_reply_times_out() {
     let mut case = Case::new(Some(TWO));
     case.submit(1, &[request("a", true), request("b", false)]);
     assert_eq!(case.until(ms(3_499)), []);
@@ -330,11 +330,11 @@ fn silence_after_sending_ends_at_the_bound() {
 }
 
 #[test]
-fn a_life_that_is_known_to_have_ended_is_not_waited_for() {
+fn a_dead_incarnation_is_not_waited_for() {
     let mut case = Case::new(Some(TWO));
     case.submit(1, &[request("a", true), request("b", false)]);
     let mut next = dictionary(2, Some(THREE));
-    next.roster.get_mut(&TWO).expect("two").dead = Some(LIFE);
+    next.roster.get_mut(&TWO).expect("two").dead = Some(INCARNATION);
     let effects = case.step(adopt(next));
     assert_eq!(answers(&effects), [(1, 0, "UNCERTAIN".into())]);
     assert_eq!(sent(&effects), [(Some(THREE), 2, 1)]);
@@ -356,32 +356,32 @@ fn a_write_to_a_suspected_head_is_uncertain_as_soon_as_the_head_is_replaced() {
 }
 
 #[test]
-fn who_was_told_where_one_range_went_is_passed_on_for_the_others() {
+fn a_client_redirected_for_one_range_is_forwarded_for_other_moved_ranges() {
     let mut case = Case::new(Some(ME));
     case.step(adopt(dictionary(2, Some(TWO))));
-    assert_eq!(said(&case.submit_at(1, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
+    assert_eq!(first_reply(&case.submit_at(1, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
     assert_eq!(sent(&case.submit_at(1, &[request("bar", true)], false)), [(Some(TWO), 1, 1)]);
-    assert_eq!(said(&case.submit_at(2, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
+    assert_eq!(first_reply(&case.submit_at(2, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
     case.now = ms(2_000);
-    assert_eq!(said(&case.submit_at(1, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
+    assert_eq!(first_reply(&case.submit_at(1, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
 }
 
 #[test]
-fn the_cluster_door_sends_nobody_to_a_node_whose_link_just_broke() {
+fn the_cluster_port_does_not_redirect_to_a_node_whose_link_just_broke() {
     let mut case = Case::new(Some(TWO));
     case.step(Input::LinkDown(TWO));
     assert_eq!(answers(&case.submit_at(1, &[request("foo", true)], false)), []);
-    assert_eq!(said(&case.step(adopt(dictionary(2, Some(THREE))))), "MOVED 12182 10.0.0.3:7234");
+    assert_eq!(first_reply(&case.step(adopt(dictionary(2, Some(THREE))))), "MOVED 12182 10.0.0.3:7234");
     // If no new dictionary arrives in time, the client is redirected to the listed head after all.
     case.step(Input::LinkDown(THREE));
     assert_eq!(answers(&case.submit_at(1, &[request("foo", true)], false)), []);
-    assert_eq!(said(&case.until(ms(1_900))), "MOVED 12182 10.0.0.3:7234");
+    assert_eq!(first_reply(&case.until(ms(1_900))), "MOVED 12182 10.0.0.3:7234");
 }
 
 // Order
 
 #[test]
-fn a_session_does_not_overtake_itself_but_others_go_on() {
+fn a_session_keeps_its_order_without_blocking_other_sessions() {
     let mut case = Case::new(Some(TWO));
     case.submit(1, &[request("a", true)]);
     case.step(adopt(dictionary(2, Some(THREE))));
@@ -393,9 +393,9 @@ fn a_session_does_not_overtake_itself_but_others_go_on() {
 
 /// The head may have no room for the first message, and room for the second.
 #[test]
-fn what_does_not_fit_behind_a_command_of_its_line_waits_for_that_and_is_not_refused() {
+fn a_command_that_does_not_fit_in_its_predecessor_s_message_waits_and_is_not_refused() {
     let mut case = Case::new(Some(TWO));
-    let effects = case.submit(1, &[set_of(PARKED_BYTES), request("a", false), request("b", false)]);
+    let effects = case.submit(1, &[set_of(MAX_PARKED_BYTES), request("a", false), request("b", false)]);
     let [(_, large, 1), (_, _, 1)] = sent(&effects)[..] else { panic!("another range goes on: {:?}", sent(&effects)) };
     assert_eq!(case.carried(TWO, large, vec![Outcome::NotApplied(NotApplied::Busy)]), []);
     let [(_, large, 1)] = sent(&case.until(ms(1_010)))[..] else { panic!("it is asked again, alone") };
@@ -406,7 +406,7 @@ fn what_does_not_fit_behind_a_command_of_its_line_waits_for_that_and_is_not_refu
 }
 
 #[test]
-fn what_comes_back_after_a_later_one_was_carried_out_is_refused() {
+fn an_unapplied_command_is_refused_once_a_later_one_was_applied() {
     let mut case = Case::new(Some(TWO));
     let [(_, id, 2)] = sent(&case.submit(1, &[request("a", true), request("a", true)]))[..] else { panic!() };
     let effects = case.step(Input::Carried { peer: TWO, id, from: 0, outcomes: vec![not_head()] });

@@ -71,10 +71,11 @@ impl PeerClock {
 impl Heartbeat {
     /// The clocks as this node knows them now.
     pub fn clocks(&self, now: Instant) -> Clocks {
-        if self.reign.is_some() {
+        if self.commander_since.is_some() {
             return Clocks { offset_ms: Some(0), skewed: self.skewed_clocks(now).into_iter().collect() };
         }
-        let Some((_, commander)) = self.lately(now).find(|(node, _)| Some(*node) == self.known_commander()) else {
+        let Some((_, commander)) = self.recent_peers(now).find(|(node, _)| Some(*node) == self.known_commander())
+        else {
             return Clocks::default();
         };
         let offset_ms = commander.clock.ahead_ms.map(i64::saturating_neg);
@@ -95,16 +96,16 @@ impl Heartbeat {
 
     /// The clocks that the commander names in its heartbeats.
     pub(super) fn skewed_clocks(&self, now: Instant) -> Vec<(NodeId, i64)> {
-        let skewed = self.lately(now).filter(|(_, peer)| self.reign.is_some() && peer.clock.is_skewed);
+        let skewed = self.recent_peers(now).filter(|(_, peer)| self.commander_since.is_some() && peer.clock.is_skewed);
         skewed.filter_map(|(node, peer)| Some((node, peer.clock.ahead_ms?))).take(MAX_NAMED).collect()
     }
 
-    pub(super) fn compare_clock(&mut self, now: Instant, from: NodeId, beacon: &Beacon, effects: &mut Vec<Effect>) {
-        let (Some(wall_ms), Some(timing)) = (beacon.wall_ms, self.timing()) else { return };
+    pub(super) fn compare_clock(&mut self, now: Instant, from: NodeId, heartbeat: &Beacon, effects: &mut Vec<Effect>) {
+        let (Some(wall_ms), Some(timing)) = (heartbeat.wall_ms, self.timing()) else { return };
         let is_commander = self.known_commander() == Some(from);
-        let clock = &mut self.peers.get_mut(&from).expect("a sign was noted").clock;
+        let clock = &mut self.peers.get_mut(&from).expect("the sender is a known peer").clock;
         clock.sample(now, wall_ms.wrapping_sub(self.wall_ms) as i64, &timing);
-        clock.named = beacon.skewed_clocks.iter().copied().take(MAX_NAMED).collect();
+        clock.named = heartbeat.skewed_clocks.iter().copied().take(MAX_NAMED).collect();
         if let Some(ahead_ms) = clock.ahead_ms.filter(|_| is_commander && clock.is_skewed != self.is_clock_skewed) {
             self.is_clock_skewed = clock.is_skewed;
             self.report_own_clock(ahead_ms.saturating_neg(), effects);

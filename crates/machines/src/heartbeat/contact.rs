@@ -61,7 +61,7 @@ impl Heartbeat {
                 _ if !is_expected => Contact::NotExpected,
                 Contact::NotExpected => Contact::ExpectedSince(now),
                 Contact::ExpectedSince(since)
-                    if peer.gone || now.since(since.max(peer.last())) >= timing.failure_timeout =>
+                    if peer.gone || now.since(since.max(peer.silent_since())) >= timing.failure_timeout =>
                 {
                     Contact::Lost
                 }
@@ -73,7 +73,7 @@ impl Heartbeat {
     /// Whether a live `node` would send heartbeats to this one: the converse of `wanted_targets`.
     fn expects_heartbeats(&self, node: NodeId) -> bool {
         let Some(published) = &self.published else { return false };
-        self.facts.neighbours.contains(&node)
+        self.topology.neighbours.contains(&node)
             || match published.commander {
                 Some(commander) => commander == self.me || commander == node,
                 None => self.peers.len() < SMALL_MESH || published.seats.votes(self.me),

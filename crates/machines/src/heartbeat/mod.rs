@@ -1,12 +1,13 @@
 //! Heartbeats, leases and failure detection.
 //!
 //! Every T/5, where T is the failure timeout, a node sends one heartbeat to the commander and to each node that shares a chain with it.
-//! The commander sends one to every node. A heartbeat also requests all leases between the two nodes, and one grant answers for all their
-//! ranges. `lease_holder` and `grantor` implement the two sides; docs/protocol.md has the rules (G12, G13, G24, sole replicas).
+//! The commander sends one to every node. A heartbeat also requests all leases between the two nodes, and one grant answers for
+//! all their ranges. `lease_holder` and `grantor` implement the two sides; docs/protocol.md has the rules (G12, G13, G24, sole
+//! replicas).
 //!
 //! A node that stops receiving a neighbour's heartbeats reports that to the commander. The commander probes the node, and declares it
-//! suspect if the probe goes unanswered (`failure_detector`). `ownership` decides what happens to its ranges, and `election` decides who
-//! the commander is.
+//! suspect if the probe goes unanswered (`failure_detector`). `ownership` decides what happens to its ranges, and `election`
+//! decides who the commander is.
 //!
 //! - Every committed dictionary is *adopted* here before the stores see it, together with the promises that this node has made. So no
 //!   grant contradicts a dictionary that was adopted before it.
@@ -20,12 +21,12 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use self::facts::Facts;
-use self::filled::Filled;
-use self::giving::{Asked, Giving, promise_length};
-use self::holding::Holding;
-use self::peers::{Peer, Rumour};
-use self::progress::Moves;
+use self::grantor::{Grantor, LeaseRequest, promise_length};
+use self::lease_holder::LeaseHolder;
+use self::memory::MemoryState;
+use self::peers::{CommanderHint, Peer};
+use self::progress::Rebalancing;
+use self::topology::Topology;
 use crate::Machine;
 use crate::election::Published;
 use keyval_faults::sites::{self, Site};
@@ -34,22 +35,23 @@ use keyval_messages::heartbeat::{AskId, Beacon, Full, Grant, HeartbeatMessage, P
 use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 
-mod ailing;
 mod clocks;
 mod contact;
-mod facts;
-mod filled;
-mod giving;
-mod holding;
+mod failure_detector;
+mod grantor;
+mod health;
+mod lease_holder;
+mod memory;
 mod peers;
 mod progress;
 #[cfg(test)]
 mod tests;
-mod watch;
+mod topology;
 
 pub use clocks::{Clocks, describe_skew};
 
-/// Up to this many nodes, all send heartbeats to all while no commander is known, and each announces a new commander to all once a term.
+/// Up to this many nodes, all send heartbeats to all while no commander is known, and each announces a new commander to all once
+/// a term.
 const SMALL_MESH: usize = 50;
 
 /// A lease that this node holds. It is valid for a range if the chain has not changed after `version`, and this node has adopted at
@@ -69,8 +71,8 @@ pub struct Lease {
 pub struct Leases {
     /// The commander's lease, for ranges in which this node is the only Serving member.
     pub commander: Option<Lease>,
-    /// The leases from other chain members, for ranges that this node heads. Each grantor's recent leases are kept, oldest first, because
-    /// an older one may cover a range that a newer one does not.
+    /// The leases from other chain members, for ranges that this node heads. Each grantor's recent leases are kept, oldest first,
+    /// because an older one may cover a range that a newer one does not.
     pub members: BTreeMap<NodeId, Vec<Lease>>,
     /// After this instant the node neither serves nor grants, unless a commander renews its lease (G24). None if `replication.give_up`
     /// sets no time limit.
@@ -176,10 +178,12 @@ pub enum Effect {
         evidence: String,
         /// Whether the process appears to have exited, rather than being paused or partitioned.
         gone: bool,
-        /// Whether the node still sends heartbeats but cannot do its work. If it then falls silent, the effect is repeated with `false`.
+        /// Whether the node still sends heartbeats but cannot do its work. If it then falls silent, the effect is repeated with
+        /// `false`.
         heard: bool,
     },
-    /// To the ownership machine: the commander is in contact with a node. Sent when contact begins or resumes, and when a field changes.
+    /// To the ownership machine: the commander is in contact with a node. Sent when contact begins or resumes, and when a field
+    /// changes.
     Alive {
         /// The live node.
         node: NodeId,
@@ -198,9 +202,10 @@ pub enum Effect {
         /// Whether the commander has been in contact with both for long enough that they would have reconnected if they could.
         lasting: bool,
     },
-    /// To the ownership machine: this incarnation has been out of contact with the commander for so long that it has fenced itself, as have
-    /// all earlier ones (G24). The time counts from this commander's election at the earliest. Sent once a term and never retracted in it,
-    /// and only for a node that ranges wait for: a replica, or a former replica of a range whose Serving members are all dead.
+    /// To the ownership machine: this incarnation has been out of contact with the commander for so long that it has fenced
+    /// itself, as have all earlier ones (G24). The time counts from this commander's election at the earliest. Sent once a term
+    /// and never retracted in it, and only for a node that ranges wait for: a replica, or a former replica of a range whose
+    /// Serving members are all dead.
     Expired {
         /// The silent node.
         node: NodeId,
@@ -225,33 +230,45 @@ pub struct Heartbeat {
     rng: ChaCha8Rng,
     /// The latest state from the election machine. Until the first, this machine knows no peers and only answers probes.
     published: Option<Arc<Published>>,
-    facts: Facts,
+    /// This node's relations to the others, derived from the adopted dictionary.
+    topology: Topology,
     /// All other nodes on the roster.
     peers: BTreeMap<NodeId, Peer>,
     /// The nodes that get a heartbeat in every interval.
     targets: BTreeSet<NodeId>,
-    hears: BTreeSet<NodeId>,
-    holding: Holding,
-    held: Arc<Leases>,
-    giving: Giving,
-    rumour: Option<Rumour>,
-    ailing: Vec<String>,
+    /// The nodes last reported in [`Effect::Hears`].
+    connected: BTreeSet<NodeId>,
+    /// The leases that this node has requested and received.
+    lease_holder: LeaseHolder,
+    /// The leases last reported in [`Effect::Leases`].
+    held_leases: Arc<Leases>,
+    /// The leases that this node grants.
+    grantor: Grantor,
+    /// A newer commander that peers have reported and the election machine does not know.
+    commander_hint: Option<CommanderHint>,
+    /// What is wrong with this process. Empty if it is healthy.
+    health_problems: Vec<String>,
     /// Bytes that this node has streamed to joining replicas.
     streamed: u64,
-    streamed_everywhere: u64,
-    filled: Filled,
+    /// Bytes that all nodes have streamed, each counted from its first heartbeat to this node.
+    mesh_streamed: u64,
+    /// The memory levels of this node's stores, and the nodes that are full.
+    memory: MemoryState,
     /// The rebalancing in progress. Only the commander tracks it.
-    moves: Option<Moves>,
+    rebalancing: Option<Rebalancing>,
     /// The progress last reported in [`Effect::Progress`].
     progress: Option<Progress>,
-    beat: Instant,
-    probes: u64,
+    /// When the next scheduled heartbeats are sent.
+    next_heartbeat: Instant,
+    /// The id of the last probe that this node sent.
+    last_probe_id: u64,
     /// When this node became commander in the current term. None if it is not the commander.
-    reign: Option<Instant>,
+    commander_since: Option<Instant>,
     /// The dictionary version that last shortened `give_up`. A node that has not adopted it still fences itself by the longer limit.
-    shortened: Option<Version>,
+    give_up_shortened_in: Option<Version>,
     /// Whether the last event about self-fencing (G24) said that this node has stopped serving.
-    silenced: bool,
+    is_fenced: bool,
+    /// When the previous step ran. A long gap means that this process was paused.
     last_step: Instant,
     /// The wall clock at the current step.
     wall_ms: u64,
@@ -266,19 +283,19 @@ impl Machine for Heartbeat {
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.wall_ms = now.wall_ms;
         let now = now.instant;
-        self.notice_absence(now);
+        self.detect_own_pause(now);
         match input {
             Input::Timer => self.on_timer(now, effects),
             Input::Peer { from, incarnation, message } => self.on_peer(now, (from, incarnation), message, effects),
             Input::Published(published) => self.on_published(now, published, effects),
             Input::LinkBroken(node) => self.on_link_broken(now, node, effects),
             Input::PortClosed(node) => self.on_port_closed(node, effects),
-            Input::Unreachable(node, why) => self.miss(now, node, why, effects),
+            Input::Unreachable(node, why) => self.on_unreachable(now, node, why, effects),
             Input::Confirmed { ask, term, version } => self.on_confirmed(now, ask, term, version, effects),
-            Input::Again { ask } => self.giving.on_again(ask),
-            Input::Ailing(ailing) => self.on_ailing(ailing, effects),
+            Input::Again { ask } => self.grantor.on_unconfirmed(ask),
+            Input::Ailing(ailing) => self.on_health_problems(ailing, effects),
             Input::Streamed(bytes) => self.on_streamed(bytes),
-            Input::Filled { worker, workers, level } => self.on_filled(now, (worker, workers), level, effects),
+            Input::Filled { worker, workers, level } => self.on_memory_level(now, (worker, workers), level, effects),
             Input::Moves { done, left } => self.on_moves(now, done, left, effects),
         }
     }
@@ -286,12 +303,21 @@ impl Machine for Heartbeat {
     fn deadline(&self) -> Option<Instant> {
         let published = self.published.as_ref()?;
         let settings = &published.dictionary.settings;
-        let stops = self.holding.silent_after(settings).filter(|_| !self.silenced && self.holding.heard().is_some());
-        [Some(self.beat), self.giving.deadline(&settings.timing), stops, self.watch_deadline(), self.hears_deadline()]
-            .into_iter()
-            .flatten()
-            .chain(self.rumour.as_ref().map(|rumour| rumour.until))
-            .min()
+        let stops = self
+            .lease_holder
+            .silent_after(settings)
+            .filter(|_| !self.is_fenced && self.lease_holder.commander_contact().is_some());
+        [
+            Some(self.next_heartbeat),
+            self.grantor.deadline(&settings.timing),
+            stops,
+            self.failure_deadline(),
+            self.connected_deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .chain(self.commander_hint.as_ref().map(|hint| hint.until))
+        .min()
     }
 }
 
@@ -303,25 +329,25 @@ impl Heartbeat {
             incarnation,
             rng: ChaCha8Rng::seed_from_u64(seed),
             published: None,
-            facts: Facts::default(),
+            topology: Topology::default(),
             peers: BTreeMap::new(),
             targets: BTreeSet::new(),
-            hears: BTreeSet::new(),
-            holding: Holding::new(incarnation),
-            held: Arc::default(),
-            giving: Giving::default(),
-            rumour: None,
-            ailing: Vec::new(),
+            connected: BTreeSet::new(),
+            lease_holder: LeaseHolder::new(incarnation),
+            held_leases: Arc::default(),
+            grantor: Grantor::default(),
+            commander_hint: None,
+            health_problems: Vec::new(),
             streamed: 0,
-            streamed_everywhere: 0,
-            filled: Filled::default(),
-            moves: None,
+            mesh_streamed: 0,
+            memory: MemoryState::default(),
+            rebalancing: None,
             progress: None,
-            beat: Instant(0),
-            probes: 0,
-            reign: None,
-            shortened: None,
-            silenced: false,
+            next_heartbeat: Instant(0),
+            last_probe_id: 0,
+            commander_since: None,
+            give_up_shortened_in: None,
+            is_fenced: false,
             last_step: Instant(0),
             wall_ms: 0,
             is_clock_skewed: false,
@@ -330,61 +356,61 @@ impl Heartbeat {
 
     fn on_timer(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(timing) = self.timing() else { return };
-        if self.rumour.as_ref().is_some_and(|rumour| rumour.until <= now) {
-            self.rumour = None;
+        if self.commander_hint.as_ref().is_some_and(|hint| hint.until <= now) {
+            self.commander_hint = None;
             self.adopt(now, effects);
-            self.retarget(now, false, effects);
+            self.update_targets(now, false, effects);
         }
-        if self.beat <= now {
-            self.perform_beat(now, &timing, effects);
+        if self.next_heartbeat <= now {
+            self.on_heartbeat_interval(now, &timing, effects);
         }
-        self.giving.on_timer(now, &timing, effects);
-        self.watch(now, effects);
-        self.tell_hears(now, effects);
-        self.tell_silence(now, effects);
+        self.grantor.on_timer(now, &timing, effects);
+        self.detect_failures(now, effects);
+        self.publish_connected(now, effects);
+        self.report_fencing(now, effects);
     }
 
-    fn perform_beat(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
+    fn on_heartbeat_interval(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
         // Heartbeats that were missed during a pause are skipped, not sent in a burst.
-        let next = self.beat + timing.beat();
-        self.beat = if next <= now { now + timing.beat() } else { next };
-        self.reckon(now, effects);
+        let next = self.next_heartbeat + timing.beat();
+        self.next_heartbeat = if next <= now { now + timing.beat() } else { next };
+        self.update_progress(now, effects);
         self.review_contact(now, timing);
         if !sites::fires(Site::NoBeacon) {
             let targets = self.targets.clone();
-            self.send_beacons(now, &targets, effects);
+            self.send_heartbeats(now, &targets, effects);
         }
-        if self.reign.is_some() {
-            self.ask_myself(now, timing);
-            self.giving.confirm(now, effects);
+        if self.commander_since.is_some() {
+            self.request_own_lease(now, timing);
+            self.grantor.start_round(now, effects);
         }
     }
 
     /// The commander holds ranges too, and gets its own lease through the same quorum round as other nodes.
-    fn ask_myself(&mut self, now: Instant, timing: &Timing) {
-        let ask = self.holding.ask(now, timing);
-        self.giving.on_ask(self.me, Asked { incarnation: self.incarnation, ask });
+    fn request_own_lease(&mut self, now: Instant, timing: &Timing) {
+        let ask = self.lease_holder.new_request(now, timing);
+        self.grantor.on_request(self.me, LeaseRequest { incarnation: self.incarnation, id: ask });
     }
 
     /// Sends a heartbeat to each node in `to`. All carry the same lease request, which each receiver grants independently.
-    fn send_beacons(&mut self, now: Instant, to: &BTreeSet<NodeId>, effects: &mut Vec<Effect>) {
+    fn send_heartbeats(&mut self, now: Instant, to: &BTreeSet<NodeId>, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone().filter(|_| !to.is_empty()) else { return };
-        let beacon = Beacon {
+        let heartbeat = Beacon {
             term: published.term,
             commander: published.commander,
             version: published.dictionary.version,
-            ask: self.holding.ask(now, &published.dictionary.settings.timing),
-            hears: u16::try_from(self.hears.len()).unwrap_or(u16::MAX),
-            ailing: self.ailing.clone(),
+            ask: self.lease_holder.new_request(now, &published.dictionary.settings.timing),
+            hears: u16::try_from(self.connected.len()).unwrap_or(u16::MAX),
+            ailing: self.health_problems.clone(),
             streamed: self.streamed,
-            progress: self.progress.filter(|_| self.reign.is_some()),
-            filled: self.filled.level(),
-            stores: self.filled.stores(),
-            others_ailing: self.ailing_to_say_on(now),
+            progress: self.progress.filter(|_| self.commander_since.is_some()),
+            filled: self.memory.level(),
+            stores: self.memory.stores(),
+            others_ailing: self.problems_to_relay(now),
             wall_ms: self.wall_ms_to_send(),
             skewed_clocks: self.skewed_clocks(now),
         };
-        effects.extend(to.iter().map(|to| send(*to, HeartbeatMessage::Beacon(beacon.clone()))));
+        effects.extend(to.iter().map(|to| send(*to, HeartbeatMessage::Beacon(heartbeat.clone()))));
     }
 
     fn on_peer(
@@ -398,71 +424,77 @@ impl Heartbeat {
         if let HeartbeatMessage::Probe(id) = message {
             effects.push(send(from.0, HeartbeatMessage::Probed(id)));
         }
-        if !self.note_sign(now, from) {
+        if !self.record_contact(now, from) {
             return;
         }
-        let ailment = self.ailment(now, from, &message);
+        let impairment = self.detect_impairment(now, from, &message);
         match message {
-            HeartbeatMessage::Beacon(beacon) => self.on_beacon(now, from, beacon, effects),
+            HeartbeatMessage::Beacon(heartbeat) => self.on_heartbeat(now, from, heartbeat, effects),
             HeartbeatMessage::Grant(grant) => self.on_grant(now, from, &grant, effects),
             HeartbeatMessage::Probe(_) | HeartbeatMessage::Probed(_) | HeartbeatMessage::Transferring { .. } => {}
             HeartbeatMessage::Report { about, incarnation, why } => {
                 self.on_report(now, from.0, (about, incarnation), why, effects);
             }
         }
-        match ailment {
-            None => self.pardon(from.0, effects),
-            Some(why) => self.complain(now, from.0, self.me, why, effects),
+        match impairment {
+            None => self.clear_suspicion(from.0, effects),
+            Some(why) => self.investigate(now, from.0, self.me, why, effects),
         }
-        if !self.hears.contains(&from.0) {
-            self.tell_hears(now, effects);
+        if !self.connected.contains(&from.0) {
+            self.publish_connected(now, effects);
         }
     }
 
-    fn on_beacon(&mut self, now: Instant, from: (NodeId, Incarnation), beacon: Beacon, effects: &mut Vec<Effect>) {
-        if beacon.ask.life != from.1 {
+    fn on_heartbeat(
+        &mut self,
+        now: Instant,
+        from: (NodeId, Incarnation),
+        heartbeat: Beacon,
+        effects: &mut Vec<Effect>,
+    ) {
+        if heartbeat.ask.life != from.1 {
             return;
         }
-        let peer = self.peers.get_mut(&from.0).expect("a sign was noted");
-        peer.asked = Some((beacon.ask, now));
-        peer.version = beacon.version;
-        peer.ailing.clone_from(&beacon.ailing);
-        peer.others_ailing.clone_from(&beacon.others_ailing);
-        self.hear_filled(from.0, &beacon, effects);
-        self.hear_progress(from.0, beacon.streamed, beacon.progress, effects);
-        self.grant_as_member(now, from, beacon.ask, effects);
-        if self.reign.is_some() && !self.is_given_up(from) {
-            self.giving.on_ask(from.0, Asked { incarnation: from.1, ask: beacon.ask });
-            let timing = self.timing().expect("commanding");
-            self.giving.on_timer(now, &timing, effects);
+        let peer = self.peers.get_mut(&from.0).expect("the sender is a known peer");
+        peer.last_request = Some((heartbeat.ask, now));
+        peer.version = heartbeat.version;
+        peer.health_problems.clone_from(&heartbeat.ailing);
+        peer.relayed_problems.clone_from(&heartbeat.others_ailing);
+        self.on_peer_memory(from.0, &heartbeat, effects);
+        self.on_peer_progress(from.0, heartbeat.streamed, heartbeat.progress, effects);
+        self.grant_as_member(now, from, heartbeat.ask, effects);
+        if self.commander_since.is_some() && !self.is_given_up(from) {
+            self.grantor.on_request(from.0, LeaseRequest { incarnation: from.1, id: heartbeat.ask });
+            let timing = self.timing().expect("a commander has a dictionary");
+            self.grantor.on_timer(now, &timing, effects);
         }
-        self.hear_news(now, from.0, &beacon, effects);
-        self.compare_clock(now, from.0, &beacon, effects);
+        self.compare_commander(now, from.0, &heartbeat, effects);
+        self.compare_clock(now, from.0, &heartbeat, effects);
     }
 
     /// Grants a lease at the adopted version and records the promise, if the requester serves clients for a chain that this node is in.
     fn grant_as_member(&mut self, now: Instant, to: (NodeId, Incarnation), ask: AskId, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
         let settings = &published.dictionary.settings;
-        let silent = self.holding.silent_after(settings).is_some_and(|after| after <= now);
-        if silent || !self.facts.answer.contains(&to) {
+        let is_fenced = self.lease_holder.silent_after(settings).is_some_and(|after| after <= now);
+        if is_fenced || !self.topology.grantees.contains(&to) {
             return;
         }
-        self.giving.promise(to.0, now + promise_length(&published.dictionary));
+        self.grantor.promise(to.0, now + promise_length(&published.dictionary));
         let grant = Grant { ask, version: published.dictionary.version, commanding: None, as_member: true };
         effects.push(send(to.0, HeartbeatMessage::Grant(grant)));
     }
 
     fn on_confirmed(&mut self, now: Instant, round: u64, term: Term, version: Version, effects: &mut Vec<Effect>) {
-        for (node, asked) in self.giving.on_confirmed(round) {
-            // A round that ends after its term still proves leadership as of its start. But a node that has been given up since then must not
-            // get a lease from it.
-            if self.is_given_up((node, asked.incarnation)) {
+        for (node, request) in self.grantor.on_confirmed(round) {
+            // A round that ends after its term still proves leadership as of its start. But a node that has been given up since
+            // then must not get a lease from it.
+            if self.is_given_up((node, request.incarnation)) {
                 continue;
             }
-            let grant = Grant { ask: asked.ask, version, commanding: Some(term), as_member: false };
+            let grant = Grant { ask: request.id, version, commanding: Some(term), as_member: false };
             if node == self.me {
-                self.on_grant(now, (node, asked.incarnation), &grant, effects);
+                self.on_grant(now, (node, request.incarnation), &grant, effects);
             } else {
                 effects.push(send(node, HeartbeatMessage::Grant(grant)));
             }
@@ -471,28 +503,28 @@ impl Heartbeat {
 
     fn on_grant(&mut self, now: Instant, from: (NodeId, Incarnation), grant: &Grant, effects: &mut Vec<Effect>) {
         let Some(timing) = self.timing().filter(|_| !sites::fires(Site::GrantUnheard)) else { return };
-        if self.holding.on_grant(now, from, grant, &timing) {
-            self.tell_leases(now, effects);
-            self.tell_silence(now, effects);
+        if self.lease_holder.on_grant(now, from, grant, &timing) {
+            self.publish_leases(now, effects);
+            self.report_fencing(now, effects);
         }
     }
 
-    fn tell_leases(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    fn publish_leases(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
-        let leases = self.holding.leases(now, published.dictionary.version, &published.dictionary.settings);
-        if leases != *self.held {
-            self.held = Arc::new(leases);
-            effects.push(Effect::Leases(Arc::clone(&self.held)));
+        let leases = self.lease_holder.leases(now, published.dictionary.version, &published.dictionary.settings);
+        if leases != *self.held_leases {
+            self.held_leases = Arc::new(leases);
+            effects.push(Effect::Leases(Arc::clone(&self.held_leases)));
         }
     }
 
-    fn on_ailing(&mut self, ailing: Vec<String>, effects: &mut Vec<Effect>) {
-        if self.ailing == ailing {
+    fn on_health_problems(&mut self, ailing: Vec<String>, effects: &mut Vec<Effect>) {
+        if self.health_problems == ailing {
             return;
         }
-        self.ailing = ailing;
-        if self.reign.is_some() {
-            self.tell_own_life(effects);
+        self.health_problems = ailing;
+        if self.commander_since.is_some() {
+            self.announce_self_alive(effects);
         }
     }
 
@@ -502,86 +534,89 @@ impl Heartbeat {
         assert!(version <= published.dictionary.version, "the dictionary falls from {version}");
         if known.is_none() {
             // Stagger the heartbeats of nodes that started together across one interval.
-            self.beat = now + published.dictionary.settings.timing.beat().mul_f64(self.rng.gen_range(0.0..1.0));
+            self.next_heartbeat =
+                now + published.dictionary.settings.timing.beat().mul_f64(self.rng.gen_range(0.0..1.0));
         }
         let changed = known.is_none() || version < published.dictionary.version;
         if changed {
-            let (before, me) = (self.facts.neighbours.clone(), (self.me, self.incarnation));
-            self.facts.follow(known.as_deref().map(|known| &*known.dictionary), &published.dictionary, me);
-            self.note_shortening(known.as_deref(), &published);
-            self.follow_roster(now, &before);
-            self.forget_filled(effects);
+            let (before, me) = (self.topology.neighbours.clone(), (self.me, self.incarnation));
+            self.topology.update(known.as_deref().map(|known| &*known.dictionary), &published.dictionary, me);
+            self.record_give_up_change(known.as_deref(), &published);
+            self.sync_roster(now, &before);
+            self.forget_unrelated_full_nodes(effects);
         }
-        if self.rumour.as_ref().is_some_and(|rumour| !rumour.tells_more_than(&published)) {
-            self.rumour = None;
+        if self.commander_hint.as_ref().is_some_and(|hint| !hint.is_newer_than(&published)) {
+            self.commander_hint = None;
         }
         self.adopt(now, effects);
-        self.tell_leases(now, effects);
-        self.follow_reign(now, known.as_deref(), effects);
+        self.publish_leases(now, effects);
+        self.on_leadership_change(now, known.as_deref(), effects);
         if changed {
-            self.grant_fresh(now, effects);
+            self.grant_changed_chains(now, effects);
         }
         let same = known.is_some_and(|known| (known.term, known.commander) == (published.term, published.commander));
         if !same {
             self.forget_progress(effects);
         }
-        let news = published.commander.is_some() && !same;
-        self.retarget(now, news, effects);
-        self.tell_hears(now, effects);
+        let has_new_commander = published.commander.is_some() && !same;
+        self.update_targets(now, has_new_commander, effects);
+        self.publish_connected(now, effects);
     }
 
     /// Emits an adoption of the election machine's state, with a newer commander filled in if peers have reported one.
     fn adopt(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
-        let published = match &self.rumour {
-            Some(rumour) => Arc::new(rumour.laid_over(published)),
+        let published = match &self.commander_hint {
+            Some(hint) => Arc::new(hint.applied_to(published)),
             None => Arc::clone(published),
         };
-        effects.push(Effect::Adopt(Arc::new(Adoption { published, promises: self.giving.promises(now) })));
+        effects.push(Effect::Adopt(Arc::new(Adoption { published, promises: self.grantor.promises(now) })));
     }
 
-    /// Changed chains are unavailable until their heads get new leases, so this grants their last requests again without waiting for more.
-    fn grant_fresh(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    /// Changed chains are unavailable until their heads get new leases, so this grants their last requests again without waiting
+    /// for more.
+    fn grant_changed_chains(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let recent = now - self.timing().expect("just adopted").failure_timeout;
-        let fresh = self.facts.fresh_heads.clone();
+        let fresh = self.topology.changed_heads.clone();
         for head in fresh {
-            let asked = self.peers.get(&head.0).and_then(|peer| peer.asked).filter(|(_, at)| *at >= recent);
-            if let Some((ask, _)) = asked.filter(|(ask, _)| ask.life == head.1) {
+            let request = self.peers.get(&head.0).and_then(|peer| peer.last_request).filter(|(_, at)| *at >= recent);
+            if let Some((ask, _)) = request.filter(|(ask, _)| ask.life == head.1) {
                 self.grant_as_member(now, head, ask, effects);
             }
         }
-        if self.reign.is_some() {
-            self.confirm_fresh(now, recent, effects);
+        if self.commander_since.is_some() {
+            self.confirm_changed_chains(now, recent, effects);
         }
     }
 
-    fn confirm_fresh(&mut self, now: Instant, recent: Instant, effects: &mut Vec<Effect>) {
-        let timing = self.timing().expect("commanding");
-        for (node, incarnation) in self.facts.fresh_sole.clone() {
+    fn confirm_changed_chains(&mut self, now: Instant, recent: Instant, effects: &mut Vec<Effect>) {
+        let timing = self.timing().expect("a commander has a dictionary");
+        for (node, incarnation) in self.topology.changed_sole_heads.clone() {
             if node == self.me {
-                let ask = self.holding.ask(now, &timing);
-                self.giving.hurry(node, Asked { incarnation: self.incarnation, ask });
+                let ask = self.lease_holder.new_request(now, &timing);
+                self.grantor.on_urgent_request(node, LeaseRequest { incarnation: self.incarnation, id: ask });
                 continue;
             }
-            let asked = self.peers.get(&node).and_then(|peer| peer.asked).filter(|(_, at)| *at >= recent);
-            if let Some((ask, _)) = asked.filter(|(ask, _)| ask.life == incarnation) {
-                self.giving.hurry(node, Asked { incarnation, ask });
+            let request = self.peers.get(&node).and_then(|peer| peer.last_request).filter(|(_, at)| *at >= recent);
+            if let Some((ask, _)) = request.filter(|(ask, _)| ask.life == incarnation) {
+                self.grantor.on_urgent_request(node, LeaseRequest { incarnation, id: ask });
             }
         }
-        self.giving.on_timer(now, &timing, effects);
+        self.grantor.on_timer(now, &timing, effects);
     }
 
     /// Raises an event when this node fences itself (G24) and when it resumes, because every client of the node is affected.
-    fn tell_silence(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    fn report_fencing(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
-        let Some(heard) = self.holding.heard() else { return };
-        let silent = self.holding.silent_after(&published.dictionary.settings).is_some_and(|after| after <= now);
-        if silent == self.silenced {
+        let Some(contact) = self.lease_holder.commander_contact() else { return };
+        let is_fenced =
+            self.lease_holder.silent_after(&published.dictionary.settings).is_some_and(|after| after <= now);
+        if is_fenced == self.is_fenced {
             return;
         }
-        self.silenced = silent;
-        let text = if silent {
-            let span = now.since(heard).as_secs_f64();
+        self.is_fenced = is_fenced;
+        let text = if is_fenced {
+            let span = now.since(contact).as_secs_f64();
             format!(
                 "no contact with a majority-confirmed commander for {span:.3}s: this node stops serving and granting leases"
             )

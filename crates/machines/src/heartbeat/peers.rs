@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::clocks::PeerClock;
 use super::contact::Contact;
-use super::facts::Tally;
-use super::watch::Suspicion;
+use super::failure_detector::Suspicion;
+use super::topology::CountedSet;
 use super::{Effect, Heartbeat, SMALL_MESH};
 use crate::election::Published;
 use keyval_messages::heartbeat::{AskId, Beacon};
@@ -18,25 +18,25 @@ pub(super) struct Peer {
     /// The peer's newest known incarnation, from the roster or from its messages. Messages from older ones are ignored.
     pub incarnation: Incarnation,
     /// When the last message from that incarnation arrived.
-    pub heard: Option<Instant>,
+    pub last_seen: Option<Instant>,
     /// Since when the peer's messages have arrived without a gap of a failure timeout.
-    pub heard_since: Instant,
+    pub connected_since: Instant,
     /// The peer's silence counts from this instant at the earliest.
-    pub since: Instant,
+    pub grace_from: Instant,
     /// The peer's last lease request, and when it arrived.
-    pub asked: Option<(AskId, Instant)>,
+    pub last_request: Option<(AskId, Instant)>,
     /// The dictionary version in the peer's last heartbeat.
     pub version: Version,
     /// The peer's own health problems.
-    pub ailing: Vec<String>,
+    pub health_problems: Vec<String>,
     /// The health problems of other nodes that the peer has relayed.
-    pub others_ailing: Vec<(NodeId, Vec<String>)>,
+    pub relayed_problems: Vec<(NodeId, Vec<String>)>,
     /// The peer's last reported total of bytes streamed to joining replicas.
     pub streamed: Option<u64>,
     /// When the peer was last sent an extra heartbeat because its term or commander was out of date.
-    told: Option<Instant>,
-    /// The link broke and an immediate reconnect failed, so the peer's process has probably exited. A paused or partitioned peer is only
-    /// silent.
+    last_extra_heartbeat: Option<Instant>,
+    /// The link broke and an immediate reconnect failed, so the peer's process has probably exited. A paused or partitioned peer
+    /// is only silent.
     pub gone: bool,
     /// The failure detector's state for the peer.
     pub suspicion: Suspicion,
@@ -50,15 +50,15 @@ impl Peer {
     fn new(now: Instant, incarnation: Incarnation) -> Self {
         Self {
             incarnation,
-            heard: None,
-            heard_since: now,
-            since: now,
-            asked: None,
+            last_seen: None,
+            connected_since: now,
+            grace_from: now,
+            last_request: None,
             version: Version(0),
-            ailing: Vec::new(),
-            others_ailing: Vec::new(),
+            health_problems: Vec::new(),
+            relayed_problems: Vec::new(),
             streamed: None,
-            told: None,
+            last_extra_heartbeat: None,
             gone: false,
             suspicion: Suspicion::default(),
             contact: Contact::NotExpected,
@@ -67,44 +67,44 @@ impl Peer {
     }
 
     /// The instant from which the peer's silence counts.
-    pub fn last(&self) -> Instant {
-        self.heard.map_or(self.since, |heard| heard.max(self.since))
+    pub fn silent_since(&self) -> Instant {
+        self.last_seen.map_or(self.grace_from, |last_seen| last_seen.max(self.grace_from))
     }
 
     /// Restarts the peer's timeouts, so that a pause of this node is not blamed on the peer.
-    fn begin_anew(&mut self, now: Instant) {
-        self.since = now;
+    fn restart_timeouts(&mut self, now: Instant) {
+        self.grace_from = now;
         self.suspicion.forget_probe();
     }
 
-    fn on_life(&mut self, incarnation: Incarnation) {
+    fn on_new_incarnation(&mut self, incarnation: Incarnation) {
         self.incarnation = incarnation;
-        self.asked = None;
-        self.ailing.clear();
+        self.last_request = None;
+        self.health_problems.clear();
         self.streamed = None;
         self.clock = PeerClock::default();
-        self.suspicion.begin_life();
+        self.suspicion.on_new_incarnation();
     }
 }
 
 /// A commander that peers report but this node's election machine does not know. This is how a node that is partitioned from only
 /// the commander learns its name. The hint expires unless it is repeated.
 #[derive(Debug)]
-pub(super) struct Rumour {
+pub(super) struct CommanderHint {
     term: Term,
     commander: NodeId,
     /// When the hint expires.
     pub until: Instant,
 }
 
-impl Rumour {
+impl CommanderHint {
     /// Whether the hint has a newer term than `published`, or names the commander that `published` lacks.
-    pub fn tells_more_than(&self, published: &Published) -> bool {
+    pub fn is_newer_than(&self, published: &Published) -> bool {
         self.term > published.term || (self.term == published.term && published.commander.is_none())
     }
 
     /// `published` with the hinted term and commander. A hint confers no authority: only Raft makes a node commander.
-    pub fn laid_over(&self, published: &Published) -> Published {
+    pub fn applied_to(&self, published: &Published) -> Published {
         let mut published = published.clone();
         published.term = self.term;
         published.commander = Some(self.commander);
@@ -115,37 +115,37 @@ impl Rumour {
 
 impl Heartbeat {
     /// Detects from a long gap between steps that this node was paused, and restarts all timeouts: peers' messages may still be queued.
-    pub(super) fn notice_absence(&mut self, now: Instant) {
+    pub(super) fn detect_own_pause(&mut self, now: Instant) {
         let last = std::mem::replace(&mut self.last_step, now);
-        let absent = self.timing().is_some_and(|timing| now.since(last) > timing.failure_timeout / 2);
-        if absent {
-            self.peers.values_mut().for_each(|peer| peer.begin_anew(now));
+        let was_paused = self.timing().is_some_and(|timing| now.since(last) > timing.failure_timeout / 2);
+        if was_paused {
+            self.peers.values_mut().for_each(|peer| peer.restart_timeouts(now));
         }
     }
 
     /// Records that a message arrived. Returns false if the sender is not on the roster, or is an outdated incarnation.
-    pub(super) fn note_sign(&mut self, now: Instant, (from, incarnation): (NodeId, Incarnation)) -> bool {
-        let patience = self.timing().map_or(Duration::ZERO, |timing| timing.failure_timeout);
+    pub(super) fn record_contact(&mut self, now: Instant, (from, incarnation): (NodeId, Incarnation)) -> bool {
+        let timeout = self.timing().map_or(Duration::ZERO, |timing| timing.failure_timeout);
         let Some(peer) = self.peers.get_mut(&from) else { return false };
         if incarnation < peer.incarnation {
             return false;
         }
         let is_new = incarnation > peer.incarnation;
         if is_new {
-            peer.on_life(incarnation);
+            peer.on_new_incarnation(incarnation);
         }
-        if is_new || peer.heard.is_none_or(|heard| now.since(heard) >= patience) {
-            peer.heard_since = now;
-            peer.suspicion.await_anew();
+        if is_new || peer.last_seen.is_none_or(|last_seen| now.since(last_seen) >= timeout) {
+            peer.connected_since = now;
+            peer.suspicion.restart_lag_timer();
         }
-        peer.heard = Some(now);
+        peer.last_seen = Some(now);
         peer.gone = false;
         peer.contact = Contact::ExpectedSince(now);
         true
     }
 
     /// Syncs `peers` with the roster. A new neighbour's silence counts from now, because it had no reason to send heartbeats before.
-    pub(super) fn follow_roster(&mut self, now: Instant, neighbours: &Tally<NodeId>) {
+    pub(super) fn sync_roster(&mut self, now: Instant, neighbours: &CountedSet<NodeId>) {
         let Some(published) = self.published.clone() else { return };
         let roster = &published.dictionary.roster;
         self.peers.retain(|node, _| roster.contains_key(node));
@@ -153,29 +153,30 @@ impl Heartbeat {
             let listed = member.node.incarnation;
             let peer = self.peers.entry(*node).or_insert_with(|| Peer::new(now, listed));
             if listed > peer.incarnation {
-                peer.on_life(listed);
+                peer.on_new_incarnation(listed);
             }
-            if self.facts.neighbours.contains(node) && !neighbours.contains(node) && self.reign.is_none() {
-                peer.since = now;
+            if self.topology.neighbours.contains(node) && !neighbours.contains(node) && self.commander_since.is_none() {
+                peer.grace_from = now;
             }
         }
     }
 
-    /// Recomputes the heartbeat targets, and sends a heartbeat to the new ones at once. With `announce`, a small mesh sends one to every peer.
-    pub(super) fn retarget(&mut self, now: Instant, news: bool, effects: &mut Vec<Effect>) {
+    /// Recomputes the heartbeat targets, and sends a heartbeat to the new ones at once. With `announce`, a small mesh sends one
+    /// to every peer.
+    pub(super) fn update_targets(&mut self, now: Instant, announce: bool, effects: &mut Vec<Effect>) {
         let targets = self.wanted_targets();
         let mut at_once: BTreeSet<NodeId> = targets.difference(&self.targets).copied().collect();
-        if news && self.peers.len() < SMALL_MESH {
+        if announce && self.peers.len() < SMALL_MESH {
             at_once.extend(self.peers.keys());
         }
         self.targets = targets;
-        self.send_beacons(now, &at_once, effects);
+        self.send_heartbeats(now, &at_once, effects);
     }
 
     fn wanted_targets(&self) -> BTreeSet<NodeId> {
         let Some(published) = &self.published else { return BTreeSet::new() };
         let all = || self.peers.keys().copied().collect::<BTreeSet<_>>();
-        let neighbours = || self.facts.neighbours.iter().copied();
+        let neighbours = || self.topology.neighbours.iter().copied();
         let mut targets: BTreeSet<NodeId> = match published.commander {
             Some(commander) if commander == self.me => all(),
             Some(commander) => neighbours().chain([commander]).collect(),
@@ -186,56 +187,63 @@ impl Heartbeat {
                 neighbours().chain(seats.voters.iter().chain(&seats.outgoing).copied()).collect()
             }
         };
-        targets.extend(self.rumour.as_ref().map(|rumour| rumour.commander));
+        targets.extend(self.commander_hint.as_ref().map(|hint| hint.commander));
         targets.retain(|node| self.peers.contains_key(node));
         targets
     }
 
-    /// Compares a heartbeat's term and commander with this node's. An outdated sender gets a heartbeat back; newer information becomes a hint.
-    pub(super) fn hear_news(&mut self, now: Instant, from: NodeId, beacon: &Beacon, effects: &mut Vec<Effect>) {
+    /// Compares a heartbeat's term and commander with this node's. An outdated sender gets a heartbeat back; newer information
+    /// becomes a hint.
+    pub(super) fn compare_commander(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        heartbeat: &Beacon,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(published) = self.published.clone() else { return };
         let (timing, mine) = (published.dictionary.settings.timing, (published.term, published.commander.is_some()));
-        if (beacon.term, beacon.commander.is_some()) < mine {
-            let peer = self.peers.get_mut(&from).expect("a sign was noted");
-            let due = peer.told.is_none_or(|told| told + timing.beat() <= now);
+        if (heartbeat.term, heartbeat.commander.is_some()) < mine {
+            let peer = self.peers.get_mut(&from).expect("the sender is a known peer");
+            let due = peer.last_extra_heartbeat.is_none_or(|sent| sent + timing.beat() <= now);
             // A regular target learns it from the next scheduled heartbeat.
             if due && !self.targets.contains(&from) {
-                peer.told = Some(now);
-                self.send_beacons(now, &BTreeSet::from([from]), effects);
+                peer.last_extra_heartbeat = Some(now);
+                self.send_heartbeats(now, &BTreeSet::from([from]), effects);
             }
             return;
         }
-        let Some(commander) = beacon.commander else { return };
-        let rumour = Rumour { term: beacon.term, commander, until: now + timing.failure_timeout };
-        let older = self.rumour.as_ref().is_some_and(|known| known.term > rumour.term);
-        if older || commander == self.me || !rumour.tells_more_than(&published) {
+        let Some(commander) = heartbeat.commander else { return };
+        let hint = CommanderHint { term: heartbeat.term, commander, until: now + timing.failure_timeout };
+        let older = self.commander_hint.as_ref().is_some_and(|known| known.term > hint.term);
+        if older || commander == self.me || !hint.is_newer_than(&published) {
             return;
         }
-        let known = self.rumour.as_ref().map(|known| (known.term, known.commander));
-        let new = known != Some((rumour.term, rumour.commander));
-        self.rumour = Some(rumour);
+        let known = self.commander_hint.as_ref().map(|known| (known.term, known.commander));
+        let new = known != Some((hint.term, hint.commander));
+        self.commander_hint = Some(hint);
         if new {
             self.adopt(now, effects);
-            self.retarget(now, false, effects);
+            self.update_targets(now, false, effects);
         }
     }
 
     /// Tells the election machine which nodes are in contact, if that has changed.
-    pub(super) fn tell_hears(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    pub(super) fn publish_connected(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(timing) = self.timing() else { return };
-        let heard = |at: Instant| now < at + timing.failure_timeout;
-        let peers = self.peers.iter().filter(|(_, peer)| peer.heard.is_some_and(heard));
-        let hears: BTreeSet<NodeId> = peers.map(|(node, _)| *node).chain([self.me]).collect();
-        if hears != self.hears {
-            self.hears.clone_from(&hears);
-            effects.push(Effect::Hears(hears));
+        let is_recent = |at: Instant| now < at + timing.failure_timeout;
+        let peers = self.peers.iter().filter(|(_, peer)| peer.last_seen.is_some_and(is_recent));
+        let connected: BTreeSet<NodeId> = peers.map(|(node, _)| *node).chain([self.me]).collect();
+        if connected != self.connected {
+            self.connected.clone_from(&connected);
+            effects.push(Effect::Hears(connected));
         }
     }
 
     /// When the next peer drops out of `connected` unless a message from it arrives.
-    pub(super) fn hears_deadline(&self) -> Option<Instant> {
+    pub(super) fn connected_deadline(&self) -> Option<Instant> {
         let timeout = self.timing()?.failure_timeout;
-        let heard = self.hears.iter().filter_map(|node| self.peers.get(node)?.heard);
-        heard.map(|heard| heard + timeout).min()
+        let last_seen = self.connected.iter().filter_map(|node| self.peers.get(node)?.last_seen);
+        last_seen.map(|last_seen| last_seen + timeout).min()
     }
 }

@@ -12,41 +12,41 @@ use keyval_messages::heartbeat::Progress;
 use keyval_types::{Instant, NodeId};
 
 /// The transfer rate is averaged over this window.
-const LATELY: Duration = Duration::from_secs(5);
+const RATE_WINDOW: Duration = Duration::from_secs(5);
 
 /// A rebalancing raises a progress event at this interval. A shorter one raises none.
-const TELLING: Duration = Duration::from_secs(10);
+const EVENT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The commander's record of a rebalancing in progress.
 #[derive(Debug)]
-pub(super) struct Moves {
+pub(super) struct Rebalancing {
     began: Instant,
     done: u32,
     left: u32,
     /// The mesh's total of streamed bytes when the rebalancing began.
-    before: u64,
+    streamed_before: u64,
     /// Samples of that total, covering about `RATE_WINDOW`.
     samples: VecDeque<(Instant, u64)>,
     /// When the next progress event is due.
-    tell_at: Instant,
+    next_event: Instant,
 }
 
-impl Moves {
+impl Rebalancing {
     fn begin(now: Instant, streamed: u64) -> Self {
         Self {
             began: now,
             done: 0,
             left: 0,
-            before: streamed,
+            streamed_before: streamed,
             samples: VecDeque::from([(now, streamed)]),
-            tell_at: now + TELLING,
+            next_event: now + EVENT_INTERVAL,
         }
     }
 
     /// Adds a sample, and computes the current progress.
     fn progress(&mut self, now: Instant, streamed: u64) -> Progress {
         self.samples.push_back((now, streamed));
-        while self.samples.get(1).is_some_and(|(at, _)| now.since(*at) >= LATELY) {
+        while self.samples.get(1).is_some_and(|(at, _)| now.since(*at) >= RATE_WINDOW) {
             self.samples.pop_front();
         }
         let (since, then) = self.samples[0];
@@ -57,7 +57,7 @@ impl Moves {
         Progress {
             done: self.done,
             left: self.left,
-            bytes: streamed.saturating_sub(self.before),
+            bytes: streamed.saturating_sub(self.streamed_before),
             rate: rate as u64,
             remaining_s: remaining.map(|seconds| seconds.ceil() as u32),
         }
@@ -67,70 +67,74 @@ impl Moves {
 impl Heartbeat {
     /// Records the ownership machine's counts of ranges that are moved and still to move. Ignored unless this node is commander.
     pub(super) fn on_moves(&mut self, now: Instant, done: u32, left: u32, effects: &mut Vec<Effect>) {
-        if self.reign.is_none() {
+        if self.commander_since.is_none() {
             return;
         }
-        let streamed = self.streamed_everywhere;
-        let moves = self.moves.get_or_insert_with(|| Moves::begin(now, streamed));
-        (moves.done, moves.left) = (done, left);
+        let streamed = self.mesh_streamed;
+        let rebalancing = self.rebalancing.get_or_insert_with(|| Rebalancing::begin(now, streamed));
+        (rebalancing.done, rebalancing.left) = (done, left);
         if left > 0 {
             return;
         }
-        let (progress, began, told) =
-            (moves.progress(now, streamed), moves.began, moves.tell_at > moves.began + TELLING);
-        self.moves = None;
-        if told {
+        let (progress, began, was_announced) = (
+            rebalancing.progress(now, streamed),
+            rebalancing.began,
+            rebalancing.next_event > rebalancing.began + EVENT_INTERVAL,
+        );
+        self.rebalancing = None;
+        if was_announced {
             let took = now.since(began).as_secs_f64();
             let text = format!("all moves have finished: {}, in {took:.1}s", progress.moved());
             effects.push(Effect::Note(self.event(EventKind::Noticed, None, text)));
         }
-        self.show_progress(None, effects);
+        self.publish_progress(None, effects);
     }
 
     /// Recomputes the progress on the commander. Runs once per heartbeat interval.
-    pub(super) fn reckon(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        let streamed = self.streamed_everywhere;
-        let Some(moves) = &mut self.moves else { return };
-        let progress = moves.progress(now, streamed);
-        if now >= moves.tell_at {
-            moves.tell_at = now + TELLING;
+    pub(super) fn update_progress(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let streamed = self.mesh_streamed;
+        let Some(rebalancing) = &mut self.rebalancing else { return };
+        let progress = rebalancing.progress(now, streamed);
+        if now >= rebalancing.next_event {
+            rebalancing.next_event = now + EVENT_INTERVAL;
             effects.push(Effect::Note(self.event(EventKind::Noticed, None, progress.words())));
         }
-        self.show_progress(Some(progress), effects);
+        self.publish_progress(Some(progress), effects);
     }
 
     /// Records the total bytes that this process has streamed.
     pub(super) fn on_streamed(&mut self, bytes: u64) {
-        self.streamed_everywhere += bytes.saturating_sub(self.streamed);
+        self.mesh_streamed += bytes.saturating_sub(self.streamed);
         self.streamed = bytes;
     }
 
-    /// Records a peer's streamed bytes, and the progress if the peer is commander. Bytes streamed before its first heartbeat do not count.
-    pub(super) fn hear_progress(
+    /// Records a peer's streamed bytes, and the progress if the peer is commander. Bytes streamed before its first heartbeat do
+    /// not count.
+    pub(super) fn on_peer_progress(
         &mut self,
         from: NodeId,
         streamed: u64,
         progress: Option<Progress>,
         effects: &mut Vec<Effect>,
     ) {
-        let peer = self.peers.get_mut(&from).expect("a sign was noted");
-        self.streamed_everywhere += streamed.saturating_sub(peer.streamed.unwrap_or(streamed));
+        let peer = self.peers.get_mut(&from).expect("the sender is a known peer");
+        self.mesh_streamed += streamed.saturating_sub(peer.streamed.unwrap_or(streamed));
         peer.streamed = Some(streamed);
         let commander = self.published.as_ref().and_then(|published| published.commander);
-        if self.reign.is_none() && commander == Some(from) {
-            self.show_progress(progress, effects);
+        if self.commander_since.is_none() && commander == Some(from) {
+            self.publish_progress(progress, effects);
         }
     }
 
     /// Clears the progress when the commander changes, because the new one counts from zero.
     pub(super) fn forget_progress(&mut self, effects: &mut Vec<Effect>) {
-        self.moves = None;
+        self.rebalancing = None;
         // A peer that has sent no heartbeats for a while has a stale total. What it streamed meanwhile must not count as new progress.
         self.peers.values_mut().for_each(|peer| peer.streamed = None);
-        self.show_progress(None, effects);
+        self.publish_progress(None, effects);
     }
 
-    fn show_progress(&mut self, progress: Option<Progress>, effects: &mut Vec<Effect>) {
+    fn publish_progress(&mut self, progress: Option<Progress>, effects: &mut Vec<Effect>) {
         if self.progress != progress {
             self.progress = progress;
             effects.push(Effect::Progress(progress));

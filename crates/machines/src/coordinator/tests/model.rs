@@ -1,12 +1,14 @@
 //! An abstract model of cross-range transactions: two transactions and a plain client, over ranges with one key each.
 //!
-//! - A request that was sent may arrive at any later time, or never. All but `Commit` may arrive repeatedly (G25). Any reply may be lost.
+//! - A request that was sent may arrive at any later time, or never. All but `Commit` may arrive repeatedly (G25). Any reply may
+//!   be lost.
 //! - A head may lose its locks at any time. That stands for a lease that ends, and for a change of head.
 //! - A head may die with a write that it has not replicated. Its copy may come back until the range is written again.
 //! - A coordinator may give up or die at any time. A restart is just another transaction, so each has one attempt.
 //!
-//! The model keeps the values that a serial execution would have, in which a transaction takes effect at its `Commit`, or at its last step
-//! if it only reads. Both instants lie between its request and its reply, so agreement with those values implies strict serializability.
+//! The model keeps the values that a serial execution would have, in which a transaction takes effect at its `Commit`, or at its
+//! last step if it only reads. Both instants lie between its request and its reply, so agreement with those values implies strict
+//! serializability.
 
 const RANGES: usize = 3;
 

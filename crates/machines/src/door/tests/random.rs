@@ -7,16 +7,16 @@ use super::*;
 
 /// An event that is scheduled in a simulation run.
 #[derive(Clone, Debug)]
-enum News {
+enum Event {
     /// Commands reach a node.
-    Ask {
+    Commands {
         node: usize,
         link: u64,
         id: u64,
         requests: Vec<Request>,
     },
     /// Outcomes reach the router.
-    Told {
+    Outcomes {
         node: usize,
         link: u64,
         id: u64,
@@ -28,12 +28,12 @@ enum News {
         id: u64,
     },
     Broken(usize),
-    Mended(usize),
-    Learns {
+    Reconnected(usize),
+    NodeAdopts {
         node: usize,
         version: usize,
     },
-    DoorLearns(usize),
+    RouterAdopts(usize),
     Submit,
 }
 
@@ -51,27 +51,27 @@ struct Node {
 }
 
 #[derive(Debug)]
-struct Asked {
+struct Submitted {
     session: u64,
     range: RangeId,
     write: bool,
     at: Instant,
-    word: Option<String>,
+    reply_code: Option<String>,
     /// When the accepted execution happened, by a counter of all executions.
     serial: Option<u64>,
     executions: Vec<u64>,
 }
 
-struct World {
+struct Simulation {
     rng: ChaCha8Rng,
     case: Case,
     nodes: Vec<Node>,
-    news: BTreeMap<(u64, u64), News>,
+    events: BTreeMap<(u64, u64), Event>,
     count: u64,
     /// The dictionary of each version.
     history: Vec<Dictionary>,
-    asked: Vec<Asked>,
-    names: BTreeMap<(u64, u32), usize>,
+    commands: Vec<Submitted>,
+    numbers: BTreeMap<(u64, u32), usize>,
     /// The numbers of the writes that were sent and must not be sent again.
     out: BTreeSet<usize>,
     serial: u64,
@@ -79,7 +79,7 @@ struct World {
 
 const NODES: [NodeId; 3] = [ME, TWO, THREE];
 
-impl World {
+impl Simulation {
     fn new(seed: u64) -> Self {
         let mut case = Case::new(Some(ME));
         case.now = ms(1_000);
@@ -88,24 +88,24 @@ impl World {
             rng: ChaCha8Rng::seed_from_u64(seed),
             case,
             nodes,
-            news: BTreeMap::new(),
+            events: BTreeMap::new(),
             count: 0,
             history: vec![dictionary(1, Some(ME))],
-            asked: Vec::new(),
-            names: BTreeMap::new(),
+            commands: Vec::new(),
+            numbers: BTreeMap::new(),
             out: BTreeSet::new(),
             serial: 0,
         }
     }
 
-    fn later(&mut self, ns: u64, news: News) {
+    fn later(&mut self, ns: u64, event: Event) {
         self.count += 1;
-        self.news.insert((self.case.now.0 + ns, self.count), news);
+        self.events.insert((self.case.now.0 + ns, self.count), event);
     }
 
-    fn at(&mut self, at: u64, news: News) {
+    fn at(&mut self, at: u64, event: Event) {
         self.count += 1;
-        self.news.insert((at, self.count), news);
+        self.events.insert((at, self.count), event);
     }
 
     fn span(&mut self, most_ms: u64) -> u64 {
@@ -116,14 +116,14 @@ impl World {
     fn run(mut self) -> (usize, BTreeMap<String, usize>) {
         for _ in 0..120 {
             let at = self.span(10_000);
-            self.later(at, News::Submit);
+            self.later(at, Event::Submit);
         }
         for _ in 0..self.rng.gen_range(0..30) {
             self.plan_change();
         }
         for _ in 0..self.rng.gen_range(0..8) {
             let (at, node) = (self.span(10_000), self.rng.gen_range(1..3));
-            self.later(at, News::Broken(node));
+            self.later(at, Event::Broken(node));
         }
         for _ in 0..self.rng.gen_range(0..3) {
             let at = 1_000_000_000 + self.span(9_000);
@@ -131,7 +131,7 @@ impl World {
             let node = self.rng.gen_range(0..3);
             self.nodes[node].paused = until;
         }
-        self.go();
+        self.run_events();
         self.check()
     }
 
@@ -150,50 +150,50 @@ impl World {
         let at = 300_000_000 * version as u64;
         for node in 0..3 {
             let delay = self.span(400);
-            self.later(at + delay, News::Learns { node, version });
+            self.later(at + delay, Event::NodeAdopts { node, version });
         }
         let delay = self.span(400);
-        self.later(at + delay, News::DoorLearns(version));
+        self.later(at + delay, Event::RouterAdopts(version));
     }
 
-    fn go(&mut self) {
+    fn run_events(&mut self) {
         loop {
-            let next = self.news.first_key_value().map(|((at, _), _)| Instant(*at));
+            let next = self.events.first_key_value().map(|((at, _), _)| Instant(*at));
             let timer = self.case.door.deadline();
             match (next, timer) {
                 (None, None) => return,
                 (next, Some(at)) if next.is_none_or(|next| at <= next) => {
                     self.case.now = at.max(self.case.now);
-                    self.tell(Input::Timer);
+                    self.step(Input::Timer);
                 }
                 _ => {
-                    let ((at, _), news) = self.news.pop_first().expect("just seen");
+                    let ((at, _), event) = self.events.pop_first().expect("the entry was just looked up");
                     self.case.now = Instant(at).max(self.case.now);
-                    self.on_news(news);
+                    self.on_event(event);
                 }
             }
         }
     }
 
-    fn on_news(&mut self, news: News) {
-        match news {
-            News::Submit => self.submit(),
-            News::Ask { node, link, id, requests } => self.on_ask(node, link, id, &requests),
-            News::Told { node, link, id, from, outcomes } => self.on_told(node, link, id, from, outcomes),
-            News::NotSent { node, id } => {
-                self.tell(Input::NotSent { peer: NODES[node], id });
+    fn on_event(&mut self, event: Event) {
+        match event {
+            Event::Submit => self.submit(),
+            Event::Commands { node, link, id, requests } => self.on_commands(node, link, id, &requests),
+            Event::Outcomes { node, link, id, from, outcomes } => self.on_outcomes(node, link, id, from, outcomes),
+            Event::NotSent { node, id } => {
+                self.step(Input::NotSent { peer: NODES[node], id });
             }
-            News::Broken(node) => self.on_broken(node),
-            News::Mended(node) => {
+            Event::Broken(node) => self.on_broken(node),
+            Event::Reconnected(node) => {
                 self.nodes[node].up = true;
-                self.tell(Input::LinkUp(NODES[node]));
+                self.step(Input::LinkUp(NODES[node]));
             }
-            News::Learns { node, version } => self.nodes[node].known = self.nodes[node].known.max(version - 1),
-            News::DoorLearns(version) => {
+            Event::NodeAdopts { node, version } => self.nodes[node].known = self.nodes[node].known.max(version - 1),
+            Event::RouterAdopts(version) => {
                 let known = self.case.door.adoption.as_ref().expect("one").published.dictionary.version.0;
                 if known < version as u64 {
                     let dictionary = self.history[version - 1].clone();
-                    self.tell(adopt(dictionary));
+                    self.step(adopt(dictionary));
                 }
             }
         }
@@ -206,18 +206,26 @@ impl World {
         for place in 0..self.rng.gen_range(1..8) {
             let key = ["a", "b", "foo", "bar"][self.rng.gen_range(0..4)];
             let mut request = request(key, self.rng.gen_bool(0.6));
-            let number = self.asked.len();
+            let number = self.commands.len();
             request.words = request.words.iter().cloned().chain([number.to_string().into()]).collect();
             let (range, write, at) = (request.range, request.write, self.case.now);
-            self.asked.push(Asked { session, range, write, at, word: None, serial: None, executions: Vec::new() });
-            self.names.insert((ticket, place), number);
+            self.commands.push(Submitted {
+                session,
+                range,
+                write,
+                at,
+                reply_code: None,
+                serial: None,
+                executions: Vec::new(),
+            });
+            self.numbers.insert((ticket, place), number);
             requests.push(request);
         }
         let effects = self.case.submit(session, &requests);
         self.perform(effects);
     }
 
-    fn on_ask(&mut self, node: usize, link: u64, id: u64, requests: &[Request]) {
+    fn on_commands(&mut self, node: usize, link: u64, id: u64, requests: &[Request]) {
         if link != self.nodes[node].link {
             return;
         }
@@ -245,42 +253,42 @@ impl World {
             let out = &mut self.nodes[node];
             out.last_out = out.last_out.max(self.case.now.0 + delay).max(out.paused);
             let at = out.last_out;
-            self.at(at, News::Told { node, link, id, from, outcomes });
+            self.at(at, Event::Outcomes { node, link, id, from, outcomes });
         }
     }
 
     fn execute(&mut self, request: &Request) -> u64 {
         self.serial += 1;
-        let asked = &mut self.asked[number_of(request)];
-        asked.executions.push(self.serial);
+        let submitted = &mut self.commands[number_of(request)];
+        submitted.executions.push(self.serial);
         self.serial
     }
 
-    fn on_told(&mut self, node: usize, link: u64, id: u64, from: u32, outcomes: Vec<Outcome>) {
+    fn on_outcomes(&mut self, node: usize, link: u64, id: u64, from: u32, outcomes: Vec<Outcome>) {
         if link != self.nodes[node].link {
             return;
         }
         // Commands that were reported as not applied may be sent again.
         if let Some(sent) = self.case.door.sent.get(&id) {
             let slots = sent.slots[from as usize..].iter().zip(&outcomes);
-            let no: Vec<Which> = slots
+            let not_applied: Vec<CommandId> = slots
                 .filter(|(_, outcome)| matches!(outcome, Outcome::NotApplied(_)))
                 .filter_map(|(slot, _)| *slot)
                 .collect();
-            for which in no {
-                self.may_leave_again(which);
+            for command in not_applied {
+                self.allow_resend(command);
             }
         }
         let peer = NODES[node];
-        self.tell(if node == 0 {
+        self.step(if node == 0 {
             Input::Outcomes { ticket: id, from, outcomes }
         } else {
             Input::Carried { peer, id, from, outcomes }
         });
     }
 
-    fn may_leave_again(&mut self, which: Which) {
-        let request = self.case.door.batches[&which.batch].commands[which.place as usize].request.as_ref();
+    fn allow_resend(&mut self, command: CommandId) {
+        let request = self.case.door.batches[&command.batch].commands[command.index as usize].request.as_ref();
         self.out.remove(&number_of(request.expect("open")));
     }
 
@@ -290,12 +298,12 @@ impl World {
         }
         self.nodes[node].up = false;
         self.nodes[node].link += 1;
-        self.tell(Input::LinkDown(NODES[node]));
+        self.step(Input::LinkDown(NODES[node]));
         let delay = self.span(2_500);
-        self.later(delay, News::Mended(node));
+        self.later(delay, Event::Reconnected(node));
     }
 
-    fn tell(&mut self, input: Input) {
+    fn step(&mut self, input: Input) {
         let effects = self.case.step(input);
         self.perform(effects);
     }
@@ -303,8 +311,8 @@ impl World {
     fn perform(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
-                Effect::Local { ticket, requests } => self.leave(0, ticket, requests),
-                Effect::Carry { to, id, requests } => self.leave(to.0 as usize - 1, id, requests),
+                Effect::Local { ticket, requests } => self.transmit(0, ticket, requests),
+                Effect::Carry { to, id, requests } => self.transmit(to.0 as usize - 1, id, requests),
                 Effect::Answer { ticket, place, reply } => self.on_answer(ticket, place, &reply),
                 Effect::Unreachable(_) => {}
                 Effect::Coordinated { .. } => panic!("only a coordinator reports"),
@@ -313,10 +321,10 @@ impl World {
         }
     }
 
-    fn leave(&mut self, node: usize, id: u64, requests: Vec<Request>) {
+    fn transmit(&mut self, node: usize, id: u64, requests: Vec<Request>) {
         for request in requests.iter().filter(|request| request.write) {
             let number = number_of(request);
-            assert!(self.out.insert(number), "write {number} is sent again though its fate is unknown");
+            assert!(self.out.insert(number), "write {number} is sent again though its outcome is unknown");
         }
         let refused = node > 0 && (!self.nodes[node].up || self.rng.gen_bool(0.05));
         if refused {
@@ -324,51 +332,60 @@ impl World {
                 self.out.remove(&number_of(request));
             }
             let delay = self.span(5);
-            return self.later(delay, News::NotSent { node, id });
+            return self.later(delay, Event::NotSent { node, id });
         }
         let delay = self.span(20);
         let to = &mut self.nodes[node];
         to.last_in = to.last_in.max(self.case.now.0 + delay).max(to.paused);
         let (at, link) = (to.last_in, to.link);
-        self.at(at, News::Ask { node, link, id, requests });
+        self.at(at, Event::Commands { node, link, id, requests });
     }
 
     fn on_answer(&mut self, ticket: u64, place: u32, reply: &Reply) {
-        let asked = &mut self.asked[self.names[&(ticket, place)]];
-        assert!(asked.word.is_none(), "answered twice");
+        let submitted = &mut self.commands[self.numbers[&(ticket, place)]];
+        assert!(submitted.reply_code.is_none(), "answered twice");
         let within = PARK + PARK + GRACE;
-        assert!(self.case.now <= asked.at + within, "answered {:?} after it was asked", self.case.now.since(asked.at));
+        assert!(
+            self.case.now <= submitted.at + within,
+            "answered {:?} after it was asked",
+            self.case.now.since(submitted.at)
+        );
         match reply {
             Reply::Integer(serial) => {
-                asked.serial = Some(*serial as u64);
-                asked.word = Some("OK".into());
+                submitted.serial = Some(*serial as u64);
+                submitted.reply_code = Some("OK".into());
             }
-            other => asked.word = text(other).split(' ').next().map(str::to_owned),
+            other => submitted.reply_code = text(other).split(' ').next().map(str::to_owned),
         }
     }
 
     fn check(self) -> (usize, BTreeMap<String, usize>) {
         let mut words = BTreeMap::new();
         let mut last: BTreeMap<(u64, RangeId), u64> = BTreeMap::new();
-        for (number, asked) in self.asked.iter().enumerate() {
-            let word = asked.word.clone().unwrap_or_else(|| panic!("command {number} was never answered: {asked:?}"));
-            match word.as_str() {
-                "OK" => assert!(!asked.write || asked.executions.len() == 1, "{asked:?}"),
-                "UNCERTAIN" => assert!(asked.write && asked.executions.len() <= 1, "{asked:?}"),
-                _ => assert!(!asked.write || asked.executions.is_empty(), "refused, and yet carried out: {asked:?}"),
+        for (number, submitted) in self.commands.iter().enumerate() {
+            let code = submitted
+                .reply_code
+                .clone()
+                .unwrap_or_else(|| panic!("command {number} was never answered: {submitted:?}"));
+            match code.as_str() {
+                "OK" => assert!(!submitted.write || submitted.executions.len() == 1, "{submitted:?}"),
+                "UNCERTAIN" => assert!(submitted.write && submitted.executions.len() <= 1, "{submitted:?}"),
+                _ => {
+                    assert!(!submitted.write || submitted.executions.is_empty(), "refused, but applied: {submitted:?}")
+                }
             }
             // A command with an unknown outcome may still be applied at any time. Those with a reply must be in order.
-            if let Some(serial) = asked.serial {
-                let before = last.insert((asked.session, asked.range), serial);
-                assert!(before.is_none_or(|before| before < serial), "command {number} was overtaken: {asked:?}");
+            if let Some(serial) = submitted.serial {
+                let before = last.insert((submitted.session, submitted.range), serial);
+                assert!(before.is_none_or(|before| before < serial), "command {number} was overtaken: {submitted:?}");
             }
-            *words.entry(word).or_default() += 1;
+            *words.entry(code).or_default() += 1;
         }
         let door = &self.case.door;
         assert!(door.batches.is_empty() && door.sent.is_empty() && door.parked.is_empty());
-        assert!(door.lines.is_empty());
-        assert_eq!((door.parked_bytes, door.standing.len()), (0, 0));
-        (self.asked.len(), words)
+        assert!(door.queues.is_empty());
+        assert_eq!((door.parked_bytes, door.parked_queues.len()), (0, 0));
+        (self.commands.len(), words)
     }
 }
 
@@ -377,16 +394,16 @@ fn number_of(request: &Request) -> usize {
 }
 
 #[test]
-fn in_random_worlds_every_command_has_one_fate_in_time_and_order() {
+fn under_random_faults_every_command_gets_one_reply_in_time_and_in_order() {
     let mut words: BTreeMap<String, usize> = BTreeMap::new();
     let mut all = 0;
     for seed in 0..300 {
-        let (count, said) = World::new(seed).run();
+        let (count, counts) = Simulation::new(seed).run();
         all += count;
-        said.into_iter().for_each(|(word, times)| *words.entry(word).or_default() += times);
+        counts.into_iter().for_each(|(code, times)| *words.entry(code).or_default() += times);
     }
-    for word in ["OK", "TRYAGAIN", "CLUSTERDOWN", "UNCERTAIN"] {
-        assert!(words.get(word).is_some_and(|times| *times > 100), "{word} is too rare: {words:?}");
+    for code in ["OK", "TRYAGAIN", "CLUSTERDOWN", "UNCERTAIN"] {
+        assert!(words.get(code).is_some_and(|times| *times > 100), "{code} is too rare: {words:?}");
     }
     assert!(words["OK"] * 2 > all, "{words:?}");
 }

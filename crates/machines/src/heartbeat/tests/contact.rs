@@ -12,14 +12,14 @@ fn standings(node: &Node) -> [Standing; 3] {
 }
 
 #[test]
-fn without_a_commander_silent_nodes_are_suspect_until_they_are_heard() {
+fn without_a_commander_silent_nodes_are_suspect_until_a_message_arrives() {
     let mut node = Node::new(TWO);
     node.publish(published(1, &[chain(&[TWO], 1)], None, TWO));
     node.until(ms(10_400));
     assert_eq!(standings(&node), [Standing::Up; 3]);
     node.until(ms(10_800));
     assert_eq!(standings(&node), [Standing::Suspect, Standing::Up, Standing::Suspect]);
-    node.hear(THREE, beacon(1));
+    node.receive(THREE, heartbeat(1));
     assert_eq!(standings(&node), [Standing::Suspect, Standing::Up, Standing::Up]);
 }
 
@@ -28,7 +28,7 @@ fn a_node_with_no_reason_to_send_heartbeats_is_not_suspected() {
     let mut node = Node::new(TWO);
     node.publish(published(1, &[chain(&[ONE, TWO], 1)], Some(ONE), TWO));
     for beat in 1..=20 {
-        node.hear(ONE, beacon(beat));
+        node.receive(ONE, heartbeat(beat));
         node.until(ms(10_000 + beat * 100));
     }
     assert_eq!(standings(&node), [Standing::Up; 3]);
@@ -41,7 +41,7 @@ fn a_node_with_no_reason_to_send_heartbeats_is_not_suspected() {
 fn a_node_that_has_restarted_serves_nothing_until_it_is_admitted() {
     let mut node = Node::new(TWO);
     node.publish(published(1, &[chain(&[THREE], 1)], None, TWO));
-    node.hear_life(THREE, LIFE.next(), beacon_of(LIFE.next(), 1));
+    node.receive_from_incarnation(THREE, INCARNATION.next(), heartbeat_of(INCARNATION.next(), 1));
     let restarted = observed(&node, THREE);
     assert_eq!((restarted.standing, restarted.serves()), (Standing::Joining, false));
 }

@@ -1,11 +1,11 @@
 //! Unit tests of the heartbeat machine, and their shared fixtures.
 
-mod beacons;
 mod clocks;
 mod contact;
+mod failure_detector;
+mod heartbeats;
 mod leases;
 mod progress;
-mod silence;
 
 use super::*;
 use crate::dictionary::Dictionary;
@@ -18,14 +18,14 @@ use keyval_types::{Epoch, Generation, MeshId};
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 const THREE: NodeId = NodeId(3);
-const LIFE: Incarnation = Incarnation(1);
+const INCARNATION: Incarnation = Incarnation(1);
 
 fn ms(ms: u64) -> Instant {
     Instant(ms * 1_000_000)
 }
 
-fn holder(node: NodeId) -> Holder {
-    Holder { node, incarnation: LIFE, state: HolderState::Serving }
+fn replica(node: NodeId) -> Holder {
+    Holder { node, incarnation: INCARNATION, state: HolderState::Serving }
 }
 
 fn chain(holders: &[NodeId], changed: u64) -> Arc<Chain> {
@@ -33,7 +33,7 @@ fn chain(holders: &[NodeId], changed: u64) -> Arc<Chain> {
         epoch: Epoch(changed),
         generation: Generation(1),
         changed: Version(changed),
-        holders: holders.iter().copied().map(holder).collect(),
+        holders: holders.iter().copied().map(replica).collect(),
         former: Vec::new(),
         revived: None,
         begun: Epoch(0),
@@ -44,7 +44,7 @@ fn chain(holders: &[NodeId], changed: u64) -> Arc<Chain> {
 fn member(id: NodeId) -> Member {
     let node = Candidate {
         id,
-        incarnation: LIFE,
+        incarnation: INCARNATION,
         name: format!("drone-{}", id.0),
         addresses: Addresses::default(),
         zone: String::new(),
@@ -80,7 +80,7 @@ struct Node {
 
 impl Node {
     fn new(me: NodeId) -> Self {
-        Self { machine: Heartbeat::new(me, LIFE, 42), now: ms(10_000) }
+        Self { machine: Heartbeat::new(me, INCARNATION, 42), now: ms(10_000) }
     }
 
     /// Node 1 as commander of a mesh with these chains.
@@ -100,16 +100,21 @@ impl Node {
         self.step(Input::Published(Arc::new(published)))
     }
 
-    fn hear(&mut self, from: NodeId, message: HeartbeatMessage) -> Vec<Effect> {
-        self.hear_life(from, LIFE, message)
+    fn receive(&mut self, from: NodeId, message: HeartbeatMessage) -> Vec<Effect> {
+        self.receive_from_incarnation(from, INCARNATION, message)
     }
 
-    fn hear_life(&mut self, from: NodeId, incarnation: Incarnation, message: HeartbeatMessage) -> Vec<Effect> {
+    fn receive_from_incarnation(
+        &mut self,
+        from: NodeId,
+        incarnation: Incarnation,
+        message: HeartbeatMessage,
+    ) -> Vec<Effect> {
         self.step(Input::Peer { from, incarnation, message })
     }
 
     fn report(&mut self, from: NodeId, about: NodeId) -> Vec<Effect> {
-        self.hear(from, HeartbeatMessage::Report { about, incarnation: LIFE, why: Silence::Unreachable })
+        self.receive(from, HeartbeatMessage::Report { about, incarnation: INCARNATION, why: Silence::Unreachable })
     }
 
     /// Advances time to `end`, firing the timer exactly at each deadline.
@@ -119,18 +124,21 @@ impl Node {
             self.now = at.max(self.now);
             let effects = self.step(Input::Timer);
             seen.extend(effects.into_iter().map(|effect| (self.now, effect)));
-            assert!(self.machine.deadline().is_none_or(|next| next > self.now), "a deadline is not met by its timer");
+            assert!(
+                self.machine.deadline().is_none_or(|next| next > self.now),
+                "the timer did not advance the deadline"
+            );
         }
         self.now = end;
         seen
     }
 }
 
-fn beacon(number: u64) -> HeartbeatMessage {
-    beacon_of(LIFE, number)
+fn heartbeat(number: u64) -> HeartbeatMessage {
+    heartbeat_of(INCARNATION, number)
 }
 
-fn beacon_of(life: Incarnation, number: u64) -> HeartbeatMessage {
+fn heartbeat_of(life: Incarnation, number: u64) -> HeartbeatMessage {
     HeartbeatMessage::Beacon(Beacon {
         term: Term(5),
         commander: Some(ONE),
@@ -156,9 +164,9 @@ fn grants(effects: &[Effect]) -> Vec<(NodeId, Grant)> {
     effects.iter().filter_map(grant).collect()
 }
 
-fn asks(effects: &[Effect]) -> Vec<(NodeId, AskId)> {
+fn lease_requests(effects: &[Effect]) -> Vec<(NodeId, AskId)> {
     let ask = |effect: &Effect| match effect {
-        Effect::Send { to, message: HeartbeatMessage::Beacon(beacon) } => Some((*to, beacon.ask)),
+        Effect::Send { to, message: HeartbeatMessage::Beacon(heartbeat) } => Some((*to, heartbeat.ask)),
         _ => None,
     };
     effects.iter().filter_map(ask).collect()
@@ -195,11 +203,10 @@ fn probes(effects: &[Effect], whom: NodeId) -> Vec<u64> {
     effects.iter().filter_map(probe).collect()
 }
 
-fn only(effects: Vec<(Instant, Effect)>) -> Vec<Effect> {
+fn without_times(effects: Vec<(Instant, Effect)>) -> Vec<Effect> {
     effects.into_iter().map(|(_, effect)| effect).collect()
 }
 
 fn confirmed(ask: u64, version: u64) -> Input {
     Input::Confirmed { ask, term: Term(5), version: Version(version) }
 }
-

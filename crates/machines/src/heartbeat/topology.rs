@@ -7,34 +7,34 @@ use keyval_messages::ownership::Chain;
 use keyval_types::{Incarnation, NodeId, Version};
 
 /// One incarnation of one node.
-pub(super) type Life = (NodeId, Incarnation);
+pub(super) type NodeIncarnation = (NodeId, Incarnation);
 
 /// This node's relations to the others. Updated when a dictionary is adopted, so that handling a heartbeat needs no scan of the chains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Facts {
+pub(super) struct Topology {
     /// The nodes that share a chain with this incarnation.
-    pub neighbours: Tally<NodeId>,
+    pub neighbours: CountedSet<NodeId>,
     /// The nodes to which this one grants leases: the heads of its chains, and with `read_any` also their other serving replicas.
-    pub answer: Tally<Life>,
+    pub grantees: CountedSet<NodeIncarnation>,
     /// The heads of this node's chains that changed in the last update. Earlier grants do not cover those chains.
-    pub fresh_heads: BTreeSet<Life>,
+    pub changed_heads: BTreeSet<NodeIncarnation>,
     /// The heads, anywhere in the mesh, that are the only Serving member of a changed chain. They need a new lease from the commander.
-    pub fresh_sole: BTreeSet<Life>,
+    pub changed_sole_heads: BTreeSet<NodeIncarnation>,
     /// Former members of chains whose Serving members are all dead. Their copies may be the newest that exist (G22).
-    pub keepers: Tally<Life>,
+    pub former_replicas: CountedSet<NodeIncarnation>,
 }
 
 /// A set of nodes that counts how many chains put each node in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Tally<K>(BTreeMap<K, u32>);
+pub(super) struct CountedSet<K>(BTreeMap<K, u32>);
 
-impl<K> Default for Tally<K> {
+impl<K> Default for CountedSet<K> {
     fn default() -> Self {
         Self(BTreeMap::new())
     }
 }
 
-impl<K: Copy + Ord> Tally<K> {
+impl<K: Copy + Ord> CountedSet<K> {
     pub fn contains(&self, node: &K) -> bool {
         self.0.contains_key(node)
     }
@@ -44,9 +44,9 @@ impl<K: Copy + Ord> Tally<K> {
     }
 
     /// Adds one chain to the node's count if `add`, and otherwise removes one.
-    fn count(&mut self, node: K, more: bool) {
+    fn count(&mut self, node: K, add: bool) {
         let chains = self.0.entry(node).or_default();
-        *chains = if more { *chains + 1 } else { *chains - 1 };
+        *chains = if add { *chains + 1 } else { *chains - 1 };
         if *chains == 0 {
             self.0.remove(&node);
         }
@@ -54,18 +54,18 @@ impl<K: Copy + Ord> Tally<K> {
 }
 
 /// A chain with the dictionary that it belongs to, and the incarnation from whose point of view it is read.
-struct Reading<'a> {
+struct ChainView<'a> {
     dictionary: &'a Dictionary,
     chain: &'a Chain,
-    me: Life,
+    me: NodeIncarnation,
 }
 
-impl Facts {
+impl Topology {
     /// Updates the topology from the previous dictionary, `known`, to `dictionary`. Few chains change at a time, so only the changed
     /// ones are read.
-    pub fn follow(&mut self, known: Option<&Dictionary>, dictionary: &Dictionary, me: Life) {
-        self.fresh_heads.clear();
-        self.fresh_sole.clear();
+    pub fn update(&mut self, known: Option<&Dictionary>, dictionary: &Dictionary, me: NodeIncarnation) {
+        self.changed_heads.clear();
+        self.changed_sole_heads.clear();
         let version = known.map_or(Version(0), |known| known.version);
         let known = known.filter(|known| is_comparable(known, dictionary));
         if known.is_none() {
@@ -73,57 +73,59 @@ impl Facts {
         }
         for (range, chain) in dictionary.news(known) {
             if let Some(known) = known {
-                self.count(&Reading { dictionary: known, chain: known.chain(range), me }, false);
+                self.count(&ChainView { dictionary: known, chain: known.chain(range), me }, false);
             }
-            let reading = Reading { dictionary, chain, me };
-            self.count(&reading, true);
+            let view = ChainView { dictionary, chain, me };
+            self.count(&view, true);
             if chain.changed > version {
-                self.note_fresh(&reading);
+                self.record_changed(&view);
             }
         }
-        debug_assert!(known.is_none() || self.is_what_follows(dictionary, me), "{self:?}");
+        debug_assert!(known.is_none() || self.matches_rebuild(dictionary, me), "{self:?}");
     }
 
     /// Whether the incremental counts equal those of a full rebuild.
-    fn is_what_follows(&self, dictionary: &Dictionary, me: Life) -> bool {
-        let mut anew = Self::default();
-        anew.follow(None, dictionary, me);
-        (&anew.neighbours, &anew.answer, &anew.keepers) == (&self.neighbours, &self.answer, &self.keepers)
+    fn matches_rebuild(&self, dictionary: &Dictionary, me: NodeIncarnation) -> bool {
+        let mut rebuilt = Self::default();
+        rebuilt.update(None, dictionary, me);
+        (&rebuilt.neighbours, &rebuilt.grantees, &rebuilt.former_replicas)
+            == (&self.neighbours, &self.grantees, &self.former_replicas)
     }
 
-    fn count(&mut self, Reading { dictionary, chain, me }: &Reading<'_>, more: bool) {
+    fn count(&mut self, ChainView { dictionary, chain, me }: &ChainView<'_>, add: bool) {
         if chain.serving().all(|holder| dictionary.is_dead(holder.node, holder.incarnation)) {
-            chain.former.iter().for_each(|former| self.keepers.count((former.node, former.incarnation), more));
+            chain.former.iter().for_each(|former| self.former_replicas.count((former.node, former.incarnation), add));
         }
         let Some(head) = chain.head() else { return };
         if chain.holder(me.0, me.1).is_none() {
             return;
         }
         let others = chain.holders.iter().filter(|holder| holder.node != me.0);
-        others.clone().for_each(|holder| self.neighbours.count(holder.node, more));
-        let any_answers = dictionary.settings.read_any.is_some();
-        let answer = others.filter(|holder| holder.node == head.node || any_answers && holder.state.serves());
-        answer.for_each(|holder| self.answer.count((holder.node, holder.incarnation), more));
+        others.clone().for_each(|holder| self.neighbours.count(holder.node, add));
+        let reads_any = dictionary.settings.read_any.is_some();
+        let grantees = others.filter(|holder| holder.node == head.node || reads_any && holder.state.serves());
+        grantees.for_each(|holder| self.grantees.count((holder.node, holder.incarnation), add));
     }
 
-    fn note_fresh(&mut self, Reading { chain, me, .. }: &Reading<'_>) {
+    fn record_changed(&mut self, ChainView { chain, me, .. }: &ChainView<'_>) {
         let Some(head) = chain.head().map(|head| (head.node, head.incarnation)) else { return };
         if chain.serving().count() == 1 {
-            self.fresh_sole.insert(head);
+            self.changed_sole_heads.insert(head);
         }
         if chain.holder(me.0, me.1).is_some() && head.0 != me.0 {
-            self.fresh_heads.insert(head);
+            self.changed_heads.insert(head);
         }
     }
 }
 
-/// Whether an unchanged chain contributes the same under both dictionaries. That also depends on which nodes are dead, and on `read_any`.
+/// Whether an unchanged chain contributes the same under both dictionaries. That also depends on which nodes are dead, and on
+/// `read_any`.
 fn is_comparable(known: &Dictionary, dictionary: &Dictionary) -> bool {
-    let lives = known.roster.values().zip(dictionary.roster.values());
-    let mut lives =
-        lives.map(|(a, b)| (a.node.id, a.node.incarnation, a.dead) == (b.node.id, b.node.incarnation, b.dead));
+    let incarnations = known.roster.values().zip(dictionary.roster.values());
+    let mut incarnations =
+        incarnations.map(|(a, b)| (a.node.id, a.node.incarnation, a.dead) == (b.node.id, b.node.incarnation, b.dead));
     known.chains.len() == dictionary.chains.len()
         && known.settings.read_any == dictionary.settings.read_any
         && known.roster.len() == dictionary.roster.len()
-        && lives.all(|is_same| is_same)
+        && incarnations.all(|is_same| is_same)
 }

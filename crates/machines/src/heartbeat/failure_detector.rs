@@ -10,29 +10,30 @@
 
 use std::time::Duration;
 
-use super::facts::Life;
+use super::topology::NodeIncarnation;
 use super::{Effect, Heartbeat, Published, send};
 use keyval_messages::heartbeat::{HeartbeatMessage, Silence};
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
 /// The most reports kept about one node.
-const MISSES: usize = 8;
+const MAX_REPORTS: usize = 8;
 
-/// How long nodes may take to reconnect after a partition heals: a number of failure timeouts, and a minimum. A dead connection times out
-/// after four failure timeouts, and a second at least. The redial may then take a second, after a backoff of up to a second.
-const MENDED: (u32, Duration) = (6, Duration::from_secs(3));
+/// How long nodes may take to reconnect after a partition heals: a number of failure timeouts, and a minimum. A dead connection
+/// times out after four failure timeouts, and a second at least. The redial may then take a second, after a backoff of up to a
+/// second.
+const RECONNECT_TIME: (u32, Duration) = (6, Duration::from_secs(3));
 
 /// A node may lag behind the committed dictionary for this many failure timeouts before it is stuck. Disks are slow at times.
-const BEHIND: u32 = 10;
+const MAX_LAG_TIMEOUTS: u32 = 10;
 
 /// Each time a node gets stuck again, it must keep up for twice as long before it is trusted. This bounds the number of doublings.
-const RELAPSES: u32 = 6;
+const MAX_RELAPSES: u32 = 6;
 
 /// A node's relapses are forgotten once it has kept up for this many times its probation.
-const FORGOTTEN: u32 = 4;
+const RELAPSE_MEMORY: u32 = 4;
 
-fn probation(patience: Duration, relapses: u32) -> Duration {
-    patience * (1 << relapses.min(RELAPSES))
+fn probation(max_lag: Duration, relapses: u32) -> Duration {
+    max_lag * (1 << relapses.min(MAX_RELAPSES))
 }
 
 /// The failure detector's state for one peer.
@@ -41,34 +42,34 @@ pub(super) struct Suspicion {
     /// On the commander: the peer was declared suspect, and has not recovered since.
     suspect: bool,
     /// On the commander: the suspect still sends heartbeats, but is deaf or stuck.
-    ails: bool,
+    is_impaired: bool,
     /// On the commander: the verdict was that the peer's process has exited.
     exited: bool,
     /// On the commander: the incarnation and health problems in the last `Effect::Alive` for the peer.
-    told: Option<(Incarnation, Vec<String>)>,
+    announced: Option<(Incarnation, Vec<String>)>,
     /// Reports since the peer's last message. Other nodes keep them too, in case they are about to become commander.
-    misses: Vec<Miss>,
+    reports: Vec<FailureReport>,
     /// On the commander: the peer reported that it receives no messages, and nothing has shown otherwise since.
     deaf: bool,
     /// On the commander: the dictionary version that the peer has yet to adopt, and since when.
-    awaited: Option<(Version, Instant)>,
+    lagging: Option<(Version, Instant)>,
     /// On the commander: the peer lagged for too long, and has not completed its probation since.
     stuck: bool,
-    /// On the commander: when the peer last lagged for too long, and its number of relapses. A disk that is slow again and again does more
-    /// harm than one that hangs.
-    late: Option<(Instant, u32)>,
+    /// On the commander: when the peer last lagged for too long, and its number of relapses. A disk that is slow again and again
+    /// does more harm than one that hangs.
+    last_stuck: Option<(Instant, u32)>,
     /// On the commander: the outstanding probe.
     probe: Option<Probe>,
     /// On the commander: when the last probe was sent.
-    probed: Option<Instant>,
+    last_probed: Option<Instant>,
     /// On the commander: the incarnation that was given up in this term (G24).
     given_up: Option<Incarnation>,
     /// On other nodes: when the peer was last reported to the commander.
-    reported: Option<Instant>,
+    last_reported: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Miss {
+struct FailureReport {
     by: NodeId,
     why: Silence,
     /// When the report was last repeated.
@@ -84,61 +85,61 @@ struct Probe {
 }
 
 impl Suspicion {
-    fn note(&mut self, miss: Miss) {
-        if let Some(known) = self.misses.iter_mut().find(|known| known.by == miss.by && known.why == miss.why) {
-            *known = miss;
-        } else if self.misses.len() < MISSES {
-            self.misses.push(miss);
+    fn add_report(&mut self, report: FailureReport) {
+        if let Some(known) = self.reports.iter_mut().find(|known| known.by == report.by && known.why == report.why) {
+            *known = report;
+        } else if self.reports.len() < MAX_REPORTS {
+            self.reports.push(report);
         }
     }
 
     /// Resets the state when this node becomes commander or steps down. Keeps only the reports made at or after `since`.
-    fn begin_anew(&mut self, since: Instant) {
-        let mut misses = std::mem::take(&mut self.misses);
-        misses.retain(|miss| miss.at >= since);
-        *self = Self { misses, ..Self::default() };
+    fn reset(&mut self, since: Instant) {
+        let mut reports = std::mem::take(&mut self.reports);
+        reports.retain(|report| report.at >= since);
+        *self = Self { reports, ..Self::default() };
     }
 
     /// Forgets the lag of the previous incarnation, which says nothing about the new one.
-    pub(super) fn begin_life(&mut self) {
-        (self.awaited, self.stuck) = (None, false);
+    pub(super) fn on_new_incarnation(&mut self) {
+        (self.lagging, self.stuck) = (None, false);
     }
 
     /// Restarts the lag timer after a silence, during which the peer's version was unknown.
-    pub(super) fn await_anew(&mut self) {
-        self.awaited = None;
+    pub(super) fn restart_lag_timer(&mut self) {
+        self.lagging = None;
     }
 
     /// Cancels the probe and the lag timer after this node was paused, because the peer's replies may still be queued.
     pub(super) fn forget_probe(&mut self) {
         self.probe = None;
-        self.probed = None;
-        self.awaited = None;
+        self.last_probed = None;
+        self.lagging = None;
     }
 
     /// Updates `stuck`, given that the peer has adopted version `adopted` and the commander has `committed`.
-    fn follow(&mut self, now: Instant, has: Version, agreed: Version, patience: Duration) {
-        match self.awaited {
-            Some((version, since)) if has < version => {
-                if now.since(since) >= patience {
-                    let relapses = match self.late {
+    fn track_lag(&mut self, now: Instant, adopted: Version, committed: Version, max_lag: Duration) {
+        match self.lagging {
+            Some((version, since)) if adopted < version => {
+                if now.since(since) >= max_lag {
+                    let relapses = match self.last_stuck {
                         Some((_, relapses)) if self.stuck => relapses,
-                        Some((at, relapses)) if now.since(at) < probation(patience, relapses) * FORGOTTEN => {
+                        Some((at, relapses)) if now.since(at) < probation(max_lag, relapses) * RELAPSE_MEMORY => {
                             relapses + 1
                         }
                         _ => 0,
                     };
-                    (self.late, self.stuck) = (Some((now, relapses)), true);
+                    (self.last_stuck, self.stuck) = (Some((now, relapses)), true);
                 }
             }
-            _ => self.awaited = (has < agreed).then_some((agreed, now)),
+            _ => self.lagging = (adopted < committed).then_some((committed, now)),
         }
-        let is_old = |(at, relapses): (Instant, u32)| now.since(at) >= probation(patience, relapses);
-        self.stuck &= self.awaited.is_some() || !self.late.is_none_or(is_old);
+        let is_old = |(at, relapses): (Instant, u32)| now.since(at) >= probation(max_lag, relapses);
+        self.stuck &= self.lagging.is_some() || !self.last_stuck.is_none_or(is_old);
     }
 
     /// Why the peer cannot do its work although its messages arrive.
-    fn ailment(&self) -> Option<Silence> {
+    fn impairment(&self) -> Option<Silence> {
         match () {
             () if self.deaf => Some(Silence::Deaf),
             () if self.stuck => Some(Silence::Stuck),
@@ -150,11 +151,11 @@ impl Suspicion {
     fn deadline(&self, last: Instant, timing: &Timing) -> Option<Instant> {
         match &self.probe {
             // A deaf or stuck suspect may also fall silent, which changes the verdict.
-            _ if self.suspect => self.ails.then_some(last + timing.failure_timeout * 2),
+            _ if self.suspect => self.is_impaired.then_some(last + timing.failure_timeout * 2),
             Some(probe) => Some(probe.sent + timing.beat()),
-            None if self.misses.is_empty() => Some(last + timing.failure_timeout),
+            None if self.reports.is_empty() => Some(last + timing.failure_timeout),
             // The probe is deferred rather than dropped: the node may have died right after it answered the last one.
-            None => Some(self.probed.map_or(last, |probed| probed + timing.beat())),
+            None => Some(self.last_probed.map_or(last, |probed| probed + timing.beat())),
         }
     }
 }
@@ -162,64 +163,69 @@ impl Suspicion {
 impl Heartbeat {
     /// Resets failure detection when this node becomes commander or steps down.
     ///
-    /// A new commander restarts every peer's timeout and considers no peer given up: its predecessor's decisions are either in the log by
-    /// now or void. But peers that are already missing are probed at once. Drones report to an elected commander before it has committed
-    /// in its own term, and usually the missing node is its predecessor.
-    pub(super) fn follow_reign(&mut self, now: Instant, known: Option<&Published>, effects: &mut Vec<Effect>) {
+    /// A new commander restarts every peer's timeout and considers no peer given up: its predecessor's decisions are either in
+    /// the log by now or void. But peers that are already missing are probed at once. Drones report to an elected commander
+    /// before it has committed in its own term, and usually the missing node is its predecessor.
+    pub(super) fn on_leadership_change(&mut self, now: Instant, known: Option<&Published>, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
         let was = known.filter(|known| known.commanding).map(|known| known.term);
         let is = published.commanding.then_some(published.term);
         if was == is {
             return;
         }
-        self.giving.forget_reign();
-        self.reign = is.map(|_| now);
+        self.grantor.reset_commander_state();
+        self.commander_since = is.map(|_| now);
         let timing = published.dictionary.settings.timing;
         for peer in self.peers.values_mut() {
-            let silent = peer.heard.is_some() && peer.last() + timing.failure_timeout <= now;
+            let silent = peer.last_seen.is_some() && peer.silent_since() + timing.failure_timeout <= now;
             let missed = if peer.gone { Some(Silence::LinkBroken) } else { silent.then_some(Silence::NoBeacon) };
-            peer.since = now;
-            peer.suspicion.begin_anew(now - timing.failure_timeout);
+            peer.grace_from = now;
+            peer.suspicion.reset(now - timing.failure_timeout);
             if let Some(why) = missed.filter(|_| is.is_some()) {
-                peer.suspicion.note(Miss { by: self.me, why, at: now, lasting: false });
+                peer.suspicion.add_report(FailureReport { by: self.me, why, at: now, lasting: false });
             }
         }
         if is.is_some() {
-            self.tell_own_life(effects);
-            self.ask_myself(now, &timing);
-            self.giving.on_timer(now, &timing, effects);
-            self.watch(now, effects);
+            self.announce_self_alive(effects);
+            self.request_own_lease(now, &timing);
+            self.grantor.on_timer(now, &timing, effects);
+            self.detect_failures(now, effects);
         }
     }
 
-    /// Records the version that shortened `give_up`. A longer limit needs no care, but a shorter one is safe only for nodes that know of it.
-    pub(super) fn note_shortening(&mut self, known: Option<&Published>, published: &Published) {
+    /// Records the version that shortened `give_up`. A longer limit needs no care, but a shorter one is safe only for nodes that
+    /// know of it.
+    pub(super) fn record_give_up_change(&mut self, known: Option<&Published>, published: &Published) {
         let Some(known) = known else { return };
         let before = known.dictionary.settings.give_up_after().unwrap_or(Duration::MAX);
         let after = published.dictionary.settings.give_up_after().unwrap_or(Duration::MAX);
         if after < before {
-            self.shortened = Some(published.dictionary.version);
+            self.give_up_shortened_in = Some(published.dictionary.version);
         }
     }
 
-    pub(super) fn tell_own_life(&self, effects: &mut Vec<Effect>) {
-        effects.push(Effect::Alive { node: self.me, incarnation: self.incarnation, ailing: self.ailing.clone() });
+    pub(super) fn announce_self_alive(&self, effects: &mut Vec<Effect>) {
+        effects.push(Effect::Alive {
+            node: self.me,
+            incarnation: self.incarnation,
+            ailing: self.health_problems.clone(),
+        });
     }
 
     pub(super) fn on_link_broken(&mut self, now: Instant, about: NodeId, effects: &mut Vec<Effect>) {
         if let Some(peer) = self.peers.get_mut(&about) {
             peer.gone = true;
         }
-        self.miss(now, about, Silence::LinkBroken, effects);
+        self.on_unreachable(now, about, Silence::LinkBroken, effects);
     }
 
     /// Corrects the verdict on a suspect that was only silent, and has exited since. A broken link does not show that, because links
     /// to a frozen process time out too. A node that this one has never heard from may still be starting.
     pub(super) fn on_port_closed(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
-        let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.heard.is_some()) else { return };
+        let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.last_seen.is_some()) else { return };
         let suspicion = &mut peer.suspicion;
         // A suspect that still sends heartbeats runs, even if a firewall refuses connections to it.
-        if suspicion.suspect && !suspicion.exited && !suspicion.ails {
+        if suspicion.suspect && !suspicion.exited && !suspicion.is_impaired {
             suspicion.exited = true;
             let evidence = "it was unresponsive, and its peer port is now closed".to_owned();
             effects.push(Effect::Suspect { node, incarnation: peer.incarnation, evidence, gone: true, heard: false });
@@ -227,82 +233,97 @@ impl Heartbeat {
     }
 
     /// Handles this node's own observation that a peer is unreachable: the commander probes it, and any other node reports it.
-    pub(super) fn miss(&mut self, now: Instant, about: NodeId, why: Silence, effects: &mut Vec<Effect>) {
-        if self.reign.is_some() {
-            self.complain(now, about, self.me, why, effects);
+    pub(super) fn on_unreachable(&mut self, now: Instant, about: NodeId, why: Silence, effects: &mut Vec<Effect>) {
+        if self.commander_since.is_some() {
+            self.investigate(now, about, self.me, why, effects);
         } else {
             self.report(now, about, why, effects);
         }
     }
 
     /// Handles another node's report that a peer is unreachable.
-    pub(super) fn on_report(&mut self, now: Instant, by: NodeId, about: Life, why: Silence, effects: &mut Vec<Effect>) {
+    pub(super) fn on_report(
+        &mut self,
+        now: Instant,
+        by: NodeId,
+        about: NodeIncarnation,
+        why: Silence,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(peer) = self.peers.get_mut(&about.0).filter(|peer| peer.incarnation <= about.1) else { return };
-        if self.reign.is_some() {
-            self.complain(now, about.0, by, why, effects);
+        if self.commander_since.is_some() {
+            self.investigate(now, about.0, by, why, effects);
         } else {
-            peer.suspicion.note(Miss { by, why, at: now, lasting: false });
+            peer.suspicion.add_report(FailureReport { by, why, at: now, lasting: false });
         }
     }
 
     /// On the commander: whether a message shows its sender to be deaf or stuck. A node that has not been announced as alive yet is not
     /// deaf, because a node that has just started has no contacts.
-    pub(super) fn ailment(&mut self, now: Instant, from: Life, message: &HeartbeatMessage) -> Option<Silence> {
-        let dictionary = &self.published.as_ref().filter(|_| self.reign.is_some())?.dictionary;
+    pub(super) fn detect_impairment(
+        &mut self,
+        now: Instant,
+        from: NodeIncarnation,
+        message: &HeartbeatMessage,
+    ) -> Option<Silence> {
+        let dictionary = &self.published.as_ref().filter(|_| self.commander_since.is_some())?.dictionary;
         let suspicion = &mut self.peers.get_mut(&from.0)?.suspicion;
-        let known = suspicion.told.as_ref().is_some_and(|(life, _)| *life == from.1);
+        let known = suspicion.announced.as_ref().is_some_and(|(incarnation, _)| *incarnation == from.1);
         match message {
-            HeartbeatMessage::Beacon(beacon) => {
-                suspicion.deaf = known && beacon.hears <= 1;
-                let patience = dictionary.settings.timing.failure_timeout * BEHIND;
-                suspicion.follow(now, beacon.version, dictionary.version, patience);
+            HeartbeatMessage::Beacon(heartbeat) => {
+                suspicion.deaf = known && heartbeat.hears <= 1;
+                let max_lag = dictionary.settings.timing.failure_timeout * MAX_LAG_TIMEOUTS;
+                suspicion.track_lag(now, heartbeat.version, dictionary.version, max_lag);
             }
             // A deaf node can still send reports, so a report does not show that it receives.
             HeartbeatMessage::Report { .. } => {}
             _ => suspicion.deaf = false,
         }
-        suspicion.ailment()
+        suspicion.impairment()
     }
 
     /// Clears the reports about a peer, and the suspicion, because a message from it has arrived.
-    pub(super) fn pardon(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
-        let commanding = self.reign.is_some();
+    pub(super) fn clear_suspicion(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
+        let commanding = self.commander_since.is_some();
         let Some(peer) = self.peers.get(&node) else { return };
         let given_up = self.is_given_up((node, peer.incarnation));
-        let peer = self.peers.get_mut(&node).expect("just seen");
+        let peer = self.peers.get_mut(&node).expect("the peer was just looked up");
         let suspicion = &mut peer.suspicion;
-        let misses = std::mem::take(&mut suspicion.misses);
+        let reports = std::mem::take(&mut suspicion.reports);
         suspicion.probe = None;
-        suspicion.reported = None;
+        suspicion.last_reported = None;
         if !commanding || given_up {
             return;
         }
         // The peer is alive, yet its heartbeats did not reach the reporters.
-        let missed_by = misses.iter().filter(|miss| miss.why == Silence::NoBeacon && miss.by != self.me);
-        effects.extend(missed_by.map(|miss| Effect::Apart { by: miss.by, about: node, lasting: miss.lasting }));
-        let told =
-            suspicion.told.as_ref().is_some_and(|(life, ailing)| (*life, ailing) == (peer.incarnation, &peer.ailing));
-        if told && !suspicion.suspect {
+        let missed_by = reports.iter().filter(|report| report.why == Silence::NoBeacon && report.by != self.me);
+        effects.extend(missed_by.map(|report| Effect::Apart { by: report.by, about: node, lasting: report.lasting }));
+        let is_announced = suspicion
+            .announced
+            .as_ref()
+            .is_some_and(|(incarnation, ailing)| (*incarnation, ailing) == (peer.incarnation, &peer.health_problems));
+        if is_announced && !suspicion.suspect {
             return;
         }
         suspicion.suspect = false;
-        suspicion.told = Some((peer.incarnation, peer.ailing.clone()));
-        effects.push(Effect::Alive { node, incarnation: peer.incarnation, ailing: peer.ailing.clone() });
+        suspicion.announced = Some((peer.incarnation, peer.health_problems.clone()));
+        effects.push(Effect::Alive { node, incarnation: peer.incarnation, ailing: peer.health_problems.clone() });
     }
 
-    /// Whether the commander must refuse leases to this incarnation: it is off the roster, dead in the dictionary, or was just given up.
-    pub(super) fn is_given_up(&self, (node, incarnation): Life) -> bool {
+    /// Whether the commander must refuse leases to this incarnation: it is off the roster, dead in the dictionary, or was just
+    /// given up.
+    pub(super) fn is_given_up(&self, (node, incarnation): NodeIncarnation) -> bool {
         let given_up = self.peers.get(&node).and_then(|peer| peer.suspicion.given_up);
         let dead = self.published.as_ref().is_none_or(|known| known.dictionary.is_dead(node, incarnation));
         dead || given_up.is_some_and(|dead| incarnation <= dead)
     }
 
     /// Sends the reports, probes and verdicts that are due.
-    pub(super) fn watch(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    pub(super) fn detect_failures(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in nodes {
-            if self.reign.is_some() {
-                self.judge(now, node, effects);
+            if self.commander_since.is_some() {
+                self.probe_or_suspect(now, node, effects);
                 self.give_up(now, node, effects);
             } else if self.report_at(node).is_some_and(|at| at <= now) {
                 self.report(now, node, Silence::NoBeacon, effects);
@@ -311,12 +332,12 @@ impl Heartbeat {
     }
 
     /// When the next report, probe or verdict is due.
-    pub(super) fn watch_deadline(&self) -> Option<Instant> {
+    pub(super) fn failure_deadline(&self) -> Option<Instant> {
         let timing = self.timing()?;
-        if self.reign.is_none() {
-            return self.facts.neighbours.iter().filter_map(|node| self.report_at(*node)).min();
+        if self.commander_since.is_none() {
+            return self.topology.neighbours.iter().filter_map(|node| self.report_at(*node)).min();
         }
-        let verdicts = self.peers.values().filter_map(|peer| peer.suspicion.deadline(peer.last(), &timing));
+        let verdicts = self.peers.values().filter_map(|peer| peer.suspicion.deadline(peer.silent_since(), &timing));
         let ends = self.peers.keys().filter_map(|node| self.give_up_at(*node));
         verdicts.chain(ends).min()
     }
@@ -330,10 +351,10 @@ impl Heartbeat {
         };
         let beat = published.dictionary.settings.timing.beat();
         let Some(peer) = self.peers.get_mut(&about) else { return };
-        if peer.suspicion.reported.is_some_and(|reported| now < reported + beat) {
+        if peer.suspicion.last_reported.is_some_and(|reported| now < reported + beat) {
             return;
         }
-        peer.suspicion.reported = Some(now);
+        peer.suspicion.last_reported = Some(now);
         let report = HeartbeatMessage::Report { about, incarnation: peer.incarnation, why };
         effects.push(send(commander, report));
     }
@@ -341,13 +362,14 @@ impl Heartbeat {
     /// When a neighbour's silence is reported, or reported again.
     fn report_at(&self, node: NodeId) -> Option<Instant> {
         let published = self.published.as_ref()?;
-        let told = published.commander.is_some_and(|commander| commander != node && commander != self.me);
-        let peer = self.peers.get(&node).filter(|_| told && self.facts.neighbours.contains(&node))?;
-        let last = peer.suspicion.reported.map_or(peer.last(), |reported| reported.max(peer.last()));
+        let can_report = published.commander.is_some_and(|commander| commander != node && commander != self.me);
+        let peer = self.peers.get(&node).filter(|_| can_report && self.topology.neighbours.contains(&node))?;
+        let last =
+            peer.suspicion.last_reported.map_or(peer.silent_since(), |reported| reported.max(peer.silent_since()));
         Some(last + published.dictionary.settings.timing.failure_timeout)
     }
 
-    pub(super) fn complain(
+    pub(super) fn investigate(
         &mut self,
         now: Instant,
         about: NodeId,
@@ -355,75 +377,75 @@ impl Heartbeat {
         why: Silence,
         effects: &mut Vec<Effect>,
     ) {
-        let lasting = self.have_been_heard(now, [about, by]);
+        let lasting = self.had_time_to_reconnect(now, [about, by]);
         let Some(peer) = self.peers.get_mut(&about) else { return };
         if peer.suspicion.suspect {
             // The suspect was silent and is sending again. It is still deaf or stuck, but its process is running.
-            let is_back = by == self.me && peer.suspicion.ailment() == Some(why) && !peer.suspicion.ails;
+            let is_back = by == self.me && peer.suspicion.impairment() == Some(why) && !peer.suspicion.is_impaired;
             if is_back {
-                (peer.suspicion.ails, peer.suspicion.exited) = (true, false);
+                (peer.suspicion.is_impaired, peer.suspicion.exited) = (true, false);
                 let (incarnation, evidence) = (peer.incarnation, why.words().to_owned());
                 effects.push(Effect::Suspect { node: about, incarnation, evidence, gone: false, heard: true });
             }
             return;
         }
-        peer.suspicion.note(Miss { by, why, at: now, lasting });
-        self.judge(now, about, effects);
+        peer.suspicion.add_report(FailureReport { by, why, at: now, lasting });
+        self.probe_or_suspect(now, about, effects);
     }
 
     /// Whether both nodes have been in contact with this one for long enough to have reconnected to each other. A node that was
     /// partitioned from all others does not regain all its links at the same moment.
-    fn have_been_heard(&self, now: Instant, nodes: [NodeId; 2]) -> bool {
+    fn had_time_to_reconnect(&self, now: Instant, nodes: [NodeId; 2]) -> bool {
         let Some(timing) = self.timing() else { return false };
-        let span = (timing.failure_timeout * MENDED.0).max(MENDED.1);
-        nodes.iter().all(|node| self.peers.get(node).is_some_and(|peer| now.since(peer.heard_since) >= span))
+        let span = (timing.failure_timeout * RECONNECT_TIME.0).max(RECONNECT_TIME.1);
+        nodes.iter().all(|node| self.peers.get(node).is_some_and(|peer| now.since(peer.connected_since) >= span))
     }
 
-    fn judge(&mut self, now: Instant, node: NodeId, effects: &mut Vec<Effect>) {
+    fn probe_or_suspect(&mut self, now: Instant, node: NodeId, effects: &mut Vec<Effect>) {
         let Some(timing) = self.timing() else { return };
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        let due = peer.suspicion.deadline(peer.last(), &timing).is_some_and(|at| at <= now);
+        let due = peer.suspicion.deadline(peer.silent_since(), &timing).is_some_and(|at| at <= now);
         if !due {
             return;
         }
         if peer.suspicion.probe.is_some() || peer.suspicion.suspect {
             let evidence = self.evidence(now, node);
-            let peer = self.peers.get_mut(&node).expect("just seen");
-            let gone = peer.gone || peer.suspicion.misses.iter().any(|miss| miss.why == Silence::LinkBroken);
-            let heard = !peer.suspicion.suspect && peer.suspicion.ailment().is_some();
-            (peer.suspicion.suspect, peer.suspicion.ails, peer.suspicion.exited) = (true, heard, gone);
+            let peer = self.peers.get_mut(&node).expect("the peer was just looked up");
+            let gone = peer.gone || peer.suspicion.reports.iter().any(|report| report.why == Silence::LinkBroken);
+            let heard = !peer.suspicion.suspect && peer.suspicion.impairment().is_some();
+            (peer.suspicion.suspect, peer.suspicion.is_impaired, peer.suspicion.exited) = (true, heard, gone);
             peer.suspicion.probe = None;
-            peer.suspicion.misses.clear();
+            peer.suspicion.reports.clear();
             effects.push(Effect::Suspect { node, incarnation: peer.incarnation, evidence, gone, heard });
             return;
         }
-        if peer.last() + timing.failure_timeout <= now {
-            peer.suspicion.note(Miss { by: self.me, why: Silence::NoBeacon, at: now, lasting: false });
+        if peer.silent_since() + timing.failure_timeout <= now {
+            peer.suspicion.add_report(FailureReport { by: self.me, why: Silence::NoBeacon, at: now, lasting: false });
         }
-        self.probes += 1;
-        peer.suspicion.probe = Some(Probe { id: self.probes, sent: now });
-        peer.suspicion.probed = Some(now);
-        effects.push(send(node, HeartbeatMessage::Probe(self.probes)));
+        self.last_probe_id += 1;
+        peer.suspicion.probe = Some(Probe { id: self.last_probe_id, sent: now });
+        peer.suspicion.last_probed = Some(now);
+        effects.push(send(node, HeartbeatMessage::Probe(self.last_probe_id)));
     }
 
     fn evidence(&self, now: Instant, node: NodeId) -> String {
         let peer = &self.peers[&node];
-        let silent = match peer.heard.filter(|heard| *heard >= peer.since) {
-            Some(heard) => format!("last seen {:.3}s ago", now.since(heard).as_secs_f64()),
+        let silent = match peer.last_seen.filter(|seen| *seen >= peer.grace_from) {
+            Some(seen) => format!("last seen {:.3}s ago", now.since(seen).as_secs_f64()),
             None => format!(
                 "not seen in the {:.3}s that this commander has waited for it",
-                now.since(peer.since).as_secs_f64()
+                now.since(peer.grace_from).as_secs_f64()
             ),
         };
-        let misses = peer.suspicion.misses.iter().map(|miss| match miss.by {
-            by if by == self.me => format!("; {}", miss.why.words()),
-            by => format!("; {} reports: {}", self.name(by), miss.why.words()),
+        let reports = peer.suspicion.reports.iter().map(|report| match report.by {
+            by if by == self.me => format!("; {}", report.why.words()),
+            by => format!("; {} reports: {}", self.name(by), report.why.words()),
         });
         let probe =
-            peer.suspicion.probe.as_ref().filter(|_| peer.suspicion.ailment().is_none()).map(|probe| {
+            peer.suspicion.probe.as_ref().filter(|_| peer.suspicion.impairment().is_none()).map(|probe| {
                 format!("; probe {} unanswered for {:.3}s", probe.id, now.since(probe.sent).as_secs_f64())
             });
-        [silent].into_iter().chain(misses).chain(probe).collect()
+        [silent].into_iter().chain(reports).chain(probe).collect()
     }
 
     fn name(&self, node: NodeId) -> String {
@@ -439,15 +461,15 @@ impl Heartbeat {
         if self.give_up_at(node).is_none_or(|at| now < at) {
             return;
         }
-        let Some(incarnation) = self.listed(node) else { return };
-        let peer = self.peers.get_mut(&node).expect("it has a deadline");
-        let silent_for = now.since(peer.last());
+        let Some(incarnation) = self.roster_incarnation(node) else { return };
+        let peer = self.peers.get_mut(&node).expect("only a known peer has a deadline");
+        let silent_for = now.since(peer.silent_since());
         peer.suspicion.given_up = Some(incarnation);
         effects.push(Effect::Expired { node, incarnation, silent_for });
     }
 
     /// The node's incarnation on the roster.
-    fn listed(&self, node: NodeId) -> Option<Incarnation> {
+    fn roster_incarnation(&self, node: NodeId) -> Option<Incarnation> {
         Some(self.published.as_ref()?.dictionary.roster.get(&node)?.node.incarnation)
     }
 
@@ -457,10 +479,11 @@ impl Heartbeat {
         let settings = &dictionary.settings;
         let span = settings.timing.giver(settings.give_up_after()?);
         let peer = self.peers.get(&node)?;
-        let present = self.listed(node)?;
-        let counts = dictionary.lists(node, present) || self.facts.keepers.contains(&(node, present));
-        let unaware = peer.heard >= self.reign && self.shortened.is_some_and(|version| peer.version < version);
-        let settled = unaware || dictionary.is_dead(node, present) || self.is_given_up((node, present));
-        (counts && !settled).then(|| peer.last() + span)
+        let present = self.roster_incarnation(node)?;
+        let counts = dictionary.lists(node, present) || self.topology.former_replicas.contains(&(node, present));
+        let predates_change = peer.last_seen >= self.commander_since
+            && self.give_up_shortened_in.is_some_and(|version| peer.version < version);
+        let settled = predates_change || dictionary.is_dead(node, present) || self.is_given_up((node, present));
+        (counts && !settled).then(|| peer.silent_since() + span)
     }
 }

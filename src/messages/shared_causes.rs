@@ -10,16 +10,16 @@ use crate::ownership::{Cause, Holder, SetChain};
 use keyval_types::{Epoch, RangeId};
 
 /// A `SetChain` whose cause is replaced by an index into the list of causes.
-type Line<H> = (RangeId, Epoch, H, bool, usize);
+type EncodedChange<H> = (RangeId, Epoch, H, bool, usize);
 
 /// The upper limit of `mesh.ranges`, and so of the changes in one batch.
-const MOST_LINES: usize = 1 << 14;
+const MAX_CHANGES: usize = 1 << 14;
 
 /// The largest cause accepted. The code that creates evidence keeps it shorter.
-const LONGEST_CAUSE: usize = 1024;
+const MAX_CAUSE_BYTES: usize = 1024;
 
 /// The heap memory of a cause, in bytes.
-fn weight(cause: &Cause) -> usize {
+fn heap_bytes(cause: &Cause) -> usize {
     match cause {
         Cause::Lost { evidence, .. } => evidence.len(),
         Cause::BegunAnew { lost, .. } | Cause::Recalled { lost, .. } => size_of_val(&lost[..]),
@@ -30,27 +30,27 @@ fn weight(cause: &Cause) -> usize {
 /// For `#[serde(with)]`.
 pub fn serialize<S: Serializer>(changes: &[SetChain], serializer: S) -> Result<S::Ok, S::Error> {
     let mut causes: Vec<&Cause> = Vec::new();
-    let mut lines: Vec<Line<&[Holder]>> = Vec::with_capacity(changes.len());
+    let mut encoded: Vec<EncodedChange<&[Holder]>> = Vec::with_capacity(changes.len());
     for change in changes {
-        let place = causes.iter().rposition(|cause| **cause == change.cause).unwrap_or_else(|| {
+        let index = causes.iter().rposition(|cause| **cause == change.cause).unwrap_or_else(|| {
             causes.push(&change.cause);
             causes.len() - 1
         });
-        lines.push((change.range, change.expected, &change.holders, change.anew, place));
+        encoded.push((change.range, change.expected, &change.holders, change.anew, index));
     }
-    (causes, lines).serialize(serializer)
+    (causes, encoded).serialize(serializer)
 }
 
 /// For `#[serde(with)]`.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SetChain>, D::Error> {
-    let (causes, lines): (Vec<Cause>, Vec<Line<Vec<Holder>>>) = Deserialize::deserialize(deserializer)?;
+    let (causes, encoded): (Vec<Cause>, Vec<EncodedChange<Vec<Holder>>>) = Deserialize::deserialize(deserializer)?;
     // Each change gets its own clone of its cause, so the input's size alone does not bound the memory used.
-    if lines.len() > MOST_LINES || causes.iter().any(|cause| weight(cause) > LONGEST_CAUSE) {
+    if encoded.len() > MAX_CHANGES || causes.iter().any(|cause| heap_bytes(cause) > MAX_CAUSE_BYTES) {
         return Err(D::Error::custom("more changes than there are ranges, or a cause that is too long"));
     }
-    let change = |(range, expected, holders, anew, place): Line<Vec<Holder>>| {
-        let cause = causes.get(place).cloned().ok_or_else(|| D::Error::custom("a change without its cause"))?;
+    let change = |(range, expected, holders, anew, index): EncodedChange<Vec<Holder>>| {
+        let cause = causes.get(index).cloned().ok_or_else(|| D::Error::custom("a change without its cause"))?;
         Ok(SetChain { range, expected, holders, anew, cause })
     };
-    lines.into_iter().map(change).collect()
+    encoded.into_iter().map(change).collect()
 }

@@ -1,7 +1,7 @@
 //! Tracks this node's lease requests and the leases granted for them.
 //!
-//! A lease starts just *before* its request is sent, by this node's clock, and is shortened by the allowed clock drift (G13). So however
-//! the network delays the request or the grant, the lease expires here before the grantor's promise does.
+//! A lease starts just *before* its request is sent, by this node's clock, and is shortened by the allowed clock drift (G13). So
+//! however the network delays the request or the grant, the lease expires here before the grantor's promise does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
 /// The most requests remembered. The longest lease spans about twenty heartbeats, plus a few unscheduled ones.
-const ASKS: usize = 128;
+const MAX_REQUESTS: usize = 128;
 
 /// The most leases kept per grantor. Older ones matter only while chains change with every heartbeat.
-const LEASES: usize = 8;
+const MAX_LEASES: usize = 8;
 
 /// 0.9 T: how long a lease from another replica lasts. With the default drift it outlasts three lost heartbeats, and the grantor can
 /// still take over within T of the holder's death.
@@ -26,45 +26,54 @@ pub(super) fn member_lease(timing: &Timing) -> Duration {
 
 /// The send times of recent lease requests, and the leases that they obtained.
 #[derive(Debug)]
-pub(super) struct Holding {
-    life: Incarnation,
-    number: u64,
-    asks: BTreeMap<AskId, Instant>,
+pub(super) struct LeaseHolder {
+    incarnation: Incarnation,
+    last_request: u64,
+    requests: BTreeMap<AskId, Instant>,
     commander: Vec<Lease>,
     members: BTreeMap<NodeId, Vec<Lease>>,
     /// The send time of the newest request that a quorum-confirmed commander has granted (G24).
-    heard: Option<Instant>,
+    commander_contact: Option<Instant>,
 }
 
-impl Holding {
-    pub fn new(life: Incarnation) -> Self {
-        Self { life, number: 0, asks: BTreeMap::new(), commander: Vec::new(), members: BTreeMap::new(), heard: None }
+impl LeaseHolder {
+    pub fn new(incarnation: Incarnation) -> Self {
+        Self {
+            incarnation,
+            last_request: 0,
+            requests: BTreeMap::new(),
+            commander: Vec::new(),
+            members: BTreeMap::new(),
+            commander_contact: None,
+        }
     }
 
     /// Registers a lease request that is about to be sent.
-    pub fn ask(&mut self, now: Instant, timing: &Timing) -> AskId {
-        self.number += 1;
-        let ask = AskId { life: self.life, number: self.number };
+    pub fn new_request(&mut self, now: Instant, timing: &Timing) -> AskId {
+        self.last_request += 1;
+        let ask = AskId { life: self.incarnation, number: self.last_request };
         // The grant for a request older than the longest lease would be expired on arrival.
         let useless = now - timing.sole_lease();
-        while self.asks.first_key_value().is_some_and(|(_, asked)| *asked < useless) || self.asks.len() >= ASKS {
-            self.asks.pop_first();
+        while self.requests.first_key_value().is_some_and(|(_, sent_at)| *sent_at < useless)
+            || self.requests.len() >= MAX_REQUESTS
+        {
+            self.requests.pop_first();
         }
-        self.asks.insert(ask, now);
+        self.requests.insert(ask, now);
         ask
     }
 
     /// Records a grant. Returns false if it yields no lease, as when its request is unknown.
-    pub fn on_grant(&mut self, now: Instant, giver: (NodeId, Incarnation), grant: &Grant, timing: &Timing) -> bool {
-        let Some(asked) = self.asks.get(&grant.ask).copied() else { return false };
-        let asked = if planted::is(Bug::LeaseFromArrival) { now } else { asked };
-        let lease = |until| Lease { giver: giver.1, version: grant.version, until };
+    pub fn on_grant(&mut self, now: Instant, grantor: (NodeId, Incarnation), grant: &Grant, timing: &Timing) -> bool {
+        let Some(sent_at) = self.requests.get(&grant.ask).copied() else { return false };
+        let sent_at = if planted::is(Bug::LeaseFromArrival) { now } else { sent_at };
+        let lease = |until| Lease { giver: grantor.1, version: grant.version, until };
         if grant.as_member {
-            self.members.entry(giver.0).or_default().push(lease(asked + timing.holder(member_lease(timing))));
+            self.members.entry(grantor.0).or_default().push(lease(sent_at + timing.holder(member_lease(timing))));
         }
         if grant.commanding.is_some() {
-            self.commander.push(lease(asked + timing.holder(timing.sole_lease())));
-            self.heard = self.heard.max(Some(asked));
+            self.commander.push(lease(sent_at + timing.holder(timing.sole_lease())));
+            self.commander_contact = self.commander_contact.max(Some(sent_at));
         }
         grant.as_member || grant.commanding.is_some()
     }
@@ -88,12 +97,12 @@ impl Holding {
     /// limit. Before the first grant from a commander, the instant is in the past.
     pub fn silent_after(&self, settings: &MeshSettings) -> Option<Instant> {
         let span = settings.timing.holder(settings.give_up_after()?);
-        Some(self.heard.map_or(Instant(0), |heard| heard + span))
+        Some(self.commander_contact.map_or(Instant(0), |contact| contact + span))
     }
 
     /// The send time of the newest request that a quorum-confirmed commander has granted.
-    pub fn heard(&self) -> Option<Instant> {
-        self.heard
+    pub fn commander_contact(&self) -> Option<Instant> {
+        self.commander_contact
     }
 }
 
@@ -101,22 +110,22 @@ impl Holding {
 fn prune(leases: &mut Vec<Lease>, now: Instant, adopted: Version) {
     leases.retain(|lease| now < lease.until);
     leases.sort_by_key(|lease| lease.until);
-    let mut place = 0;
-    while place < leases.len() {
-        let covered = leases[place + 1..].iter().any(|other| covers(other, &leases[place], adopted));
+    let mut index = 0;
+    while index < leases.len() {
+        let covered = leases[index + 1..].iter().any(|other| covers(other, &leases[index], adopted));
         if covered {
-            leases.remove(place);
+            leases.remove(index);
         } else {
-            place += 1;
+            index += 1;
         }
     }
-    if leases.len() > LEASES {
-        leases.drain(..leases.len() - LEASES);
+    if leases.len() > MAX_LEASES {
+        leases.drain(..leases.len() - MAX_LEASES);
     }
 }
 
-/// Whether `newer`, which expires no earlier, is valid wherever `older` is. A lease of a version that is not adopted yet is unusable, so
-/// it covers only leases of that same version.
+/// Whether `newer`, which expires no earlier, is valid wherever `older` is. A lease of a version that is not adopted yet is
+/// unusable, so it covers only leases of that same version.
 fn covers(newer: &Lease, older: &Lease, adopted: Version) -> bool {
     newer.giver == older.giver
         && newer.version >= older.version

@@ -10,31 +10,31 @@ use super::peers::Peer;
 use keyval_types::{Instant, NodeId};
 
 /// The commander relays the problems of at most this many nodes. If a shared database fails, every node has a problem.
-const NAMED: usize = 8;
+const MAX_RELAYED: usize = 8;
 
 impl Heartbeat {
     /// The current health problems of other nodes. A node's own report takes precedence over the commander's relayed one.
     pub fn others_ailing(&self, now: Instant) -> BTreeMap<NodeId, Vec<String>> {
-        let hearsay = self.lately(now).flat_map(|(_, peer)| peer.others_ailing.iter().cloned());
-        let mut all: BTreeMap<_, _> = hearsay.collect();
-        all.extend(self.lately(now).map(|(node, peer)| (node, peer.ailing.clone())));
-        all.retain(|node, ailing| *node != self.me && !ailing.is_empty());
+        let relayed = self.recent_peers(now).flat_map(|(_, peer)| peer.relayed_problems.iter().cloned());
+        let mut all: BTreeMap<_, _> = relayed.collect();
+        all.extend(self.recent_peers(now).map(|(node, peer)| (node, peer.health_problems.clone())));
+        all.retain(|node, problems| *node != self.me && !problems.is_empty());
         all
     }
 
     /// The problems that the commander relays. Only first-hand reports qualify, or a report could circulate after its cause is gone.
-    pub(super) fn ailing_to_say_on(&self, now: Instant) -> Vec<(NodeId, Vec<String>)> {
-        if self.reign.is_none() {
+    pub(super) fn problems_to_relay(&self, now: Instant) -> Vec<(NodeId, Vec<String>)> {
+        if self.commander_since.is_none() {
             return Vec::new();
         }
-        let ailing = self.lately(now).filter(|(_, peer)| !peer.ailing.is_empty());
-        ailing.take(NAMED).map(|(node, peer)| (node, peer.ailing.clone())).collect()
+        let problems = self.recent_peers(now).filter(|(_, peer)| !peer.health_problems.is_empty());
+        problems.take(MAX_RELAYED).map(|(node, peer)| (node, peer.health_problems.clone())).collect()
     }
 
     /// The peers whose last heartbeat arrived less than a failure timeout ago.
-    pub(super) fn lately(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Peer)> {
-        let span = self.timing().map(|timing| timing.failure_timeout).unwrap_or_default();
+    pub(super) fn recent_peers(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Peer)> {
+        let timeout = self.timing().map(|timing| timing.failure_timeout).unwrap_or_default();
         let peers = self.peers.iter().map(|(node, peer)| (*node, peer));
-        peers.filter(move |(_, peer)| peer.asked.is_some_and(|(_, at)| now.since(at) < span))
+        peers.filter(move |(_, peer)| peer.last_request.is_some_and(|(_, at)| now.since(at) < timeout))
     }
 }

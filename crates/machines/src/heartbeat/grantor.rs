@@ -10,46 +10,47 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Effect;
-use super::facts::Life;
-use super::holding::member_lease;
+use super::lease_holder::member_lease;
+use super::topology::NodeIncarnation;
 use crate::dictionary::Dictionary;
 use keyval_messages::heartbeat::AskId;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Timing};
 
 /// The most confirmation rounds in flight at once.
-const ROUNDS: usize = 4;
+const MAX_ROUNDS: usize = 4;
 
 /// A request for a lease, with the incarnation that sent it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
+pub(super) struct LeaseRequest {
     pub incarnation: Incarnation,
-    pub ask: AskId,
+    pub id: AskId,
 }
 
 /// The promises that this node has made, and the lease requests that wait for a quorum round.
 #[derive(Debug, Default)]
-pub(super) struct Giving {
+pub(super) struct Grantor {
     /// For each head, until when this node has promised not to take over the ranges that they share.
     promises: BTreeMap<NodeId, Instant>,
     /// Each node's newest request that arrived after the last round began.
-    waiting: BTreeMap<NodeId, Asked>,
+    waiting: BTreeMap<NodeId, LeaseRequest>,
     /// The rounds in flight, by number, each with the requests that arrived before it began.
     rounds: BTreeMap<u64, Round>,
-    number: u64,
+    last_round_number: u64,
     last_round: Option<Instant>,
     /// Whether a waiting request is urgent, so that the next round must not wait for the next heartbeat interval.
-    hurried: bool,
-    /// The incarnations granted a lease in this term. A node's first request is urgent, because its ranges are unavailable until the grant.
-    granted: BTreeSet<Life>,
+    is_urgent: bool,
+    /// The incarnations granted a lease in this term. A node's first request is urgent, because its ranges are unavailable until
+    /// the grant.
+    granted: BTreeSet<NodeIncarnation>,
 }
 
 #[derive(Debug)]
 struct Round {
-    begun: Instant,
-    asked: BTreeMap<NodeId, Asked>,
+    started: Instant,
+    requests: BTreeMap<NodeId, LeaseRequest>,
 }
 
-impl Giving {
+impl Grantor {
     /// Promises `head` not to take over before `until`.
     pub fn promise(&mut self, head: NodeId, until: Instant) {
         let promised = self.promises.entry(head).or_insert(until);
@@ -63,76 +64,77 @@ impl Giving {
     }
 
     /// Drops all commander state. Called when this node becomes commander or steps down.
-    pub fn forget_reign(&mut self) {
+    pub fn reset_commander_state(&mut self) {
         self.waiting.clear();
         self.rounds.clear();
         self.granted.clear();
-        self.hurried = false;
+        self.is_urgent = false;
     }
 
     /// Queues a request to the commander for the next round.
-    pub fn on_ask(&mut self, from: NodeId, asked: Asked) {
-        self.hurried |= !self.granted.contains(&(from, asked.incarnation));
-        self.waiting.insert(from, asked);
+    pub fn on_request(&mut self, from: NodeId, request: LeaseRequest) {
+        self.is_urgent |= !self.granted.contains(&(from, request.incarnation));
+        self.waiting.insert(from, request);
     }
 
     /// Queues a request as urgent, because the sender's chains have changed. The request may have been granted before.
-    pub fn hurry(&mut self, from: NodeId, asked: Asked) {
-        self.hurried = true;
-        self.waiting.insert(from, asked);
+    pub fn on_urgent_request(&mut self, from: NodeId, request: LeaseRequest) {
+        self.is_urgent = true;
+        self.waiting.insert(from, request);
     }
 
     /// Starts a quorum round for all waiting requests.
-    pub fn confirm(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if self.waiting.is_empty() || self.rounds.len() >= ROUNDS {
+    pub fn start_round(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        if self.waiting.is_empty() || self.rounds.len() >= MAX_ROUNDS {
             return;
         }
-        self.number += 1;
+        self.last_round_number += 1;
         self.last_round = Some(now);
-        self.hurried = false;
-        self.rounds.insert(self.number, Round { begun: now, asked: std::mem::take(&mut self.waiting) });
-        effects.push(Effect::Confirm { ask: self.number });
+        self.is_urgent = false;
+        self.rounds.insert(self.last_round_number, Round { started: now, requests: std::mem::take(&mut self.waiting) });
+        effects.push(Effect::Confirm { ask: self.last_round_number });
     }
 
     /// Ends a confirmed round, and returns the requests that may now be granted.
-    pub fn on_confirmed(&mut self, number: u64) -> BTreeMap<NodeId, Asked> {
-        let asked = self.rounds.remove(&number).map(|round| round.asked).unwrap_or_default();
-        self.granted.extend(asked.iter().map(|(node, asked)| (*node, asked.incarnation)));
-        asked
+    pub fn on_confirmed(&mut self, number: u64) -> BTreeMap<NodeId, LeaseRequest> {
+        let requests = self.rounds.remove(&number).map(|round| round.requests).unwrap_or_default();
+        self.granted.extend(requests.iter().map(|(node, request)| (*node, request.incarnation)));
+        requests
     }
 
     /// Ends an unconfirmed round. Its requests wait for the next one, unless newer requests have replaced them.
-    pub fn on_again(&mut self, number: u64) {
-        for (node, asked) in self.rounds.remove(&number).map(|round| round.asked).unwrap_or_default() {
-            self.waiting.entry(node).or_insert(asked);
+    pub fn on_unconfirmed(&mut self, number: u64) {
+        for (node, request) in self.rounds.remove(&number).map(|round| round.requests).unwrap_or_default() {
+            self.waiting.entry(node).or_insert(request);
         }
     }
 
     /// Abandons rounds that have timed out, and starts an urgent round if one is due.
     pub fn on_timer(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
-        let lost = |round: &Round| round.begun + patience(timing) <= now;
+        let lost = |round: &Round| round.started + round_timeout(timing) <= now;
         let lost: Vec<u64> = self.rounds.iter().filter(|(_, round)| lost(round)).map(|(number, _)| *number).collect();
-        lost.into_iter().for_each(|number| self.on_again(number));
-        if self.hurry_at(timing).is_some_and(|at| at <= now) {
-            self.confirm(now, effects);
+        lost.into_iter().for_each(|number| self.on_unconfirmed(number));
+        if self.urgent_round_at(timing).is_some_and(|at| at <= now) {
+            self.start_round(now, effects);
         }
     }
 
     /// When `on_timer` next has work to do.
     pub fn deadline(&self, timing: &Timing) -> Option<Instant> {
-        let lost = self.rounds.values().map(|round| round.begun + patience(timing)).min();
-        lost.into_iter().chain(self.hurry_at(timing)).min()
+        let lost = self.rounds.values().map(|round| round.started + round_timeout(timing)).min();
+        lost.into_iter().chain(self.urgent_round_at(timing)).min()
     }
 
-    fn hurry_at(&self, timing: &Timing) -> Option<Instant> {
-        let wanted = self.hurried && !self.waiting.is_empty() && self.rounds.len() < ROUNDS;
-        wanted.then(|| self.last_round.map_or(Instant(0), |last| last + pace(timing)))
+    fn urgent_round_at(&self, timing: &Timing) -> Option<Instant> {
+        let wanted = self.is_urgent && !self.waiting.is_empty() && self.rounds.len() < MAX_ROUNDS;
+        wanted.then(|| self.last_round.map_or(Instant(0), |last| last + urgent_round_interval(timing)))
     }
 }
 
 /// How long a grant at this dictionary's version binds its grantor.
 ///
-/// Builds below feature level 8 hold a lease for a full T. They cannot use a grant from level 8 on, because they never apply its version.
+/// Builds below feature level 8 hold a lease for a full T. They cannot use a grant from level 8 on, because they never apply its
+/// version.
 pub(super) fn promise_length(dictionary: &Dictionary) -> Duration {
     let timing = &dictionary.settings.timing;
     let may_have_older_holders = dictionary.feature_level() < FeatureLevel::BATCHED_FORWARDING;
@@ -140,11 +142,11 @@ pub(super) fn promise_length(dictionary: &Dictionary) -> Duration {
 }
 
 /// The least time between urgent rounds: T/160. It is short because ranges with a single replica are unavailable meanwhile.
-fn pace(timing: &Timing) -> Duration {
+fn urgent_round_interval(timing: &Timing) -> Duration {
     timing.beat() / 32
 }
 
 /// A round that takes longer than this (T) is considered lost.
-fn patience(timing: &Timing) -> Duration {
+fn round_timeout(timing: &Timing) -> Duration {
     timing.failure_timeout
 }

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
-use super::refusals::Why;
+use super::refusals::ParkReason;
 use super::resending::Resendable;
-use super::{CARRY, CARRY_BYTES};
+use super::{MAX_MESSAGE_BYTES, MAX_MESSAGE_COMMANDS};
 use keyval_messages::client::Request;
 use keyval_types::{Incarnation, Instant, NodeId, RangeId};
 
 /// The capacity that the table of queues keeps when it is empty.
-const USUAL: usize = 4_096;
+const IDLE_CAPACITY: usize = 4_096;
 
 /// Identifies a command. Ids sort in submission order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Which {
+pub(super) struct CommandId {
     pub batch: u64,
-    pub place: u32,
+    pub index: u32,
 }
 
 /// Where a command is sent.
@@ -44,10 +44,11 @@ pub(super) struct Batch {
     pub ticket: u64,
     pub session: u64,
     /// Commands that are parked at or after this instant are refused.
-    pub end: Instant,
-    pub passes_on: bool,
+    pub deadline: Instant,
+    /// Whether commands for another node's ranges are forwarded, rather than answered with `MOVED`.
+    pub forwards: bool,
     pub commands: Vec<Entry>,
-    pub open: u32,
+    pub unanswered: u32,
     /// Set if the only command is a transaction that may be resent.
     pub resendable: Option<Box<Resendable>>,
 }
@@ -58,12 +59,12 @@ pub(super) struct Entry {
     /// None once the command is answered.
     pub request: Option<Request>,
     /// Why the command was last parked.
-    pub why: Why,
+    pub park_reason: ParkReason,
 }
 
 impl Entry {
     pub fn new(request: Request) -> Self {
-        Self { request: Some(request), why: Why::Moving }
+        Self { request: Some(request), park_reason: ParkReason::Moving }
     }
 }
 
@@ -73,8 +74,8 @@ pub(super) struct Sent {
     pub to: Destination,
     pub at: Instant,
     /// The message's commands. A slot is `None` once its outcome has arrived or is no longer awaited.
-    pub slots: Vec<Option<Which>>,
-    pub open: u32,
+    pub slots: Vec<Option<CommandId>>,
+    pub outstanding: u32,
 }
 
 /// A message that is being assembled in the current step.
@@ -83,7 +84,7 @@ pub(super) struct Outgoing {
     pub id: u64,
     pub to: Destination,
     pub requests: Vec<Request>,
-    pub slots: Vec<Which>,
+    pub slots: Vec<CommandId>,
     bytes: usize,
 }
 
@@ -92,12 +93,12 @@ impl Outgoing {
         Self { id, to, requests: Vec::new(), slots: Vec::new(), bytes: 0 }
     }
 
-    pub fn takes(&self, bytes: usize) -> bool {
-        self.requests.len() < CARRY && self.bytes + bytes <= CARRY_BYTES
+    pub fn has_room_for(&self, bytes: usize) -> bool {
+        self.requests.len() < MAX_MESSAGE_COMMANDS && self.bytes + bytes <= MAX_MESSAGE_BYTES
     }
 
-    pub fn add(&mut self, which: Which, request: Request, bytes: usize) {
-        self.slots.push(which);
+    pub fn add(&mut self, command: CommandId, request: Request, bytes: usize) {
+        self.slots.push(command);
         self.requests.push(request);
         self.bytes += bytes;
     }
@@ -105,15 +106,15 @@ impl Outgoing {
 
 /// One session's outstanding commands for one range, which must be applied in order.
 #[derive(Debug, Default)]
-pub(super) struct Line {
+pub(super) struct Queue {
     /// How many of the commands are sent and await their outcome.
-    pub flying: u32,
+    pub in_flight: u32,
     /// The id of the single message that holds all in-flight commands.
-    pub carry: u64,
+    pub message_id: u64,
     /// The command in that message may be resent, so no other joins it.
     pub is_exclusive: bool,
     /// The parked commands, in submission order.
-    pub parked: BTreeSet<Which>,
+    pub parked: BTreeSet<CommandId>,
 }
 
 /// All queues, by range and session. Empty ones are removed at the end of each step.
@@ -121,30 +122,30 @@ pub(super) struct Line {
 /// Most commands create a queue and remove it again, which a hash table does without allocating. The table cannot be iterated, so its
 /// order does not affect determinism.
 #[derive(Debug, Default)]
-pub(super) struct Lines(FxHashMap<(RangeId, u64), Line>);
+pub(super) struct Queues(FxHashMap<(RangeId, u64), Queue>);
 
-impl Lines {
-    pub fn get(&self, range: RangeId, session: u64) -> Option<&Line> {
+impl Queues {
+    pub fn get(&self, range: RangeId, session: u64) -> Option<&Queue> {
         self.0.get(&(range, session))
     }
 
     /// The queue of a range and session, created if there is none.
-    pub fn of(&mut self, range: RangeId, session: u64) -> &mut Line {
+    pub fn get_or_create(&mut self, range: RangeId, session: u64) -> &mut Queue {
         self.0.entry((range, session)).or_default()
     }
 
     /// Removes those of the given queues that are empty.
-    pub fn end(&mut self, lines: impl Iterator<Item = (RangeId, u64)>) {
-        for line in lines {
-            if let hash_map::Entry::Occupied(line) = self.0.entry(line)
-                && line.get().flying == 0
-                && line.get().parked.is_empty()
+    pub fn remove_empty(&mut self, queues: impl Iterator<Item = (RangeId, u64)>) {
+        for queue in queues {
+            if let hash_map::Entry::Occupied(queue) = self.0.entry(queue)
+                && queue.get().in_flight == 0
+                && queue.get().parked.is_empty()
             {
-                line.remove();
+                queue.remove();
             }
         }
         if self.0.is_empty() {
-            self.0.shrink_to(USUAL);
+            self.0.shrink_to(IDLE_CAPACITY);
         }
     }
 
@@ -156,32 +157,32 @@ impl Lines {
 
 /// The cached route and the backoff of a range.
 #[derive(Debug, Default)]
-pub(super) struct Traffic {
+pub(super) struct RangeState {
     /// The route in the adopted dictionary, filled in on first use.
     pub route: Option<Route>,
     /// The head refused a command, and is not tried again before this instant unless the chain changes.
     pub not_before: Option<Instant>,
-    pub pause: Duration,
+    pub backoff: Duration,
 }
 
 /// The state of the link to another node.
 #[derive(Debug, Default)]
-pub(super) struct Path {
+pub(super) struct LinkState {
     /// Nothing is sent to the node before this instant.
-    pub blocked: Option<Instant>,
-    pub pause: Duration,
+    pub blocked_until: Option<Instant>,
+    pub backoff: Duration,
     /// The link broke recently, so clients are not redirected to the node before this instant.
-    pub unsettled: Option<Instant>,
+    pub no_redirects_until: Option<Instant>,
     /// When the node was last reported to the heartbeat machine as unreachable.
-    pub told: Option<Instant>,
+    pub last_reported: Option<Instant>,
 }
 
-impl Path {
+impl LinkState {
     pub fn is_blocked(&self) -> bool {
-        self.blocked.is_some()
+        self.blocked_until.is_some()
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        self.blocked.into_iter().chain(self.unsettled).min()
+        self.blocked_until.into_iter().chain(self.no_redirects_until).min()
     }
 }
