@@ -1,43 +1,44 @@
-//! Memory that many short-lived texts share, one behind the other.
+//! A bump allocator for short-lived byte buffers.
 //!
-//! None of them asks the allocator, nor is given back to it by another thread. When the last one of a piece has gone, the piece is used again:
-//! what the allocator is given back goes to the system within moments, and each page of it would have to be asked for anew.
+//! Buffers are carved from a shared block, so most need neither an allocation nor a deallocation on another thread. A block is
+//! reused once all its buffers are dropped. Freeing it instead would soon return its pages to the system, and each would have to
+//! be faulted in again.
 
 use bytes::BytesMut;
 
-/// A pool keeps no larger piece: what one very long text took is not kept for others.
-const MOST: usize = 3 << 20;
+/// The largest block that a pool keeps, so that one very large buffer does not pin its memory.
+const MAX_BLOCK_BYTES: usize = 3 << 20;
 
-/// A text begins where a sixteenth of a piece is left at least, so that few have to move while they are written.
-const LEFT: usize = 16;
+/// A buffer starts only where at least this fraction (1/16) of a block is free, so that few have to be moved as they grow.
+const MIN_FREE_FRACTION: usize = 16;
 
-/// Memory for texts. It takes none before the first.
+/// A pool of byte buffers. It allocates nothing until the first is requested.
 #[derive(Clone, Debug)]
 pub struct Pool {
-    /// What is left of the newest piece.
+    /// The unused part of the current block.
     free: BytesMut,
-    /// The usual size of a piece, in bytes.
-    piece: usize,
+    /// The usual size of a block, in bytes.
+    block_size: usize,
 }
 
 impl Pool {
-    /// With pieces of so many bytes, where nobody asks for more.
-    pub fn new(piece: usize) -> Self {
-        Self { free: BytesMut::new(), piece }
+    /// Creates a pool with this usual block size in bytes. [`Pool::make_room`] can ask for a larger block.
+    pub fn new(block_size: usize) -> Self {
+        Self { free: BytesMut::new(), block_size }
     }
 
-    /// About so many bytes will be written next.
+    /// Reserves space for about this many bytes.
     pub fn make_room(&mut self, bytes: usize) {
-        if !self.free.try_reclaim(bytes.min(MOST)) {
-            self.free = BytesMut::with_capacity((bytes + bytes / 2).max(self.piece).min(MOST));
+        if !self.free.try_reclaim(bytes.min(MAX_BLOCK_BYTES)) {
+            self.free = BytesMut::with_capacity((bytes + bytes / 2).max(self.block_size).min(MAX_BLOCK_BYTES));
         }
     }
 
-    /// What somebody writes into an empty buffer, however much that is.
+    /// Passes an empty buffer to `write`, and returns what it wrote. The buffer grows as needed.
     pub fn text(&mut self, write: impl FnOnce(&mut BytesMut)) -> BytesMut {
-        self.make_room(self.piece / LEFT);
+        self.make_room(self.block_size / MIN_FREE_FRACTION);
         write(&mut self.free);
-        if self.free.capacity() <= MOST { self.free.split() } else { std::mem::take(&mut self.free) }
+        if self.free.capacity() <= MAX_BLOCK_BYTES { self.free.split() } else { std::mem::take(&mut self.free) }
     }
 }
 
@@ -48,19 +49,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_that_come_and_go_take_no_memory_and_those_that_stay_are_left_alone() {
+    fn short_lived_buffers_do_not_allocate_and_live_ones_are_not_overwritten() {
         let mut pool = Pool::new(1 << 10);
-        let kept: Vec<_> = (0..100).map(|byte| pool.text(|text| text.put_bytes(byte, 50))).collect();
-        let mut some = || (0..1_000).for_each(|_| drop(pool.text(|text| text.put_bytes(255, 50))));
+        let kept: Vec<_> = (0..100).map(|byte| pool.text(|buffer| buffer.put_bytes(byte, 50))).collect();
+        let mut some = || (0..1_000).for_each(|_| drop(pool.text(|buffer| buffer.put_bytes(255, 50))));
         some();
         assert_eq!(allocation_counter::measure(some).count_total, 0);
-        assert!(kept.iter().zip(0..).all(|(text, byte)| text[..] == [byte; 50]));
+        assert!(kept.iter().zip(0..).all(|(buffer, byte)| buffer[..] == [byte; 50]));
     }
 
     #[test]
-    fn what_a_very_long_text_took_goes_with_it() {
+    fn an_oversized_buffer_frees_its_memory_when_dropped() {
         let mut pool = Pool::new(1 << 10);
-        let counted = allocation_counter::measure(|| drop(pool.text(|text| text.put_bytes(7, MOST + 1))));
+        let counted =
+            allocation_counter::measure(|| drop(pool.text(|buffer| buffer.put_bytes(7, MAX_BLOCK_BYTES + 1))));
         assert_eq!(counted.bytes_current, 0);
     }
 }

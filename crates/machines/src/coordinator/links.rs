@@ -58,10 +58,10 @@ pub(super) struct Links {
     pub now: Now,
     pub dictionary: Option<Arc<Dictionary>>,
     pub stacks: Stacks,
-    /// For the coordinator's owner.
+    /// The effects to return from the current step.
     pub effects: Vec<Effect>,
     /// A transaction has been queued in this step.
-    pub has_news: bool,
+    pub has_queued_transaction: bool,
     /// The highest priority value that this coordinator has issued or heard of.
     clock: u64,
     last_number: u64,
@@ -77,7 +77,7 @@ impl Links {
             dictionary: None,
             stacks: Stacks::default(),
             effects: Vec::new(),
-            has_news: false,
+            has_queued_transaction: false,
             clock: 0,
             last_number: 0,
             unsubmitted: VecDeque::new(),
@@ -88,7 +88,7 @@ impl Links {
     /// Whether this step concerns the router alone.
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.submissions.is_empty() && self.effects.is_empty() && !self.has_news
+        self.submissions.is_empty() && self.effects.is_empty() && !self.has_queued_transaction
     }
 
     pub fn owns(ticket: u64) -> bool {
@@ -162,7 +162,7 @@ impl Links {
         self.unsubmitted.pop_front()
     }
 
-    /// What the request at a place of a submission was for, and its range.
+    /// The purpose and the range of the request at an index of a submission.
     pub fn take_answer(&mut self, ticket: u64, place: u32) -> Option<(Purpose, RangeId)> {
         let submission = self.submissions.get_mut(&ticket)?;
         let found = (submission.purpose, *submission.ranges.get(place as usize)?);

@@ -1,11 +1,11 @@
-//! Small facts of beacons, leases and suspicion, one machine at a time; and two clocks that drift apart.
+//! Unit tests of the heartbeat machine, and their shared fixtures.
 
-mod beacons;
 mod clocks;
 mod contact;
+mod failure_detector;
+mod heartbeats;
 mod leases;
 mod progress;
-mod silence;
 
 use super::*;
 use crate::dictionary::Dictionary;
@@ -18,14 +18,14 @@ use keyval_types::{Epoch, Generation, MeshId};
 const ONE: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
 const THREE: NodeId = NodeId(3);
-const LIFE: Incarnation = Incarnation(1);
+const INCARNATION: Incarnation = Incarnation(1);
 
 fn ms(ms: u64) -> Instant {
     Instant(ms * 1_000_000)
 }
 
-fn holder(node: NodeId) -> Holder {
-    Holder { node, incarnation: LIFE, state: HolderState::Serving }
+fn replica(node: NodeId) -> Holder {
+    Holder { node, incarnation: INCARNATION, state: HolderState::Serving }
 }
 
 fn chain(holders: &[NodeId], changed: u64) -> Arc<Chain> {
@@ -33,7 +33,7 @@ fn chain(holders: &[NodeId], changed: u64) -> Arc<Chain> {
         epoch: Epoch(changed),
         generation: Generation(1),
         changed: Version(changed),
-        holders: holders.iter().copied().map(holder).collect(),
+        holders: holders.iter().copied().map(replica).collect(),
         former: Vec::new(),
         revived: None,
         begun: Epoch(0),
@@ -44,7 +44,7 @@ fn chain(holders: &[NodeId], changed: u64) -> Arc<Chain> {
 fn member(id: NodeId) -> Member {
     let node = Candidate {
         id,
-        incarnation: LIFE,
+        incarnation: INCARNATION,
         name: format!("drone-{}", id.0),
         addresses: Addresses::default(),
         zone: String::new(),
@@ -56,7 +56,7 @@ fn member(id: NodeId) -> Member {
     Member::new(id.0 as u16, node, Standing::Up)
 }
 
-/// Nodes 1, 2, 3; `chains` at `version`; never given up by time.
+/// A mesh of nodes 1, 2 and 3 with `chains` at `version`, which never gives up silent nodes.
 fn published(version: u64, chains: &[Arc<Chain>], commander: Option<NodeId>, me: NodeId) -> Published {
     let settings = MeshSettings { give_up: GiveUp::Never, ..MeshSettings::default() };
     let roster = [ONE, TWO, THREE].map(|id| (id, member(id))).into();
@@ -80,10 +80,10 @@ struct Node {
 
 impl Node {
     fn new(me: NodeId) -> Self {
-        Self { machine: Heartbeat::new(me, LIFE, 42), now: ms(10_000) }
+        Self { machine: Heartbeat::new(me, INCARNATION, 42), now: ms(10_000) }
     }
 
-    /// Node 1 in command of chains held by 1 and 2.
+    /// Node 1 as commander of a mesh with these chains.
     fn commander(chains: &[Arc<Chain>]) -> Self {
         let mut node = Self::new(ONE);
         node.publish(published(1, chains, Some(ONE), ONE));
@@ -100,37 +100,45 @@ impl Node {
         self.step(Input::Published(Arc::new(published)))
     }
 
-    fn hear(&mut self, from: NodeId, message: HeartbeatMessage) -> Vec<Effect> {
-        self.hear_life(from, LIFE, message)
+    fn receive(&mut self, from: NodeId, message: HeartbeatMessage) -> Vec<Effect> {
+        self.receive_from_incarnation(from, INCARNATION, message)
     }
 
-    fn hear_life(&mut self, from: NodeId, incarnation: Incarnation, message: HeartbeatMessage) -> Vec<Effect> {
+    fn receive_from_incarnation(
+        &mut self,
+        from: NodeId,
+        incarnation: Incarnation,
+        message: HeartbeatMessage,
+    ) -> Vec<Effect> {
         self.step(Input::Peer { from, incarnation, message })
     }
 
     fn report(&mut self, from: NodeId, about: NodeId) -> Vec<Effect> {
-        self.hear(from, HeartbeatMessage::Report { about, incarnation: LIFE, why: Silence::Unreachable })
+        self.receive(from, HeartbeatMessage::Report { about, incarnation: INCARNATION, why: Silence::Unreachable })
     }
 
-    /// Lets time pass as an actor would: told at each deadline, at its very instant.
+    /// Advances time to `end`, firing the timer exactly at each deadline.
     fn until(&mut self, end: Instant) -> Vec<(Instant, Effect)> {
         let mut seen = Vec::new();
         while let Some(at) = self.machine.deadline().filter(|at| *at <= end) {
             self.now = at.max(self.now);
             let effects = self.step(Input::Timer);
             seen.extend(effects.into_iter().map(|effect| (self.now, effect)));
-            assert!(self.machine.deadline().is_none_or(|next| next > self.now), "a deadline is not met by its timer");
+            assert!(
+                self.machine.deadline().is_none_or(|next| next > self.now),
+                "the timer did not advance the deadline"
+            );
         }
         self.now = end;
         seen
     }
 }
 
-fn beacon(number: u64) -> HeartbeatMessage {
-    beacon_of(LIFE, number)
+fn heartbeat(number: u64) -> HeartbeatMessage {
+    heartbeat_of(INCARNATION, number)
 }
 
-fn beacon_of(life: Incarnation, number: u64) -> HeartbeatMessage {
+fn heartbeat_of(life: Incarnation, number: u64) -> HeartbeatMessage {
     HeartbeatMessage::Beacon(Beacon {
         term: Term(5),
         commander: Some(ONE),
@@ -156,9 +164,9 @@ fn grants(effects: &[Effect]) -> Vec<(NodeId, Grant)> {
     effects.iter().filter_map(grant).collect()
 }
 
-fn asks(effects: &[Effect]) -> Vec<(NodeId, AskId)> {
+fn lease_requests(effects: &[Effect]) -> Vec<(NodeId, AskId)> {
     let ask = |effect: &Effect| match effect {
-        Effect::Send { to, message: HeartbeatMessage::Beacon(beacon) } => Some((*to, beacon.ask)),
+        Effect::Send { to, message: HeartbeatMessage::Beacon(heartbeat) } => Some((*to, heartbeat.ask)),
         _ => None,
     };
     effects.iter().filter_map(ask).collect()
@@ -195,12 +203,10 @@ fn probes(effects: &[Effect], whom: NodeId) -> Vec<u64> {
     effects.iter().filter_map(probe).collect()
 }
 
-fn only(effects: Vec<(Instant, Effect)>) -> Vec<Effect> {
+fn without_times(effects: Vec<(Instant, Effect)>) -> Vec<Effect> {
     effects.into_iter().map(|(_, effect)| effect).collect()
 }
 
 fn confirmed(ask: u64, version: u64) -> Input {
     Input::Confirmed { ask, term: Term(5), version: Version(version) }
 }
-
-// Leases given

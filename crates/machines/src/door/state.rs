@@ -1,0 +1,188 @@
+//! The router's bookkeeping: submitted batches, sent messages, ordering queues, and the backoff of ranges and nodes.
+
+use std::collections::{BTreeSet, hash_map};
+use std::time::Duration;
+
+use rustc_hash::FxHashMap;
+
+use super::refusals::ParkReason;
+use super::resending::Resendable;
+use super::{MAX_MESSAGE_BYTES, MAX_MESSAGE_COMMANDS};
+use keyval_messages::client::Request;
+use keyval_types::{Incarnation, Instant, NodeId, RangeId};
+
+/// The capacity that the table of queues keeps when it is empty.
+const IDLE_CAPACITY: usize = 4_096;
+
+/// Identifies a command. Ids sort in submission order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CommandId {
+    pub batch: u64,
+    pub index: u32,
+}
+
+/// Where a command is sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Destination {
+    /// The stores of this node.
+    Here,
+    /// Another node, in the incarnation that the dictionary lists.
+    There(NodeId, Incarnation),
+}
+
+/// Where a command would go now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    To(Destination),
+    /// The dictionary lists no live head.
+    Nobody,
+}
+
+/// The commands that a session submitted together.
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub ticket: u64,
+    pub session: u64,
+    /// Commands that are parked at or after this instant are refused.
+    pub deadline: Instant,
+    /// Whether commands for another node's ranges are forwarded, rather than answered with `MOVED`.
+    pub forwards: bool,
+    pub commands: Vec<Entry>,
+    pub unanswered: u32,
+    /// Set if the only command is a transaction that may be resent.
+    pub resendable: Option<Box<Resendable>>,
+}
+
+/// One command of a [`Batch`].
+#[derive(Debug)]
+pub(super) struct Entry {
+    /// None once the command is answered.
+    pub request: Option<Request>,
+    /// Why the command was last parked.
+    pub park_reason: ParkReason,
+}
+
+impl Entry {
+    pub fn new(request: Request) -> Self {
+        Self { request: Some(request), park_reason: ParkReason::Moving }
+    }
+}
+
+/// A message that was sent and has outstanding outcomes.
+#[derive(Debug)]
+pub(super) struct Sent {
+    pub to: Destination,
+    pub at: Instant,
+    /// The message's commands. A slot is `None` once its outcome has arrived or is no longer awaited.
+    pub slots: Vec<Option<CommandId>>,
+    pub outstanding: u32,
+}
+
+/// A message that is being assembled in the current step.
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    pub id: u64,
+    pub to: Destination,
+    pub requests: Vec<Request>,
+    pub slots: Vec<CommandId>,
+    bytes: usize,
+}
+
+impl Outgoing {
+    pub fn new(id: u64, to: Destination) -> Self {
+        Self { id, to, requests: Vec::new(), slots: Vec::new(), bytes: 0 }
+    }
+
+    pub fn has_room_for(&self, bytes: usize) -> bool {
+        self.requests.len() < MAX_MESSAGE_COMMANDS && self.bytes + bytes <= MAX_MESSAGE_BYTES
+    }
+
+    pub fn add(&mut self, command: CommandId, request: Request, bytes: usize) {
+        self.slots.push(command);
+        self.requests.push(request);
+        self.bytes += bytes;
+    }
+}
+
+/// One session's outstanding commands for one range, which must be applied in order.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    /// How many of the commands are sent and await their outcome.
+    pub in_flight: u32,
+    /// The id of the single message that holds all in-flight commands.
+    pub message_id: u64,
+    /// The command in that message may be resent, so no other joins it.
+    pub is_exclusive: bool,
+    /// The parked commands, in submission order.
+    pub parked: BTreeSet<CommandId>,
+}
+
+/// All queues, by range and session. Empty ones are removed at the end of each step.
+///
+/// Most commands create a queue and remove it again, which a hash table does without allocating. The table cannot be iterated, so its
+/// order does not affect determinism.
+#[derive(Debug, Default)]
+pub(super) struct Queues(FxHashMap<(RangeId, u64), Queue>);
+
+impl Queues {
+    pub fn get(&self, range: RangeId, session: u64) -> Option<&Queue> {
+        self.0.get(&(range, session))
+    }
+
+    /// The queue of a range and session, created if there is none.
+    pub fn get_or_create(&mut self, range: RangeId, session: u64) -> &mut Queue {
+        self.0.entry((range, session)).or_default()
+    }
+
+    /// Removes those of the given queues that are empty.
+    pub fn remove_empty(&mut self, queues: impl Iterator<Item = (RangeId, u64)>) {
+        for queue in queues {
+            if let hash_map::Entry::Occupied(queue) = self.0.entry(queue)
+                && queue.get().in_flight == 0
+                && queue.get().parked.is_empty()
+            {
+                queue.remove();
+            }
+        }
+        if self.0.is_empty() {
+            self.0.shrink_to(IDLE_CAPACITY);
+        }
+    }
+
+    #[cfg(test)]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// The cached route and the backoff of a range.
+#[derive(Debug, Default)]
+pub(super) struct RangeState {
+    /// The route in the adopted dictionary, filled in on first use.
+    pub route: Option<Route>,
+    /// The head refused a command, and is not tried again before this instant unless the chain changes.
+    pub not_before: Option<Instant>,
+    pub backoff: Duration,
+}
+
+/// The state of the link to another node.
+#[derive(Debug, Default)]
+pub(super) struct LinkState {
+    /// Nothing is sent to the node before this instant.
+    pub blocked_until: Option<Instant>,
+    pub backoff: Duration,
+    /// The link broke recently, so clients are not redirected to the node before this instant.
+    pub no_redirects_until: Option<Instant>,
+    /// When the node was last reported to the heartbeat machine as unreachable.
+    pub last_reported: Option<Instant>,
+}
+
+impl LinkState {
+    pub fn is_blocked(&self) -> bool {
+        self.blocked_until.is_some()
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.blocked_until.into_iter().chain(self.no_redirects_until).min()
+    }
+}

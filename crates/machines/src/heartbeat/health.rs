@@ -1,0 +1,40 @@
+//! Spreads health problems, so that an operator sees a full disk whichever node is asked.
+//!
+//! Each node lists its own problems in its heartbeats. The commander receives heartbeats from all nodes, and relays their problems in
+//! its own. Only `ARCHIVE_FAILED` causes ranges to move (see `ownership`).
+
+use std::collections::BTreeMap;
+
+use super::Heartbeat;
+use super::peers::Peer;
+use keyval_types::{Instant, NodeId};
+
+/// The commander relays the problems of at most this many nodes. If a shared database fails, every node has a problem.
+const MAX_RELAYED: usize = 8;
+
+impl Heartbeat {
+    /// The current health problems of other nodes. A node's own report takes precedence over the commander's relayed one.
+    pub fn others_ailing(&self, now: Instant) -> BTreeMap<NodeId, Vec<String>> {
+        let relayed = self.recent_peers(now).flat_map(|(_, peer)| peer.relayed_problems.iter().cloned());
+        let mut all: BTreeMap<_, _> = relayed.collect();
+        all.extend(self.recent_peers(now).map(|(node, peer)| (node, peer.health_problems.clone())));
+        all.retain(|node, problems| *node != self.me && !problems.is_empty());
+        all
+    }
+
+    /// The problems that the commander relays. Only first-hand reports qualify, or a report could circulate after its cause is gone.
+    pub(super) fn problems_to_relay(&self, now: Instant) -> Vec<(NodeId, Vec<String>)> {
+        if self.commander_since.is_none() {
+            return Vec::new();
+        }
+        let problems = self.recent_peers(now).filter(|(_, peer)| !peer.health_problems.is_empty());
+        problems.take(MAX_RELAYED).map(|(node, peer)| (node, peer.health_problems.clone())).collect()
+    }
+
+    /// The peers whose last heartbeat arrived less than a failure timeout ago.
+    pub(super) fn recent_peers(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Peer)> {
+        let timeout = self.timing().map(|timing| timing.failure_timeout).unwrap_or_default();
+        let peers = self.peers.iter().map(|(node, peer)| (*node, peer));
+        peers.filter(move |(_, peer)| peer.last_request.is_some_and(|(_, at)| now.since(at) < timeout))
+    }
+}
