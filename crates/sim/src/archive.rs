@@ -1,8 +1,9 @@
-//! A made-up archive: what a node keeps of its copies becomes stable in order, later; a crash forgets what had not.
+//! A simulated archive of a node's replicas. Writes become durable in order after a delay, and a crash may lose the pending ones.
 //!
-//! It has what every back end of `archive` has to have: with each record a copy is as its node held it at one instant. And it has less:
-//! those take the records of a write together or not at all, while a crash tears the one that is under way here. So no machine comes to rely
-//! on what one range's copy says of another's. While its disk refuses, it takes nothing and forgets nothing.
+//! Like the production backends, it guarantees that after each record the archived range equals the replica at some instant. It is
+//! deliberately weaker in one way: those backends apply the records of a write atomically, while a crash here may tear a write. So
+//! no machine can rely on the archived ranges being consistent with each other. While the disk refuses writes, the archive neither
+//! gains nor loses data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,15 +19,17 @@ use keyval_types::RangeId;
 /// The archive of one node.
 #[derive(Debug, Default)]
 pub struct Archive {
+    /// The durable position and data of each range.
     copies: BTreeMap<RangeId, (Archived, Keyspace)>,
-    waiting: VecDeque<Waiting>,
-    /// How many of them become stable with the sync that is under way.
+    /// The writes that are not durable yet, oldest first.
+    waiting: VecDeque<PendingWrite>,
+    /// How many of the pending writes the running sync makes durable.
     pub syncing: usize,
 }
 
-/// Records that a store wants to be kept.
+/// Records that a store has submitted and that are not durable yet.
 #[derive(Debug)]
-struct Waiting {
+struct PendingWrite {
     since: Time,
     worker: usize,
     number: u64,
@@ -34,48 +37,48 @@ struct Waiting {
 }
 
 impl Archive {
-    /// What was kept, range by range.
+    /// The durable copy of each range.
     pub fn copies(&self) -> impl Iterator<Item = (RangeId, Archived, &Keyspace)> {
         self.copies.iter().map(|(range, (archived, keyspace))| (*range, *archived, keyspace))
     }
 
-    /// What was kept of one.
+    /// The durable copy of one range.
     pub fn copy(&self, range: RangeId) -> Option<&(Archived, Keyspace)> {
         self.copies.get(&range)
     }
 
-    /// How much is not stable.
+    /// The number of writes that are not durable yet.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Since when the oldest of that waits.
+    /// When the oldest pending write was submitted.
     pub fn waiting_since(&self) -> Option<Time> {
         self.waiting.front().map(|waiting| waiting.since)
     }
 
-    /// A store asks for these to be kept.
+    /// Queues a write from the store of `worker`.
     pub fn write(&mut self, since: Time, worker: usize, number: u64, records: Vec<Record>) {
-        self.waiting.push_back(Waiting { since, worker, number, records });
+        self.waiting.push_back(PendingWrite { since, worker, number, records });
     }
 
-    /// What was under way is stable. Says so: worker and number.
+    /// Completes the running sync. Returns the worker and number of each write that became durable.
     pub fn sync(&mut self) -> Vec<(usize, u64)> {
         let count = std::mem::take(&mut self.syncing);
-        let stable: Vec<Waiting> = self.waiting.drain(..count).collect();
-        stable.into_iter().map(|waiting| self.take(waiting)).collect()
+        let stable: Vec<PendingWrite> = self.waiting.drain(..count).collect();
+        stable.into_iter().map(|waiting| self.apply(waiting)).collect()
     }
 
-    /// The process or the machine ends: of what waits any number may have become stable, the first ones first, and of the
-    /// next one any of its records.
+    /// Simulates a crash: a random prefix of the pending writes survives, and so does part of the next write. Nothing survives if
+    /// the disk `refuses` writes.
     pub fn crash(&mut self, refuses: bool, random: &mut ChaCha8Rng) {
         let kept = if refuses { 0 } else { random.gen_range(0..=self.waiting.len()) };
         let mut waiting = std::mem::take(&mut self.waiting).into_iter();
         for whole in waiting.by_ref().take(kept) {
-            self.take(whole);
+            self.apply(whole);
         }
         if let Some(mut torn) = waiting.next().filter(|_| !refuses) {
-            // Those of one range stay in their order: none counts without the one before it.
+            // Once a record of a range is lost, so are all later records of that range.
             let mut lost = BTreeSet::new();
             torn.records.retain(|record| {
                 if random.gen_ratio(1, 2) {
@@ -83,12 +86,12 @@ impl Archive {
                 }
                 !lost.contains(&record.range)
             });
-            self.take(torn);
+            self.apply(torn);
         }
         self.syncing = 0;
     }
 
-    fn take(&mut self, Waiting { worker, number, records, .. }: Waiting) -> (usize, u64) {
+    fn apply(&mut self, PendingWrite { worker, number, records, .. }: PendingWrite) -> (usize, u64) {
         for Record { range, copy, changes } in records {
             let Some(archived) = copy else {
                 self.copies.remove(&range);
@@ -127,8 +130,8 @@ mod tests {
             [0, 1].map(|range| archive.copy(RangeId(range)).map_or(0, |(copy, _)| copy.epoch.0))
         };
         let seen: BTreeSet<[u64; 2]> = (0..500).map(|seed| epochs_after_crash(seed, false)).collect();
-        let lawful = (0..=3_u64).flat_map(|one| (0..=3).map(move |other| [one, other]));
-        assert_eq!(seen, lawful.filter(|[one, other]| one.abs_diff(*other) <= 1).collect());
+        let expected = (0..=3_u64).flat_map(|one| (0..=3).map(move |other| [one, other]));
+        assert_eq!(seen, expected.filter(|[one, other]| one.abs_diff(*other) <= 1).collect());
         assert!((0..50).all(|seed| epochs_after_crash(seed, true) == [0, 0]));
     }
 }

@@ -1,8 +1,8 @@
-//! A made-up disk: writes become stable in order, later; a crash forgets what had not; a bad disk is slow, full or fails.
+//! A simulated disk for the Raft journal. Writes become durable in order after a delay. A faulty disk is slow, full or failing.
 //!
-//! It keeps what `io::journal` keeps and by the same rules. A write is all of it or nothing: the journal is transactional,
-//! and its own tests have a disk that tears (`io::disk`). So what a crash leaves is a prefix of the writes: at least those that
-//! were answered, at most all that were asked for.
+//! It stores the same data as `io::journal`, by the same rules. Writes are atomic, because the journal is transactional; its own
+//! tests cover torn writes (`io::disk`). So a crash leaves a prefix of the writes, which includes at least all that were
+//! acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,19 +17,19 @@ use keyval_types::{Incarnation, MeshId, NodeId, Term};
 /// How a disk behaves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
-    /// A sync takes a fraction of a millisecond, seldom more.
+    /// Healthy: a sync usually takes a fraction of a millisecond.
     #[default]
     Well,
     /// A sync takes up to this long.
     Slow(Duration),
-    /// Writes are refused until there is room again: no space is left.
+    /// Writes are refused until space is freed.
     Full,
-    /// Writes are refused: an error of the device.
+    /// Writes fail with an I/O error.
     Fails,
 }
 
 impl Health {
-    /// Why a write is refused, if it is.
+    /// The error for a write, if the disk refuses writes.
     pub fn refusal(self) -> Option<&'static str> {
         match self {
             Self::Well | Self::Slow(_) => None,
@@ -39,27 +39,31 @@ impl Health {
     }
 }
 
-/// Who the owner of a data directory is.
+/// The identity of the node that owns a data directory.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Identity {
-    /// Made once.
+    /// The node's id, generated on its first start.
     pub node: NodeId,
-    /// The life that wrote this last.
+    /// The incarnation of the last process that opened the directory.
     pub incarnation: Incarnation,
-    /// The mesh, once it is known, with its settings.
+    /// The node's mesh and its settings, once the node has joined one.
     pub mesh: Option<(MeshId, MeshSettings)>,
 }
 
 /// The disk of one node.
 #[derive(Debug, Default)]
 pub struct Disk {
-    /// How it behaves now.
+    /// The disk's current behaviour.
     pub health: Health,
+    /// The owner of the data directory. None if the directory is empty.
     identity: Option<Identity>,
+    /// The durable Raft state.
     journal: Recovered,
+    /// The writes that are not durable yet, oldest first.
     waiting: VecDeque<Save>,
+    /// The number of writes that have become durable.
     synced: u64,
-    /// The last record that it held at the end of each term. A slow disk may be many behind.
+    /// The last durable log index as of each term. A slow disk may be many terms behind its node.
     reached: BTreeMap<Term, u64>,
 }
 
@@ -69,39 +73,39 @@ impl Disk {
         self.identity.as_ref()
     }
 
-    /// Keeps an identity, at once and for good.
+    /// Stores an identity, which is durable at once.
     pub fn keep_identity(&mut self, identity: Identity) {
         self.identity = Some(identity);
     }
 
-    /// What is stable of the journal.
+    /// The durable contents of the journal.
     pub fn stable(&self) -> &Recovered {
         &self.journal
     }
 
-    /// What is stable of the journal: what a process that starts finds.
+    /// A copy of the durable contents of the journal, as a starting process finds them.
     pub fn recover(&self) -> Recovered {
         self.journal.clone()
     }
 
-    /// What the journal holds once all that was asked for is stable.
+    /// The contents of the journal once all pending writes are durable.
     pub fn written(&self) -> Recovered {
         let mut written = self.journal.clone();
         self.waiting.iter().for_each(|save| written.absorb(save));
         written
     }
 
-    /// How many writes were asked for and are not stable.
+    /// The number of writes that are not durable yet.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// How many writes became stable.
+    /// The number of writes that have become durable.
     pub fn synced(&self) -> u64 {
         self.synced
     }
 
-    /// A write is asked for. It becomes stable by [`Disk::sync`].
+    /// Queues a write. [`Disk::sync`] makes it durable.
     pub fn write(&mut self, save: Save) {
         self.waiting.push_back(save);
     }
@@ -121,7 +125,7 @@ impl Disk {
         }
     }
 
-    /// The first `count` writes become stable together, as one sync of the journal makes them. Answers the last one's number.
+    /// Makes the first `count` pending writes durable together. Returns the number of the last one.
     pub fn sync(&mut self, count: usize) -> Option<u64> {
         let mut last = None;
         for save in self.waiting.drain(..count).collect::<Vec<_>>() {
@@ -131,7 +135,7 @@ impl Disk {
         last
     }
 
-    /// The process or the machine ends: of the writes under way any number may have become stable, the first ones first.
+    /// Simulates a crash: a random prefix of the pending writes survives, or none if the disk refuses writes.
     pub fn crash(&mut self, random: &mut ChaCha8Rng) {
         let kept = if self.health.refusal().is_some() { 0 } else { random.gen_range(0..=self.waiting.len()) };
         for save in std::mem::take(&mut self.waiting).into_iter().take(kept) {
@@ -139,12 +143,12 @@ impl Disk {
         }
     }
 
-    /// The data directory is lost; the disk itself is as it was.
+    /// Erases the data directory. The disk's health stays as it is.
     pub fn wipe(&mut self) {
         *self = Self { health: self.health, ..Self::default() };
     }
 
-    /// The last record that it held when it knew of no later term than this.
+    /// The last durable log index before the disk stored a term later than `term`.
     pub fn reached(&self, term: Term) -> u64 {
         self.reached.range(..=term).next_back().map_or(0, |(_, last)| *last)
     }
@@ -182,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_replaces_what_it_contains_or_everything() {
+    fn a_snapshot_replaces_the_entries_that_it_covers() {
         for (index, left) in [(2, vec![(3, 1)]), (9, vec![])] {
             let mut disk = Disk::default();
             disk.write(save(1, 1..=3));
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_keeps_what_was_answered_and_a_prefix_of_the_rest() {
+    fn a_crash_keeps_the_synced_writes_and_a_prefix_of_the_rest() {
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..50 {
             let mut disk = Disk::default();
@@ -215,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn how_far_the_log_reached_in_an_older_term_is_remembered() {
+    fn the_last_index_of_an_older_term_is_remembered() {
         let mut disk = Disk::default();
         let in_term = |term, indexes| Save {
             hard: Some(HardState { term: Term(term), vote: None, commit: 0 }),

@@ -1,17 +1,17 @@
-//! A made-up network: connections that deliver in order and lose only by breaking, one for each ordered pair of nodes and lane.
+//! A simulated TCP network, with one connection for each lane and ordered pair of nodes.
 //!
-//! What TCP gives is what is simulated. A frame arrives, late perhaps, or the connection breaks and with it everything under
-//! way; each side learns of that by itself, after a moment. A cut holds what is under way, as resending does: where it heals in
-//! time the frames arrive late, and where it does not the connection breaks. New connections need both directions, since a
-//! handshake does. A cut one way leaves the connections of the other way as they are, which is harsher than most networks.
+//! Frames arrive in order, possibly late, and are lost only when their connection breaks. Each side notices a break independently,
+//! after a delay. A cut holds frames in flight, as retransmission does: they arrive late if the cut heals in time, and otherwise
+//! the connection breaks. A new connection needs both directions for its handshake. A one-way cut leaves traffic in the other
+//! direction alone, which is harsher than most real networks.
 //!
-//! A node says what it has to say by the connection it dialled, its *link*; on one that the other side dialled only answers go
-//! back, and what is said to a node of which it knows no address yet. After a break it dials again at once, and then after
-//! growing pauses for as long as it wants the link. The postmen of production (`actors::link`) do the same. Here is no
-//! knowledge of what frames say: the world encodes and decodes them.
+//! A node sends on the connection that it dialled, its *link*. It uses an accepted connection only for replies, and for peers whose
+//! address it does not know yet. After a break it redials at once, and then with exponential backoff for as long as it wants the
+//! link, as `actors::link` does in production. The network does not look inside frames: [`crate::world::World`] encodes and decodes
+//! them.
 
 mod holds;
-mod terms;
+mod types;
 
 #[cfg(test)]
 mod tests;
@@ -24,35 +24,42 @@ use rand::Rng;
 use super::clock::Time;
 use keyval_messages::peer::{Lane, PeerRefusal};
 use keyval_types::{Incarnation, NodeId};
-pub use terms::{BACK, Context, Event, Greeting, Host, Kind, News, Parcel, Side, THERE, Weather, between};
+pub use types::{BACK, Context, Event, Greeting, Host, Kind, News, Parcel, Side, THERE, Weather, between};
 
-/// How many frames a connection may have under way, and a link may keep while it dials. Beyond it, the connection breaks.
+/// The most frames that a connection may have in flight, or a link may queue while dialling. Further frames are dropped, and an
+/// ordered one breaks its connection.
 pub const FRAMES: usize = 4096;
 
-/// How many broken connections are remembered, for what may still arrive.
-const BROKEN: usize = 100;
+/// How many broken connections are kept, because their frames may still arrive.
+const MAX_BROKEN_CONNECTIONS: usize = 100;
 
-/// How long a dialling node waits for an answer.
+/// How long a dial waits for a response.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// The pause before a failed dialling is repeated: at first, and at most.
-const REDIAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(800));
+/// The initial and maximum backoff after a failed dial.
+const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(800));
 
 #[derive(Debug)]
 struct Connection {
     lane: Lane,
-    /// Who dialled, and who was dialled.
+    /// The caller and the callee.
     ends: [Side; 2],
-    ways: [Way; 2],
+    /// The state of each direction, indexed by [`THERE`] and [`BACK`].
+    directions: [Direction; 2],
     broken: bool,
 }
 
 #[derive(Debug, Default)]
-struct Way {
-    under_way: VecDeque<Parcel>,
-    last: Time,
+struct Direction {
+    /// The frames that were sent and have not arrived, oldest first.
+    in_flight: VecDeque<Parcel>,
+    /// The latest scheduled arrival. Later frames arrive after it, which keeps them in order.
+    last_arrival: Time,
+    /// How many arrivals fell due during a cut or hold, and must be rescheduled.
     held: usize,
+    /// The id of the cut that blocks this direction, or 0.
     cut: u64,
+    /// Whether a scenario holds this direction.
     stopped: bool,
 }
 
@@ -61,46 +68,55 @@ enum State {
     Idle,
     Dialling {
         after_break: bool,
-        /// Nothing has come back, and nothing will.
+        /// The attempt got no response and is waiting for its timeout.
         lost: bool,
     },
     Open(u64),
-    Resting,
+    Backoff,
 }
 
 #[derive(Debug)]
 struct Link {
     host: Host,
     state: State,
+    /// The number of the latest dial. Events of other attempts are stale.
     attempt: u64,
+    /// The number of consecutive failed dials, which sets the backoff.
     failures: u32,
+    /// The frames to send once the dial succeeds.
     waiting: VecDeque<(Parcel, Kind)>,
 }
 
-/// The network.
+/// The simulated network between all hosts.
 #[derive(Debug, Default)]
 pub struct Network {
-    /// How it behaves when nothing is cut.
+    /// The delays and random failures of the network, apart from cuts.
     pub weather: Weather,
+    /// The outgoing links, by caller, peer and lane.
     links: BTreeMap<(Host, NodeId, Lane), Link>,
+    /// The id of the newest incoming connection, by callee, peer and lane.
     accepted: BTreeMap<(Host, NodeId, Lane), u64>,
-    /// Broken ones too, for as long as something of them is on its way.
+    /// All connections by id, including recently broken ones whose frames may still arrive.
     connections: BTreeMap<u64, Connection>,
+    /// The id of each active cut, by sender and receiver.
     cuts: BTreeMap<(Host, Host), u64>,
+    /// The held lanes, by sender and receiver.
     holds: BTreeSet<(Host, Host, Lane)>,
+    /// The last id given to a connection, cut or dial.
     count: u64,
+    /// The number of connections that have broken so far.
     broken: u64,
-    /// How many of the connections are broken.
-    fading: usize,
+    /// How many entries of `connections` are broken.
+    retained_broken: usize,
 }
 
 impl Network {
-    /// Whether nothing gets from one place to the other.
+    /// Whether traffic from `from` to `to` is cut.
     pub fn is_cut(&self, from: Host, to: Host) -> bool {
         self.cuts.contains_key(&(from, to))
     }
 
-    /// How many connections broke so far.
+    /// How many connections have broken so far.
     pub fn broken(&self) -> u64 {
         self.broken
     }
@@ -111,8 +127,8 @@ impl Network {
         let cut = self.count;
         self.cuts.insert((from, to), cut);
         for (id, connection) in self.connections.iter_mut() {
-            let Some(way) = connection.way_from(from, to) else { continue };
-            connection.ways[way].cut = cut;
+            let Some(way) = connection.direction(from, to) else { continue };
+            connection.directions[way].cut = cut;
             if connection.broken {
                 continue;
             }
@@ -121,27 +137,27 @@ impl Network {
         }
     }
 
-    /// Heals one direction: what was held goes on.
+    /// Heals one direction, and delivers the frames that the cut held up.
     pub fn heal(&mut self, from: Host, to: Host, context: &mut Context<'_>) {
         if self.cuts.remove(&(from, to)).is_none() {
             return;
         }
         for (id, connection) in self.connections.iter_mut() {
-            let Some(way) = connection.way_from(from, to) else { continue };
-            connection.ways[way].cut = 0;
+            let Some(way) = connection.direction(from, to) else { continue };
+            connection.directions[way].cut = 0;
             let delay = self.weather.draw(context.random);
-            connection.go_on(*id, way, delay, context);
+            connection.resume_delivery(*id, way, delay, context);
         }
     }
 
-    /// Heals everything.
+    /// Heals all cuts.
     pub fn heal_all(&mut self, context: &mut Context<'_>) {
         for (from, to) in self.cuts.keys().copied().collect::<Vec<_>>() {
             self.heal(from, to, context);
         }
     }
 
-    /// From now on `from` keeps a link to that node at that place, and dials until it has one.
+    /// Makes `from` keep a link to `node` at host `to`, and dial until it connects.
     pub fn want(&mut self, from: Host, to: Host, node: NodeId, lane: Lane, context: &mut Context<'_>) {
         let link = self.links.entry((from, node, lane)).or_insert_with(|| Link::to(to));
         if link.host != to {
@@ -150,12 +166,12 @@ impl Network {
         } else if !matches!(link.state, State::Idle) {
             return;
         }
-        if matches!(link.state, State::Idle | State::Resting) {
+        if matches!(link.state, State::Idle | State::Backoff) {
             self.dial(from, (node, lane), false, context);
         }
     }
 
-    /// `from` keeps links to those alone of whom this holds.
+    /// Closes the links of `from` to all nodes for which `is_kept` is false.
     pub fn keep_links(&mut self, from: Host, is_kept: impl Fn(NodeId) -> bool, context: &mut Context<'_>) {
         let ends = |(host, node, _): &&(Host, NodeId, Lane)| *host == from && !is_kept(*node);
         for key in self.links.keys().filter(ends).copied().collect::<Vec<_>>() {
@@ -169,7 +185,7 @@ impl Network {
         }
     }
 
-    /// `host` closes its connections with whoever's life is over, by its own roster.
+    /// Closes the connections of `host` with the incarnations that `is_over` reports as dead.
     pub fn close(&mut self, host: Host, is_over: impl Fn(NodeId, Incarnation) -> bool, context: &mut Context<'_>) {
         let ends = |it: &Connection| {
             let other = if it.ends[0].host == host { it.ends[1] } else { it.ends[0] };
@@ -181,7 +197,7 @@ impl Network {
         }
     }
 
-    /// The process at this place has ended. Where its machine went down with it, nobody is told so.
+    /// Breaks the connections of a process that has exited. If `silently`, the host lost power and peers notice only by timeout.
     pub fn end(&mut self, host: Host, silently: bool, context: &mut Context<'_>) {
         let how = if silently { Break::Silent } else { Break::Closed };
         let has_end = |it: &Connection| it.ends.iter().any(|end| end.host == host);
@@ -191,18 +207,17 @@ impl Network {
         }
         self.links.retain(|(from, ..), _| *from != host);
         self.accepted.retain(|(to, ..), _| *to != host);
-        // Nobody hears what is still on its way there.
+        // Drop the frames in flight to the dead process.
         for connection in self.connections.values_mut() {
             for way in [THERE, BACK] {
                 if connection.ends[1 - way].host == host {
-                    connection.ways[way].under_way.clear();
+                    connection.directions[way].in_flight.clear();
                 }
             }
         }
     }
 
-    /// Sends a frame by the link of its lane; dials first where there is none. While a link rests after a failure frames are
-    /// not kept.
+    /// Sends a frame on the link for its lane, and dials if there is none. Frames are dropped while the link backs off.
     pub fn send(
         &mut self,
         from: Host,
@@ -215,7 +230,7 @@ impl Network {
         link.host = to.0;
         match link.state {
             State::Open(id) => self.transmit(id, THERE, frame, context),
-            State::Resting => not_sent(from, to.1, [frame], context),
+            State::Backoff => not_sent(from, to.1, [frame], context),
             State::Idle | State::Dialling { .. } => {
                 if link.waiting.len() >= FRAMES || frame.1 == Kind::InOrder {
                     not_sent(from, to.1, [frame], context);
@@ -229,7 +244,7 @@ impl Network {
         }
     }
 
-    /// Sends a frame to a node to which there is no link, by the connection it dialled; lost if there is none.
+    /// Sends a frame on the connection that `to` has dialled, for a peer without a link. Drops it if there is no such connection.
     pub fn send_to_caller(
         &mut self,
         from: Host,
@@ -244,12 +259,12 @@ impl Network {
         }
     }
 
-    /// Sends an answer by the connection on which the question came; lost if that is gone.
+    /// Sends a reply on the connection of its request. Drops it if that connection is gone.
     pub fn send_back(&mut self, connection: u64, parcel: Parcel, context: &mut Context<'_>) {
         self.transmit(connection, BACK, (parcel, Kind::InOrder), context);
     }
 
-    /// Lets an event of the network happen. `greet` plays the handshake of a dialling.
+    /// Handles a network event that is due. `greet` runs the handshake of a dial.
     pub fn on_event(
         &mut self,
         event: Event,
@@ -258,11 +273,13 @@ impl Network {
     ) {
         match event {
             Event::Arrive { to, connection, way } => self.on_arrive(to, connection, way, context),
-            Event::Notice { host, connection, ends, lane } => self.on_notice(host, connection, ends, lane, context),
-            Event::Patience { connection, way, cut } => self.on_patience(connection, way, cut, context),
+            Event::Notice { host, connection, ends, lane } => {
+                self.on_break_noticed(host, connection, ends, lane, context)
+            }
+            Event::Patience { connection, way, cut } => self.on_cut_timeout(connection, way, cut, context),
             Event::Redial { from, link, attempt } => {
                 let known = self.links.get(&(from, link.0, link.1));
-                if known.is_some_and(|it| it.attempt == attempt && matches!(it.state, State::Resting)) {
+                if known.is_some_and(|it| it.attempt == attempt && matches!(it.state, State::Backoff)) {
                     self.dial(from, link, false, context);
                 }
             }
@@ -274,22 +291,22 @@ impl Network {
 
     fn on_arrive(&mut self, to: Host, id: u64, way: usize, context: &mut Context<'_>) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
-        if connection.ways[way].cut != 0 || connection.ways[way].stopped {
-            connection.ways[way].held += 1;
+        if connection.directions[way].cut != 0 || connection.directions[way].stopped {
+            connection.directions[way].held += 1;
             return;
         }
-        let parcel = connection.ways[way].under_way.pop_front();
+        let parcel = connection.directions[way].in_flight.pop_front();
         assert!(parcel.is_some() || connection.broken, "one frame for each arrival");
         let Some(parcel) = parcel else { return };
         let (from, lane) = (connection.ends[way], connection.lane);
         context.news.push(News::Frame { to, from, connection: id, lane, parcel });
     }
 
-    fn on_patience(&mut self, id: u64, way: usize, cut: u64, context: &mut Context<'_>) {
-        let waits = |it: &&Connection| !it.broken && it.ways[way].cut == cut;
+    fn on_cut_timeout(&mut self, id: u64, way: usize, cut: u64, context: &mut Context<'_>) {
+        let waits = |it: &&Connection| !it.broken && it.directions[way].cut == cut;
         let Some(connection) = self.connections.get(&id).filter(waits) else { return };
-        // Nothing is under way, so nothing is missed: TCP would not notice either.
-        if connection.ways[way].under_way.is_empty() {
+        // TCP would not notice a cut on an idle connection either.
+        if connection.directions[way].in_flight.is_empty() {
             let at = context.now + between(context.random, self.weather.patience);
             context.later.push((at, Event::Patience { connection: id, way, cut }));
             return;
@@ -297,10 +314,10 @@ impl Network {
         self.break_connection(id, Break::Closed, context);
     }
 
-    fn on_notice(&mut self, host: Host, id: u64, ends: [Side; 2], lane: Lane, context: &mut Context<'_>) {
+    fn on_break_noticed(&mut self, host: Host, id: u64, ends: [Side; 2], lane: Lane, context: &mut Context<'_>) {
         let [caller, called] = ends;
         if host != caller.host {
-            // Unless a newer one has come.
+            // Ignore the break if a newer connection has replaced this one.
             let key = (called.host, caller.node, lane);
             if self.accepted.get(&key) == Some(&id) {
                 self.accepted.remove(&key);
@@ -329,16 +346,16 @@ impl Network {
         let State::Dialling { after_break, .. } = known.state else { return };
         let to = known.host;
         if timed_out {
-            return self.unreached(from, link, (after_break, false, None), context);
+            return self.on_dial_failed(from, link, (after_break, false, None), context);
         }
         let blocked = self.is_cut(from, to) || self.is_cut(to, from);
         match if blocked { Greeting::Silent } else { greet(from, (to, link.0), link.1) } {
             Greeting::Welcome(caller, called) => self.open(caller, called, link.1, context),
             Greeting::Refused(refusal) => {
-                self.unreached(from, link, (after_break, refusal.is_none(), refusal), context)
+                self.on_dial_failed(from, link, (after_break, refusal.is_none(), refusal), context)
             }
             Greeting::Silent => {
-                let known = self.links.get_mut(&(from, link.0, link.1)).expect("it was dialled");
+                let known = self.links.get_mut(&(from, link.0, link.1)).expect("a dialled link exists");
                 known.state = State::Dialling { after_break, lost: true };
                 let event = Event::Dialled { from, link, attempt, timed_out: true };
                 context.later.push((context.now + DIAL_TIMEOUT, event));
@@ -347,8 +364,8 @@ impl Network {
     }
 
     fn open(&mut self, caller: Side, called: Side, lane: Lane, context: &mut Context<'_>) {
-        // Whoever calls anew has given the old connection up; what is on its way there may still be heard, even later than
-        // what comes on the new one.
+        // A caller that dials again has abandoned its old connection. Frames in flight there may still arrive, even after frames on
+        // the new one.
         if let Some(old) = self.accepted.get(&(called.host, caller.node, lane)).copied() {
             self.break_connection(old, Break::Closed, context);
         }
@@ -356,23 +373,23 @@ impl Network {
         let id = self.count;
         let way = |from: Side, to: Side| {
             let stopped = self.holds.contains(&(from.host, to.host, lane));
-            Way { last: context.now, stopped, ..Way::default() }
+            Direction { last_arrival: context.now, stopped, ..Direction::default() }
         };
-        let ways = [way(caller, called), way(called, caller)];
-        self.connections.insert(id, Connection { lane, ends: [caller, called], ways, broken: false });
+        let directions = [way(caller, called), way(called, caller)];
+        self.connections.insert(id, Connection { lane, ends: [caller, called], directions, broken: false });
         self.accepted.insert((called.host, caller.node, lane), id);
         context.news.push(News::Called { host: called.host, caller, lane });
         context.news.push(News::Up { host: caller.host, peer: called.node, lane });
-        let link = self.links.get_mut(&(caller.host, called.node, lane)).expect("it was dialled");
+        let link = self.links.get_mut(&(caller.host, called.node, lane)).expect("a dialled link exists");
         link.state = State::Open(id);
         link.failures = 0;
         for frame in std::mem::take(&mut link.waiting) {
             self.transmit(id, THERE, frame, context);
         }
-        // Who calls is there: no need to wait any longer before calling back.
+        // The caller is evidently up, so links to it skip their backoff.
         for lane in [Lane::Control, Lane::Data, Lane::Bulk] {
             match self.links.get(&(called.host, caller.node, lane)).map(|link| &link.state) {
-                Some(State::Resting) => self.dial(called.host, (caller.node, lane), false, context),
+                Some(State::Backoff) => self.dial(called.host, (caller.node, lane), false, context),
                 Some(State::Dialling { after_break, lost: true }) => {
                     self.dial(called.host, (caller.node, lane), *after_break, context);
                 }
@@ -381,18 +398,18 @@ impl Network {
         }
     }
 
-    fn unreached(
+    fn on_dial_failed(
         &mut self,
         from: Host,
         link: (NodeId, Lane),
         (after_break, port_closed, refusal): (bool, bool, Option<PeerRefusal>),
         context: &mut Context<'_>,
     ) {
-        let known = self.links.get_mut(&(from, link.0, link.1)).expect("it was dialled");
-        known.state = State::Resting;
+        let known = self.links.get_mut(&(from, link.0, link.1)).expect("a dialled link exists");
+        known.state = State::Backoff;
         known.failures += 1;
         let waiting = std::mem::take(&mut known.waiting);
-        let pause = (REDIAL.0 * 2u32.saturating_pow(known.failures - 1)).min(REDIAL.1);
+        let pause = (REDIAL_BACKOFF.0 * 2u32.saturating_pow(known.failures - 1)).min(REDIAL_BACKOFF.1);
         let at = context.now + pause + between(context.random, (Duration::ZERO, pause / 4));
         context.later.push((at, Event::Redial { from, link, attempt: known.attempt }));
         let (peer, lane) = link;
@@ -401,60 +418,60 @@ impl Network {
     }
 
     fn dial(&mut self, from: Host, link: (NodeId, Lane), after_break: bool, context: &mut Context<'_>) {
-        // Attempts are numbered throughout, so that what is on its way for a link that was dropped is known as such.
+        // Attempt numbers are unique across links, so the events of a dropped link are recognised as stale.
         self.count += 1;
         let attempt = self.count;
-        let known = self.links.get_mut(&(from, link.0, link.1)).expect("somebody wants it");
+        let known = self.links.get_mut(&(from, link.0, link.1)).expect("only existing links are dialled");
         known.state = State::Dialling { after_break, lost: false };
         known.attempt = attempt;
-        // There, back, and the proofs: two round trips.
+        // The handshake takes two round trips.
         let at = context.now + 4 * self.weather.draw(context.random);
         context.later.push((at, Event::Dialled { from, link, attempt, timed_out: false }));
     }
 
     fn transmit(&mut self, id: u64, way: usize, frame: (Parcel, Kind), context: &mut Context<'_>) {
         let delay = self.weather.draw(context.random);
-        // Broken, and the sender does not know it yet: lost.
+        // A frame is lost silently if the sender has not noticed the break yet.
         let Some(connection) = self.connections.get_mut(&id).filter(|it| !it.broken) else { return };
         let (from, to) = (connection.ends[way], connection.ends[1 - way]);
-        let on = &mut connection.ways[way];
-        if on.under_way.len() >= FRAMES {
+        let on = &mut connection.directions[way];
+        if on.in_flight.len() >= FRAMES {
             match frame.1 {
                 Kind::InOrder => self.break_connection(id, Break::Closed, context),
                 Kind::Word | Kind::Carry(_) => not_sent(from.host, to.node, [frame], context),
             }
             return;
         }
-        on.under_way.push_back(frame.0);
-        let at = (context.now + delay).max(on.last + Duration::from_nanos(1));
-        on.last = at;
+        on.in_flight.push_back(frame.0);
+        let at = (context.now + delay).max(on.last_arrival + Duration::from_nanos(1));
+        on.last_arrival = at;
         context.later.push((at, Event::Arrive { to: to.host, connection: id, way }));
         if self.weather.breaks > 0 && context.random.gen_range(0..1_000_000) < self.weather.breaks {
             self.break_connection(id, Break::Closed, context);
         }
     }
 
-    /// What was handed to the connection before may still arrive, wholly or in part: a process that ends leaves it to its
-    /// operating system, and a reset loses it.
+    /// Breaks a connection. A prefix of its frames may still arrive: the kernel flushes the buffers of an exited process, while a
+    /// reset discards them.
     fn break_connection(&mut self, id: u64, how: Break, context: &mut Context<'_>) {
         let Some(connection) = self.connections.get_mut(&id).filter(|it| !it.broken) else { return };
         self.broken += 1;
         connection.broken = true;
         let (ends, lane) = (connection.ends, connection.lane);
         let mut last = context.now;
-        for way in &mut connection.ways {
+        for way in &mut connection.directions {
             let left = match how {
-                Break::Closed if way.stopped => way.under_way.len(),
-                Break::Closed if way.cut == 0 && context.random.gen_ratio(1, 2) => way.under_way.len(),
-                Break::Closed if way.cut == 0 => context.random.gen_range(0..=way.under_way.len()),
+                Break::Closed if way.stopped => way.in_flight.len(),
+                Break::Closed if way.cut == 0 && context.random.gen_ratio(1, 2) => way.in_flight.len(),
+                Break::Closed if way.cut == 0 => context.random.gen_range(0..=way.in_flight.len()),
                 _ => 0,
             };
-            way.under_way.truncate(left);
-            last = last.max(way.last);
+            way.in_flight.truncate(left);
+            last = last.max(way.last_arrival);
         }
         for (host, other) in [(ends[0].host, ends[1].host), (ends[1].host, ends[0].host)] {
-            let told = matches!(how, Break::Closed) && !self.is_cut(other, host);
-            let after = match told {
+            let is_notified = matches!(how, Break::Closed) && !self.is_cut(other, host);
+            let after = match is_notified {
                 true => between(context.random, (Duration::from_micros(20), Duration::from_millis(3))),
                 false => between(context.random, self.weather.patience),
             };
@@ -465,11 +482,11 @@ impl Network {
     }
 
     fn forget_broken(&mut self) {
-        self.fading += 1;
-        if self.fading > 2 * BROKEN {
+        self.retained_broken += 1;
+        if self.retained_broken > 2 * MAX_BROKEN_CONNECTIONS {
             let mut broken: Vec<u64> = self.connections.iter().filter(|(_, it)| it.broken).map(|(id, _)| *id).collect();
-            broken.truncate(broken.len().saturating_sub(BROKEN));
-            self.fading -= broken.len();
+            broken.truncate(broken.len().saturating_sub(MAX_BROKEN_CONNECTIONS));
+            self.retained_broken -= broken.len();
             broken.into_iter().for_each(|id| drop(self.connections.remove(&id)));
         }
     }
@@ -482,7 +499,7 @@ impl Link {
 }
 
 impl Connection {
-    fn way_from(&self, from: Host, to: Host) -> Option<usize> {
+    fn direction(&self, from: Host, to: Host) -> Option<usize> {
         [THERE, BACK].into_iter().find(|way| (self.ends[*way].host, self.ends[1 - way].host) == (from, to))
     }
 }

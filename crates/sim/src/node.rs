@@ -1,9 +1,8 @@
-//! One process of a made-up world: the machines of production, wired as `actors` wires them.
+//! One simulated process: the production state machines, wired together as `actors` wires them.
 //!
-//! A node is its machines and the mail between them. [`Mail`] names who can be told what; its routes say, machine by
-//! machine, to whom each effect goes, either to another machine here or out of the process ([`Out`]). Mail is delivered in the
-//! order in which it was written, at one instant; a machine may be made to stall, and its mail then waits, as that of an actor
-//! does whose thread is busy.
+//! [`Mail`] is an input for one of the machines. `routes` turns each effect into mail for another machine, or into an [`Out`] that
+//! leaves the process. Mail is delivered in order and takes no simulated time. A machine can be stalled, and its mail then queues
+//! up as it does for an actor on a busy thread.
 
 mod routes;
 
@@ -36,190 +35,202 @@ use keyval_messages::pubsub::Announcement;
 use keyval_messages::status::Verification;
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
 
-/// A write of a made-up client takes no more than this, and the last write may exceed a bound.
-const ONE_WRITE: usize = 3 << 10;
+/// The most bytes that a simulated client writes at once. Limits may be exceeded by one such write.
+const MAX_WRITE_BYTES: usize = 3 << 10;
 
-/// What made-up clients store, with what is kept beside it and what is still to be freed, takes no more than this.
-const MEMORY: usize = 4 << 20;
+/// An upper bound on the memory of a node's stores under simulated load, including overhead and data not yet freed.
+const MAX_STORE_BYTES: usize = 4 << 20;
 
-/// A message on its way to a machine of this process.
+/// An input for one of the machines of a process.
 #[derive(Clone, Debug)]
 pub enum Mail {
-    /// To the machine that looks for a mesh.
+    /// For the joining machine, which looks for a mesh.
     Joining(joining::Input),
-    /// To the consensus.
+    /// For the election machine, which runs Raft.
     Election(election::Input),
-    /// To the one that says who lives.
+    /// For the heartbeat machine, which detects failures and grants leases.
     Heartbeat(heartbeat::Input),
-    /// To the one that plans.
+    /// For the ownership machine, which plans changes to the dictionary.
     Ownership(ownership::Input),
-    /// To the store of a worker.
+    /// For the store of the worker with this index.
     Store(usize, store::Input),
-    /// To the door.
+    /// For the router.
     Door(door::Input),
 }
 
-/// What leaves the machines of a process.
+/// An effect that leaves the process, or that the simulator observes.
 #[derive(Debug)]
 pub enum Out {
-    /// To another node, by the lane it belongs to.
+    /// Sends a message to a peer on the message's lane.
     Send(NodeId, PeerMessage),
-    /// To another node, by the connection on which it asked.
+    /// Sends a reply on the connection with this id.
     SendBack(u64, PeerMessage),
-    /// To the disk.
+    /// Writes to the Raft journal.
     Persist(Save),
-    /// To the archive, from the store of a worker.
+    /// Writes to the archive: the worker, the number of the write, and its records.
     Archive(usize, u64, Vec<Record>),
-    /// To the archive: these are to be read, for the store of a worker.
+    /// Loads these ranges from the node's archive for a worker's store.
     Recall(usize, Vec<RangeId>),
-    /// To the archive that all share: what has it of these ranges? From the store of a worker.
+    /// Looks up these ranges in the shared archive for a worker's store.
     Salvage(usize, Vec<store::Lookup>),
-    /// To whoever listens at an address: may I join?
+    /// Sends a join request to this address.
     Ask(String),
-    /// A mesh is to be founded.
+    /// Founds a new mesh.
     Found,
-    /// This node belongs to this mesh now.
+    /// The node has joined this mesh.
     Joined(MeshId, MeshSettings),
-    /// To one that asked to join, in this connection.
+    /// Answers the join request on the connection with this id.
     JoinAnswer(u64, JoinAnswer),
-    /// To a client: batch, place, answer.
+    /// Replies to a client: the ticket of the batch, the index in it, and the reply.
     Answer(u64, u32, Reply),
-    /// To an operator.
+    /// Replies to the operator command with this id.
     Ordered(u64, Result<Vec<String>, String>),
-    /// To an operator who asked how copies compare.
+    /// Replies to the operator's request to compare replicas with this id.
     Verified(u64, Result<Verification, String>),
-    /// This is agreed now, as far as this node knows.
+    /// The node has published a new committed state.
     Published(Arc<Published>),
-    /// As commander, this node asks for this change.
+    /// The node has proposed this Raft command as commander.
     Proposed(Command),
     /// A coordinator here sends this request to the head at a node, which may be this one.
     Requested(NodeId, Request),
     /// A store here is given this request of the coordinator at a node.
     Received(NodeId, Request),
-    /// A command of this range was carried out here, by a store that goes by this chain; the answer leaves now.
+    /// A store has executed a command as head of this range under this chain, and is replying now.
     Executed(RangeId, Arc<Chain>),
-    /// The same of a command that only reads, where another node heads the range.
+    /// A store has served a read of this range under this chain, although it is not the head.
     Read(RangeId, Arc<Chain>),
-    /// A store that goes by this chain releases these announcements of a range.
+    /// A store releases these messages and notifications of a range under this chain.
     Announced(RangeId, Arc<Chain>, Vec<Announcement>),
-    /// Something to remember for people.
+    /// An event for operators.
     Note(Event),
     /// The event history as this node has applied it.
     History(Arc<History>),
-    /// Something for the operator of a node that is not in a mesh yet.
+    /// A log message from a node that has not joined a mesh yet.
     Say(String),
-    /// This process ends, and why.
+    /// The process exits for this reason.
     End(String),
-    /// This process ends and another begins with the same disk, and why.
+    /// The process exits for this reason, and restarts with the same disk.
     BeginAgain(String),
 }
 
-/// How a node begins.
+/// The configuration of a process.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// Whether its observations never reach the commander, so that recording them causes no messages or disk writes.
     pub loses_observations: bool,
-    /// As it presents itself.
+    /// The identity that the node presents when it joins.
     pub candidate: Candidate,
-    /// What it would found a mesh with, and what it goes by until it knows one.
+    /// The settings with which the node would found a mesh. They also apply until it joins one.
     pub settings: MeshSettings,
-    /// Where to ask for a mesh.
+    /// The addresses to which it sends join requests.
     pub join: Vec<String>,
-    /// `mesh.found`.
+    /// Whether it founds a mesh if none of those addresses belongs to one (`mesh.found`).
     pub found: bool,
-    /// How many stores.
+    /// The number of workers, each with one store.
     pub workers: usize,
-    /// How long commands are held.
+    /// How long a command may be held while its range is unavailable.
     pub park: Duration,
-    /// What its stores keep at most.
+    /// The size limits of the stores.
     pub limits: Limits,
-    /// Where its luck comes from.
+    /// The seed for the machines' random generators.
     pub seed: u64,
-    /// Which fault sites are on in it.
+    /// The fault injection sites that are enabled in this process.
     pub luck: Luck,
 }
 
-/// Who waits for the outcomes of a batch that a store was given.
+/// Where the outcomes of a store's batch must be sent.
 #[derive(Clone, Copy, Debug)]
-enum Asker {
-    Door { ticket: u64 },
+enum BatchSource {
+    Router { ticket: u64 },
     Peer { node: NodeId, connection: u64, id: u64 },
 }
 
-/// A batch at a store: who asked, and what.
+/// A batch that a store has not answered completely.
 #[derive(Debug)]
-struct Asked {
-    asker: Asker,
-    commands: Vec<Part>,
+struct PendingBatch {
+    source: BatchSource,
+    commands: Vec<BatchCommand>,
+    /// The number of commands without an outcome.
     left: usize,
 }
 
-/// One command of it.
+/// One command of a pending batch.
 #[derive(Clone, Copy, Debug)]
-struct Part {
-    /// Where it stands in the asker's batch.
-    place: u32,
+struct BatchCommand {
+    /// The command's index in the original batch, before that was split among the stores.
+    index: u32,
     range: RangeId,
     write: bool,
 }
 
-/// One process.
+/// One simulated process.
 pub struct Node {
     /// The highest feature level that this process supports.
     pub(crate) feature_level: FeatureLevel,
-    /// How it began.
+    /// The configuration with which the process started.
     pub setup: Setup,
-    /// The newest that it published.
+    /// The committed state that the process last published.
     pub published: Option<Arc<Published>>,
-    /// What its stores go by.
+    /// The state that the stores last adopted.
     pub adopted: Option<Arc<Adoption>>,
+    /// The node's mesh. None until it has joined or founded one.
     mesh: Option<MeshId>,
+    /// Looks for a mesh. None once the node has one.
     joining: Option<Joining>,
+    /// Runs Raft. None until the node has a mesh.
     election: Option<Election>,
+    /// Detects failures and manages leases.
     heartbeat: Heartbeat,
+    /// Plans changes to the dictionary.
     ownership: Ownership,
+    /// One store for each worker. A range belongs to the store at its id modulo their number.
     stores: Vec<Store>,
-    door: Coordinator,
-    asked: BTreeMap<u64, Asked>,
+    /// The router, inside the coordinator of cross-range transactions.
+    router: Coordinator,
+    /// The batches that the stores have not answered completely, by ticket.
+    batches: BTreeMap<u64, PendingBatch>,
+    /// The last ticket given to a batch.
     tickets: u64,
+    /// The inputs that have yet to be delivered at this instant.
     mail: VecDeque<Mail>,
-    spare: Spare,
+    buffers: EffectBuffers,
+    /// The queued inputs of each stalled machine.
     stalled: BTreeMap<Room, VecDeque<Mail>>,
-    /// When each machine wants to be told that time has passed, in the order of rooms; looked up anew when it has heard
-    /// something.
+    /// Each machine's next deadline, by `Room::index`. Refreshed after the machine has handled an input.
     deadlines: Vec<Option<Instant>>,
-    heard: u32,
+    /// One bit for each entry of `deadlines` that must be refreshed.
+    stale_deadlines: u32,
 }
 
-/// Room for the effects of machines, used again and again.
+/// Reusable buffers for the effects of the machines.
 #[derive(Default)]
-struct Spare {
+struct EffectBuffers {
     election: Vec<election::Effect>,
     heartbeat: Vec<heartbeat::Effect>,
     ownership: Vec<ownership::Effect>,
     store: Vec<store::Effect>,
-    door: Vec<door::Effect>,
+    router: Vec<door::Effect>,
 }
 
-/// A machine, as somebody whose mail may wait.
+/// Identifies one machine of a process, for example to stall it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Room {
-    /// That of the joining machine.
+    /// The joining machine.
     Joining,
-    /// That of the election machine.
+    /// The election machine.
     Election,
-    /// That of the heartbeat machine.
+    /// The heartbeat machine.
     Heartbeat,
-    /// That of the ownership machine.
+    /// The ownership machine.
     Ownership,
-    /// That of a store.
+    /// The store of the worker with this index.
     Store(usize),
-    /// That of the door.
+    /// The router.
     Door,
 }
 
 impl Mail {
-    fn room(&self) -> Room {
+    fn recipient(&self) -> Room {
         match self {
             Self::Joining(_) => Room::Joining,
             Self::Election(_) => Room::Election,
@@ -231,36 +242,36 @@ impl Mail {
     }
 }
 
-/// How many machines a node has beside its stores.
-const OTHERS: usize = 5;
+/// The number of machines in a node besides its stores.
+const NON_STORE_MACHINES: usize = 5;
 
 impl Room {
-    /// Where it stands among all.
-    fn place(self) -> usize {
+    /// The machine's index in `Node::deadlines`.
+    fn index(self) -> usize {
         match self {
             Self::Joining => 0,
             Self::Election => 1,
             Self::Heartbeat => 2,
             Self::Ownership => 3,
             Self::Door => 4,
-            Self::Store(worker) => OTHERS + worker,
+            Self::Store(worker) => NON_STORE_MACHINES + worker,
         }
     }
 
-    fn at(place: usize) -> Self {
-        match place {
+    fn from_index(index: usize) -> Self {
+        match index {
             0 => Self::Joining,
             1 => Self::Election,
             2 => Self::Heartbeat,
             3 => Self::Ownership,
             4 => Self::Door,
-            _ => Self::Store(place - OTHERS),
+            _ => Self::Store(index - NON_STORE_MACHINES),
         }
     }
 }
 
 impl Node {
-    /// A process that begins: as a member of a mesh if its disk knows one, else as one that looks for one.
+    /// Starts a process. It resumes as a member if its disk has a mesh (`known`), and otherwise looks for one.
     pub fn start(
         setup: Setup,
         known: Option<(MeshId, MeshSettings, Recovered)>,
@@ -271,7 +282,7 @@ impl Node {
         Self::start_at(FeatureLevel::HIGHEST, setup, known, archived, now, out)
     }
 
-    /// The same for a build that supports no higher feature level.
+    /// Like `start`, for a build whose highest feature level is `feature_level`.
     pub(crate) fn start_at(
         feature_level: FeatureLevel,
         setup: Setup,
@@ -294,19 +305,19 @@ impl Node {
             heartbeat: Heartbeat::new(me, incarnation, setup.seed ^ 1),
             ownership: Ownership::new(setup.candidate.clone(), setup.seed ^ 2),
             stores: (0..setup.workers).map(store).collect(),
-            door: Coordinator::new(coordinator::Config {
+            router: Coordinator::new(coordinator::Config {
                 router: door::Config { me, incarnation, park: setup.park },
                 worker: 0,
                 clock: None,
                 confinement: Arc::default(),
             }),
-            asked: BTreeMap::new(),
+            batches: BTreeMap::new(),
             tickets: 0,
             mail: VecDeque::new(),
-            spare: Spare::default(),
+            buffers: EffectBuffers::default(),
             stalled: BTreeMap::new(),
-            deadlines: vec![None; OTHERS + setup.workers],
-            heard: u32::MAX,
+            deadlines: vec![None; NON_STORE_MACHINES + setup.workers],
+            stale_deadlines: u32::MAX,
             feature_level,
             setup,
         };
@@ -322,7 +333,7 @@ impl Node {
         node
     }
 
-    /// The mesh is known: the consensus begins with what the disk holds.
+    /// Enters a mesh, and starts Raft from the state on the disk.
     pub fn enter(&mut self, mesh: MeshId, settings: &MeshSettings, recovered: Recovered, now: Now) {
         let Candidate { id: me, role, .. } = self.setup.candidate;
         let config =
@@ -332,7 +343,7 @@ impl Node {
         self.ownership = Ownership::new(self.setup.candidate.clone(), self.setup.seed ^ 2).of_mesh(mesh);
         let election = Election::new(config, recovered, now).with_incarnation(self.me().1);
         self.election = Some(election.with_feature_level(self.feature_level));
-        self.heard = u32::MAX;
+        self.stale_deadlines = u32::MAX;
     }
 
     /// The mesh this node belongs to, once it knows it.
@@ -340,42 +351,45 @@ impl Node {
         self.mesh
     }
 
-    /// What sessions go by: what was adopted, which may hold news of a commander that the log has not brought yet.
+    /// The state that client sessions use. The adopted state may name a commander that Raft has not reported yet.
     pub fn known(&self) -> Option<&Arc<Published>> {
         self.adopted.as_ref().map(|adoption| &adoption.published).or(self.published.as_ref())
     }
 
-    /// Who this is.
+    /// The node's id and incarnation.
     pub fn me(&self) -> (NodeId, Incarnation) {
         (self.setup.candidate.id, self.setup.candidate.incarnation)
     }
 
-    /// Brings mail, and whatever mail follows from it.
+    /// Delivers an input, and all the mail between machines that it causes.
     pub fn hear(&mut self, mail: Mail, now: Now, out: &mut Vec<Out>) {
         self.mail.push_back(mail);
         self.deliver(now, out);
     }
 
-    /// Tells each machine whose deadline has come. It must then wait for something else, or for a later instant.
+    /// Fires the timer of each machine that is due, and asserts that the machine then moves its deadline forward.
     pub fn on_timer(&mut self, now: Now, out: &mut Vec<Out>) {
-        self.look_up_deadlines();
-        for place in 0..self.deadlines.len() {
+        self.refresh_deadlines();
+        for index in 0..self.deadlines.len() {
             let due = |deadline: &Instant| *deadline <= now.instant;
-            let Some(deadline) = self.deadlines[place].filter(due) else { continue };
-            let room = Room::at(place);
-            if room == Room::Heartbeat {
+            let Some(deadline) = self.deadlines[index].filter(due) else { continue };
+            let machine_id = Room::from_index(index);
+            if machine_id == Room::Heartbeat {
                 let streamed = self.stores.iter().map(|store| store.transfers().bytes_streamed).sum();
                 self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Streamed(streamed)));
             }
-            self.hear(self.timer_of(room), now, out);
-            if let Some(next) = self.deadlines[place].filter(due) {
-                assert!(next > deadline, "{room:?} was told that its deadline {deadline} has come, and wants {next}");
+            self.hear(self.timer_of(machine_id), now, out);
+            if let Some(next) = self.deadlines[index].filter(due) {
+                assert!(
+                    next > deadline,
+                    "{machine_id:?} handled its deadline {deadline} but did not advance it: {next}"
+                );
             }
         }
     }
 
-    fn timer_of(&self, room: Room) -> Mail {
-        match room {
+    fn timer_of(&self, machine_id: Room) -> Mail {
+        match machine_id {
             Room::Joining => Mail::Joining(joining::Input::Timer),
             Room::Election => Mail::Election(election::Input::Timer),
             Room::Heartbeat => Mail::Heartbeat(heartbeat::Input::Timer),
@@ -385,29 +399,29 @@ impl Node {
         }
     }
 
-    fn deadline_of(&self, room: Room) -> Option<Instant> {
-        if !self.stalled.is_empty() && self.stalled.contains_key(&room) {
+    fn deadline_of(&self, machine_id: Room) -> Option<Instant> {
+        if !self.stalled.is_empty() && self.stalled.contains_key(&machine_id) {
             return None;
         }
-        match room {
+        match machine_id {
             Room::Joining => self.joining.as_ref().and_then(Machine::deadline),
             Room::Election => self.election.as_ref().and_then(Machine::deadline),
             Room::Heartbeat => self.heartbeat.deadline(),
             Room::Ownership => self.ownership.deadline(),
             Room::Store(worker) => self.stores[worker].deadline(),
-            Room::Door => self.door.deadline(),
+            Room::Door => self.router.deadline(),
         }
     }
 
-    /// When a machine wants to be told that time has passed.
+    /// The earliest deadline of any machine.
     pub fn deadline(&self) -> Option<Instant> {
         self.deadlines.iter().flatten().min().copied()
     }
 
-    fn look_up_deadlines(&mut self) {
-        let heard = std::mem::take(&mut self.heard);
-        for place in (0..self.deadlines.len()).filter(|place| heard & (1 << place) != 0) {
-            self.deadlines[place] = self.deadline_of(Room::at(place));
+    fn refresh_deadlines(&mut self) {
+        let stale = std::mem::take(&mut self.stale_deadlines);
+        for index in (0..self.deadlines.len()).filter(|index| stale & (1 << index) != 0) {
+            self.deadlines[index] = self.deadline_of(Room::from_index(index));
         }
     }
 
@@ -421,7 +435,7 @@ impl Node {
         self.heartbeat.clocks(now.instant)
     }
 
-    /// Another node says something.
+    /// Delivers a message from a peer.
     pub fn on_peer(
         &mut self,
         from: (NodeId, Incarnation),
@@ -450,7 +464,7 @@ impl Node {
             PeerMessage::Batch(_) => unreachable!("simulated nodes forward through their routers"),
             PeerMessage::PubSub(_) => unreachable!("simulated nodes have no broker"),
             PeerMessage::Relay(RelayMessage::Carry { id, requests }) => {
-                self.ask_stores(Asker::Peer { node: peer, connection, id }, requests, out);
+                self.submit_to_stores(BatchSource::Peer { node: peer, connection, id }, requests, out);
                 return self.deliver(now, out);
             }
             PeerMessage::Relay(RelayMessage::Carried { id, from, outcomes }) => {
@@ -460,7 +474,7 @@ impl Node {
         self.hear(mail, now, out);
     }
 
-    /// A link of this node is there, or broke.
+    /// Reports that an outgoing link has connected or broken.
     pub fn on_link(&mut self, peer: NodeId, lane: Lane, up: bool, now: Now, out: &mut Vec<Out>) {
         if lane == Lane::Control {
             return;
@@ -475,7 +489,7 @@ impl Node {
         }
     }
 
-    /// A peer has called by the data lane, or its call has ended: what it said to our stores may be lost.
+    /// Reports that an incoming data connection has opened or closed. Either way, frames from the peer may have been lost.
     pub fn on_call(&mut self, peer: NodeId, up: bool, now: Now, out: &mut Vec<Out>) {
         for worker in 0..self.stores.len() {
             let input = if up { store::Input::LinkUp(peer) } else { store::Input::LinkDown(peer) };
@@ -483,21 +497,21 @@ impl Node {
         }
     }
 
-    /// A machine's mail waits from now on.
-    pub fn stall(&mut self, room: Room) {
-        self.stalled.entry(room).or_default();
-        self.heard |= 1 << room.place();
-        self.look_up_deadlines();
+    /// Queues a machine's inputs from now on, instead of delivering them.
+    pub fn stall(&mut self, machine_id: Room) {
+        self.stalled.entry(machine_id).or_default();
+        self.stale_deadlines |= 1 << machine_id.index();
+        self.refresh_deadlines();
     }
 
-    /// A machine hears what has waited for it.
-    pub fn unstall(&mut self, room: Room, now: Now, out: &mut Vec<Out>) {
-        self.mail.extend(self.stalled.remove(&room).unwrap_or_default());
-        self.heard |= 1 << room.place();
+    /// Ends a stall and delivers the queued inputs.
+    pub fn unstall(&mut self, machine_id: Room, now: Now, out: &mut Vec<Out>) {
+        self.mail.extend(self.stalled.remove(&machine_id).unwrap_or_default());
+        self.stale_deadlines |= 1 << machine_id.index();
         self.deliver(now, out);
     }
 
-    /// What its ownership machine is doing about what is not as it should be, and which machines are stalled.
+    /// Describes the ownership machine's work in progress and the stalled machines, for failure reports.
     pub fn doing(&self) -> String {
         let stalled: Vec<&Room> = self.stalled.keys().collect();
         format!("{:?}, stalled {stalled:?}", self.ownership.doing())
@@ -508,7 +522,7 @@ impl Node {
         &self.stores
     }
 
-    /// Changes a copy behind everybody's back.
+    /// Corrupts a replica by applying a change outside replication.
     pub fn tamper(&mut self, range: RangeId, change: &Change) {
         let worker = self.worker(range);
         self.stores[worker].tamper(range, change);
@@ -529,23 +543,23 @@ impl Node {
             of_kind.map(|(_, keyspace)| bytes(keyspace)).max().unwrap_or(0)
         };
         let without_elements = |it: &Keyspace| it.bytes() - it.element_bytes();
-        let full = self.setup.limits.memory.saturating_add(ONE_WRITE);
+        let full = self.setup.limits.memory.saturating_add(MAX_WRITE_BYTES);
         // A pinned range may use the memory of all workers of its head.
-        let pinned_full = self.setup.limits.memory.saturating_mul(max_workers).saturating_add(ONE_WRITE);
+        let pinned_full = self.setup.limits.memory.saturating_mul(max_workers).saturating_add(MAX_WRITE_BYTES);
         let Limits { backlog_bytes, dirty_bytes, streaming_bytes, chunk_bytes, .. } = self.setup.limits;
-        let most = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + ONE_WRITE;
+        let max_backlog = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + MAX_WRITE_BYTES;
         vec![
-            ("batches asked of stores", self.asked.len(), FRAMES),
+            ("batches asked of stores", self.batches.len(), FRAMES),
             ("letters to one machine", stalled, FRAMES),
             ("commands and answers waiting in stores", held, FRAMES),
             (
                 "bytes of recent writes of a range",
                 self.stores.iter().map(Store::largest_backlog).max().unwrap_or(0),
-                most,
+                max_backlog,
             ),
-            ("bytes of all it stores", self.stores.iter().map(Store::memory).sum(), MEMORY),
-            // Members have the same of it, so none can hold more than its head took; of all ranges together a node may, for it
-            // takes over what others held.
+            ("bytes of all it stores", self.stores.iter().map(Store::memory).sum(), MAX_STORE_BYTES),
+            // The limit is checked per range, because a replica holds only what its head accepted. A node's total may exceed the
+            // limit when it takes over the ranges of others.
             ("bytes of keys and values of a range", largest(false, without_elements), full),
             ("bytes of keys and values of a pinned range", largest(true, without_elements), pinned_full),
             // One COPY can double the elements, and a full node still accepts HEXPIRE, which adds the field to an index.
@@ -571,17 +585,17 @@ impl Node {
         let mut luck = self.setup.luck;
         sites::with(&mut luck, || self.deliver_all(now, out));
         self.setup.luck = luck;
-        self.look_up_deadlines();
+        self.refresh_deadlines();
     }
 
     fn deliver_all(&mut self, now: Now, out: &mut Vec<Out>) {
         while let Some(mail) = self.mail.pop_front() {
-            let room = mail.room();
-            if let Some(waiting) = self.stalled.get_mut(&room) {
+            let machine_id = mail.recipient();
+            if let Some(waiting) = self.stalled.get_mut(&machine_id) {
                 waiting.push_back(mail);
                 continue;
             }
-            self.heard |= 1 << room.place();
+            self.stale_deadlines |= 1 << machine_id.index();
             self.step(mail, now, out);
         }
     }
@@ -595,39 +609,39 @@ impl Node {
                 effects.into_iter().for_each(|effect| self.route_joining(effect, out));
             }
             Mail::Election(input) => {
-                // Before this node belongs to a mesh nobody listens here; it is said again.
+                // Drop Raft inputs until the node has joined a mesh. Their senders retry.
                 let Some(machine) = &mut self.election else { return };
-                let mut effects = std::mem::take(&mut self.spare.election);
+                let mut effects = std::mem::take(&mut self.buffers.election);
                 machine.step(now, input, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_election(effect, out));
-                self.spare.election = effects;
+                self.buffers.election = effects;
             }
             Mail::Heartbeat(input) => {
-                let mut effects = std::mem::take(&mut self.spare.heartbeat);
+                let mut effects = std::mem::take(&mut self.buffers.heartbeat);
                 self.heartbeat.step(now, input, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_heartbeat(effect, out));
-                self.spare.heartbeat = effects;
+                self.buffers.heartbeat = effects;
             }
             Mail::Ownership(input) => {
-                let mut effects = std::mem::take(&mut self.spare.ownership);
+                let mut effects = std::mem::take(&mut self.buffers.ownership);
                 self.ownership.step(now, input, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_ownership(effect, out));
-                self.spare.ownership = effects;
+                self.buffers.ownership = effects;
             }
             Mail::Store(worker, input) => {
                 if let store::Input::Adopt(adoption) = &input {
                     self.adopted = Some(adoption.clone());
                 }
-                let mut effects = std::mem::take(&mut self.spare.store);
+                let mut effects = std::mem::take(&mut self.buffers.store);
                 self.stores[worker].step(now, input, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_store(worker, effect, out));
-                self.spare.store = effects;
+                self.buffers.store = effects;
             }
             Mail::Door(input) => {
-                let mut effects = std::mem::take(&mut self.spare.door);
-                self.door.step(now, input, &mut effects);
-                effects.drain(..).for_each(|effect| self.route_door(effect, out));
-                self.spare.door = effects;
+                let mut effects = std::mem::take(&mut self.buffers.router);
+                self.router.step(now, input, &mut effects);
+                effects.drain(..).for_each(|effect| self.route_router(effect, out));
+                self.buffers.router = effects;
             }
         }
     }

@@ -1,5 +1,5 @@
-//! What is to happen, in the order of true time. What falls on one instant happens in an order drawn from the seed, since a
-//! fixed order would hide every fault that needs the other one.
+//! The simulator's event queue, ordered by true time. Simultaneous events run in a seeded random order, because a fixed order would
+//! hide the bugs that need another one.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,14 +9,14 @@ use rand_chacha::ChaCha8Rng;
 
 use super::clock::Time;
 
-/// Events to come.
+/// The scheduled events of a run.
 #[derive(Debug)]
 pub struct Queue<E> {
     now: Time,
     count: u64,
-    /// When, in which order at that instant, how many were pushed before, and where the event lies.
+    /// Each event's time, random tie-breaker, insertion number and index in `events`.
     heap: BinaryHeap<Reverse<(Time, u32, u64, usize)>>,
-    /// The events, which are large, so that ordering does not move them; and the places that are free.
+    /// The events are large, so they are stored outside the heap. `free` lists the empty slots.
     events: Vec<Option<E>>,
     free: Vec<usize>,
 }
@@ -28,22 +28,22 @@ impl<E> Default for Queue<E> {
 }
 
 impl<E> Queue<E> {
-    /// The true time: that of the event taken last.
+    /// The current true time.
     pub fn now(&self) -> Time {
         self.now
     }
 
-    /// How many events are to come.
+    /// The number of scheduled events.
     pub fn len(&self) -> usize {
         self.heap.len()
     }
 
-    /// Whether nothing is to come.
+    /// Whether no event is scheduled.
     pub fn is_empty(&self) -> bool {
         self.heap.is_empty()
     }
 
-    /// Lets an event happen at a time, now at the earliest.
+    /// Schedules an event for `at`, or for now if `at` has passed.
     pub fn push(&mut self, at: Time, random: &mut ChaCha8Rng, event: E) {
         self.count += 1;
         let place = self.free.pop().unwrap_or_else(|| {
@@ -59,7 +59,7 @@ impl<E> Queue<E> {
         self.heap.peek().map(|Reverse((at, ..))| *at)
     }
 
-    /// The next event; the time is then its own.
+    /// Takes the next event and advances the time to it.
     pub fn pop(&mut self) -> Option<E> {
         let Reverse((at, _, _, place)) = self.heap.pop()?;
         self.now = at;
@@ -67,9 +67,9 @@ impl<E> Queue<E> {
         self.events[place].take()
     }
 
-    /// Lets time pass up to `at`, before which nothing happens any more.
+    /// Advances the time to `at`. Panics if an event is scheduled before then.
     pub fn pass(&mut self, at: Time) {
-        assert!(self.next_at().is_none_or(|next| next >= at), "time passes over an event");
+        assert!(self.next_at().is_none_or(|next| next >= at), "the time must not skip a scheduled event");
         self.now = self.now.max(at);
     }
 }
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn time_decides_and_the_seed_among_equals() {
+    fn events_are_ordered_by_time_and_ties_by_the_seed() {
         let orders: std::collections::BTreeSet<_> = (0..20).map(order).collect();
         assert!(orders.len() > 1);
         for order in orders {

@@ -1,7 +1,6 @@
-//! What happened in a run, as a digest and, if wished, for a person to read.
+//! The trace of a run: a digest of all events and, optionally, a readable log.
 //!
-//! Two runs of one seed must be the same run. Whatever happens is folded into a digest in the order in which it happens, so
-//! comparing two digests compares two runs.
+//! Every event is hashed into the digest in order, so comparing two digests checks that two runs were identical.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -11,35 +10,35 @@ use twox_hash::XxHash3_64;
 use super::clock::Time;
 use keyval_messages::peer::PeerMessage;
 
-/// Something that happened, kept for a person.
+/// An entry of the readable log.
 #[derive(Clone, Debug)]
 pub struct Happening {
-    /// When, in true time.
+    /// The true time of the event.
     pub at: Time,
-    /// What.
+    /// The event.
     pub what: What,
 }
 
-/// What happened.
+/// The content of a log entry.
 #[derive(Clone, Debug)]
 pub enum What {
-    /// A node hears what another has said.
+    /// A node has received a message.
     Heard {
-        /// Who said it, by name.
+        /// The sender's name.
         from: String,
-        /// Who hears it, by name.
+        /// The receiver's name.
         to: String,
-        /// What was said.
+        /// The received message.
         message: Box<PeerMessage>,
     },
-    /// Something that whoever runs the mesh would want to know: harm, a process that starts or ends, what a node notes.
+    /// An event of interest to an operator: a fault, a process start or exit, or an event that a node recorded.
     Told {
-        /// Where, if it is about one place.
+        /// The name of the host, if the event concerns only one.
         place: Option<String>,
-        /// What.
+        /// A description of the event.
         text: String,
     },
-    /// Anything else.
+    /// A low-level event, for debugging.
     Detail(String),
 }
 
@@ -53,19 +52,19 @@ impl fmt::Display for Happening {
     }
 }
 
-/// How much of what happens is kept.
+/// The level of detail of a trace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Keep {
-    /// The digest alone.
+    /// Only the digest.
     #[default]
     Nothing,
-    /// What is told.
+    /// The events of interest to an operator.
     Told,
-    /// Everything.
+    /// All events, including every message.
     All,
 }
 
-/// The record of a run.
+/// The digest and the log of a run.
 #[derive(Default)]
 pub struct Trace {
     digest: XxHash3_64,
@@ -81,17 +80,17 @@ impl fmt::Debug for Trace {
 }
 
 impl Trace {
-    /// Keeps so much for a person to read from now on, besides the digest.
+    /// Raises the level of detail to at least `keep`.
     pub fn keep(&mut self, keep: Keep) {
         self.keep = self.keep.max(keep);
     }
 
-    /// Whether everything is kept: where composing it is dear, ask first.
+    /// Whether all events are logged. Check this before building an expensive entry.
     pub fn keeps_all(&self) -> bool {
         self.keep == Keep::All
     }
 
-    /// Folds one happening into the digest.
+    /// Hashes one event into the digest.
     pub fn fold(&mut self, at: Time, kind: u8, who: u64, what: u64) {
         let mut record = [0; 25];
         record[..8].copy_from_slice(&at.0.to_le_bytes());
@@ -102,14 +101,14 @@ impl Trace {
         self.events += 1;
     }
 
-    /// Notes a detail, if everything is kept.
+    /// Logs a low-level event, if all events are logged.
     pub fn line(&mut self, at: Time, text: impl FnOnce() -> String) {
         if self.keeps_all() {
             self.kept.push(Happening { at, what: What::Detail(text()) });
         }
     }
 
-    /// Tells something about a place, or about all.
+    /// Logs an event of interest to an operator, about one host or the whole mesh.
     pub fn tell(&mut self, at: Time, place: Option<&str>, text: impl FnOnce() -> String) {
         if self.keep >= Keep::Told {
             let place = place.map(str::to_owned);
@@ -117,7 +116,7 @@ impl Trace {
         }
     }
 
-    /// Notes that a message was heard, if everything is kept.
+    /// Logs a received message, if all events are logged.
     pub fn heard(&mut self, at: Time, from: &str, to: &str, message: &PeerMessage) {
         if self.keeps_all() {
             let (from, to, message) = (from.to_owned(), to.to_owned(), Box::new(message.clone()));
@@ -125,12 +124,12 @@ impl Trace {
         }
     }
 
-    /// What was kept since this was last asked for.
+    /// Takes the entries that were logged since the last call.
     pub fn take(&mut self) -> Vec<Happening> {
         std::mem::take(&mut self.kept)
     }
 
-    /// How many happenings were folded in.
+    /// The number of events in the digest.
     pub fn events(&self) -> u64 {
         self.events
     }
@@ -141,7 +140,7 @@ impl Trace {
     }
 }
 
-/// A short fingerprint of bytes, the same on every machine: good enough to tell two runs apart, and cheap.
+/// A cheap hash that is the same on every platform, and good enough to tell two runs apart.
 pub fn fingerprint(bytes: &[u8]) -> u64 {
     let mut hash = 0x9E37_79B9_7F4A_7C15 ^ bytes.len() as u64;
     for chunk in bytes.chunks(8) {
@@ -153,7 +152,7 @@ pub fn fingerprint(bytes: &[u8]) -> u64 {
     hash
 }
 
-/// What a message is called: the first word of its debug text.
+/// The name of a message's variant, taken from its `Debug` output.
 pub fn first_word(message: &impl fmt::Debug) -> String {
     let text = format!("{message:?}");
     text.split([' ', '(', '{']).next().unwrap_or_default().to_owned()
@@ -164,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order_and_content_both_count() {
+    fn the_digest_depends_on_order_and_content() {
         let run = |steps: &[(u64, u64)]| {
             let mut trace = Trace::default();
             for (at, what) in steps {

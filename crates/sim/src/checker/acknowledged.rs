@@ -1,8 +1,8 @@
-//! What was acknowledged is held by every Serving member: whatever a head answers, all who serve the range by the newest
-//! agreed chain, and live in the life that it lists, have every write up to what the head knows to be clean.
+//! Every serving replica has every acknowledged write.
 //!
-//! Looked at with each answer, with each new chain (who is promoted must have it all), and when nothing happens any more. A
-//! range that was begun anew starts over: what was lost then is the business of `losses`. So do all after a takeover.
+//! When a head replies, each running replica that serves in the newest committed chain must have all writes that the head knows to
+//! be clean. This is checked on each reply, on each new chain (a promoted replica must be complete), and when the mesh is quiet.
+//! The check starts over with a new generation, whose data loss `losses` checks, and after a takeover.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use keyval_machines::dictionary::LEAP;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Epoch, Generation, RangeId, Sequence};
 
-/// Every acknowledged write is on every Serving member.
+/// Checks that every serving replica has every acknowledged write.
 #[derive(Debug, Default)]
 pub struct Acknowledged {
     clean: BTreeMap<RangeId, (Era, Sequence)>,
 }
 
-/// How many takeovers there have been, and the generation.
+/// The number of takeovers so far, and the range's generation. Sequence numbers are comparable only within one era.
 pub(super) type Era = (u64, Generation);
 
 pub(super) fn era(epoch: Epoch, generation: Generation) -> Era {
@@ -38,15 +38,15 @@ impl Checker for Acknowledged {
                 if let Some(mine) = mine {
                     *known = (*known).max((era(mine.epoch, mine.generation), mine.clean));
                 }
-                self.look(*range, newest, copies)
+                self.check(*range, newest, copies)
             }
-            Fact::Agreed { range, dictionary, copies } => self.look(*range, dictionary.chain(*range), copies),
+            Fact::Agreed { range, dictionary, copies } => self.check(*range, dictionary.chain(*range), copies),
             Fact::Quiet(views) => {
                 let newest = views.iter().filter_map(|view| view.published.as_ref());
                 let Some(newest) = newest.max_by_key(|it| it.dictionary.version) else { return Ok(()) };
                 newest.dictionary.ranges().try_for_each(|(range, chain)| {
                     let copies: Vec<Copied> = views.iter().map(|view| view.copy_of(range)).collect();
-                    self.look(range, chain, &copies)
+                    self.check(range, chain, &copies)
                 })
             }
             _ => Ok(()),
@@ -55,21 +55,21 @@ impl Checker for Acknowledged {
 }
 
 impl Acknowledged {
-    fn look(&self, range: RangeId, chain: &Chain, copies: &[Copied]) -> Result<(), String> {
+    fn check(&self, range: RangeId, chain: &Chain, copies: &[Copied]) -> Result<(), String> {
         let Some((known, clean)) = self.clean.get(&range).copied() else { return Ok(()) };
         if known != era(chain.epoch, chain.generation) || clean == Sequence(0) {
             return Ok(());
         }
-        for holder in chain.serving() {
-            // Who has ended has nothing, and is found out by the mesh in its own time.
-            let lives = |copy: &&Copied| copy.node == holder.node && copy.life == holder.incarnation;
-            let Some(copy) = copies.iter().find(lives) else { continue };
+        for replica in chain.serving() {
+            // Skip a replica whose process has exited: the mesh needs time to detect that.
+            let is_same_process = |copy: &&Copied| copy.node == replica.node && copy.life == replica.incarnation;
+            let Some(copy) = copies.iter().find(is_same_process) else { continue };
             let has = copy.progress.filter(|progress| progress.generation == chain.generation);
             if has.is_none_or(|progress| progress.applied.sequence < clean) {
                 let has = has.map_or("no copy".into(), |progress| format!("it up to {}", progress.applied));
                 return Err(format!(
                     "range {range} was answered with all up to {clean}, but {:?}, who serves it, has {has}: {chain:?}",
-                    holder.node
+                    replica.node
                 ));
             }
         }
@@ -98,7 +98,7 @@ mod tests {
         Copied { node: NodeId(node), life: Incarnation(1), progress: Some(progress), digest: None }
     }
 
-    /// Two who serve range 0, and one who is loading it.
+    /// A chain for range 0 with two serving replicas and one that is loading.
     fn chain() -> Chain {
         let mut chain = Chain::clone(dictionary(3).chain(RangeId(0)));
         chain.generation = Generation(1);
@@ -116,34 +116,34 @@ mod tests {
     }
 
     #[test]
-    fn a_serving_member_that_lacks_an_acknowledged_write_is_found() {
+    fn a_serving_replica_that_lacks_an_acknowledged_write_is_found() {
         let mut checker = Acknowledged::default();
         assert_eq!(answered(&mut checker, &[copy(1, 9, 7), copy(2, 7, 5), copy(3, 1, 0)]), Ok(()));
         let lacks = answered(&mut checker, &[copy(1, 9, 8), copy(2, 7, 7)]).unwrap_err();
         assert!(lacks.contains("all up to 8") && lacks.contains("n2, who serves it"), "{lacks}");
-        // It lives and has no copy at all.
+        // The node is running but has no replica.
         let none = Copied { progress: None, ..copy(2, 0, 0) };
         assert!(answered(&mut checker, &[copy(1, 9, 8), none]).unwrap_err().contains("no copy"));
-        // Its listed life has ended: the mesh has to notice, not this rule.
+        // The node has restarted. Detecting that is up to the mesh, so it is no violation.
         let other = Copied { life: Incarnation(2), ..copy(2, 0, 0) };
         assert_eq!(answered(&mut checker, &[copy(1, 9, 8), other]), Ok(()));
     }
 
     #[test]
-    fn one_who_is_promoted_without_all_is_found() {
+    fn a_replica_that_is_promoted_with_missing_writes_is_found() {
         let mut checker = Acknowledged::default();
         answered(&mut checker, &[copy(1, 9, 9), copy(2, 9, 9)]).unwrap();
         let mut agreed = dictionary(3);
         let mut promoted = chain();
         promoted.holders[2].state = HolderState::Serving;
         agreed.chains[0] = Arc::new(promoted);
-        let tell = |checker: &mut Acknowledged, third| {
+        let observe = |checker: &mut Acknowledged, third| {
             let copies = [copy(1, 9, 9), copy(2, 9, 9), copy(3, third, 0)];
             checker.observe(Time(1), &Fact::Agreed { range: RangeId(0), dictionary: &agreed, copies: &copies })
         };
-        assert_eq!(tell(&mut checker, 9), Ok(()));
-        assert!(tell(&mut checker, 8).is_err());
-        // Begun anew, it starts over.
+        assert_eq!(observe(&mut checker, 9), Ok(()));
+        assert!(observe(&mut checker, 8).is_err());
+        // A new generation resets the check.
         Arc::make_mut(&mut agreed.chains[0]).generation = Generation(2);
         let copies = [copy(3, 0, 0)];
         let fact = Fact::Agreed { range: RangeId(0), dictionary: &agreed, copies: &copies };

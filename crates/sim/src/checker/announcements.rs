@@ -19,7 +19,7 @@ pub struct AnnouncedEntry<'a> {
     pub channel: &'a Bytes,
     /// The entry's number.
     pub number: i64,
-    /// The chain that the head goes by.
+    /// The chain as the head knows it.
     pub chain: &'a Chain,
     /// The fewest entries that a serving replica has. None if the range has started over since.
     pub shortest_ledger: Option<i64>,
@@ -32,7 +32,7 @@ impl AnnouncedEntry<'_> {
     }
 }
 
-/// What is announced is on all replicas, and is announced once.
+/// Checks that an announced entry is on all replicas, and is announced only once.
 #[derive(Debug, Default)]
 pub struct Announcements {
     seen: BTreeSet<(Era, Bytes, i64)>,

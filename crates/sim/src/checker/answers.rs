@@ -1,5 +1,5 @@
-//! Who answers for a range: at any true instant at most one node can, and it is a head that serves, in the incarnation that
-//! its own epoch lists. A Loading member is never read.
+//! At any instant at most one node can answer for a range, and that node is the serving head in its own version of the chain, with
+//! the incarnation listed there. A loading replica never serves reads.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::clock::Time;
 use keyval_messages::ownership::HolderState;
 use keyval_types::{NodeId, RangeId};
 
-/// At any true instant at most one node can answer for a range.
+/// Checks that at most one node can answer for a range at any instant.
 #[derive(Debug, Default)]
 pub struct OneAnswerer;
 
@@ -22,17 +22,17 @@ impl Checker for OneAnswerer {
             Fact::Answered { node, range, others, .. } if !others.is_empty() => {
                 Err(format!("{node:?} answered for range {range} while {others:?} could"))
             }
-            Fact::Sample(views) | Fact::Quiet(views) => alone(views),
+            Fact::Sample(views) | Fact::Quiet(views) => check_exclusive(views),
             _ => Ok(()),
         }
     }
 }
 
-fn alone(views: &[View]) -> Result<(), String> {
-    let mut answerers: BTreeMap<RangeId, NodeId> = BTreeMap::new();
+fn check_exclusive(views: &[View]) -> Result<(), String> {
+    let mut heads: BTreeMap<RangeId, NodeId> = BTreeMap::new();
     for view in views {
         for range in &view.answers {
-            if let Some(other) = answerers.insert(*range, view.node) {
+            if let Some(other) = heads.insert(*range, view.node) {
                 return Err(format!("{other:?} and {:?} can both answer for range {range}", view.node));
             }
         }
@@ -40,7 +40,8 @@ fn alone(views: &[View]) -> Result<(), String> {
     Ok(())
 }
 
-/// Who answers is the head, serves, and is listed in this incarnation, by its own epoch. Who only answers reads need not be the head.
+/// Checks that a node that replies is, in its own version of the chain, a serving replica with its current incarnation. It must
+/// also be the head, unless it only serves a replica read.
 #[derive(Debug, Default)]
 pub struct LawfulAnswers;
 
@@ -56,7 +57,7 @@ impl Checker for LawfulAnswers {
             _ => return Ok(()),
         };
         match chain.holder(*node, *life) {
-            Some(holder) if holder.state == HolderState::Loading => {
+            Some(replica) if replica.state == HolderState::Loading => {
                 Err(format!("{node:?} answered for range {range} while Loading"))
             }
             Some(_) if only_reads => Ok(()),
@@ -89,14 +90,14 @@ mod tests {
     }
 
     #[test]
-    fn two_who_can_answer_are_found() {
+    fn two_nodes_that_can_answer_for_one_range_are_found() {
         let sample = |views: &[View]| OneAnswerer.observe(Time(0), &Fact::Sample(views));
         assert!(sample(&[view(1, &[1, 2]), view(2, &[3])]).is_ok());
         assert!(sample(&[view(1, &[1, 2]), view(2, &[2, 3])]).unwrap_err().contains("range 2"));
     }
 
     #[test]
-    fn unlawful_answers_are_found() {
+    fn replies_from_unlisted_or_loading_replicas_are_found() {
         let answered = |node, life, dictionary: &Dictionary| {
             let (node, life) = (NodeId(node), Incarnation(life));
             let (range, others, newest) = (RangeId(0), vec![], dictionary.chain(RangeId(0)));

@@ -3,7 +3,7 @@
 use super::{Checker, Fact};
 use crate::clock::Time;
 
-/// Queues are bounded.
+/// Checks that no queue exceeds its limit.
 #[derive(Debug, Default)]
 pub struct Bounded;
 
@@ -15,8 +15,8 @@ impl Checker for Bounded {
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
         let Fact::Sample(views) = fact else { return Ok(()) };
         for view in *views {
-            if let Some((what, length, most)) = view.queues.iter().find(|(_, length, most)| length > most) {
-                return Err(format!("{:?} has {length} {what}, and may have {most}", view.node));
+            if let Some((what, length, limit)) = view.queues.iter().find(|(_, length, limit)| length > limit) {
+                return Err(format!("{:?} has {length} {what}, and may have {limit}", view.node));
             }
         }
         Ok(())
@@ -30,7 +30,7 @@ mod tests {
     use keyval_types::{Incarnation, NodeId};
 
     #[test]
-    fn a_queue_that_grew_is_found() {
+    fn a_queue_over_its_limit_is_found() {
         let view = |length| View {
             node: NodeId(1),
             life: Incarnation(1),

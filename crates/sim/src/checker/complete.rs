@@ -1,5 +1,5 @@
-//! The dictionary is complete: every range has a chain, of distinct nodes that are on the roster or known to be dead, with at most one of
-//! them Loading, and that one last.
+//! The dictionary is well formed: every range has a chain of distinct nodes that are on the roster or known to be dead. At most one
+//! replica is loading, and it is last.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::{Chain, Holder};
 use keyval_types::Version;
 
-/// Every range has a lawful chain, in every version.
+/// Checks that every range has a valid chain in every version of the dictionary.
 #[derive(Debug, Default)]
 pub struct Complete {
     checked: Version,
@@ -27,37 +27,37 @@ impl Checker for Complete {
             return Ok(());
         }
         self.checked = dictionary.version;
-        look(dictionary).map_err(|what| format!("version {}: {what}", dictionary.version))
+        check_dictionary(dictionary).map_err(|what| format!("version {}: {what}", dictionary.version))
     }
 }
 
-fn look(dictionary: &Dictionary) -> Result<(), String> {
+fn check_dictionary(dictionary: &Dictionary) -> Result<(), String> {
     if dictionary.chains.len() != dictionary.sharded_ranges() + dictionary.pinned().count() {
         return Err(format!("{} chains for {} ranges", dictionary.chains.len(), dictionary.settings.ranges));
     }
     for (range, chain) in dictionary.ranges() {
-        lawful(dictionary, chain).map_err(|what| format!("range {range}: {what} in {chain:?}"))?;
+        check_chain(dictionary, chain).map_err(|what| format!("range {range}: {what} in {chain:?}"))?;
     }
     Ok(())
 }
 
-fn lawful(dictionary: &Dictionary, chain: &Chain) -> Result<(), String> {
-    let nodes: BTreeSet<_> = chain.holders.iter().map(|holder| holder.node).collect();
+fn check_chain(dictionary: &Dictionary, chain: &Chain) -> Result<(), String> {
+    let nodes: BTreeSet<_> = chain.holders.iter().map(|replica| replica.node).collect();
     if chain.holders.is_empty() {
         return Err("nobody".into());
     }
     if nodes.len() != chain.holders.len() {
         return Err("one node twice".into());
     }
-    // One that was removed is listed until its range is begun anew: it is known to be dead.
-    let is_over =
-        |holder: &Holder| dictionary.gone.get(&holder.node).is_some_and(|it| holder.incarnation <= it.incarnation);
-    let known = |holder: &Holder| dictionary.roster.contains_key(&holder.node) || is_over(holder);
-    if let Some(stranger) = chain.holders.iter().find(|holder| !known(holder)) {
-        return Err(format!("{:?}, who is not on the roster,", stranger.node));
+    // A removed node may stay in a chain until the range gets a new generation.
+    let is_dead =
+        |replica: &Holder| dictionary.gone.get(&replica.node).is_some_and(|it| replica.incarnation <= it.incarnation);
+    let known = |replica: &Holder| dictionary.roster.contains_key(&replica.node) || is_dead(replica);
+    if let Some(unknown) = chain.holders.iter().find(|replica| !known(replica)) {
+        return Err(format!("{:?}, who is not on the roster,", unknown.node));
     }
-    let loading = chain.holders.iter().position(|holder| !holder.state.serves());
-    if loading.is_some_and(|place| place + 1 != chain.holders.len()) {
+    let loading = chain.holders.iter().position(|replica| !replica.state.serves());
+    if loading.is_some_and(|index| index + 1 != chain.holders.len()) {
         return Err("one that loads before others".into());
     }
     Ok(())
@@ -71,7 +71,7 @@ mod tests {
     use keyval_types::NodeId;
 
     #[test]
-    fn unlawful_chains_are_found() {
+    fn invalid_chains_are_found() {
         let broken: [fn(&mut Chain); 4] = [
             |chain| chain.holders.clear(),
             |chain| chain.holders.push(chain.holders[0]),
@@ -83,11 +83,11 @@ mod tests {
                 chain.holders.insert(0, first);
             },
         ];
-        assert_eq!(look(&dictionary(2)), Ok(()));
+        assert_eq!(check_dictionary(&dictionary(2)), Ok(()));
         for breaking in broken {
             let mut dictionary = dictionary(2);
             breaking(std::sync::Arc::make_mut(&mut dictionary.chains[3]));
-            assert!(look(&dictionary).unwrap_err().contains("range 3"));
+            assert!(check_dictionary(&dictionary).unwrap_err().contains("range 3"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The answers of INCR are one order: no two are the same, and what was answered before another was asked is less.
+//! `INCR` is linearizable: no two replies are equal, and a command that finished before another started got the lower number.
 
 use std::collections::BTreeMap;
 
@@ -6,30 +6,30 @@ use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_types::Generation;
 
-/// What INCR answered.
+/// A successful `INCR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counted {
-    /// Of which counter.
+    /// The number of the counter.
     pub key: u32,
-    /// The answer.
+    /// The value that `INCR` returned.
     pub number: u64,
-    /// When it was asked, and in which generation of the range.
+    /// When the command was sent, and the generation of the range then.
     pub start: (Time, Generation),
-    /// When the answer was there, and in which generation of the range.
+    /// When the reply arrived, and the generation of the range then.
     pub end: (Time, Generation),
 }
 
-/// Two answers that cannot both be true.
+/// Two `INCR` replies that contradict each other.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub struct Clash {
-    /// In words.
+    /// A description of the contradiction.
     pub what: String,
-    /// Which.
+    /// The two commands.
     pub pair: [Counted; 2],
 }
 
-/// The answers of INCR are one order.
+/// Checks that the `INCR` replies of each counter are linearizable.
 #[derive(Debug, Default)]
 pub struct Counters {
     histories: BTreeMap<(u32, Generation), Vec<Counted>>,
@@ -42,7 +42,7 @@ impl Checker for Counters {
 
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
         match fact {
-            // One during which the range was begun anew tells nothing for certain.
+            // A command that spans a change of generation may belong to either one, so it is ignored.
             Fact::Counted(counted) if counted.start.1 == counted.end.1 => {
                 self.histories.entry((counted.key, counted.start.1)).or_default().push(**counted);
             }
@@ -58,17 +58,17 @@ impl Checker for Counters {
     }
 }
 
-/// Checks the answers of one counter, and leaves them in the order of their numbers.
+/// Checks the replies of one counter, and sorts `history` by value.
 ///
 /// # Errors
-/// When two of them cannot both be true.
+/// Fails if two replies contradict each other.
 pub fn judge(history: &mut [Counted]) -> Result<(), Clash> {
     history.sort_by_key(|counted| counted.number);
     if let Some(pair) = history.windows(2).find(|pair| pair[0].number == pair[1].number) {
         let what = format!("{} was answered at {} and at {}", pair[0].number, pair[0].end.0, pair[1].end.0);
         return Err(Clash { what, pair: [pair[0], pair[1]] });
     }
-    // In the order of numbers nobody may have begun after somebody with a higher number was through.
+    // No command may start after one that returned a higher number has finished.
     let mut latest: Option<Counted> = None;
     for counted in history {
         if let Some(lower) = latest.filter(|latest| counted.end.0 < latest.start.0) {
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_twice_and_one_that_goes_back_are_found() {
+    fn duplicate_and_decreasing_replies_are_found() {
         assert!(judge(&mut [counted(1, 0, 2), counted(3, 1, 5), counted(2, 1, 9)]).is_ok());
         assert!(judge(&mut [counted(1, 0, 2), counted(1, 3, 5)]).unwrap_err().what.contains("answered at"));
         assert!(judge(&mut [counted(2, 0, 2), counted(1, 3, 5)]).unwrap_err().what.contains("before 1 was asked"));

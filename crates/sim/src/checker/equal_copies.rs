@@ -1,6 +1,6 @@
-//! Copies of one last write are equal, key by key and value by value, by digest: at any time among those who serve a range, so
-//! that no stamp stands for two writes, and no write does two things. When nothing happens any more all who serve it have the
-//! same last write, and all of it is clean.
+//! Serving replicas that end with the same write have the same data, as compared by digest. So a stamp identifies one write, and
+//! that write has the same effect everywhere. When the mesh is quiet, all serving replicas must also end with the same write and
+//! have no dirty writes.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::clock::Time;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Generation, Stamp};
 
-/// Copies of one last write are equal, and when nothing happens any more all who serve a range have the same.
+/// Checks that replicas with the same last write are equal, and that the serving replicas of a quiet mesh have converged.
 #[derive(Debug, Default)]
 pub struct EqualCopies;
 
@@ -21,20 +21,20 @@ impl Checker for EqualCopies {
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
         match fact {
             Fact::Sample(views) if views.iter().any(|view| !view.copies.is_empty()) => {
-                forked(views).map_or(Ok(()), Err)
+                find_fork(views).map_or(Ok(()), Err)
             }
-            Fact::Quiet(views) => forked(views).or_else(|| unequal(views)).map_or(Ok(()), Err),
+            Fact::Quiet(views) => find_fork(views).or_else(|| unequal(views)).map_or(Ok(()), Err),
             _ => Ok(()),
         }
     }
 }
 
-/// A range of which two who serve it have the same last write and not the same keys and values, in words.
-fn forked(views: &[View]) -> Option<String> {
-    in_any_chain(views, |chain, copies| {
+/// Describes a range with two serving replicas that end with the same write but have different data, if there is one.
+fn find_fork(views: &[View]) -> Option<String> {
+    find_in_any_chain(views, |chain, copies| {
         let mut seen: BTreeMap<(Generation, Stamp), &Copied> = BTreeMap::new();
-        chain.serving().find_map(|holder| {
-            let copy = copies.iter().find(|copy| copy.node == holder.node && copy.life == holder.incarnation)?;
+        chain.serving().find_map(|replica| {
+            let copy = copies.iter().find(|copy| copy.node == replica.node && copy.life == replica.incarnation)?;
             let progress = copy.progress?;
             let first = seen.entry((progress.generation, progress.applied)).or_insert(copy);
             let (one, other) = (first.node, copy.node);
@@ -43,12 +43,12 @@ fn forked(views: &[View]) -> Option<String> {
     })
 }
 
-/// A range of which not all who serve it hold the same, in words; none if all copies are equal.
+/// Describes a range whose serving replicas have not converged, if there is one.
 pub fn unequal(views: &[View]) -> Option<String> {
-    in_any_chain(views, differing)
+    find_in_any_chain(views, describe_difference)
 }
 
-fn in_any_chain(views: &[View], wrong: impl Fn(&Chain, &[Copied]) -> Option<String>) -> Option<String> {
+fn find_in_any_chain(views: &[View], wrong: impl Fn(&Chain, &[Copied]) -> Option<String>) -> Option<String> {
     let newest = views.iter().filter_map(|view| view.published.as_ref()).max_by_key(|it| it.dictionary.version)?;
     newest.dictionary.ranges().find_map(|(range, chain)| {
         let copies: Vec<Copied> = views.iter().map(|view| view.copy_of(range)).collect();
@@ -56,15 +56,15 @@ fn in_any_chain(views: &[View], wrong: impl Fn(&Chain, &[Copied]) -> Option<Stri
     })
 }
 
-fn differing(chain: &Chain, copies: &[Copied]) -> Option<String> {
+fn describe_difference(chain: &Chain, copies: &[Copied]) -> Option<String> {
     let mut first: Option<&Copied> = None;
-    for holder in chain.serving() {
-        let found = copies.iter().find(|copy| copy.node == holder.node && copy.life == holder.incarnation);
+    for replica in chain.serving() {
+        let found = copies.iter().find(|copy| copy.node == replica.node && copy.life == replica.incarnation);
         let Some((copy, progress)) = found.and_then(|copy| Some((copy, copy.progress?))) else {
-            return Some(format!("{:?} serves it and has no copy", holder.node));
+            return Some(format!("{:?} serves it and has no copy", replica.node));
         };
         if progress.clean < progress.applied.sequence {
-            return Some(format!("{:?} has dirty writes", holder.node));
+            return Some(format!("{:?} has dirty writes", replica.node));
         }
         let first = first.get_or_insert(copy);
         if first.progress.is_some_and(|it| it.applied != progress.applied) || first.digest != copy.digest {
@@ -94,15 +94,15 @@ mod tests {
     }
 
     #[test]
-    fn copies_that_differ_are_found() {
+    fn replicas_that_differ_are_found() {
         let mut chain = Chain::clone(dictionary(2).chain(RangeId(0)));
         chain.holders.push(Holder { node: NodeId(2), incarnation: Incarnation(1), state: HolderState::Serving });
-        let look = |first, second| differing(&chain, &[first, second]).unwrap_or_default();
-        assert_eq!(look(copy(1, 5, 5, 77), copy(2, 5, 5, 77)), "");
-        assert!(look(copy(1, 5, 5, 77), copy(2, 5, 5, 78)).contains("differ"));
-        assert!(look(copy(1, 5, 5, 77), copy(2, 4, 4, 77)).contains("differ"));
-        assert!(look(copy(1, 5, 4, 77), copy(2, 5, 5, 77)).contains("dirty"));
-        assert!(look(copy(1, 5, 5, 77), Copied { progress: None, ..copy(2, 5, 5, 77) }).contains("no copy"));
+        let check = |first, second| describe_difference(&chain, &[first, second]).unwrap_or_default();
+        assert_eq!(check(copy(1, 5, 5, 77), copy(2, 5, 5, 77)), "");
+        assert!(check(copy(1, 5, 5, 77), copy(2, 5, 5, 78)).contains("differ"));
+        assert!(check(copy(1, 5, 5, 77), copy(2, 4, 4, 77)).contains("differ"));
+        assert!(check(copy(1, 5, 4, 77), copy(2, 5, 5, 77)).contains("dirty"));
+        assert!(check(copy(1, 5, 5, 77), Copied { progress: None, ..copy(2, 5, 5, 77) }).contains("no copy"));
     }
 
     #[test]
@@ -120,10 +120,10 @@ mod tests {
             queues: vec![],
             copies: [(RangeId(0), (copied.progress.expect("some"), copied.digest.expect("some")))].into(),
         };
-        let look = |first, second| EqualCopies.observe(Time(0), &Fact::Sample(&[view(first), view(second)]));
-        // One is behind: nothing can be said yet.
-        assert_eq!(look(copy(1, 5, 5, 77), copy(2, 4, 4, 78)), Ok(()));
-        assert_eq!(look(copy(1, 5, 5, 77), copy(2, 5, 4, 77)), Ok(()));
-        assert!(look(copy(1, 5, 5, 77), copy(2, 5, 5, 78)).unwrap_err().contains("fork at"));
+        let check = |first, second| EqualCopies.observe(Time(0), &Fact::Sample(&[view(first), view(second)]));
+        // One replica is behind, so the digests cannot be compared yet.
+        assert_eq!(check(copy(1, 5, 5, 77), copy(2, 4, 4, 78)), Ok(()));
+        assert_eq!(check(copy(1, 5, 5, 77), copy(2, 5, 4, 77)), Ok(()));
+        assert!(check(copy(1, 5, 5, 77), copy(2, 5, 5, 78)).unwrap_err().contains("fork at"));
     }
 }

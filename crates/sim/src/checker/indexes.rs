@@ -1,6 +1,6 @@
 //! What a replica derives from its records is what a new replica would derive from them.
 //!
-//! Digests cover only the records. This rule covers the rest: the order of sorted sets, the order in which hash fields expire, and
+//! Digests cover only the records. This checker covers the rest: the order of sorted sets, the order in which hash fields expire, and
 //! which elements are orphans. Together with `equal_copies`, it shows that replicas agree on those too.
 
 use super::{Checker, Fact};

@@ -1,7 +1,8 @@
-//! A range is begun anew only when every life that served it is over (G22): while one of them lives, cut off, paused or
-//! merely unheard, nothing acknowledged may be lost.
+//! A range gets a new generation only after every process that served it has exited (G22). While one is alive, even if partitioned,
+//! paused or silent, no acknowledged write may be lost.
 //!
-//! Where holders are given up by time (G24) a silent one may live on; that it answers nothing then is `one_answerer`'s rule.
+//! The exception is a mesh that gives up on silent replicas after a timeout (G24). Such a replica may still be running, and
+//! `one_answerer` checks that it no longer answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::{Cause, Chain};
 use keyval_types::{Incarnation, NodeId, RangeId};
 
-/// A range is begun anew only when every life that served it is over.
+/// Checks that a range gets a new generation only after every process that served it has exited.
 #[derive(Debug, Default)]
 pub struct Losses {
     alive: BTreeSet<(NodeId, Incarnation)>,
@@ -42,9 +43,9 @@ impl Losses {
             return Ok(());
         }
         let Cause::BegunAnew { lost, .. } = &chain.cause else { return Ok(()) };
-        // Epochs may have passed in between, so the cause says who served last.
-        let mut served = old.holders.iter().filter(|holder| lost.contains(&holder.node));
-        match served.find(|holder| self.alive.contains(&(holder.node, holder.incarnation))) {
+        // The checker may have missed epochs, so it takes the last serving replicas from the cause.
+        let mut served = old.holders.iter().filter(|replica| lost.contains(&replica.node));
+        match served.find(|replica| self.alive.contains(&(replica.node, replica.incarnation))) {
             Some(alive) => Err(format!(
                 "range {range} got a new generation while {:?} still runs as incarnation {}: {old:?} was followed by {chain:?}",
                 alive.node, alive.incarnation
@@ -64,8 +65,8 @@ mod tests {
     use keyval_types::Term;
 
     #[test]
-    fn a_range_begun_anew_beside_a_living_holder_is_found() {
-        let play = |ends: bool, give_up| {
+    fn a_new_generation_while_a_replica_still_runs_is_found() {
+        let run = |ends: bool, give_up| {
             let mut checker = Losses::default();
             let (node, life, range) = (NodeId(1), Incarnation(1), RangeId(0));
             let mut agreed = dictionary(2);
@@ -80,8 +81,8 @@ mod tests {
             chain.cause = Cause::BegunAnew { from: None, lost: vec![node] };
             checker.observe(Time(3), &Fact::Agreed { range, dictionary: &agreed, copies: &[] })
         };
-        assert_eq!(play(true, GiveUp::Never), Ok(()));
-        assert!(play(false, GiveUp::Never).unwrap_err().contains("got a new generation while"));
-        assert_eq!(play(false, GiveUp::After(std::time::Duration::from_secs(9))), Ok(()));
+        assert_eq!(run(true, GiveUp::Never), Ok(()));
+        assert!(run(false, GiveUp::Never).unwrap_err().contains("got a new generation while"));
+        assert_eq!(run(false, GiveUp::After(std::time::Duration::from_secs(9))), Ok(()));
     }
 }

@@ -1,10 +1,9 @@
-//! What must be true in every run, whatever happens: each rule an object that is shown the facts as they occur.
+//! The invariants of a simulation run. Each is a [`Checker`] that observes [`Fact`]s as they occur.
 //!
-//! A checker sees more than any node does: all nodes at one true instant. It never touches the mesh. Each comes with a test
-//! that shows it a history that breaks its rule.
+//! A checker sees more than any node can, namely all nodes at the same instant, and never changes the mesh. Each has a test that
+//! feeds it a history that violates its invariant.
 
 mod acknowledged;
-mod anew;
 mod announcements;
 mod answers;
 mod archives;
@@ -12,10 +11,12 @@ mod bounded;
 mod collections;
 mod complete;
 mod counters;
+mod durable_promises;
 mod equal_copies;
+mod fresh_generation;
 mod indexes;
 mod losses;
-mod never_back;
+mod monotonic;
 mod objects;
 mod one_commander;
 mod pops;
@@ -27,7 +28,6 @@ mod same_log;
 mod search;
 mod serializable;
 mod shares;
-mod stable_words;
 mod window;
 
 use std::collections::BTreeMap;
@@ -35,7 +35,6 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use acknowledged::Acknowledged;
-pub use anew::Anew;
 pub use announcements::{AnnouncedEntry, Announcements};
 pub use answers::{LawfulAnswers, OneAnswerer};
 pub use archives::Archives;
@@ -43,10 +42,12 @@ pub use bounded::Bounded;
 pub use collections::{CollectionCall, Collections, KEY_A, KEY_B};
 pub use complete::Complete;
 pub use counters::{Clash, Counted, Counters, judge as judge_counter};
+pub use durable_promises::StableWords;
 pub use equal_copies::{EqualCopies, unequal};
+pub use fresh_generation::Anew;
 pub use indexes::Indexes;
 pub use losses::Losses;
-pub use never_back::NeverBack;
+pub use monotonic::NeverBack;
 pub use objects::{Asked, Call, Came, Objects};
 pub use one_commander::OneCommander;
 pub use pops::{Pops, QueueEvent};
@@ -57,7 +58,6 @@ pub use same_history::SameHistory;
 pub use same_log::SameLog;
 pub use serializable::{ListAccess, ListOutcome, ListTransaction, Serializable};
 pub use shares::{Shares, uneven};
-pub use stable_words::StableWords;
 pub use window::Window;
 
 use super::clock::Time;
@@ -71,124 +71,124 @@ use keyval_messages::election::{ElectionMessage, Recovered};
 use keyval_messages::ownership::Chain;
 use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
-/// Something that occurred, as the world saw it.
+/// An event or state that the simulator reports to the checkers.
 #[derive(Debug)]
 pub enum Fact<'a> {
-    /// A process begins with this on its disk.
+    /// A process has started.
     Started {
-        /// Whose.
+        /// The node that started.
         node: NodeId,
-        /// In which life.
+        /// The incarnation of the new process.
         life: Incarnation,
-        /// The term its disk knows.
+        /// The Raft term on the node's disk.
         term: Term,
     },
-    /// A process is over.
+    /// A process has exited.
     Ended {
-        /// Whose.
+        /// The node that exited.
         node: NodeId,
-        /// In which life.
+        /// The incarnation of the process.
         life: Incarnation,
     },
-    /// What a process that serves a range would leave of it, if it ended now.
+    /// What the archive of a serving replica would hold if the process crashed now.
     Archived {
-        /// Whose.
+        /// The node that has the replica.
         node: NodeId,
-        /// Which range.
+        /// The archived range.
         range: RangeId,
-        /// Its newest chain.
+        /// The range's newest chain.
         chain: &'a Chain,
-        /// What the archive has of it for certain.
+        /// The position of the durable archived copy, if there is one.
         kept: Option<Archived>,
-        /// What was acknowledged until then must be in it.
+        /// The archive must contain all writes that were acknowledged up to this time.
         owed: Time,
     },
-    /// A node published what it knows to be agreed.
+    /// A node has published its committed dictionary and Raft state.
     Published {
-        /// Who.
+        /// The publishing node.
         node: NodeId,
-        /// In which life.
+        /// The node's incarnation.
         life: Incarnation,
-        /// What.
+        /// The published state.
         published: &'a Arc<Published>,
     },
     /// A node published its event history.
     History {
-        /// Which node.
+        /// The publishing node.
         node: NodeId,
         /// The version of its dictionary.
         version: Version,
         /// The history.
         history: &'a Arc<History>,
     },
-    /// A store carried out commands of one range and answers.
+    /// A store has executed a command and replies as the range's head.
     Answered {
-        /// Whose store.
+        /// The replying node.
         node: NodeId,
-        /// In which life.
+        /// The node's incarnation.
         life: Incarnation,
-        /// For which range.
+        /// The command's range.
         range: RangeId,
-        /// The chain that this store goes by: it may not have heard yet of a newer one that others of its node have adopted.
+        /// The chain as this store knows it. Other stores of the node may already have adopted a newer one.
         chain: &'a Chain,
-        /// The chain in the newest dictionary that anybody has published.
+        /// The chain in the newest dictionary that any node has published.
         newest: &'a Chain,
-        /// What every living process has of the range, its own included.
+        /// The range's replica on each running node, including this one.
         copies: &'a [Copied],
-        /// Everybody else who could answer for this range at this instant.
+        /// The other nodes that could answer for the range at this instant.
         others: Vec<NodeId>,
     },
-    /// A store that does not head a range answers what only reads.
+    /// A replica other than the head has served a read.
     Read {
-        /// Whose store.
+        /// The replying node.
         node: NodeId,
-        /// In which life.
+        /// The node's incarnation.
         life: Incarnation,
-        /// For which range.
+        /// The command's range.
         range: RangeId,
-        /// The chain that this store goes by.
+        /// The chain as this store knows it.
         chain: &'a Chain,
     },
-    /// A chain is agreed that nobody had published before.
+    /// A newly committed chain has been published for the first time.
     Agreed {
-        /// Of which range.
+        /// The range whose chain changed.
         range: RangeId,
-        /// Where it stands.
+        /// The dictionary that contains the chain.
         dictionary: &'a Dictionary,
-        /// What every living process has of the range.
+        /// The range's replica on each running node.
         copies: &'a [Copied],
     },
-    /// A disk has become certain of more of the agreed log.
+    /// A node's durable Raft log, reported at startup and after each sync.
     Kept {
-        /// Whose.
+        /// The node that owns the disk.
         node: NodeId,
-        /// All that it holds for certain.
+        /// The durable Raft state.
         log: &'a Recovered,
     },
-    /// A word of the consensus leaves a node.
+    /// A node is sending a Raft message.
     Said {
-        /// Whose.
+        /// The sender.
         node: NodeId,
-        /// What.
+        /// The outgoing message.
         message: &'a ElectionMessage,
-        /// What its disk holds for certain.
+        /// The sender's durable Raft state.
         stable: &'a Recovered,
-        /// The last record that its disk held in the term of the word.
+        /// The last log index on the sender's disk as of the message's term.
         reached: u64,
-        /// Whether it is the only voter, as far as it knows.
+        /// Whether the sender believes that it is the only voter.
         alone: bool,
     },
-    /// A client's operation is over.
+    /// A client's operation on a register has finished.
     Operation(&'a Operation),
-    /// A client's INCR was answered.
+    /// A client's `INCR` has succeeded.
     Counted(&'a Counted),
-    /// A client has done something to an object.
+    /// A client's command on an object has finished.
     Called(&'a Call),
     /// A client's command on a pair of collections is over.
     CollectionCall(&'a CollectionCall),
     /// A transaction on lists has started or ended.
     ListTransaction(&'a ListTransaction),
-    /// A client of the job queue has learnt something.
+    /// A push or pop on the job queue has finished, or the queue is drained.
     Queue(QueueEvent),
     /// A head releases a message or notification for a ledger entry.
     Announced(&'a AnnouncedEntry<'a>),
@@ -203,33 +203,33 @@ pub enum Fact<'a> {
         /// The data in the node's archive, if the replica serves and both end with the same write.
         archived: Option<&'a Keyspace>,
     },
-    /// All nodes at one instant.
+    /// A periodic snapshot of all running nodes.
     Sample(&'a [View]),
-    /// The same, after a time in which nothing was done to the mesh.
+    /// A snapshot of all running nodes after a period without faults or writes.
     Quiet(&'a [View]),
 }
 
-/// One running node at one instant.
+/// A snapshot of one running node.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// Who.
+    /// The node's id.
     pub node: NodeId,
-    /// In which life.
+    /// The node's incarnation.
     pub life: Incarnation,
-    /// What it knows to be agreed, once it does.
+    /// The committed state that the node last published, if any.
     pub published: Option<Arc<Published>>,
-    /// The ranges for which it can answer now.
+    /// The ranges for which the node can answer as head now.
     pub answers: Vec<RangeId>,
-    /// Where any member is read: the ranges for which this one can be, or can answer, and how far it has come there.
+    /// If replica reads are on: the ranges that the node can read, as head or not, and its progress in each.
     pub reads: Vec<(RangeId, Progress)>,
-    /// What waits in its queues: what kind, how many, and how many may.
+    /// The name, length and limit of each of the node's queues.
     pub queues: Vec<(&'static str, usize, usize)>,
-    /// What it has of each range; now and then, and when nothing happens any more.
+    /// The progress and digest of each replica. Filled only in some samples, and when the mesh is quiet.
     pub copies: BTreeMap<RangeId, (Progress, u64)>,
 }
 
 impl View {
-    /// What it has of a range.
+    /// The node's replica of a range.
     pub fn copy_of(&self, range: RangeId) -> Copied {
         let found = self.copies.get(&range);
         let (node, life) = (self.node, self.life);
@@ -237,57 +237,57 @@ impl View {
     }
 }
 
-/// What a living process has of a range.
+/// The state of one range's replica on a running node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Copied {
-    /// Whose.
+    /// The node's id.
     pub node: NodeId,
-    /// In which life.
+    /// The node's incarnation.
     pub life: Incarnation,
-    /// How far it has come; none if there is no copy.
+    /// The replica's position in the range's writes. None if the node has no replica.
     pub progress: Option<Progress>,
-    /// Of all keys and values, where they were looked at.
+    /// The digest of all keys and values, if it was computed.
     pub digest: Option<u64>,
 }
 
-/// A rule.
+/// An invariant that is checked throughout a run.
 pub trait Checker: fmt::Debug {
-    /// Its name, as a violation names it.
+    /// The name under which violations are reported.
     fn name(&self) -> &'static str;
 
-    /// Is shown a fact.
+    /// Checks one fact.
     ///
     /// # Errors
-    /// When the fact breaks the rule: how, in words.
+    /// Describes the violation if the fact breaks the invariant.
     fn observe(&mut self, at: Time, fact: &Fact<'_>) -> Result<(), String>;
 
-    /// Looks back at the end of a run.
+    /// Checks the recorded history at the end of a run.
     ///
     /// # Errors
-    /// When what was seen breaks the rule: how, in words.
+    /// Describes the violation if the history breaks the invariant.
     fn finish(&mut self) -> Result<(), String> {
         Ok(())
     }
 
-    /// What it could not judge, for that would have taken too long.
+    /// The number of histories that were too expensive to check.
     fn unfinished(&self) -> u64 {
         0
     }
 }
 
-/// A rule was broken.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{at} {checker}: {what}")]
 pub struct Violation {
-    /// Which rule.
+    /// The name of the checker that found it.
     pub checker: &'static str,
-    /// When.
+    /// The simulated time at which it was found.
     pub at: Time,
-    /// How.
+    /// A description of the violation.
     pub what: String,
 }
 
-/// All rules, and the first violation.
+/// All checkers, and the first violation that they found.
 #[derive(Debug)]
 pub struct Checkers {
     all: Vec<Box<dyn Checker>>,
@@ -331,7 +331,7 @@ impl Default for Checkers {
 }
 
 impl Checkers {
-    /// Shows a fact to every rule.
+    /// Passes a fact to every checker.
     pub fn observe(&mut self, at: Time, fact: &Fact<'_>) {
         for checker in &mut self.all {
             if let Err(what) = checker.observe(at, fact) {
@@ -340,7 +340,7 @@ impl Checkers {
         }
     }
 
-    /// Lets every rule look back.
+    /// Runs every checker's end-of-run check.
     pub fn finish(&mut self, at: Time) {
         for checker in &mut self.all {
             if let Err(what) = checker.finish() {
@@ -349,12 +349,12 @@ impl Checkers {
         }
     }
 
-    /// Notes a violation that a rule outside this list found.
+    /// Records a violation that was found outside the checkers, such as a panic or a missed recovery deadline.
     pub fn violate(&mut self, at: Time, checker: &'static str, what: String) {
         self.violation.get_or_insert(Violation { checker, at, what });
     }
 
-    /// How many histories could not be judged, for that would have taken too long.
+    /// The number of histories that were too expensive to check.
     pub fn unfinished(&self) -> u64 {
         self.all.iter().map(|checker| checker.unfinished()).sum()
     }

@@ -1,15 +1,15 @@
-//! Every key of which clients do more than set and read is one object: some single order of all that was done to it, an order
-//! that time agrees with, explains each answer.
+//! Histories of *objects* are linearizable. An object is a string key that receives more than `GET` and `SET`, such as `INCR`,
+//! `APPEND` and conditional writes.
 //!
-//! The `search` module finds that order. A history that is too wide to search is *unfinished*, which is counted. Clients avoid
-//! that: they move to a new key before long, and as soon as a few outcomes are unknown.
+//! The `search` module looks for a valid order. A history that is too wide to search is counted as *unfinished*. Clients avoid that
+//! by moving to a new key regularly, and as soon as a few outcomes are unknown.
 //!
-//! Generations are seen as in `registers`: each is a history of its own. The first begins with nothing, for the key is new. A
-//! later one begins with nothing, or with what some former holder had. That may be more than any order explains: a head that
-//! is cut off carries out what it cannot answer, on a copy that the others have left behind. So what was left is taken to be
-//! any one value, until an answer tells more of it. An operation during which the generation changed may belong to either
-//! side, or its effect is lost with the older, so its answer is not looked at; one that was never answered may take effect in
-//! any generation from its own on.
+//! As in `registers`, each generation is a separate history. In the first, the key starts out missing. In a later one, it starts
+//! out missing or with the value from a former replica. No order need explain that value, because a partitioned head applies writes
+//! that it cannot acknowledge. So an inherited value matches anything until a reply reveals more about it.
+//!
+//! An operation that spans a change of generation may belong to either one, or be lost with the older, so its reply is ignored. An
+//! operation without a reply may take effect in its own generation or any later one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,21 +25,21 @@ use keyval_types::Generation;
 #[cfg(test)]
 mod tests;
 
-/// So many operations before a wrong answer are told with it.
-const TOLD: usize = 12;
+/// A violation lists this many earlier operations.
+const REPORTED_CALLS: usize = 12;
 
-/// What a client asked of an object, and what it learnt.
+/// A command on an object, and its outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call {
-    /// Which object: its number, and how often its key was changed for a new one.
+    /// The number of the object, and how often it has moved to a new key.
     pub key: (u32, u32),
-    /// What was asked.
+    /// The command.
     pub asked: Asked,
-    /// What came of it.
+    /// The outcome.
     pub came: Came,
-    /// When it was asked, and in which generation of the range.
+    /// When the command was sent, and the generation of the range then.
     pub start: (Time, Generation),
-    /// When that was known, and in which generation of the range.
+    /// When the outcome was known, and the generation of the range then.
     pub end: (Time, Generation),
 }
 
@@ -51,7 +51,7 @@ impl fmt::Display for Call {
     }
 }
 
-/// What can be asked of an object.
+/// A command on an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Asked {
     /// `GET`
@@ -60,13 +60,13 @@ pub enum Asked {
     Set(Bytes),
     /// `SET` with `NX`
     SetIfNone(Bytes),
-    /// `SETNX`, which answers otherwise.
+    /// `SETNX`, which replies with an integer.
     SetOnce(Bytes),
     /// `SET` with `IFEQ`
     Swap {
-        /// What it has to hold.
+        /// The value that the key must have.
         old: Bytes,
-        /// What it then holds.
+        /// The value to set.
         new: Bytes,
     },
     /// `GETSET`
@@ -82,7 +82,7 @@ pub enum Asked {
 }
 
 impl Asked {
-    /// The command, on this key.
+    /// The name and arguments of this command for `key`.
     pub fn words(&self, key: &Bytes) -> Vec<Bytes> {
         let word = |text: &'static str| Bytes::from_static(text.as_bytes());
         match self {
@@ -100,29 +100,29 @@ impl Asked {
     }
 }
 
-/// What is known of an outcome.
+/// The outcome of a command, as far as its client knows.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Came {
-    /// This answer.
+    /// The command ran and returned this reply.
     Answer(Reply),
-    /// It may have taken effect, or may yet.
+    /// The command may have taken effect, or may still do so.
     Unknown,
-    /// It surely has not, and never will.
+    /// The command was not applied and never will be.
     Refused,
 }
 
-/// What no order explains.
+/// Why a history did not pass.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub enum Fault {
-    /// This answer.
+pub enum CheckError {
+    /// No order explains the reply to this call.
     #[error("no order of what was done explains {0}")]
     Wrong(Box<Call>),
-    /// Perhaps: it would take too long to tell.
+    /// The history is too expensive to check.
     #[error("too many possible orders to check")]
     Unfinished,
 }
 
-/// Every key of which clients do more than set and read is a linearizable object.
+/// Checks that each object is linearizable.
 #[derive(Debug, Default)]
 pub struct Objects {
     histories: BTreeMap<(u32, u32), Vec<Call>>,
@@ -143,10 +143,10 @@ impl Checker for Objects {
 
     fn finish(&mut self) -> Result<(), String> {
         for history in self.histories.values() {
-            match judge(history) {
+            match check(history) {
                 Ok(()) => {}
-                Err(Fault::Unfinished) => self.unfinished += 1,
-                Err(Fault::Wrong(wrong)) => return Err(told(&wrong, history)),
+                Err(CheckError::Unfinished) => self.unfinished += 1,
+                Err(CheckError::Wrong(wrong)) => return Err(report(&wrong, history)),
             }
         }
         Ok(())
@@ -157,142 +157,143 @@ impl Checker for Objects {
     }
 }
 
-/// What is wrong, and what was done shortly before.
-fn told(wrong: &Call, history: &[Call]) -> String {
+/// Describes an unexplained call and the calls shortly before it.
+fn report(wrong: &Call, history: &[Call]) -> String {
     let mut before: Vec<&Call> = history.iter().filter(|call| call.start <= wrong.end && *call != wrong).collect();
     before.sort_by_key(|call| call.end);
-    let before: Vec<String> = before[before.len().saturating_sub(TOLD)..].iter().map(ToString::to_string).collect();
+    let before: Vec<String> =
+        before[before.len().saturating_sub(REPORTED_CALLS)..].iter().map(ToString::to_string).collect();
     let (object, era) = wrong.key;
     format!("object {object}, key {era}: no order explains {wrong}; before it: {}", before.join("; "))
 }
 
-/// Checks the history of one key, which nobody had used before.
+/// Checks the history of one key that did not exist before.
 ///
 /// # Errors
-/// When no order explains an answer, or when that would take too long to tell.
-pub fn judge(history: &[Call]) -> Result<(), Fault> {
+/// Fails if no order explains a reply, or if the search would take too long.
+pub fn check(history: &[Call]) -> Result<(), CheckError> {
     let generations: BTreeSet<Generation> = history.iter().map(|call| call.start.1).collect();
     let first = generations.first().copied();
     generations.into_iter().try_for_each(|generation| {
-        let mut begins = vec![Held::Nothing];
-        begins.extend((Some(generation) != first).then_some(Held::Left));
-        judge_from(history, generation, begins)
+        let mut initial = vec![KeyState::Missing];
+        initial.extend((Some(generation) != first).then_some(KeyState::Inherited));
+        check_generation(history, generation, initial)
     })
 }
 
-/// What a key holds.
+/// The state of a key in the model.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Held {
-    Nothing,
-    /// Some value of a former generation.
-    Left,
+pub(super) enum KeyState {
+    Missing,
+    /// An unknown value that survived from an earlier generation.
+    Inherited,
     Value(Bytes),
 }
 
-fn judge_from(history: &[Call], generation: Generation, begins: Vec<Held>) -> Result<(), Fault> {
+fn check_generation(history: &[Call], generation: Generation, initial: Vec<KeyState>) -> Result<(), CheckError> {
     let spans = history.iter().map(|call| {
         Span::within(generation, &call.came, call.start, call.end)
             .filter(|span| span.end.is_some() || call.asked != Asked::Get)
     });
-    search(history, spans, begins).map_err(|failure| match failure {
-        Failure::Unexplained(index) => Fault::Wrong(Box::new(history[index].clone())),
-        Failure::TooWide => Fault::Unfinished,
+    search(history, spans, initial).map_err(|failure| match failure {
+        Failure::Unexplained(index) => CheckError::Wrong(Box::new(history[index].clone())),
+        Failure::TooWide => CheckError::Unfinished,
     })
 }
 
 impl Modelled for Call {
-    type State = Held;
+    type State = KeyState;
 
-    fn explain(&self, held: &Held) -> Option<Held> {
+    fn explain(&self, state: &KeyState) -> Option<KeyState> {
         let Came::Answer(answer) = &self.came else { return None };
-        explain(held, &self.asked, answer)
+        explain(state, &self.asked, answer)
     }
 
-    fn apply(&self, held: &Held) -> Held {
-        carry_out(held, &self.asked).0
+    fn apply(&self, state: &KeyState) -> KeyState {
+        execute(state, &self.asked).0
     }
 }
 
-/// What is held after an operation that was answered so; none if that cannot be.
-fn explain(held: &Held, asked: &Asked, answer: &Reply) -> Option<Held> {
-    if *held == Held::Left {
-        return explain_left(asked, answer);
+/// The state after a command that returned `answer`. None if the command cannot return that in this state.
+fn explain(state: &KeyState, asked: &Asked, answer: &Reply) -> Option<KeyState> {
+    if *state == KeyState::Inherited {
+        return explain_inherited(asked, answer);
     }
-    let (after, would_be) = carry_out(held, asked);
+    let (after, would_be) = execute(state, asked);
     match (answer, would_be) {
-        // In which words an error is told is looked at elsewhere.
+        // The model ignores the text of an error, which other tests check.
         (Reply::Error(_), Reply::Error(_)) => Some(after),
         (answer, would_be) => (*answer == would_be).then_some(after),
     }
 }
 
-/// The same, if some value was left that nothing is known of.
-fn explain_left(asked: &Asked, answer: &Reply) -> Option<Held> {
-    let value = |bytes: &Bytes| Some(Held::Value(bytes.clone()));
+/// Like `explain`, for a key with an unknown inherited value.
+fn explain_inherited(asked: &Asked, answer: &Reply) -> Option<KeyState> {
+    let value = |bytes: &Bytes| Some(KeyState::Value(bytes.clone()));
     match (asked, answer) {
         (Asked::Get, Reply::Bulk(bytes)) => value(bytes),
         (Asked::Set(new) | Asked::Swap { new, .. }, Reply::Simple(_)) => value(new),
         (Asked::Exchange(new), Reply::Bulk(_)) => value(new),
-        (Asked::Take, Reply::Bulk(_)) | (Asked::Delete, Reply::Integer(1)) => Some(Held::Nothing),
-        (Asked::SetIfNone(_) | Asked::Swap { .. }, Reply::Null) => Some(Held::Left),
-        (Asked::SetOnce(_), Reply::Integer(0)) | (Asked::Count, Reply::Error(_)) => Some(Held::Left),
+        (Asked::Take, Reply::Bulk(_)) | (Asked::Delete, Reply::Integer(1)) => Some(KeyState::Missing),
+        (Asked::SetIfNone(_) | Asked::Swap { .. }, Reply::Null) => Some(KeyState::Inherited),
+        (Asked::SetOnce(_), Reply::Integer(0)) | (Asked::Count, Reply::Error(_)) => Some(KeyState::Inherited),
         (Asked::Count, Reply::Integer(number)) => value(&Bytes::from(number.to_string())),
-        (Asked::Append(more), Reply::Integer(length)) if *length > more.len() as i64 => Some(Held::Left),
+        (Asked::Append(more), Reply::Integer(length)) if *length > more.len() as i64 => Some(KeyState::Inherited),
         _ => None,
     }
 }
 
-/// What one node alone would make of it: the definition of an object.
-fn carry_out(held: &Held, asked: &Asked) -> (Held, Reply) {
-    let value = |bytes: &Bytes| Held::Value(bytes.clone());
-    let told = match held {
-        Held::Value(bytes) => Reply::Bulk(bytes.clone()),
-        Held::Nothing | Held::Left => Reply::Null,
+/// The sequential specification of an object: the state after a command, and its reply.
+fn execute(state: &KeyState, asked: &Asked) -> (KeyState, Reply) {
+    let value = |bytes: &Bytes| KeyState::Value(bytes.clone());
+    let current = match state {
+        KeyState::Value(bytes) => Reply::Bulk(bytes.clone()),
+        KeyState::Missing | KeyState::Inherited => Reply::Null,
     };
-    let none = *held == Held::Nothing;
+    let none = *state == KeyState::Missing;
     match asked {
-        Asked::Get => (held.clone(), told),
+        Asked::Get => (state.clone(), current),
         Asked::Set(new) => (value(new), Reply::ok()),
         Asked::SetIfNone(new) if none => (value(new), Reply::ok()),
-        Asked::SetIfNone(_) => (held.clone(), Reply::Null),
+        Asked::SetIfNone(_) => (state.clone(), Reply::Null),
         Asked::SetOnce(new) if none => (value(new), Reply::Integer(1)),
-        Asked::SetOnce(_) => (held.clone(), Reply::Integer(0)),
-        // Of what was left nobody knows whether it is equal; that it is does the most.
-        Asked::Swap { old, new } if *held == value(old) || *held == Held::Left => (value(new), Reply::ok()),
-        Asked::Swap { .. } => (held.clone(), Reply::Null),
-        Asked::Exchange(new) => (value(new), told),
-        Asked::Take => (Held::Nothing, told),
-        Asked::Delete => (Held::Nothing, Reply::Integer(i64::from(!none))),
-        Asked::Count => count(held),
-        Asked::Append(more) => append(held, more),
+        Asked::SetOnce(_) => (state.clone(), Reply::Integer(0)),
+        // An inherited value may or may not match. Assume that it does, since a swap without effect is covered by skipping it.
+        Asked::Swap { old, new } if *state == value(old) || *state == KeyState::Inherited => (value(new), Reply::ok()),
+        Asked::Swap { .. } => (state.clone(), Reply::Null),
+        Asked::Exchange(new) => (value(new), current),
+        Asked::Take => (KeyState::Missing, current),
+        Asked::Delete => (KeyState::Missing, Reply::Integer(i64::from(!none))),
+        Asked::Count => count(state),
+        Asked::Append(more) => append(state, more),
     }
 }
 
-fn count(held: &Held) -> (Held, Reply) {
-    let number = match held {
-        Held::Nothing => Some(0),
-        Held::Left => None,
-        Held::Value(bytes) => integer(bytes),
+fn count(state: &KeyState) -> (KeyState, Reply) {
+    let number = match state {
+        KeyState::Missing => Some(0),
+        KeyState::Inherited => None,
+        KeyState::Value(bytes) => integer(bytes),
     };
     match number.and_then(|number| number.checked_add(1)) {
-        Some(sum) => (Held::Value(Bytes::from(sum.to_string())), Reply::Integer(sum)),
-        None => (held.clone(), Reply::error("ERR")),
+        Some(sum) => (KeyState::Value(Bytes::from(sum.to_string())), Reply::Integer(sum)),
+        None => (state.clone(), Reply::error("ERR")),
     }
 }
 
-/// A number as it is told, and in no other spelling.
+/// Parses an integer in canonical form only, as Redis does.
 fn integer(bytes: &Bytes) -> Option<i64> {
     let number: i64 = std::str::from_utf8(bytes).ok()?.parse().ok()?;
     (number.to_string().as_bytes() == &bytes[..]).then_some(number)
 }
 
-fn append(held: &Held, more: &Bytes) -> (Held, Reply) {
-    let before: &[u8] = match held {
-        Held::Value(bytes) => bytes,
-        Held::Nothing => &[],
-        Held::Left => return (Held::Left, Reply::Null),
+fn append(state: &KeyState, more: &Bytes) -> (KeyState, Reply) {
+    let before: &[u8] = match state {
+        KeyState::Value(bytes) => bytes,
+        KeyState::Missing => &[],
+        KeyState::Inherited => return (KeyState::Inherited, Reply::Null),
     };
     let after = Bytes::from([before, more].concat());
     let length = after.len() as i64;
-    (Held::Value(after), Reply::Integer(length))
+    (KeyState::Value(after), Reply::Integer(length))
 }

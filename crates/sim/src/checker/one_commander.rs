@@ -1,4 +1,4 @@
-//! At most one node commands in a term.
+//! There is at most one commander per term.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_types::{NodeId, Term};
 
-/// At most one node commands in a term.
+/// Checks that there is at most one commander per term.
 #[derive(Debug, Default)]
 pub struct OneCommander {
     commanders: BTreeMap<Term, NodeId>,
@@ -36,7 +36,7 @@ mod tests {
     #[test]
     fn two_commanders_of_one_term_are_found() {
         let mut checker = OneCommander::default();
-        let mut say = |node, term, commanding| {
+        let mut publish = |node, term, commanding| {
             let published = published(1, |published| {
                 published.term = Term(term);
                 published.commanding = commanding;
@@ -44,9 +44,9 @@ mod tests {
             let fact = Fact::Published { node: NodeId(node), life: Default::default(), published: &published };
             checker.observe(Time(0), &fact)
         };
-        assert!(say(1, 4, true).is_ok());
-        assert!(say(2, 4, false).is_ok());
-        assert!(say(2, 5, true).is_ok());
-        assert!(say(2, 4, true).is_err());
+        assert!(publish(1, 4, true).is_ok());
+        assert!(publish(2, 4, false).is_ok());
+        assert!(publish(2, 5, true).is_ok());
+        assert!(publish(2, 4, true).is_err());
     }
 }

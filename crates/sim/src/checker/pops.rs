@@ -10,7 +10,7 @@ use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_types::Generation;
 
-/// What a client of the queue has learnt. The generations are those of the queue's range.
+/// An outcome that a client of the queue has observed. The generations are those of the queue's range.
 #[derive(Clone, Copy, Debug)]
 pub enum QueueEvent {
     /// The push of an element was acknowledged. It was sent in this generation.

@@ -1,6 +1,7 @@
-//! Where any member is read, each that can be has all that was acknowledged: at any true instant, whether somebody reads or not.
+//! With replica reads on, every replica that can serve reads has all acknowledged writes at every instant, whether or not a client
+//! reads.
 //!
-//! What a member has and does not know to be clean it does not tell, but asks its head; so having it is enough.
+//! Having a write is enough, even if the replica does not know yet that it is clean: reads of dirty keys go to the head.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +11,13 @@ use keyval_machines::dictionary::LEAP;
 use keyval_machines::store::Progress;
 use keyval_types::{Generation, RangeId, Sequence};
 
-/// Who can be read has every acknowledged write.
+/// Checks that every readable replica has every acknowledged write.
 #[derive(Debug, Default)]
 pub struct Readers {
     clean: BTreeMap<(RangeId, Era), Sequence>,
 }
 
-/// How many takeovers there have been, and the generation: after either a range starts over.
+/// The number of takeovers so far, and the range's generation. The check starts over when either changes.
 type Era = (u64, Generation);
 
 fn era(progress: &Progress) -> Era {
@@ -58,7 +59,7 @@ mod tests {
     use keyval_types::{Epoch, Incarnation, NodeId, Stamp};
 
     #[test]
-    fn one_that_can_be_read_and_lacks_a_write_is_found() {
+    fn a_readable_replica_that_lacks_a_write_is_found() {
         let view = |node, heads: &[u16], applied, clean| {
             let applied = Stamp { epoch: Epoch(1), sequence: Sequence(applied) };
             let (clean, generation) = (Sequence(clean), Generation(1));
@@ -74,12 +75,12 @@ mod tests {
             }
         };
         let mut checker = Readers::default();
-        let mut look = |views: &[View]| checker.observe(Time(0), &Fact::Sample(views));
-        // What is dirty, at the head or at the other, is not told by either.
-        assert_eq!(look(&[view(1, &[3], 9, 7), view(2, &[], 7, 5)]), Ok(()));
-        let lacks = look(&[view(1, &[3], 9, 8), view(2, &[], 7, 7)]).unwrap_err();
+        let mut check = |views: &[View]| checker.observe(Time(0), &Fact::Sample(views));
+        // A replica may lack writes that are still dirty at the head.
+        assert_eq!(check(&[view(1, &[3], 9, 7), view(2, &[], 7, 5)]), Ok(()));
+        let lacks = check(&[view(1, &[3], 9, 8), view(2, &[], 7, 7)]).unwrap_err();
         assert!(lacks.contains("n2 can be read for range 3") && lacks.contains("up to 8"), "{lacks}");
-        // The head has gone, and what it had acknowledged has not.
-        assert!(look(&[view(2, &[], 7, 7)]).is_err());
+        // The checker remembers acknowledged writes after the head is gone.
+        assert!(check(&[view(2, &[], 7, 7)]).is_err());
     }
 }

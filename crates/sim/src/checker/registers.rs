@@ -1,15 +1,14 @@
-//! Every key is a register: what was read is what some single order of all writes explains, an order that time agrees with.
+//! Keys that are only set and read are linearizable registers.
 //!
-//! The zones method of Gibbons and Korach (Testing Shared Memories, 1997), exact because each write writes a value of its own:
-//! a value's zone lies between the first end and the last start of the operations that wrote or read it. Where the end comes
-//! first, something saw the value and later something else still saw it: the register held it all the while, so no two such
-//! zones may overlap. Where the start comes first, one instant in between suffices, so such a zone may only not lie inside one
-//! of the other kind.
+//! This is the zones method of Gibbons and Korach (Testing Shared Memories, 1997), which is exact because every write has a unique
+//! value. A value's zone lies between the earliest end and the latest start of the operations that wrote or read it. If the end
+//! comes first, the register held the value throughout the zone, so two such zones must not overlap. If the start comes first, the
+//! register need hold the value for only an instant, so the zone merely must not lie inside a zone of the first kind.
 //!
-//! A write whose outcome is unknown may take effect at any time after it was asked for, or never. A write that was refused
-//! never may (`UNCERTAIN` alone means unknown). A range that was begun anew has lawfully lost its keys: each generation is a
-//! register of its own, which begins with nothing or with what one older value left. Operations during which the generation
-//! changed tell nothing for certain; of those, reads are left out and writes may belong to either side.
+//! A write with an unknown outcome, such as `UNCERTAIN`, may take effect at any time after it was sent, or never. A refused write
+//! must never take effect. A range that starts a new generation may lose keys, so each generation is a separate register, which
+//! starts out missing or with one older value. Reads that span a change of generation are ignored, and such writes may belong to
+//! either side.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,43 +16,43 @@ use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_types::Generation;
 
-/// What a client asked of a register, and what it learnt.
+/// A client's read or write of a register, and its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Which register.
+    /// The number of the register.
     pub key: u32,
-    /// What.
+    /// The operation and its outcome.
     pub kind: Kind,
-    /// When it was asked, and in which generation of the range.
+    /// When the command was sent, and the generation of the range then.
     pub start: (Time, Generation),
-    /// When the answer was there, and in which generation of the range.
+    /// When the outcome was known, and the generation of the range then.
     pub end: (Time, Generation),
 }
 
-/// Kinds of operations, with what is known of their outcome.
+/// A read or write of a register, with what is known of its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Read this value, or nothing.
+    /// A read returned this value, or found the key missing.
     Read(Option<u64>),
-    /// Wrote this value.
+    /// A write of this value was acknowledged.
     Wrote(u64),
-    /// May have written this value, or may yet.
+    /// A write of this value has an unknown outcome, and may still take effect.
     MayWrite(u64),
-    /// Was told that this value is surely not written.
+    /// A write of this value was refused, so it must never take effect.
     Refused(u64),
 }
 
-/// What no order of a key's operations explains.
+/// Evidence that the history of a register is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub struct Contradiction {
-    /// In words.
+    /// A description of the contradiction.
     pub what: String,
-    /// The values whose operations suffice to show it; none stands for nothing.
+    /// The values whose operations suffice to show the contradiction. None stands for a missing key.
     pub values: Vec<Option<u64>>,
 }
 
-/// Every key is a linearizable register.
+/// Checks that each register is linearizable.
 #[derive(Debug, Default)]
 pub struct Registers {
     histories: BTreeMap<u32, Vec<Operation>>,
@@ -76,7 +75,7 @@ impl Checker for Registers {
     }
 }
 
-/// From the first end to the last start of a value's operations.
+/// The time between the earliest end and the latest start of the operations on one value.
 #[derive(Clone, Copy, Debug)]
 struct Zone {
     value: Option<u64>,
@@ -91,7 +90,7 @@ const NEVER: Time = Time(u64::MAX);
 /// Checks the history of one key.
 ///
 /// # Errors
-/// When no order of its operations explains what was read.
+/// Fails if no order of the operations explains the reads.
 pub fn judge(history: &[Operation]) -> Result<(), Contradiction> {
     let refused: BTreeSet<u64> = history
         .iter()
@@ -101,7 +100,7 @@ pub fn judge(history: &[Operation]) -> Result<(), Contradiction> {
         })
         .collect();
     let generations: BTreeSet<Generation> = history.iter().map(|operation| operation.start.1).collect();
-    generations.into_iter().try_for_each(|generation| agree(&zones(history, generation, &refused)?))
+    generations.into_iter().try_for_each(|generation| check_zones(&zones(history, generation, &refused)?))
 }
 
 fn zones(history: &[Operation], generation: Generation, refused: &BTreeSet<u64>) -> Result<Vec<Zone>, Contradiction> {
@@ -128,7 +127,8 @@ fn zones(history: &[Operation], generation: Generation, refused: &BTreeSet<u64>)
     {
         let begins = value.is_none_or(|value| older.contains(&value)) && !zones.contains_key(&value);
         if begins && let Some(other) = begins_with.replace(value) {
-            let what = format!("generation {generation} began both with {} and with {}", told(other), told(value));
+            let what =
+                format!("generation {generation} began both with {} and with {}", describe(other), describe(value));
             return Err(Contradiction { what, values: vec![other, value] });
         }
         if begins {
@@ -137,21 +137,21 @@ fn zones(history: &[Operation], generation: Generation, refused: &BTreeSet<u64>)
         let Some(zone) = zones.get_mut(&value) else {
             let why =
                 if value.is_some_and(|it| refused.contains(&it)) { "its write was refused" } else { "nobody wrote it" };
-            let what = format!("{} was read at {}, but {why}", told(value), operation.end.0);
+            let what = format!("{} was read at {}, but {why}", describe(value), operation.end.0);
             return Err(Contradiction { what, values: vec![value] });
         };
         if operation.end.0 < zone.write_start {
-            let what = format!("{} was read at {}, before it was written", told(value), operation.end.0);
+            let what = format!("{} was read at {}, before it was written", describe(value), operation.end.0);
             return Err(Contradiction { what, values: vec![value] });
         }
         zone.first_end = zone.first_end.min(operation.end.0);
         zone.last_start = zone.last_start.max(operation.start.0);
     }
-    // What may have been written and was never seen explains nothing and disturbs nothing.
+    // A write of unknown outcome that was never read constrains nothing.
     Ok(zones.into_values().filter(|zone| zone.first_end != NEVER).collect())
 }
 
-fn agree(zones: &[Zone]) -> Result<(), Contradiction> {
+fn check_zones(zones: &[Zone]) -> Result<(), Contradiction> {
     let (mut held, points): (Vec<Zone>, Vec<Zone>) = zones.iter().partition(|zone| zone.first_end < zone.last_start);
     held.sort_by_key(|zone| zone.first_end);
     for pair in held.windows(2) {
@@ -171,17 +171,17 @@ fn agree(zones: &[Zone]) -> Result<(), Contradiction> {
 fn clash(one: &Zone, other: &Zone) -> Contradiction {
     let what = format!(
         "{} was seen at {} and still at {}, but {} was seen whole in between, from {} to {}",
-        told(one.value),
+        describe(one.value),
         one.first_end,
         one.last_start,
-        told(other.value),
+        describe(other.value),
         other.first_end.min(other.last_start),
         other.first_end.max(other.last_start),
     );
     Contradiction { what, values: vec![one.value, other.value] }
 }
 
-fn told(value: Option<u64>) -> String {
+fn describe(value: Option<u64>) -> String {
     value.map_or("nothing".into(), |value| format!("value {value}"))
 }
 
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_generation_begins_with_nothing_or_with_what_is_left_but_not_with_both() {
+    fn a_generation_starts_empty_or_with_an_older_value_but_not_both() {
         let written = [operation(Wrote(1), 1, 2)];
         let nothing = spanning(Read(None), (5, 2), (6, 2));
         let left = spanning(Read(Some(1)), (7, 2), (8, 2));
@@ -246,14 +246,14 @@ mod tests {
         assert!(judge(&[write, there, spanning(Read(None), (24, 2), (25, 2))]).is_err());
     }
 
-    /// Tries every order: the definition itself, for small histories.
+    /// Checks linearizability by trying every order. Feasible only for small histories.
     fn search(history: &[Operation], done: u32, value: Option<u64>) -> bool {
         let open = |index: usize| done & (1 << index) == 0;
         let must = |index: usize| !matches!(history[index].kind, MayWrite(_) | Refused(_));
         if (0..history.len()).all(|index| !open(index) || !must(index)) {
             return true;
         }
-        // Whatever ended before something else began comes first.
+        // An operation that finished before another started must come first.
         let bound =
             (0..history.len()).filter(|index| open(*index) && must(*index)).map(|index| history[index].end.0).min();
         (0..history.len()).filter(|index| open(*index)).any(|index| {
@@ -287,9 +287,9 @@ mod tests {
                     operation(kind, start, end)
                 })
                 .collect();
-            let lawful = search(&history, 0, None);
-            assert_eq!(judge(&history).is_ok(), lawful, "{history:#?}");
-            if lawful { good += 1 } else { bad += 1 }
+            let is_linearizable = search(&history, 0, None);
+            assert_eq!(judge(&history).is_ok(), is_linearizable, "{history:#?}");
+            if is_linearizable { good += 1 } else { bad += 1 }
         }
         assert!(good > 500 && bad > 500, "{good} good, {bad} bad");
     }

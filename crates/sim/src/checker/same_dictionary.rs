@@ -1,4 +1,4 @@
-//! The agreed log is the same everywhere: nodes that know the same version of the dictionary know the same dictionary.
+//! Nodes that have the same version of the dictionary have the same dictionary.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use crate::clock::Time;
 use keyval_machines::dictionary::Dictionary;
 use keyval_types::{NodeId, Version};
 
-/// How many versions are remembered: nodes that are further apart than this are not compared.
-const REMEMBERED: usize = 4096;
+/// Nodes that are more versions apart than this are not compared.
+const MAX_VERSIONS: usize = 4096;
 
-/// Nodes that know the same version know the same dictionary.
+/// Checks that a version identifies one dictionary.
 #[derive(Debug, Default)]
 pub struct SameDictionary {
     first: BTreeMap<Version, (NodeId, Arc<Dictionary>)>,
@@ -29,7 +29,7 @@ impl Checker for SameDictionary {
         if !Arc::ptr_eq(known, new) && known != new {
             return Err(format!("{first:?} and {node:?} know different dictionaries of version {}", new.version));
         }
-        if self.first.len() > REMEMBERED {
+        if self.first.len() > MAX_VERSIONS {
             self.first.pop_first();
         }
         Ok(())
@@ -43,7 +43,7 @@ pub(super) mod tests {
     use keyval_messages::ownership::{Addresses, Candidate, Command, MeshSettings, Role, Standing};
     use keyval_types::{Epoch, Incarnation, MeshId};
 
-    /// A mesh of some drones in which the first holds all of 16 ranges.
+    /// The dictionary of a mesh of `nodes` drones, in which the first holds all 16 ranges.
     pub(in crate::checker) fn dictionary(nodes: u64) -> Dictionary {
         let candidate = |id: u64| Candidate {
             id: NodeId(id),
@@ -68,7 +68,7 @@ pub(super) mod tests {
         dictionary
     }
 
-    /// What a node of such a mesh publishes.
+    /// The published state of a node in such a mesh, after `change` has modified it.
     pub(in crate::checker) fn published(nodes: u64, change: impl FnOnce(&mut Published)) -> Arc<Published> {
         let mut published = Published {
             dictionary: Arc::new(dictionary(nodes)),
@@ -84,14 +84,14 @@ pub(super) mod tests {
     #[test]
     fn two_dictionaries_of_one_version_are_found() {
         let mut checker = SameDictionary::default();
-        let mut tell = |node, published: &Arc<Published>| {
+        let mut publish = |node, published: &Arc<Published>| {
             checker.observe(Time(0), &Fact::Published { node: NodeId(node), life: Incarnation(1), published })
         };
         let other = published(1, |published| {
             Arc::make_mut(&mut Arc::make_mut(&mut published.dictionary).chains[5]).epoch = Epoch(2);
         });
-        assert!(tell(1, &published(1, |_| ())).is_ok());
-        assert!(tell(2, &published(1, |_| ())).is_ok());
-        assert!(tell(3, &other).unwrap_err().contains("version 1"));
+        assert!(publish(1, &published(1, |_| ())).is_ok());
+        assert!(publish(2, &published(1, |_| ())).is_ok());
+        assert!(publish(3, &other).unwrap_err().contains("version 1"));
     }
 }

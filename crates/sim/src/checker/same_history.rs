@@ -10,7 +10,7 @@ use keyval_machines::history::History;
 use keyval_types::NodeId;
 
 /// Nodes that are more states apart than this are not compared.
-const REMEMBERED: usize = 256;
+const MAX_STATES: usize = 256;
 
 /// Compares event histories. A takeover discards committed entries, so only histories after the same number of takeovers are compared.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl Checker for SameHistory {
         if known.events() != history.events() {
             return Err(format!("{first:?} and {node:?} have different events up to number {}", history.last()));
         }
-        if self.first.len() > REMEMBERED {
+        if self.first.len() > MAX_STATES {
             self.first.pop_first();
         }
         Ok(())

@@ -28,34 +28,34 @@ pub enum ListAccess {
     Read {
         /// The number of the list.
         list: usize,
-        /// None unless the client has learnt them.
+        /// The elements, if the client has received them.
         elements: Option<Vec<u64>>,
     },
 }
 
-/// What the client of a transaction has learnt.
+/// The outcome of a transaction, as far as its client knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListOutcome {
-    /// It took effect before this time.
+    /// The transaction took effect before this time.
     Committed(Time),
-    /// It had no effect.
+    /// The transaction had no effect.
     Refused,
-    /// It may take effect at any time, completely or not at all.
+    /// The transaction may take effect at any time, completely or not at all.
     Unknown,
 }
 
-/// A transaction or a single command. It is shown when it starts, and again when its outcome is known.
+/// A transaction or a single command. The checker sees it when it starts, and again when its outcome is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListTransaction {
-    /// Each round has lists of its own, and is shown completely before the next.
+    /// The round of the transaction. Each round has its own lists, and is reported completely before the next.
     pub round: u64,
-    /// Unique in its round.
+    /// An id that is unique in the round.
     pub id: u64,
-    /// When the client sent it.
+    /// When the client sent the transaction.
     pub start: Time,
-    /// Its commands, in order.
+    /// The commands, in order.
     pub accesses: Vec<ListAccess>,
-    /// How it ended.
+    /// How the transaction ended.
     pub outcome: ListOutcome,
 }
 
@@ -81,7 +81,7 @@ impl Checker for Serializable {
 
     fn finish(&mut self) -> Result<(), String> {
         let history = std::mem::take(&mut self.history);
-        judge(&history.values().collect::<Vec<_>>()).map_err(|anomaly| format!("round {}: {anomaly}", self.round))
+        check(&history.values().collect::<Vec<_>>()).map_err(|anomaly| format!("round {}: {anomaly}", self.round))
     }
 }
 
@@ -114,7 +114,7 @@ impl ListAccess {
 /// The longest read of each list.
 type Orders<'a> = BTreeMap<usize, &'a [u64]>;
 
-fn judge(history: &[&ListTransaction]) -> Result<(), String> {
+fn check(history: &[&ListTransaction]) -> Result<(), String> {
     let orders = orders(history)?;
     let is_read = |(list, element, _)| orders.get(&list).is_some_and(|order| order.contains(&element));
     let has_committed =
@@ -202,7 +202,7 @@ impl<'a> Graph<'a> {
         Ok(())
     }
 
-    /// The transaction that has appended each element of a list, and then together those whose elements nobody has read.
+    /// The writer of each element of a list, followed by one group with the writers of all elements that were never read.
     fn writers(&self, list: usize, order: &[u64]) -> Result<Vec<Vec<usize>>, String> {
         let mut writers = vec![Vec::new(); order.len() + 1];
         for (writer, transaction) in self.transactions.iter().enumerate() {

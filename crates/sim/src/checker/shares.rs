@@ -1,4 +1,4 @@
-//! When nothing happens any more, each drone heads its share of the ranges: within a twentieth of it, or one range.
+//! In a quiet mesh, each drone heads its weighted share of the ranges, to within 5% or one range, whichever is more.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::{Role, Standing};
 use keyval_types::NodeId;
 
-/// When nothing happens any more, each drone heads its share.
+/// Checks that each drone of a quiet mesh heads its share of the ranges.
 #[derive(Debug, Default)]
 pub struct Shares;
 
@@ -24,7 +24,7 @@ impl Checker for Shares {
     }
 }
 
-/// Who heads more or less than its share, in words; none if all is even.
+/// Describes a drone that heads more or fewer ranges than its share, if there is one.
 pub fn uneven(dictionary: &Dictionary) -> Option<String> {
     let weights: BTreeMap<NodeId, f64> = dictionary
         .roster
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_uneven_mesh_is_found() {
+    fn an_unbalanced_mesh_is_found() {
         let mut uneven_one = dictionary(2);
         assert!(uneven(&uneven_one).unwrap().contains("share is 8.0"));
         for chain in uneven_one.chains.iter_mut().step_by(2) {

@@ -1,7 +1,7 @@
-//! Whenever the power might go off, the archive of a node has all that was acknowledged of the ranges that it serves: in `through` up to
-//! that instant, in `behind` up to one window before. So no more can be lost, whoever else ends with it.
+//! At any instant, a node's archive has the acknowledged writes of the ranges that it serves: all of them in `through` mode, and
+//! all that are older than the window in `behind` mode. That bounds the loss in a power failure, however many nodes fail.
 //!
-//! Only sequences are compared here: neither the epoch of the last write in an archive, nor its keys.
+//! Only sequence numbers are compared here, not the epoch of the last archived write or the keys.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,16 +13,16 @@ use keyval_messages::archive::Archived;
 use keyval_messages::ownership::Chain;
 use keyval_types::{RangeId, Sequence};
 
-/// Of answers that are older the newest alone is remembered.
-const REMEMBERED: Duration = Duration::from_secs(10);
+/// Of the replies older than this, only the newest is kept.
+const RETENTION: Duration = Duration::from_secs(10);
 
-/// How far the writes of a range were clean.
+/// The sequence number up to which a range's writes were clean, and its era.
 type Clean = (Era, Sequence);
 
-/// No more is missing in an archive than its mode allows.
+/// Checks that no archive lags further behind than its mode allows.
 #[derive(Debug, Default)]
 pub struct Window {
-    /// When more of each range was first answered with, and up to where.
+    /// For each range, the times at which a reply first showed a higher clean position, with that position.
     answered: BTreeMap<RangeId, VecDeque<(Time, Clean)>>,
 }
 
@@ -35,12 +35,12 @@ impl Checker for Window {
         match fact {
             Fact::Answered { node, range, copies, .. } => {
                 if let Some(mine) = copies.iter().find(|copy| copy.node == *node).and_then(|copy| copy.progress) {
-                    self.note(at, *range, (era(mine.epoch, mine.generation), mine.clean));
+                    self.record(at, *range, (era(mine.epoch, mine.generation), mine.clean));
                 }
                 Ok(())
             }
             Fact::Archived { node, range, chain, kept, owed } => {
-                self.look(*range, chain, *kept, *owed).map_err(|what| format!("at {node:?} {what}"))
+                self.check(*range, chain, *kept, *owed).map_err(|what| format!("at {node:?} {what}"))
             }
             _ => Ok(()),
         }
@@ -48,17 +48,17 @@ impl Checker for Window {
 }
 
 impl Window {
-    fn note(&mut self, at: Time, range: RangeId, clean: Clean) {
+    fn record(&mut self, at: Time, range: RangeId, clean: Clean) {
         let answered = self.answered.entry(range).or_default();
         if answered.back().is_none_or(|(_, known)| *known < clean) {
             answered.push_back((at, clean));
         }
-        while answered.get(1).is_some_and(|(then, _)| *then + REMEMBERED < at) {
+        while answered.get(1).is_some_and(|(then, _)| *then + RETENTION < at) {
             answered.pop_front();
         }
     }
 
-    fn look(&self, range: RangeId, chain: &Chain, kept: Option<Archived>, owed: Time) -> Result<(), String> {
+    fn check(&self, range: RangeId, chain: &Chain, kept: Option<Archived>, owed: Time) -> Result<(), String> {
         let last = self.answered.get(&range).into_iter().flatten().rfind(|(then, _)| *then <= owed);
         let Some((then, (of, clean))) = last.copied() else { return Ok(()) };
         let has = kept.filter(|copy| copy.whole).map_or(Sequence(0), |copy| copy.applied.sequence);
@@ -85,17 +85,17 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_that_lacks_what_is_older_than_the_window_is_found() {
+    fn an_archive_that_lacks_writes_older_than_the_window_is_found() {
         let (mut checker, agreed, range) = (Window::default(), dictionary(2), RangeId(0));
         let chain = agreed.chain(range);
         for (at, clean) in [(10, 3), (20, 5), (30, 5)] {
-            checker.note(Time(at), range, (era(chain.epoch, chain.generation), Sequence(clean)));
+            checker.record(Time(at), range, (era(chain.epoch, chain.generation), Sequence(clean)));
         }
-        let is_lawful = |sequence, whole, owed| {
+        let is_valid = |sequence, whole, owed| {
             let applied = Stamp { epoch: chain.epoch, sequence: Sequence(sequence) };
-            checker.look(range, chain, Some(Archived { applied, whole, ..Archived::default() }), Time(owed)).is_ok()
+            checker.check(range, chain, Some(Archived { applied, whole, ..Archived::default() }), Time(owed)).is_ok()
         };
-        assert!(is_lawful(0, false, 9) && is_lawful(3, true, 19) && is_lawful(5, true, 40));
-        assert!(!is_lawful(2, true, 19) && !is_lawful(3, true, 20) && !is_lawful(5, false, 40));
+        assert!(is_valid(0, false, 9) && is_valid(3, true, 19) && is_valid(5, true, 40));
+        assert!(!is_valid(2, true, 19) && !is_valid(3, true, 20) && !is_valid(5, false, 40));
     }
 }

@@ -4,7 +4,7 @@
 //! Retired pairs are still read for a while, which checks data that has been through moves and failovers, and are then deleted.
 //!
 //! One more pair of each type is never retired and has no history. It gets the commands that depend on the clock or on randomness,
-//! and is written after it was recovered from an archive. Only the rules that compare replicas check it.
+//! and is written after it was recovered from an archive. Only the comparisons of replicas check it.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ use keyval_engine::keyspace::Kind;
 use keyval_messages::client::Reply;
 use keyval_types::Generation;
 
-/// Few pairs are active, so that clients meet.
+/// Few pairs are active, so that clients contend for them.
 const ACTIVE_PAIRS: usize = 2;
 
 /// A pair is retired after this many commands.
@@ -42,7 +42,7 @@ const RETIRED_READS: u32 = 15;
 #[derive(Debug, Default)]
 pub(super) struct Pairs {
     active: Vec<Active>,
-    /// Oldest first.
+    /// The retired pairs, oldest first.
     retired: VecDeque<u32>,
     next: u32,
 }
@@ -166,5 +166,5 @@ fn kind(pair: u32) -> Kind {
 
 /// The first key of a pair. Its hash tag keeps the second key in the same slot.
 fn key(habits: &Habits, prefix: &str, pair: u32) -> Bytes {
-    habits.name(pair, &format!("{{{prefix}:{pair}}}"))
+    habits.key_name(pair, &format!("{{{prefix}:{pair}}}"))
 }

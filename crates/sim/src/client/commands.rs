@@ -1,6 +1,6 @@
 //! Random commands on a pair of collections, as text in which `A` and `B` stand for the keys.
 //!
-//! Members, indexes and ids come from small pools, so that commands meet each other's elements.
+//! Members, indexes and ids come from small pools, so that commands touch the same elements.
 
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;

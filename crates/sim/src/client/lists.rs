@@ -24,9 +24,9 @@ const SCRIPT: &str = "local\tr={};for\ti=1,#ARGV,2\tdo\tr[#r+1]=ARGV[i+1]=='0'an
 /// One transaction or single command, command by command.
 #[derive(Clone, Debug)]
 pub struct ListTask {
-    /// What is known of it so far.
+    /// The transaction, with the replies that have arrived so far.
     pub transaction: ListTransaction,
-    /// The first is the command that is running.
+    /// The remaining commands, of which the first is running.
     commands: VecDeque<String>,
     is_plain: bool,
 }
@@ -71,7 +71,7 @@ impl ListTask {
         format!("EVAL {SCRIPT} {declared}{keys}{pairs}")
     }
 
-    /// Whether it appends.
+    /// Whether the task appends to any list.
     pub fn writes(&self) -> bool {
         self.transaction.accesses.iter().any(|access| matches!(access, ListAccess::Append { .. }))
     }

@@ -1,9 +1,9 @@
-//! Clients that work by themselves: each sets registers to values of its own, and reads them, through any node.
+//! Simulated clients that generate load and record histories for the `checker` module.
 //!
-//! A client asks for one thing at a time, or for a few at once, waits for the answers as long as it has patience, thinks for a
-//! moment, and goes on at another node now and then. What it asked and learnt becomes an operation of the history that is
-//! checked (`checker`). Some count instead, do all that can be done to a string (`objects`), or do what only the equality of
-//! the copies shows: keys that end, grow, are deleted and come again. Others work on every data type (`collections`).
+//! A client sends one command or a short pipeline to any node, waits for the replies until its timeout, pauses, and sometimes
+//! switches nodes. It writes unique values to registers and reads them, increments counters, runs other string commands on
+//! `objects`, and works on every data type (`collections`). It also expires, extends, deletes and recreates keys that have no
+//! history, which only the comparison of replicas checks.
 
 mod collections;
 pub(crate) mod commands;
@@ -28,37 +28,37 @@ use keyval_engine::commands::KeyMap;
 use keyval_messages::client::Reply;
 use keyval_types::{Database, Generation, RangeId};
 
-/// How a client works.
+/// The workload of a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Habits {
-    /// How many registers there are.
+    /// The number of registers.
     pub keys: u32,
-    /// In so many slots all keys lie, so that a range has many; 0 for a slot of its own for each.
+    /// Confines all keys to this many slots, so that a range holds many keys. With 0, keys have no hash tag.
     pub crowd: u32,
-    /// Of 100 operations so many write.
+    /// The percentage of operations that write.
     pub writes: u32,
-    /// Of 100 operations so many are none of registers or objects: half of these count, the others are of all kinds.
+    /// The percentage of operations on neither registers nor objects. Half increment counters, and half use keys without a history.
     pub others: u32,
-    /// Of 100 that are left so many are of objects, the others of registers.
+    /// The percentage of the remaining operations that go to objects. The rest go to registers.
     pub objects: u32,
     /// The percentage of operations on collections. It is drawn before `others` and `objects`.
     pub collections: u32,
-    /// Of 100 values so many are long.
+    /// The percentage of values that are long.
     pub long: u32,
-    /// Of 100 times that it asks so often it asks for several things at once.
+    /// The percentage of requests that pipeline several commands.
     pub batches: u32,
-    /// Of 100 times that it asks so often it asks the node that heads the key, as it has heard, and at its cluster door.
+    /// The percentage of requests that go directly to the cluster port of the key's presumed head.
     pub straight: u32,
-    /// Of 100 writes of unknown outcome so many are followed by another of the same key, with another value at another node.
+    /// The percentage of writes with an unknown outcome that are followed by a new write of the same key through a random node.
     pub again: u32,
-    /// How long it thinks between two.
+    /// The minimum and maximum pause between two requests.
     pub think: (Duration, Duration),
-    /// How long it waits for an answer.
+    /// How long the client waits for a reply.
     pub patience: Duration,
 }
 
 impl Habits {
-    /// Registers alone, one thing at a time.
+    /// A workload of registers only, without pipelining.
     pub const PLAIN: Self = Self {
         keys: 24,
         crowd: 0,
@@ -76,8 +76,8 @@ impl Habits {
 }
 
 impl Habits {
-    /// A key, by its number and the rest of its name.
-    fn name(&self, number: u32, rest: &str) -> Bytes {
+    /// The key with this name. If `crowd` is set, `number` chooses its hash tag.
+    fn key_name(&self, number: u32, rest: &str) -> Bytes {
         Bytes::from(match self.crowd {
             0 => rest.to_string(),
             slots => format!("{{{}}}{rest}", number % slots),
@@ -91,77 +91,79 @@ impl Default for Habits {
     }
 }
 
-/// One client.
+/// A simulated client.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// How it works.
+    /// The client's workload.
     pub habits: Habits,
-    /// Where it is connected.
+    /// The host to which the client is connected.
     pub at: Host,
-    /// The database that it has selected.
+    /// The selected database.
     pub database: Database,
-    /// Whether it goes on once its present operations are over.
+    /// Whether the client sends another request after the current one.
     pub works: bool,
-    /// When it acts next.
+    /// When the client sends its next request.
     pub due: Time,
-    name: u64,
+    /// A unique number, which is part of every value that the client writes.
+    id: u64,
+    /// The number of unique values that the client has generated.
     count: u64,
-    /// What it waits for, in the order in which it asked.
-    busy: Vec<Option<Busy>>,
-    /// What it writes next, for nobody knows what came of the last write, or deletes, for that was refused for lack of memory.
-    again: Option<Target>,
-    /// How many of its operations had an answer.
+    /// The commands of the current request, in order. None once a command's outcome is known.
+    pending: Vec<Option<PendingOperation>>,
+    /// What to write next after an unknown outcome, or to delete after an out-of-memory error.
+    retry: Option<RetryTarget>,
+    /// The number of operations that succeeded.
     pub answered: u64,
-    /// How many had an error, or none.
+    /// The number of operations that failed or got no reply.
     pub unanswered: u64,
-    /// How many of these were refused for lack of memory.
+    /// The number of operations that were refused for lack of memory.
     pub crowded: u64,
 }
 
 #[derive(Clone, Debug)]
-struct Busy {
-    what: What,
+struct PendingOperation {
+    kind: OperationKind,
     range: RangeId,
     start: (Time, Generation),
 }
 
 #[derive(Clone, Debug)]
-enum What {
-    /// A register is written, or read.
+enum OperationKind {
+    /// Writes this value to a register, or reads the register if there is no value.
     Register(u32, Option<u64>),
-    /// A counter counts.
+    /// Increments a counter.
     Counter(u32),
-    /// Something is done to an object.
+    /// A command on an object.
     Object((u32, u32), Asked),
     /// A command on a pair of collections.
     Collection(collections::Request),
-    /// Whatever it is, its answer tells nothing.
+    /// A command on a key without a history.
     Other,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Target {
+enum RetryTarget {
     Register(u32),
     Object(u32),
-    /// Whatever is not asked for any more: there was no room for what it wrote.
-    Former,
+    /// Any key that is no longer in use, to be deleted to free memory.
+    RetiredKey,
 }
 
-/// What a client learnt.
+/// A finished operation, to be added to a history.
 #[derive(Clone, Debug)]
 pub enum Learnt {
-    /// Of a register.
+    /// An operation on a register.
     Operation(Operation),
-    /// Of a counter.
+    /// An increment of a counter.
     Counted(Counted),
-    /// Of an object.
+    /// A command on an object.
     Called(Call),
-    /// Of a pair of collections.
+    /// A command on a pair of collections.
     CollectionCall(CollectionCall),
 }
 
 impl Client {
-    /// A client of this number, connected there.
+    /// Creates a client that is connected to `at`. Its number, `name`, makes its values unique.
     pub fn new(name: u64, at: Host, habits: Habits) -> Self {
         Self {
             habits,
@@ -169,22 +171,22 @@ impl Client {
             database: Database::ZERO,
             works: true,
             due: Time(0),
-            name,
+            id: name,
             count: 0,
-            busy: Vec::new(),
-            again: None,
+            pending: Vec::new(),
+            retry: None,
             answered: 0,
             unanswered: 0,
             crowded: 0,
         }
     }
 
-    /// Whether it waits for an answer.
+    /// Whether the client is waiting for a reply.
     pub fn is_busy(&self) -> bool {
-        self.busy.iter().any(Option::is_some)
+        self.pending.iter().any(Option::is_some)
     }
 
-    /// Its next commands: one, or several at once.
+    /// Chooses the commands of the next request, and marks them as pending.
     pub fn act(
         &mut self,
         now: Time,
@@ -194,30 +196,30 @@ impl Client {
         random: &mut ChaCha8Rng,
     ) -> Vec<Vec<Bytes>> {
         let count = if chance(self.habits.batches, random) { random.gen_range(2..=5) } else { 1 };
-        self.busy.clear();
+        self.pending.clear();
         (0..count)
             .map(|_| {
-                let (what, words) = self.choose(eras, random);
-                let key = match &what {
-                    What::Collection(request) => &request.key[..],
-                    _ => &words[1][..],
+                let (kind, arguments) = self.choose(eras, random);
+                let key = match &kind {
+                    OperationKind::Collection(request) => &request.key[..],
+                    _ => &arguments[1][..],
                 };
                 let range = KeyMap::of_database(self.database, ranges, false).range_of(key);
-                self.busy.push(Some(Busy { what, range, start: (now, generation(range)) }));
-                words
+                self.pending.push(Some(PendingOperation { kind, range, start: (now, generation(range)) }));
+                arguments
             })
             .collect()
     }
 
-    fn choose(&mut self, eras: &mut Eras, random: &mut ChaCha8Rng) -> (What, Vec<Bytes>) {
-        match self.again.take().filter(|_| self.habits.writes > 0) {
-            Some(Target::Register(key)) => return self.register(key, true, random),
-            Some(Target::Object(object)) => return self.object(object, true, eras, random),
-            Some(Target::Former) => {
+    fn choose(&mut self, eras: &mut Eras, random: &mut ChaCha8Rng) -> (OperationKind, Vec<Bytes>) {
+        match self.retry.take().filter(|_| self.habits.writes > 0) {
+            Some(RetryTarget::Register(key)) => return self.register(key, true, random),
+            Some(RetryTarget::Object(object)) => return self.object(object, true, eras, random),
+            Some(RetryTarget::RetiredKey) => {
                 if let Some(request) = eras.collections.delete_oldest(&self.habits) {
                     return Self::collection(request);
                 }
-                if let Some(key) = eras.leave() {
+                if let Some(key) = eras.pop_retired() {
                     return self.object_at(key, Asked::Delete);
                 }
             }
@@ -227,14 +229,14 @@ impl Client {
         let draw = random.gen_range(0..100);
         if chance(self.habits.collections, random) {
             self.count += 1;
-            let (writes, unique) = (draw < self.habits.writes, self.name << 32 | self.count);
+            let (writes, unique) = (draw < self.habits.writes, self.id << 32 | self.count);
             return Self::collection(eras.collections.choose(&self.habits, writes, unique, random));
         }
-        // Clients without other habits draw as they always did.
+        // `chance` draws nothing at 0%, so an unused option does not change a seeded run.
         if chance(self.habits.others, random) {
             return match draw < 50 {
-                true => (What::Counter(key), vec![Bytes::from_static(b"INCR"), self.name_of("counter", key)]),
-                false => (What::Other, other(&self.name_of("other", key % 8), random)),
+                true => (OperationKind::Counter(key), vec![Bytes::from_static(b"INCR"), self.name_of("counter", key)]),
+                false => (OperationKind::Other, unchecked_command(&self.name_of("other", key % 8), random)),
             };
         }
         let writes = draw < self.habits.writes;
@@ -244,114 +246,120 @@ impl Client {
         }
     }
 
-    fn register(&mut self, key: u32, writes: bool, random: &mut ChaCha8Rng) -> (What, Vec<Bytes>) {
+    fn register(&mut self, key: u32, writes: bool, random: &mut ChaCha8Rng) -> (OperationKind, Vec<Bytes>) {
         let name = self.name_of("key", key);
         if !writes {
-            return (What::Register(key, None), vec![Bytes::from_static(b"GET"), name]);
+            return (OperationKind::Register(key, None), vec![Bytes::from_static(b"GET"), name]);
         }
         self.count += 1;
-        let value = self.name << 32 | self.count;
+        let value = self.id << 32 | self.count;
         let text = values::text(value, chance(self.habits.long, random));
-        (What::Register(key, Some(value)), vec![Bytes::from_static(b"SET"), name, text])
+        (OperationKind::Register(key, Some(value)), vec![Bytes::from_static(b"SET"), name, text])
     }
 
-    fn object(&mut self, object: u32, writes: bool, eras: &mut Eras, random: &mut ChaCha8Rng) -> (What, Vec<Bytes>) {
-        let key = eras.ask(object);
+    fn object(
+        &mut self,
+        object: u32,
+        writes: bool,
+        eras: &mut Eras,
+        random: &mut ChaCha8Rng,
+    ) -> (OperationKind, Vec<Bytes>) {
+        let key = eras.next_key(object);
         let asked = if writes {
             self.count += 1;
-            // With room for those who count from there.
-            let value = (self.name << 24 | self.count) * 1_000;
-            objects::change(object, (value, chance(self.habits.long, random)), eras, random)
+            // Leave gaps between values, so that `INCR` does not turn one into another.
+            let value = (self.id << 24 | self.count) * 1_000;
+            objects::random_write(object, (value, chance(self.habits.long, random)), eras, random)
         } else {
             Asked::Get
         };
         self.object_at(key, asked)
     }
 
-    fn object_at(&self, key: (u32, u32), asked: Asked) -> (What, Vec<Bytes>) {
-        let words = asked.words(&self.habits.name(key.0, &objects::name(key)));
-        (What::Object(key, asked), words)
+    fn object_at(&self, key: (u32, u32), asked: Asked) -> (OperationKind, Vec<Bytes>) {
+        let arguments = asked.words(&self.habits.key_name(key.0, &objects::name(key)));
+        (OperationKind::Object(key, asked), arguments)
     }
 
-    fn collection(request: collections::Request) -> (What, Vec<Bytes>) {
+    fn collection(request: collections::Request) -> (OperationKind, Vec<Bytes>) {
         let arguments = request.arguments();
-        (What::Collection(request), arguments)
+        (OperationKind::Collection(request), arguments)
     }
 
-    /// Registers, counters and other keys have names of their own.
+    /// Prefixes the key with its kind, so that registers, counters and other keys do not collide.
     fn name_of(&self, kind: &str, key: u32) -> Bytes {
-        self.habits.name(key, &format!("{kind}:{key}"))
+        self.habits.key_name(key, &format!("{kind}:{key}"))
     }
 
-    /// The ranges of all that it waits for.
+    /// The ranges of the pending commands.
     pub fn ranges(&self) -> impl Iterator<Item = RangeId> {
-        self.busy.iter().flatten().map(|busy| busy.range)
+        self.pending.iter().flatten().map(|busy| busy.range)
     }
 
-    /// The range of what it asked for at this place, while it waits for it.
-    pub fn waits_for(&self, place: usize) -> Option<RangeId> {
-        self.busy.get(place)?.as_ref().map(|busy| busy.range)
+    /// The range of the command at this position in the pipeline, if it is still pending.
+    pub fn waits_for(&self, index: usize) -> Option<RangeId> {
+        self.pending.get(index)?.as_ref().map(|busy| busy.range)
     }
 
-    /// It learns what came of a command. What that adds to the history.
-    pub fn hear(&mut self, now: (Time, Generation), place: usize, told: &Told, eras: &mut Eras) -> Option<Learnt> {
-        let Busy { what, start, .. } = self.busy.get_mut(place)?.take()?;
+    /// Records the outcome of the command at this position in the pipeline. Returns the entry for its history, if any.
+    pub fn hear(&mut self, now: (Time, Generation), index: usize, outcome: &Told, eras: &mut Eras) -> Option<Learnt> {
+        let PendingOperation { kind, start, .. } = self.pending.get_mut(index)?.take()?;
         let end = now;
-        let answered = matches!(told, Told::Reply(reply) if !matches!(reply, Reply::Error(_)));
+        let answered = matches!(outcome, Told::Reply(reply) if !matches!(reply, Reply::Error(_)));
         self.answered += u64::from(answered);
         self.unanswered += u64::from(!answered);
-        let came = came_of(told);
-        let is_crowded = lacks_room(told);
-        self.crowded += u64::from(is_crowded);
-        self.again = match &what {
-            _ if is_crowded => Some(Target::Former),
-            _ if came != Came::Unknown => self.again,
-            What::Register(key, Some(_)) => Some(Target::Register(*key)),
-            What::Object((object, _), asked) if *asked != Asked::Get => Some(Target::Object(*object)),
-            _ => self.again,
+        let came = outcome_of(outcome);
+        let is_full = is_out_of_memory(outcome);
+        self.crowded += u64::from(is_full);
+        self.retry = match &kind {
+            _ if is_full => Some(RetryTarget::RetiredKey),
+            _ if came != Came::Unknown => self.retry,
+            OperationKind::Register(key, Some(_)) => Some(RetryTarget::Register(*key)),
+            OperationKind::Object((object, _), asked) if *asked != Asked::Get => Some(RetryTarget::Object(*object)),
+            _ => self.retry,
         };
-        match what {
-            What::Register(key, value) => {
+        match kind {
+            OperationKind::Register(key, value) => {
                 let kind = kind_of(value, came)?;
                 Some(Learnt::Operation(Operation { key, kind, start, end }))
             }
-            What::Counter(key) => {
+            OperationKind::Counter(key) => {
                 let Came::Answer(Reply::Integer(number)) = came else { return None };
                 Some(Learnt::Counted(Counted { key, number: number.unsigned_abs(), start, end }))
             }
-            What::Object(key, asked) => {
+            OperationKind::Object(key, asked) => {
                 let call = Call { key, asked, came, start, end };
-                eras.hear(&call);
+                eras.record(&call);
                 Some(Learnt::Called(call))
             }
-            What::Collection(request) => {
+            OperationKind::Collection(request) => {
                 let call = request.finish(came, start, end)?;
                 eras.collections.record(&call);
                 Some(Learnt::CollectionCall(call))
             }
-            What::Other => None,
+            OperationKind::Other => None,
         }
     }
 
-    /// Whether it goes on elsewhere with a write of the same key, for it does not know what came of the last.
+    /// Decides whether to follow up on the last write through a random node, after an unknown outcome or an out-of-memory error.
     pub fn tries_again(&mut self, random: &mut ChaCha8Rng) -> bool {
-        self.again = self.again.filter(|_| chance(self.habits.again, random));
-        self.again.is_some()
+        self.retry = self.retry.filter(|_| chance(self.habits.again, random));
+        self.retry.is_some()
     }
 
-    /// How long it thinks now.
+    /// Draws the pause before the next request.
     pub fn think(&self, random: &mut ChaCha8Rng) -> Duration {
         between(random, self.habits.think)
     }
 }
 
-/// True in so many of 100 cases. Draws nothing where it never is.
-pub(super) fn chance(of_100: u32, random: &mut ChaCha8Rng) -> bool {
-    of_100 > 0 && random.gen_range(0..100) < of_100
+/// True with the given percentage. Draws no random number if that is 0.
+pub(super) fn chance(percent: u32, random: &mut ChaCha8Rng) -> bool {
+    percent > 0 && random.gen_range(0..100) < percent
 }
 
-pub(crate) fn came_of(told: &Told) -> Came {
-    match told {
+pub(crate) fn outcome_of(outcome: &Told) -> Came {
+    match outcome {
         Told::Reply(Reply::Error(error)) if is_refusal(error) => Came::Refused,
         Told::Reply(Reply::Error(error)) if !is_command_error(error) => Came::Unknown,
         Told::Reply(reply) => Came::Answer(reply.clone()),
@@ -359,7 +367,7 @@ pub(crate) fn came_of(told: &Told) -> Came {
     }
 }
 
-/// What that says of a register; nothing of a read without an answer.
+/// The history entry for a register. None for a read that failed.
 fn kind_of(written: Option<u64>, came: Came) -> Option<Kind> {
     Some(match (written, came) {
         (Some(value), Came::Answer(Reply::Simple(_))) => Kind::Wrote(value),
@@ -372,11 +380,12 @@ fn kind_of(written: Option<u64>, came: Came) -> Option<Kind> {
 }
 
 /// Whether a command was refused because a node is full.
-fn lacks_room(told: &Told) -> bool {
-    matches!(told, Told::Reply(Reply::Error(error)) if error.starts_with("OOM"))
+fn is_out_of_memory(outcome: &Told) -> bool {
+    matches!(outcome, Told::Reply(Reply::Error(error)) if error.starts_with("OOM"))
 }
 
-/// The words that say "surely not applied". Everything else but an error of the command itself means that nobody knows.
+/// Whether an error guarantees that the command was not applied. Any other error, except a command's own, leaves the outcome
+/// unknown.
 pub(crate) fn is_refusal(error: &str) -> bool {
     ["TRYAGAIN", "CLUSTERDOWN", "MOVED", "LOADING", "OOM"].iter().any(|word| error.starts_with(word))
         || error.contains("feature level")
@@ -387,12 +396,12 @@ fn is_command_error(error: &str) -> bool {
     ["ERR", "WRONGTYPE", "NOGROUP", "BUSYGROUP"].iter().any(|code| error.starts_with(code))
 }
 
-/// Some command on a key of which no history is kept. Few such keys, so that the commands meet.
-fn other(name: &[u8], random: &mut ChaCha8Rng) -> Vec<Bytes> {
+/// A random command on a key without a history. There are few such keys, so that commands interact.
+fn unchecked_command(name: &[u8], random: &mut ChaCha8Rng) -> Vec<Bytes> {
     let name = String::from_utf8_lossy(name).into_owned();
     let span = random.gen_range(1..4_000).to_string();
-    let words = match random.gen_range(0..9) {
-        // Longer than what changes it.
+    let arguments = match random.gen_range(0..9) {
+        // The value is longer than the commands that modify it, so command replication sends those commands.
         0 => vec!["SET", &name, "a value that is longer than the words of the commands that change it", "PX", &span],
         1 | 8 => vec!["APPEND", &name, "+"],
         2 => vec!["DEL", &name],
@@ -402,5 +411,5 @@ fn other(name: &[u8], random: &mut ChaCha8Rng) -> Vec<Bytes> {
         6 => vec!["PERSIST", &name],
         _ => vec!["GETEX", &name, "PX", &span],
     };
-    words.into_iter().map(|word| Bytes::from(word.to_string())).collect()
+    arguments.into_iter().map(|word| Bytes::from(word.to_string())).collect()
 }

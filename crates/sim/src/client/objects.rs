@@ -1,7 +1,7 @@
-//! What clients do to objects, keys with which more is done than setting and reading, and which key an object has.
+//! Chooses the commands and keys for *objects*: string keys that receive more than `GET` and `SET`.
 //!
-//! What an object answers is judged by a search (`checker::objects`), which is quick while its history is short and few
-//! outcomes are unknown. So an object is given a new key every so often: a new *era* begins.
+//! The linearizability search (`checker::objects`) is fast only while a history is short and few outcomes are unknown. So each
+//! object regularly moves to a new key, which starts a new *era*.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,86 +14,86 @@ use super::values;
 use crate::checker::{Asked, Call, Came};
 use keyval_messages::client::Reply;
 
-/// How many objects there are at most: few, so that clients meet.
+/// The maximum number of objects. It is small, so that clients contend for them.
 pub(super) const OBJECTS: u32 = 4;
 
-/// After so many operations an object has a new key.
-const OPERATIONS: u32 = 40;
+/// An object moves to a new key after this many operations.
+const MAX_OPERATIONS: u32 = 40;
 
-/// After so many operations of unknown outcome too.
-const UNKNOWN: u32 = 3;
+/// An object moves to a new key after this many operations of unknown outcome.
+const MAX_UNKNOWN: u32 = 3;
 
-/// Each era of all objects, as clients tell it to each other.
+/// The current and retired keys of all objects and collections. All clients share them.
 #[derive(Debug, Default)]
 pub struct Eras {
-    now: BTreeMap<u32, Era>,
-    /// The keys of former eras, oldest first: nobody asks for them any more.
-    former: VecDeque<(u32, u32)>,
+    current: BTreeMap<u32, Era>,
+    /// The keys of past eras, oldest first. Clients no longer use them.
+    retired: VecDeque<(u32, u32)>,
     pub(super) collections: Pairs,
 }
 
 #[derive(Debug, Default)]
 struct Era {
     number: u32,
-    asked: u32,
+    operations: u32,
     unknown: u32,
-    /// What somebody saw there last.
-    seen: Option<Bytes>,
+    /// The value that a client last observed.
+    last_seen: Option<Bytes>,
 }
 
 impl Eras {
-    /// Something is asked of an object: which key it has.
-    pub(super) fn ask(&mut self, object: u32) -> (u32, u32) {
-        let era = self.now.entry(object).or_default();
-        if era.asked >= OPERATIONS || era.unknown >= UNKNOWN {
-            self.former.push_back((object, era.number));
+    /// The key for the next operation on an object. Starts a new era if the current one is used up.
+    pub(super) fn next_key(&mut self, object: u32) -> (u32, u32) {
+        let era = self.current.entry(object).or_default();
+        if era.operations >= MAX_OPERATIONS || era.unknown >= MAX_UNKNOWN {
+            self.retired.push_back((object, era.number));
             *era = Era { number: era.number + 1, ..Era::default() };
         }
-        era.asked += 1;
+        era.operations += 1;
         (object, era.number)
     }
 
-    /// A key that nobody asks for any more, to be deleted by whoever needs room.
-    pub(super) fn leave(&mut self) -> Option<(u32, u32)> {
-        self.former.pop_front()
+    /// Takes the oldest retired key, which a client can delete to free memory.
+    pub(super) fn pop_retired(&mut self) -> Option<(u32, u32)> {
+        self.retired.pop_front()
     }
 
-    /// Something came of it.
-    pub(super) fn hear(&mut self, call: &Call) {
-        let Some(era) = self.now.get_mut(&call.key.0).filter(|era| era.number == call.key.1) else { return };
+    /// Records the outcome of a call.
+    pub(super) fn record(&mut self, call: &Call) {
+        let Some(era) = self.current.get_mut(&call.key.0).filter(|era| era.number == call.key.1) else { return };
         era.unknown += u32::from(call.came == Came::Unknown);
         let Came::Answer(reply) = &call.came else { return };
         match (&call.asked, reply) {
-            (Asked::Get, Reply::Bulk(value)) => era.seen = Some(value.clone()),
+            (Asked::Get, Reply::Bulk(value)) => era.last_seen = Some(value.clone()),
             (Asked::Set(new) | Asked::SetIfNone(new) | Asked::Swap { new, .. }, Reply::Simple(_)) => {
-                era.seen = Some(new.clone());
+                era.last_seen = Some(new.clone());
             }
-            (Asked::SetOnce(new), Reply::Integer(1)) | (Asked::Exchange(new), _) => era.seen = Some(new.clone()),
-            (Asked::Count, Reply::Integer(number)) => era.seen = Some(Bytes::from(number.to_string())),
-            (Asked::Take | Asked::Delete, _) => era.seen = None,
+            (Asked::SetOnce(new), Reply::Integer(1)) | (Asked::Exchange(new), _) => era.last_seen = Some(new.clone()),
+            (Asked::Count, Reply::Integer(number)) => era.last_seen = Some(Bytes::from(number.to_string())),
+            (Asked::Take | Asked::Delete, _) => era.last_seen = None,
             _ => {}
         }
     }
 
-    fn seen(&self, object: u32) -> Option<Bytes> {
-        self.now.get(&object).and_then(|era| era.seen.clone())
+    fn last_seen(&self, object: u32) -> Option<Bytes> {
+        self.current.get(&object).and_then(|era| era.last_seen.clone())
     }
 }
 
-/// The name of an object.
+/// The key name of an object in an era.
 pub(super) fn name((object, era): (u32, u32)) -> String {
     format!("object:{object}:{era}")
 }
 
-/// Some change of an object, by this number and what is put behind it.
-pub(super) fn change(object: u32, (number, long): (u64, bool), eras: &Eras, random: &mut ChaCha8Rng) -> Asked {
+/// A random write to an object, with a value made from `number` and padded if `long`.
+pub(super) fn random_write(object: u32, (number, long): (u64, bool), eras: &Eras, random: &mut ChaCha8Rng) -> Asked {
     let new = values::text(number, long);
     match random.gen_range(0..15) {
         0 | 1 => Asked::Set(new),
         2 => Asked::SetIfNone(new),
         3 => Asked::SetOnce(new),
-        // What one saw another may have changed: of two who saw the same one is right.
-        4..=6 => match eras.seen(object) {
+        // Clients swap against the last observed value, so they race and at most one may win.
+        4..=6 => match eras.last_seen(object) {
             Some(old) => Asked::Swap { old, new },
             None => Asked::SetOnce(new),
         },
@@ -112,17 +112,20 @@ mod tests {
     use keyval_types::Generation;
 
     #[test]
-    fn an_object_has_a_new_key_before_too_much_is_possible() {
+    fn an_object_moves_to_a_new_key_before_its_history_gets_too_wide() {
         let mut eras = Eras::default();
-        let keys: Vec<(u32, u32)> = (0..OPERATIONS + 1).map(|_| eras.ask(3)).collect();
-        assert_eq!((keys[0], keys[OPERATIONS as usize - 1], keys[OPERATIONS as usize]), ((3, 0), (3, 0), (3, 1)));
-        assert_eq!((eras.leave(), eras.leave()), (Some((3, 0)), None), "the former key can go");
+        let keys: Vec<(u32, u32)> = (0..MAX_OPERATIONS + 1).map(|_| eras.next_key(3)).collect();
+        assert_eq!(
+            (keys[0], keys[MAX_OPERATIONS as usize - 1], keys[MAX_OPERATIONS as usize]),
+            ((3, 0), (3, 0), (3, 1))
+        );
+        assert_eq!((eras.pop_retired(), eras.pop_retired()), (Some((3, 0)), None), "the retired key can be deleted");
         let side = (Time(0), Generation(0));
         let unknown = |key| Call { key, asked: Asked::Delete, came: Came::Unknown, start: side, end: side };
-        // Those of a former key count for nothing.
-        [(3, 0), (3, 0), (3, 1), (3, 1)].into_iter().for_each(|key| eras.hear(&unknown(key)));
-        assert_eq!(eras.ask(3), (3, 1));
-        eras.hear(&unknown((3, 1)));
-        assert_eq!(eras.ask(3), (3, 2));
+        // Unknown outcomes on a retired key do not count.
+        [(3, 0), (3, 0), (3, 1), (3, 1)].into_iter().for_each(|key| eras.record(&unknown(key)));
+        assert_eq!(eras.next_key(3), (3, 1));
+        eras.record(&unknown((3, 1)));
+        assert_eq!(eras.next_key(3), (3, 2));
     }
 }

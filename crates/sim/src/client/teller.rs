@@ -104,7 +104,7 @@ impl Keys {
     }
 }
 
-/// What a teller has finished.
+/// The result of a teller's task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finished {
     /// A transfer was applied.
@@ -135,7 +135,7 @@ enum Stage {
 #[derive(Clone, Debug)]
 pub struct Task {
     stage: Stage,
-    /// The first is the command that is running.
+    /// The remaining commands, of which the first is running.
     commands: VecDeque<String>,
 }
 
@@ -183,7 +183,7 @@ impl Task {
         Self { stage, commands }
     }
 
-    /// Whether it may write.
+    /// Whether the task may write.
     pub fn writes(&self) -> bool {
         !matches!(self.stage, Stage::Auditing)
     }

@@ -1,31 +1,31 @@
-//! What clients write: numbers, each written once; now and then a long value, which is its number and something behind it.
+//! The values that clients write: unique numbers, some of them padded to make a long value.
 //!
-//! How much is behind it follows from the number, so that a part of a value is told from the whole.
+//! The length of the padding follows from the number, so a truncated value can be detected.
 
 use std::fmt::Write;
 
 use bytes::Bytes;
 
-/// The shortest and the longest of what is put behind a number.
+/// The minimum and maximum length of the padding, in bytes.
 const PADDING: (usize, usize) = (200, 2_000);
 
-/// A number that nobody writes.
-const NONE: u64 = u64::MAX;
+/// Stands for a corrupt value. No client writes this number.
+const INVALID: u64 = u64::MAX;
 
-/// A number as it is written.
+/// Encodes a number as a value.
 pub(super) fn text(number: u64, long: bool) -> Bytes {
     let mut text = number.to_string();
     if long {
-        write!(text, ":{:.<1$}", "", padding(number)).expect("a text takes all");
+        write!(text, ":{:.<1$}", "", padding(number)).expect("writing to a String cannot fail");
     }
     Bytes::from(text)
 }
 
-/// The number of what was read; one that nobody writes if it is not as somebody wrote it.
+/// Decodes a value. Returns `INVALID` if `text` could not have produced it.
 pub(super) fn number(bytes: &Bytes) -> u64 {
     let digits = bytes.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let number = std::str::from_utf8(&bytes[..digits]).ok().and_then(|text| text.parse().ok()).unwrap_or(NONE);
-    if *bytes == text(number, digits < bytes.len()) { number } else { NONE }
+    let number = std::str::from_utf8(&bytes[..digits]).ok().and_then(|text| text.parse().ok()).unwrap_or(INVALID);
+    if *bytes == text(number, digits < bytes.len()) { number } else { INVALID }
 }
 
 fn padding(number: u64) -> usize {
@@ -38,14 +38,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_known_by_its_number_and_a_part_of_it_is_no_value() {
+    fn a_value_decodes_to_its_number_and_a_truncated_one_is_invalid() {
         for value in [7, 1 << 32 | 9] {
             let (short, long) = (text(value, false), text(value, true));
             assert_eq!((number(&short), number(&long)), (value, value));
             assert!(short.len() < PADDING.0 && long.len() > PADDING.0);
-            assert_eq!(number(&long.slice(..long.len() - 1)), NONE);
+            assert_eq!(number(&long.slice(..long.len() - 1)), INVALID);
         }
-        assert_eq!(number(&Bytes::from_static(b"+1")), NONE);
-        assert_eq!(number(&Bytes::new()), NONE);
+        assert_eq!(number(&Bytes::from_static(b"+1")), INVALID);
+        assert_eq!(number(&Bytes::new()), INVALID);
     }
 }

@@ -1,4 +1,4 @@
-//! Two places, and all that can happen between them.
+//! Tests of the network between two hosts.
 
 use bytes::BytesMut;
 use rand::SeedableRng;
@@ -7,13 +7,13 @@ use rand_chacha::ChaCha8Rng;
 use super::*;
 use crate::queue::Queue;
 
-/// Two places, a node at each, and what they were told.
+/// Two hosts with one node each, and the notifications that they have received.
 struct Pair {
     network: Network,
     queue: Queue<Event>,
     random: ChaCha8Rng,
     runs: [bool; 2],
-    told: Vec<News>,
+    news: Vec<News>,
 }
 
 const A: Host = Host(0);
@@ -31,7 +31,7 @@ impl Pair {
     fn new(seed: u64) -> Self {
         let random = ChaCha8Rng::seed_from_u64(seed);
         let (network, queue) = (Network::default(), Queue::default());
-        Self { network, queue, random, runs: [true; 2], told: vec![] }
+        Self { network, queue, random, runs: [true; 2], news: vec![] }
     }
 
     fn act(&mut self, act: impl FnOnce(&mut Network, &mut Context<'_>)) {
@@ -39,7 +39,7 @@ impl Pair {
         let now = self.queue.now();
         let context = &mut Context { now, later: &mut later, news: &mut news, random: &mut self.random };
         act(&mut self.network, context);
-        self.told.extend(news);
+        self.news.extend(news);
         for (at, event) in later {
             self.queue.push(at, &mut self.random, event);
         }
@@ -50,7 +50,7 @@ impl Pair {
         self.act(|network, context| network.send(A, (B, NodeId(2)), Lane::Data, frame, context));
     }
 
-    /// Runs for a while, and answers what was told meanwhile.
+    /// Runs for `span`, and returns the notifications since the last call.
     fn run(&mut self, span: Duration) -> Vec<News> {
         let until = self.queue.now() + span;
         while self.queue.next_at().is_some_and(|at| at <= until) {
@@ -65,7 +65,7 @@ impl Pair {
             });
         }
         self.queue.pass(until);
-        std::mem::take(&mut self.told)
+        std::mem::take(&mut self.news)
     }
 }
 
@@ -110,7 +110,7 @@ fn a_short_cut_delays_and_a_long_one_breaks() {
 }
 
 #[test]
-fn what_is_held_arrives_when_it_is_let_go_even_after_a_reset() {
+fn held_frames_arrive_on_release_even_after_a_reset() {
     for reset in [false, true] {
         let mut pair = Pair::new(1);
         pair.send(1);
@@ -130,7 +130,7 @@ fn what_is_held_arrives_when_it_is_let_go_even_after_a_reset() {
 }
 
 #[test]
-fn a_process_that_ends_breaks_its_links_and_is_not_reached() {
+fn an_exited_process_breaks_its_links_and_is_unreachable() {
     let mut pair = Pair::new(1);
     pair.send(1);
     pair.run(SECOND);
@@ -149,7 +149,7 @@ fn a_process_that_ends_breaks_its_links_and_is_not_reached() {
 }
 
 #[test]
-fn answers_go_back_on_the_connection_of_the_question_and_die_with_it() {
+fn replies_use_the_connection_of_the_request_and_are_lost_with_it() {
     let mut pair = Pair::new(1);
     pair.send(1);
     let news = pair.run(SECOND);
@@ -168,7 +168,7 @@ fn answers_go_back_on_the_connection_of_the_question_and_die_with_it() {
 }
 
 #[test]
-fn frames_that_wait_for_a_dialling_in_vain_are_said_to_be_not_sent() {
+fn frames_queued_for_a_failed_dial_are_reported_as_not_sent() {
     let mut pair = Pair::new(1);
     pair.act(|network, context| network.cut(B, A, context));
     pair.send(1);

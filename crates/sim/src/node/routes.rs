@@ -1,9 +1,9 @@
-//! Who hears of what each machine asks for: another machine of the process, another node, or whoever waits outside. The postmen
-//! in `actors` follow the same table.
+//! Routes each effect of a machine to another machine of the process, to a peer, or to the simulator. The production `actors` route
+//! them the same way.
 
 use std::collections::BTreeMap;
 
-use super::{Asked, Asker, Mail, Node, Out, Part};
+use super::{BatchCommand, BatchSource, Mail, Node, Out, PendingBatch};
 use keyval_machines::{door, election, heartbeat, joining, ownership, store};
 use keyval_messages::client::{Outcome, RelayMessage, Request};
 use keyval_messages::cross_range::REQUEST_NAME;
@@ -64,11 +64,11 @@ impl Node {
                 self.mail.push_back(Mail::Election(election::Input::Confirm { ask }));
             }
             heartbeat::Effect::Adopt(adoption) => {
-                self.tell_stores(|| store::Input::Adopt(adoption.clone()));
+                self.send_to_stores(|| store::Input::Adopt(adoption.clone()));
                 self.mail.push_back(Mail::Door(door::Input::Adopt(adoption.clone())));
                 self.mail.push_back(Mail::Ownership(ownership::Input::Adopt(adoption)));
             }
-            heartbeat::Effect::Leases(leases) => self.tell_stores(|| store::Input::Leases(leases.clone())),
+            heartbeat::Effect::Leases(leases) => self.send_to_stores(|| store::Input::Leases(leases.clone())),
             heartbeat::Effect::Hears(nodes) => {
                 self.mail.push_back(Mail::Election(election::Input::Hears(nodes)));
             }
@@ -90,8 +90,8 @@ impl Node {
             heartbeat::Effect::Expired { node, incarnation, silent_for } => {
                 self.mail.push_back(Mail::Ownership(ownership::Input::Expired { node, incarnation, silent_for }));
             }
-            heartbeat::Effect::Full(full) => self.tell_stores(|| store::Input::Full(full.clone())),
-            // Nobody looks at it here; at the end of long moves there is a note.
+            heartbeat::Effect::Full(full) => self.send_to_stores(|| store::Input::Full(full.clone())),
+            // The simulator does not use progress reports. The end of a long move is also reported as an event.
             heartbeat::Effect::Progress(_) => {}
             heartbeat::Effect::Note(event) => self.observe(event, out),
         }
@@ -114,10 +114,10 @@ impl Node {
                 self.mail.push_back(Mail::Store(self.worker(range), store::Input::Park { range, epoch }));
             }
             ownership::Effect::Vouch { id, ranges } => {
-                self.tell_stores(|| store::Input::Vouch { id, ranges: ranges.clone() });
+                self.send_to_stores(|| store::Input::Vouch { id, ranges: ranges.clone() });
             }
             ownership::Effect::Recollect { id, ranges } => {
-                self.tell_stores(|| store::Input::Recollect { id, ranges: ranges.clone() });
+                self.send_to_stores(|| store::Input::Recollect { id, ranges: ranges.clone() });
             }
             ownership::Effect::Count { asker, id, range, epoch, from } => {
                 let input = store::Input::Count { asker, id, range, epoch, from };
@@ -180,11 +180,11 @@ impl Node {
         }
     }
 
-    pub(super) fn route_door(&mut self, effect: door::Effect, out: &mut Vec<Out>) {
+    pub(super) fn route_router(&mut self, effect: door::Effect, out: &mut Vec<Out>) {
         match effect {
             door::Effect::Local { ticket, requests } => {
                 out.extend(of_coordinators(&requests).map(|request| Out::Requested(self.me().0, request)));
-                self.ask_stores(Asker::Door { ticket }, requests, out);
+                self.submit_to_stores(BatchSource::Router { ticket }, requests, out);
             }
             door::Effect::Carry { to, id, requests } => {
                 out.extend(of_coordinators(&requests).map(|request| Out::Requested(to, request)));
@@ -201,11 +201,11 @@ impl Node {
         }
     }
 
-    pub(super) fn tell_stores(&mut self, input: impl Fn() -> store::Input) {
+    pub(super) fn send_to_stores(&mut self, input: impl Fn() -> store::Input) {
         self.mail.extend((0..self.stores.len()).map(|worker| Mail::Store(worker, input())));
     }
 
-    /// What a node says to itself does not leave it.
+    /// Sends a message to a node. A message to this node itself bypasses the network.
     fn send(&mut self, to: NodeId, message: PeerMessage, out: &mut Vec<Out>) {
         let (me, incarnation) = self.me();
         if to != me {
@@ -233,29 +233,29 @@ impl Node {
         self.mail.push_back(mail);
     }
 
-    /// A batch goes to the stores in parts, each its own.
-    pub(super) fn ask_stores(&mut self, asker: Asker, requests: Vec<Request>, out: &mut Vec<Out>) {
-        let from = match asker {
-            Asker::Door { .. } => self.me().0,
-            Asker::Peer { node, .. } => node,
+    /// Splits a batch by worker, and submits each part to its store.
+    pub(super) fn submit_to_stores(&mut self, source: BatchSource, requests: Vec<Request>, out: &mut Vec<Out>) {
+        let from = match source {
+            BatchSource::Router { .. } => self.me().0,
+            BatchSource::Peer { node, .. } => node,
         };
         out.extend(of_coordinators(&requests).map(|request| Out::Received(from, request)));
-        let mut parts: BTreeMap<usize, (Vec<Part>, Vec<Request>)> = BTreeMap::new();
+        let mut parts: BTreeMap<usize, (Vec<BatchCommand>, Vec<Request>)> = BTreeMap::new();
         for (place, request) in requests.into_iter().enumerate() {
             let part = parts.entry(self.worker(request.range)).or_default();
-            part.0.push(Part { place: place as u32, range: request.range, write: request.write });
+            part.0.push(BatchCommand { index: place as u32, range: request.range, write: request.write });
             part.1.push(request);
         }
         for (worker, (commands, requests)) in parts {
             self.tickets += 1;
             let ticket = self.tickets;
-            self.asked.insert(ticket, Asked { asker, left: commands.len(), commands });
+            self.batches.insert(ticket, PendingBatch { source, left: commands.len(), commands });
             self.mail.push_back(Mail::Store(worker, store::Input::Batch { ticket, from, requests }));
         }
     }
 
-    /// A store has answered a command of this range.
-    fn told_of(&self, range: RangeId, write: bool) -> Option<Out> {
+    /// The event that reports a store's reply for this range to the checkers.
+    fn reply_event(&self, range: RangeId, write: bool) -> Option<Out> {
         let chain = self.store_of(range).chain(range)?.clone();
         let heads = chain.head().is_some_and(|head| head.node == self.me().0);
         let anywhere = self.adopted.as_ref()?.published.dictionary.settings.read_any.is_some();
@@ -263,24 +263,24 @@ impl Node {
     }
 
     fn on_outcomes(&mut self, ticket: u64, from: u32, outcomes: Vec<Outcome>, out: &mut Vec<Out>) {
-        let asked = self.asked.get_mut(&ticket).expect("outcomes belong to a batch, each to one command");
-        asked.left = asked.left.checked_sub(outcomes.len()).expect("every command has one outcome");
-        let asker = asked.asker;
-        let commands: Vec<Part> = asked.commands[from as usize..][..outcomes.len()].to_vec();
-        if asked.left == 0 {
-            self.asked.remove(&ticket);
+        let batch = self.batches.get_mut(&ticket).expect("outcomes belong to a batch, each to one command");
+        batch.left = batch.left.checked_sub(outcomes.len()).expect("every command has one outcome");
+        let source = batch.source;
+        let commands: Vec<BatchCommand> = batch.commands[from as usize..][..outcomes.len()].to_vec();
+        if batch.left == 0 {
+            self.batches.remove(&ticket);
         }
-        for (Part { place, range, write }, outcome) in commands.into_iter().zip(outcomes) {
+        for (BatchCommand { index: place, range, write }, outcome) in commands.into_iter().zip(outcomes) {
             if matches!(outcome, Outcome::Replied(_)) {
-                // Now, for it may hear of another before what it has said is looked at.
-                out.extend(self.told_of(range, write));
+                // Capture the chain now, because the store may adopt another before the checkers see the reply.
+                out.extend(self.reply_event(range, write));
             }
             let outcomes = vec![outcome];
-            match asker {
-                Asker::Door { ticket } => {
+            match source {
+                BatchSource::Router { ticket } => {
                     self.mail.push_back(Mail::Door(door::Input::Outcomes { ticket, from: place, outcomes }));
                 }
-                Asker::Peer { connection, id, .. } => {
+                BatchSource::Peer { connection, id, .. } => {
                     let carried = RelayMessage::Carried { id, from: place, outcomes };
                     out.push(Out::SendBack(connection, PeerMessage::Relay(carried)));
                 }

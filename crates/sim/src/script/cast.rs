@@ -1,5 +1,5 @@
-//! Who plays which part: names for nodes by their place in a key's chain, so that a story meets the moment that it tells of
-//! however the ranges happen to lie.
+//! The `cast` command: letters that name nodes by their position in a key's chain. They let a scenario hit the intended nodes
+//! however the ranges are placed.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use std::error::Error;
 
 use goldenscript::{Argument, Command};
 
-use super::{Answer, Arguments, shows};
+use super::{Arguments, CommandResult, shows};
 use crate::world::World;
 
 /// Which node each letter stands for.
@@ -15,8 +15,8 @@ use crate::world::World;
 pub(super) struct Cast(BTreeMap<char, String>);
 
 impl Cast {
-    /// Names the holders of a key, head first, and then all others that run, in the order of their numbers: A, B, C and so on.
-    pub(super) fn bind(&mut self, world: &World, arguments: &mut Arguments) -> Answer {
+    /// Assigns A, B, C and so on to the replicas of a key, head first, and then to the other running nodes in numerical order.
+    pub(super) fn bind(&mut self, world: &World, arguments: &mut Arguments) -> CommandResult {
         let (_, chain) = shows::chain_of(world, arguments)?;
         let mut nodes: Vec<String> = chain.holders.iter().map(|holder| world.name(holder.node)).collect();
         for place in world.places.iter().filter(|place| place.node.is_some()) {
@@ -24,15 +24,15 @@ impl Cast {
             nodes.extend(identity.filter(|name| !nodes.contains(name)));
         }
         self.0 = ('A'..='Z').zip(nodes).collect();
-        let told: Vec<String> = self.0.iter().map(|(letter, name)| format!("{letter}: {name}")).collect();
-        Ok(format!("{}\n", told.join(", ")))
+        let assignments: Vec<String> = self.0.iter().map(|(letter, name)| format!("{letter}: {name}")).collect();
+        Ok(format!("{}\n", assignments.join(", ")))
     }
 
-    /// A command, with the names of nodes for the letters that stand for them.
+    /// Replaces the letters in a command's arguments with node names.
     ///
     /// # Errors
-    /// When a letter stands for nobody: else a story could go on and meet another moment than it tells of.
-    pub(super) fn named(&self, command: &Command) -> Result<Command, Box<dyn Error>> {
+    /// Fails if a letter is unassigned, because the scenario would otherwise silently test something else.
+    pub(super) fn resolve(&self, command: &Command) -> Result<Command, Box<dyn Error>> {
         let mut command = command.clone();
         for argument in &mut command.args {
             if let Argument::Positional(text) | Argument::KeyValue(_, text) = argument {
@@ -42,11 +42,11 @@ impl Cast {
         Ok(command)
     }
 
-    /// A text, with the names of nodes for the words in it that stand for them. `Ab` is to A as n2b is to n2.
+    /// Replaces the letters in a text with node names. If `A` is n2, then `Ab` is n2b, the next node on that host.
     pub(super) fn node<'a>(&self, text: &'a str) -> Result<Cow<'a, str>, Box<dyn Error>> {
         let mut words: Vec<Cow<str>> = text.split(' ').map(Cow::from).collect();
         for word in &mut words {
-            let Some((letter, later)) = part(word) else { continue };
+            let Some((letter, later)) = parse_alias(word) else { continue };
             let name =
                 self.0.get(&letter).ok_or_else(|| format!("{word}: no node has that letter, see `help cast`"))?;
             *word = format!("{name}{later}").into();
@@ -55,8 +55,8 @@ impl Cast {
     }
 }
 
-/// The letter that a word consists of, and which later identity of that node is meant.
-fn part(word: &str) -> Option<(char, &str)> {
+/// Splits an alias such as `Ab` into its letter and its suffix. None if the word is not an alias.
+fn parse_alias(word: &str) -> Option<(char, &str)> {
     let letter = word.chars().next().filter(char::is_ascii_uppercase)?;
     let later = &word[1..];
     matches!(later.as_bytes(), [] | [b'b'..=b'z']).then_some((letter, later))

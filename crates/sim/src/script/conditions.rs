@@ -1,4 +1,4 @@
-//! What a story can wait for or expect; `help` lists it.
+//! The conditions of the scenario commands `until` and `expect`. `help` lists them.
 
 use std::error::Error;
 use std::fmt;
@@ -11,13 +11,13 @@ use crate::world::{Deed, Watch, World};
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::{HolderState, Role, Standing};
 
-/// A condition.
+/// A condition whose syntax has been validated.
 #[derive(Clone, Debug)]
 pub(super) struct Condition {
     words: Vec<String>,
 }
 
-/// Reads a condition.
+/// Parses a condition.
 pub(super) fn parse(words: &[String]) -> Result<Condition, Box<dyn Error>> {
     let all: Vec<&str> = words.iter().map(String::as_str).collect();
     let known = match all.as_slice() {
@@ -46,20 +46,20 @@ impl fmt::Display for Condition {
 }
 
 impl Condition {
-    /// Whether it holds for an instant only, so that every event has to be looked at.
-    pub(super) fn is_fleeting(&self) -> bool {
-        self.words[0] == "chain" || matches!(self.words.get(1).map(String::as_str), Some("knows")) || self.is_deed()
+    /// Whether the condition may hold only briefly, so that it must be evaluated after every event.
+    pub(super) fn is_transient(&self) -> bool {
+        self.words[0] == "chain" || matches!(self.words.get(1).map(String::as_str), Some("knows")) || self.is_event()
     }
 
-    /// Whether it is something that happens, and cannot be seen afterwards.
-    pub(super) fn is_deed(&self) -> bool {
+    /// Whether the condition is an event, such as a message, that leaves no state to check afterwards.
+    pub(super) fn is_event(&self) -> bool {
         matches!(self.words.get(1).map(String::as_str), Some("says" | "hears" | "proposes"))
     }
 
-    /// What the world has to look out for.
+    /// The watch that detects the condition, if it is an event.
     pub(super) fn watch(&self, world: &World) -> Option<Watch> {
-        let [by, deed, word, rest @ ..] = self.words.as_slice() else { return None };
-        let deed = match deed.as_str() {
+        let [by, action, word, rest @ ..] = self.words.as_slice() else { return None };
+        let action = match action.as_str() {
             "says" => Deed::Says,
             "hears" => Deed::Hears,
             "proposes" => Deed::Proposes,
@@ -67,10 +67,10 @@ impl Condition {
         };
         let after = |preposition: &str| rest.chunks(2).find(|pair| pair[0] == preposition).map(|pair| pair[1].clone());
         let range = after("of").map(|key| world.key_map().range_of(key.as_bytes()));
-        Some(Watch::new(by.clone(), deed, word.clone(), after("from").or_else(|| after("to")), range))
+        Some(Watch::new(by.clone(), action, word.clone(), after("from").or_else(|| after("to")), range))
     }
 
-    /// Whether it holds now; `remembered` is what it may compare with.
+    /// Whether the condition holds now. `remembered` is the state at the last `remember`.
     pub(super) fn holds(&self, world: &World, remembered: &Summary) -> bool {
         let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
         let commander = || world.commander().map(|it| world.name(it.node));

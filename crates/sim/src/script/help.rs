@@ -1,9 +1,8 @@
-//! The language of stories, for whoever types it: what `help` says.
+//! The reference of the scenario language, which `help` prints.
 
 use std::fmt::Write as _;
 
-/// What happens to a mesh, and what of it is told. `show ...` and `head` are in [`SHOWS`], what can be waited for in
-/// [`CONDITIONS`].
+/// The syntax and description of each scenario command. See also [`SHOWS`] and [`CONDITIONS`].
 pub const COMMANDS: &[(&str, &str)] = &[
     (
         "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [packed=960] [sweep=256] [archive=through] [shared=yes] [ranges=16] [db=1] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [observations=yes] [commander=bare]",
@@ -70,7 +69,7 @@ pub const COMMANDS: &[(&str, &str)] = &[
     ("help [WORD]", "shows all help, or the entries for one word"),
 ];
 
-/// What a story can wait for or expect, and when it holds.
+/// The syntax and meaning of each condition for `until` and `expect`.
 pub const CONDITIONS: &[(&str, &str)] = &[
     (
         "commander, commander n2, commander not n1, commander none",
@@ -106,7 +105,7 @@ pub const CONDITIONS: &[(&str, &str)] = &[
     ("moved n1", "since what was remembered, only ranges whose head was n1 have another"),
 ];
 
-/// What a story can show of a mesh.
+/// The syntax and description of each command that prints the state of the mesh.
 pub const SHOWS: &[(&str, &str)] = &[
     ("head KEY", "the head of a key's range"),
     ("show commander, roster, heads, seats, terms", "from the newest committed state; the term of each node"),
@@ -128,7 +127,7 @@ pub const SHOWS: &[(&str, &str)] = &[
     ("show state", "all of it, on one line"),
 ];
 
-/// All of it, or what begins with a word.
+/// The whole reference, or the entries that mention the word `about`.
 pub(super) fn help(about: Option<&str>) -> String {
     let mut output = String::new();
     for (title, table) in [("Commands", COMMANDS), ("Shows", SHOWS), ("Conditions of `until` and `expect`", CONDITIONS)]
@@ -146,7 +145,7 @@ pub(super) fn help(about: Option<&str>) -> String {
     if output.is_empty() { "no help for that word; `help` lists everything\n".into() } else { output }
 }
 
-/// Whether a word is among those that an entry explains.
+/// Whether the syntax of an entry contains this word.
 fn names(entry: &str, word: &str) -> bool {
     entry.split([' ', ',', ';', '`']).any(|it| it == word)
 }
@@ -158,7 +157,7 @@ mod tests {
     use super::*;
     use crate::script::ByHand;
 
-    /// Every command and every show once, in an order in which each can be done.
+    /// One example of every command and every `show` topic, in an order in which each can run.
     const EXAMPLES: &str = "mesh\nnew n4\nkill n4\nstart n4\npause n4\nresume n4\nrestart n4\ncut n1 n2\nisolate n1\n\
         partition n1 n2\nheal\nhold n1 n2\nrelease n1 n2\nreset n1 n2\nweather\ndisk n1 ok\nclock n1\ntimeout n4\n\
         stall n1 store 1ms\nuntil commander\nadvance 1ms\nexpect commander\nremember\nanswers\nclients 4\nadvance 2s\n\
@@ -167,15 +166,19 @@ mod tests {
         show events\nshow history at=n1\nshow clocks\nshow state\nstepdown\ntakeover n3\nuntil commander\ndrop n4\ndrain n3\nabort n3\npromote n3\ndemote n3\n\
         weight n3\nzone n3\nrebalance\nconfig node_expiry 1h\npausewrites\nresumewrites\nverify\ntamper n2 color";
 
-    /// The words in quotation marks before `=>` in a part of a source file.
+    /// The string literals in the match patterns of a source file, between the markers `from` and `to`.
     fn arms(source: &str, from: &str, to: &str) -> BTreeSet<String> {
-        let part = source.split_once(from).and_then(|(_, rest)| rest.split_once(to)).expect("the source has it").0;
+        let part = source
+            .split_once(from)
+            .and_then(|(_, rest)| rest.split_once(to))
+            .expect("the source contains both markers")
+            .0;
         let patterns = part.lines().filter(|line| line.trim_start().starts_with(['"', '[']));
         let words = patterns.flat_map(|line| line.split("=>").next().unwrap_or_default().split('"').skip(1).step_by(2));
         words.map(str::to_owned).collect()
     }
 
-    /// What stands before each `=`.
+    /// The option names in a text, which are the words before each `=`.
     fn options(text: &str) -> BTreeSet<String> {
         let before = text.split('=').rev().skip(1);
         let is_part = |letter: char| letter.is_ascii_lowercase() || letter == '_';
@@ -183,31 +186,31 @@ mod tests {
     }
 
     #[test]
-    fn what_is_understood_is_listed_and_nothing_else() {
+    fn help_lists_exactly_the_supported_commands_and_options() {
         let all: Vec<&(&str, &str)> = COMMANDS.iter().chain(SHOWS).collect();
-        let mut story = ByHand::default();
+        let mut scenario = ByHand::default();
         let mut understood: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
         let mut words = BTreeSet::new();
         for line in EXAMPLES.lines() {
-            let why = story.say(&format!("{line} nonsense=1")).output.expect_err(line);
+            let why = scenario.say(&format!("{line} nonsense=1")).output.expect_err(line);
             let (_, known) = why.split_once("nonsense= is not understood here; known:").expect(&why);
             let word = line.split(' ').nth(usize::from(line.starts_with("show "))).unwrap_or_default();
             let is_of = |entry: &&(&str, &str)| names(entry.0, word);
-            let place = all.iter().rposition(is_of).or_else(|| all.iter().position(|entry| entry.1.contains(word)));
+            let index = all.iter().rposition(is_of).or_else(|| all.iter().position(|entry| entry.1.contains(word)));
             let known = known.split_whitespace().filter_map(|known| known.strip_suffix('=')).map(str::to_owned);
-            understood.entry(place.unwrap_or_else(|| panic!("{word} is not listed"))).or_default().extend(known);
+            understood.entry(index.unwrap_or_else(|| panic!("{word} is not listed"))).or_default().extend(known);
             words.insert(word.to_owned());
         }
-        for (place, (name, meaning)) in all.iter().enumerate() {
-            // A client's command, and the line that points to the shows.
+        for (index, (name, meaning)) in all.iter().enumerate() {
+            // Skip the entry for client commands, and the one that only refers to `show`.
             if name.contains(':') || name.ends_with("...") {
                 continue;
             }
-            let understood = understood.get(&place).unwrap_or_else(|| panic!("{name}: nobody understands it"));
+            let understood = understood.get(&index).unwrap_or_else(|| panic!("{name}: no example covers this entry"));
             assert_eq!(*understood, options(&format!("{name} {meaning}")), "{name}");
         }
         let mut in_source = arms(include_str!("mod.rs"), "match command.name.as_str() {", "name => match");
-        in_source.extend(arms(include_str!("acts.rs"), "match name {", "is not a scenario command"));
+        in_source.extend(arms(include_str!("actions.rs"), "match name {", "is not a scenario command"));
         in_source.extend(arms(include_str!("shows.rs"), "match what {", "cannot be shown"));
         in_source.extend(["head", "events"].map(str::to_owned));
         assert_eq!(words, in_source, "each has an example");
@@ -215,15 +218,15 @@ mod tests {
 
     #[test]
     fn every_condition_is_listed_and_understood() {
-        let mut story = ByHand::default();
-        story.say("mesh").output.expect("there is a mesh");
+        let mut scenario = ByHand::default();
+        scenario.say("mesh").output.expect("there is a mesh");
         let mut is_one = |text: &str| {
-            let said = story.say(&format!("expect {text}")).output;
-            said.map_or_else(|why| !why.contains("no condition"), |_| true)
+            let result = scenario.say(&format!("expect {text}")).output;
+            result.map_or_else(|why| !why.contains("no condition"), |_| true)
         };
         for item in CONDITIONS.iter().flat_map(|(name, _)| name.split(", ")) {
             let item = item.replace(['[', ']'], "");
-            // Of `n4 up, suspect` the second is of a node, too.
+            // In `n4 up, suspect`, the second item needs the node's name too.
             assert!(is_one(&item) || is_one(&format!("n4 {item}")), "{item}");
         }
         let listed: String = CONDITIONS.iter().map(|(name, _)| format!("{name} ")).collect();

@@ -1,16 +1,15 @@
-//! Stories: what happens to a mesh, told line by line, and what was seen of it, recorded below.
+//! Scenarios: scripted simulation runs with recorded output.
 //!
-//! A story is a text in goldenscript's manner: blocks of commands, then `---`, then their output. Somebody writes the commands
-//! and reads the recorded output, and only then is it kept; from then on a run that gives another one fails. Whatever lets time
-//! pass also tells what changed meanwhile (`summary`), so a story shows the mesh as its operator would see it. Rules are
-//! checked throughout, and a broken one fails the story, whatever its output. The language is listed in [`help`]; `by_hand` tells
-//! one line at a time.
+//! A scenario is a goldenscript file: blocks of commands, each followed by `---` and its output. The author reviews the recorded
+//! output once, and from then on any other output fails the test. A command also prints how the mesh changed while it ran
+//! (`summary`), so a scenario shows what an operator would see. The checkers run throughout, and a violation fails the scenario
+//! whatever its output. [`help`] lists the language, and [`ByHand`] runs it one line at a time.
 
-mod acts;
-mod by_hand;
+mod actions;
 mod cast;
 mod conditions;
 pub mod help;
+mod interactive;
 mod shows;
 mod summary;
 
@@ -32,51 +31,57 @@ use conditions::Condition;
 use keyval_messages::client::Reply;
 use summary::Summary;
 
-/// How long a story waits for what it does not say how long to wait for.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long a scenario waits, in simulated time, unless the command gives a timeout.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NO_MESH: &str = "no mesh yet: a scenario begins with `mesh`";
 
-pub use by_hand::ByHand;
+pub use interactive::ByHand;
 
-type Answer = Result<String, Box<dyn Error>>;
+type CommandResult = Result<String, Box<dyn Error>>;
 
-/// A story being told.
+/// The state of a running scenario.
 #[derive(Debug, Default)]
 pub struct Story {
+    /// The simulation. None until the `mesh` command.
     world: Option<World>,
+    /// The state of the mesh when its changes were last printed.
     seen: Summary,
+    /// The state of the mesh at the last `remember`.
     remembered: Summary,
+    /// The time of the last `remember`.
     remembered_at: Time,
-    asked: BTreeMap<u64, String>,
+    /// The text of each `[later]` command whose reply has not been printed, by request id.
+    pending: BTreeMap<u64, String>,
+    /// The letters that the last `cast` assigned to nodes.
     cast: Cast,
-    /// How much of what happens is kept for whoever tells it.
+    /// The level of detail of the trace.
     keep: Keep,
 }
 
-/// Tells the story in a text; what it outputs with the output recorded anew.
+/// Runs a scenario and returns its text with freshly recorded output.
 ///
 /// # Errors
-/// When a line cannot be understood, an expectation fails, or a rule is broken.
+/// Fails if a line is invalid, an expectation fails, or an invariant is violated.
 pub fn tell(text: &str) -> std::io::Result<String> {
-    goldenscript::generate(&mut Story::default(), &with_end(text))
+    goldenscript::generate(&mut Story::default(), &with_separator(text))
 }
 
-/// A text that has not been recorded yet has no `---` below its commands.
-fn with_end(text: &str) -> Cow<'_, str> {
+/// Appends the `---` separator to a scenario that has no recorded output yet.
+fn with_separator(text: &str) -> Cow<'_, str> {
     match text.lines().any(|line| line == "---") {
         true => text.into(),
         false => format!("{}\n---\n", text.trim_end()).into(),
     }
 }
 
-/// Tells the story in a file and compares its output with what was recorded there.
+/// Runs the scenario in a file and compares its output with the recorded one.
 ///
 /// # Errors
-/// As [`tell`], and when the file cannot be read.
+/// Fails like [`tell`], and if the file cannot be read.
 ///
 /// # Panics
-/// When the output is another than that recorded.
+/// Panics if the output differs from the recorded one.
 pub fn run(path: &std::path::Path) -> std::io::Result<()> {
     goldenscript::run(&mut Story::default(), path)
 }
@@ -84,25 +89,24 @@ pub fn run(path: &std::path::Path) -> std::io::Result<()> {
 impl goldenscript::Runner for Story {
     type Command = Command;
 
-    fn run(&mut self, command: &Command, context: &Context) -> Answer {
+    fn run(&mut self, command: &Command, context: &Context) -> CommandResult {
         let mut output = match &context.prefix {
             Some(node) => {
                 let node = self.cast.node(node)?;
                 self.on_client(&node, command, context.tags.contains("later"))?
             }
-            None => self.act(&self.cast.named(command)?)?,
+            None => self.act(&self.cast.resolve(command)?)?,
         };
         if let Some(world) = &self.world {
             if let Some(violation) = world.checkers.violation() {
                 return Err(violation.to_string().into());
             }
             let now = Summary::of(world);
-            let told = now.since(&self.seen);
-            // What a client sees stands for itself, and who is silenced tells nothing: what changed meanwhile is told by the
-            // next command.
+            let outcome = now.changes_since(&self.seen);
+            // Client commands and silenced commands print no changes of the mesh. The next other command prints them.
             if context.prefix.is_none() && !context.silent {
                 self.seen = now;
-                output.push_str(&told);
+                output.push_str(&outcome);
             }
         }
         Ok(output)
@@ -117,12 +121,12 @@ impl goldenscript::Runner for Story {
 }
 
 impl Story {
-    fn act(&mut self, command: &Command) -> Answer {
+    fn act(&mut self, command: &Command) -> CommandResult {
         let arguments = &mut Arguments::of(command);
         let output = match command.name.as_str() {
             "mesh" => self.mesh(arguments)?,
             "advance" => {
-                let span = arguments.span()?;
+                let span = arguments.parse_duration()?;
                 self.world()?.advance(span);
                 String::new()
             }
@@ -143,7 +147,7 @@ impl Story {
             "help" => help::help(arguments.word().as_deref()),
             name => match shows::show(self, name, arguments)? {
                 Some(output) => output,
-                None => acts::act(self.world()?, name, arguments)?,
+                None => actions::act(self.world()?, name, arguments)?,
             },
         };
         arguments.end()?;
@@ -154,24 +158,24 @@ impl Story {
         self.world.as_mut().ok_or_else(|| NO_MESH.into())
     }
 
-    fn mesh(&mut self, arguments: &mut Arguments) -> Answer {
+    fn mesh(&mut self, arguments: &mut Arguments) -> CommandResult {
         let bare = match arguments.key("commander").as_deref() {
             None => false,
             Some("bare") => true,
             Some(other) => return Err(format!("commander={other}: expected bare").into()),
         };
-        let mut world = acts::mesh(arguments)?;
+        let mut world = actions::mesh(arguments)?;
         world.trace.keep(self.keep);
-        let waits = acts::start_mesh(&mut world, arguments, usize::from(bare))?;
+        let waits = actions::start_mesh(&mut world, arguments, usize::from(bare))?;
         match (waits, bare) {
             (None, false) => {}
             (None, true) => return Err("commander=bare requires waiting for the mesh".into()),
             (Some(nodes), false) => settle(&mut world, nodes)?,
             (Some(nodes), true) => {
                 settle(&mut world, nodes)?;
-                let last = acts::add_bare(&mut world);
+                let last = actions::add_bare(&mut world);
                 settle(&mut world, nodes + 1)?;
-                acts::instate(&mut world, last)?;
+                actions::make_commander(&mut world, last)?;
                 settle(&mut world, nodes + 1)?;
             }
         }
@@ -179,15 +183,15 @@ impl Story {
         Ok(String::new())
     }
 
-    fn until(&mut self, arguments: &mut Arguments) -> Answer {
-        let within = arguments.key("within").map_or(Ok(PATIENCE), |text| span(&text))?;
+    fn until(&mut self, arguments: &mut Arguments) -> CommandResult {
+        let within = arguments.key("within").map_or(Ok(DEFAULT_TIMEOUT), |text| parse_duration(&text))?;
         let condition = conditions::parse(&arguments.rest())?;
         let remembered = self.remembered.clone();
         let world = self.world()?;
         let watch = condition.watch(world);
         world.watch(watch);
         let holds = |world: &World| world.checkers.violation().is_some() || condition.holds(world, &remembered);
-        let came = match condition.is_fleeting() {
+        let has_held = match condition.is_transient() {
             true => world.until_event(within, holds),
             false => world.until(within, |world| holds(world)),
         };
@@ -195,65 +199,69 @@ impl Story {
         if let Some(violation) = world.checkers.violation() {
             return Err(violation.to_string().into());
         }
-        if !came {
-            let state = Summary::of(world).told();
+        if !has_held {
+            let state = Summary::of(world).describe();
             return Err(format!("not within {}: {condition}; {state}", humantime::format_duration(within)).into());
         }
         Ok(String::new())
     }
 
-    fn expect(&mut self, arguments: &mut Arguments) -> Answer {
+    fn expect(&mut self, arguments: &mut Arguments) -> CommandResult {
         let condition: Condition = conditions::parse(&arguments.rest())?;
-        if condition.is_deed() {
+        if condition.is_event() {
             return Err(format!("{condition}: this can be waited for, with `until`, but not be seen afterwards").into());
         }
         let remembered = self.remembered.clone();
         let world = self.world()?;
         match condition.holds(world, &remembered) {
             true => Ok(String::new()),
-            false => Err(format!("not so: {condition}; {}", Summary::of(world).told()).into()),
+            false => Err(format!("not so: {condition}; {}", Summary::of(world).describe()).into()),
         }
     }
 
-    fn on_client(&mut self, node: &str, command: &Command, later: bool) -> Answer {
+    fn on_client(&mut self, node: &str, command: &Command, later: bool) -> CommandResult {
         let world = self.world.as_mut().ok_or(NO_MESH)?;
-        let host = place(world, node)?;
-        let said: Vec<String> = std::iter::once(command.name.clone())
+        let host = find_host(world, node)?;
+        let arguments: Vec<String> = std::iter::once(command.name.clone())
             .chain(command.args.iter().map(|argument| match argument {
                 Argument::KeyValue(key, value) => format!("{key}={value}"),
                 Argument::Positional(word) => word.clone(),
                 _ => String::new(),
             }))
             .collect();
-        let line = said.join(" ");
-        let ask = world.ask(host, said.into_iter().map(Bytes::from).collect(), Asker::Story, PATIENCE);
+        let line = arguments.join(" ");
+        let request = world.ask(host, arguments.into_iter().map(Bytes::from).collect(), Asker::Story, DEFAULT_TIMEOUT);
         if later {
-            self.asked.insert(ask, format!("{node}: {line}"));
+            self.pending.insert(request, format!("{node}: {line}"));
             return Ok(String::new());
         }
-        let mut told = None;
-        world.until(PATIENCE * 2, |world| {
-            told = told.take().or_else(|| world.told(ask));
-            told.is_some()
+        let mut outcome = None;
+        world.until(DEFAULT_TIMEOUT * 2, |world| {
+            outcome = outcome.take().or_else(|| world.told(request));
+            outcome.is_some()
         });
-        let (_, told) = told.ok_or("a client is always told something")?;
-        Ok(world.named(&told_words(&told)))
+        let (_, outcome) = outcome.ok_or("a client is always told something")?;
+        Ok(world.named(&describe_outcome(&outcome)))
     }
 
-    /// What HELLO says at a node, as far as it concerns the mesh.
-    fn hello(&mut self, arguments: &mut Arguments) -> Answer {
+    /// Prints the fields about the mesh in each named node's reply to `HELLO`.
+    fn hello(&mut self, arguments: &mut Arguments) -> CommandResult {
         let mut output = String::new();
         for name in arguments.rest() {
             let world = self.world()?;
-            let host = place(world, &name)?;
-            let ask =
-                world.ask(host, vec![Bytes::from_static(b"HELLO"), Bytes::from_static(b"3")], Asker::Story, PATIENCE);
-            let mut told = None;
-            world.until(PATIENCE * 2, |world| {
-                told = told.take().or_else(|| world.told(ask));
-                told.is_some()
+            let host = find_host(world, &name)?;
+            let request = world.ask(
+                host,
+                vec![Bytes::from_static(b"HELLO"), Bytes::from_static(b"3")],
+                Asker::Story,
+                DEFAULT_TIMEOUT,
+            );
+            let mut outcome = None;
+            world.until(DEFAULT_TIMEOUT * 2, |world| {
+                outcome = outcome.take().or_else(|| world.told(request));
+                outcome.is_some()
             });
-            let Some((_, Told::Reply(Reply::Map(pairs)))) = told else {
+            let Some((_, Told::Reply(Reply::Map(pairs)))) = outcome else {
                 writeln!(output, "{name}: no answer")?;
                 continue;
             };
@@ -267,17 +275,17 @@ impl Story {
         Ok(output)
     }
 
-    fn answers(&mut self) -> Answer {
+    fn answers(&mut self) -> CommandResult {
         let mut output = String::new();
         let world = self.world.as_mut().ok_or(NO_MESH)?;
-        self.asked.retain(|ask, line| match world.told(*ask) {
-            Some((_, told)) => {
-                let _ = writeln!(output, "{line} -> {}", world.named(&told_words(&told)));
+        self.pending.retain(|request, line| match world.told(*request) {
+            Some((_, outcome)) => {
+                let _ = writeln!(output, "{line} -> {}", world.named(&describe_outcome(&outcome)));
                 false
             }
             None => true,
         });
-        for line in self.asked.values() {
+        for line in self.pending.values() {
             writeln!(output, "{line} -> no answer yet")?;
         }
         Ok(output)
@@ -286,14 +294,14 @@ impl Story {
 
 fn settle(world: &mut World, nodes: usize) -> Result<(), Box<dyn Error>> {
     let settled = conditions::parse(&["settled".into(), nodes.to_string()])?;
-    match world.until(PATIENCE, |world| settled.holds(world, &Summary::default())) {
+    match world.until(DEFAULT_TIMEOUT, |world| settled.holds(world, &Summary::default())) {
         true => Ok(()),
-        false => Err(format!("the mesh does not settle: {}", Summary::of(world).told()).into()),
+        false => Err(format!("the mesh does not settle: {}", Summary::of(world).describe()).into()),
     }
 }
 
-fn told_words(told: &Told) -> String {
-    match told {
+fn describe_outcome(outcome: &Told) -> String {
+    match outcome {
         Told::Reply(reply) => words(reply),
         Told::Ordered(Ok(lines)) => lines.join("\n"),
         Told::Ordered(Err(reason)) => format!("refused: {reason}"),
@@ -304,20 +312,20 @@ fn told_words(told: &Told) -> String {
     }
 }
 
-fn place(world: &World, name: &str) -> Result<Host, Box<dyn Error>> {
+fn find_host(world: &World, name: &str) -> Result<Host, Box<dyn Error>> {
     world.host(name).ok_or_else(|| format!("there is no {name}").into())
 }
 
-fn span(text: &str) -> Result<Duration, Box<dyn Error>> {
+fn parse_duration(text: &str) -> Result<Duration, Box<dyn Error>> {
     humantime::parse_duration(text).map_err(|error| format!("{text} is not a duration: {error}").into())
 }
 
-/// What stands behind a command's name.
+/// The arguments of a scenario command that have not been consumed yet.
 #[derive(Debug)]
 struct Arguments {
     words: std::collections::VecDeque<String>,
     keys: BTreeMap<String, String>,
-    /// The keys that were looked for.
+    /// The option names that the command has looked up, to list in the error for an unknown one.
     known: BTreeSet<String>,
 }
 
@@ -350,12 +358,12 @@ impl Arguments {
         }
     }
 
-    fn span(&mut self) -> Result<Duration, Box<dyn Error>> {
-        span(&self.word().ok_or("expected a duration")?)
+    fn parse_duration(&mut self) -> Result<Duration, Box<dyn Error>> {
+        parse_duration(&self.word().ok_or("expected a duration")?)
     }
 
-    fn key_span(&mut self, key: &str) -> Result<Option<Duration>, Box<dyn Error>> {
-        self.key(key).map(|text| span(&text)).transpose()
+    fn key_duration(&mut self, key: &str) -> Result<Option<Duration>, Box<dyn Error>> {
+        self.key(key).map(|text| parse_duration(&text)).transpose()
     }
 
     fn rest(&mut self) -> Vec<String> {

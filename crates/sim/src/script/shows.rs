@@ -1,10 +1,10 @@
-//! What a story can show of a mesh; `help` lists it.
+//! The scenario commands `show` and `head`, which print the state of the mesh. `help` lists them.
 
 use std::error::Error;
 use std::fmt::Write as _;
 
 use super::summary::Summary;
-use super::{Arguments, Story, place};
+use super::{Arguments, Story, find_host};
 use crate::clock::Time;
 use crate::node::Node;
 use crate::world::{Place, World};
@@ -13,10 +13,14 @@ use keyval_messages::ownership::{Chain, HolderState};
 use keyval_messages::status::{Compared, Verification};
 use keyval_types::RangeId;
 
-/// Shows what a line asks for; none if it asks for nothing that can be shown.
-pub(super) fn show(story: &mut Story, name: &str, arguments: &mut Arguments) -> Result<Option<String>, Box<dyn Error>> {
-    let since = story.remembered_at;
-    let world = story.world()?;
+/// Runs `show` or `head`. Returns None for any other command.
+pub(super) fn show(
+    scenario: &mut Story,
+    name: &str,
+    arguments: &mut Arguments,
+) -> Result<Option<String>, Box<dyn Error>> {
+    let since = scenario.remembered_at;
+    let world = scenario.world()?;
     let output = match name {
         "head" => {
             let (range, chain) = chain_of(world, arguments)?;
@@ -27,7 +31,7 @@ pub(super) fn show(story: &mut Story, name: &str, arguments: &mut Arguments) -> 
             let what = arguments.word().ok_or("show needs an argument, see `help show`")?;
             match what.as_str() {
                 "events" => events(world, since, arguments)?,
-                what => shown(world, what, arguments)?,
+                what => show_topic(world, what, arguments)?,
             }
         }
         _ => return Ok(None),
@@ -44,7 +48,7 @@ fn feature_level(place: &Place) -> String {
     }
 }
 
-fn shown(world: &World, what: &str, arguments: &mut Arguments) -> Result<String, Box<dyn Error>> {
+fn show_topic(world: &World, what: &str, arguments: &mut Arguments) -> Result<String, Box<dyn Error>> {
     let summary = Summary::of(world);
     let mut output = String::new();
     match what {
@@ -63,7 +67,7 @@ fn shown(world: &World, what: &str, arguments: &mut Arguments) -> Result<String,
             }
         }
         "history" => {
-            let host = place(world, &arguments.key("at").ok_or("show history needs at=NODE")?)?;
+            let host = find_host(world, &arguments.key("at").ok_or("show history needs at=NODE")?)?;
             let history =
                 world.places[host.0].node.as_ref().and_then(Node::history).ok_or("the node is not running")?;
             let about = arguments.key("about").unwrap_or_default();
@@ -107,8 +111,8 @@ fn shown(world: &World, what: &str, arguments: &mut Arguments) -> Result<String,
             for place in &world.places {
                 let Some(node) = place.node.as_ref() else { continue };
                 let held: usize = node.stores().iter().map(Store::held).sum();
-                let most = place.spec.limits.memory.saturating_mul(node.stores().len());
-                writeln!(output, "{}: {}% full", place.name, (held * 100 + most / 2) / most)?;
+                let limit = place.spec.limits.memory.saturating_mul(node.stores().len());
+                writeln!(output, "{}: {}% full", place.name, (held * 100 + limit / 2) / limit)?;
             }
         }
         "votes" => {
@@ -149,23 +153,23 @@ fn shown(world: &World, what: &str, arguments: &mut Arguments) -> Result<String,
         }
         "chain" => {
             let (range, chain) = chain_of(world, arguments)?;
-            writeln!(output, "range {range}: {}", chain_words(world, chain))?;
+            writeln!(output, "range {range}: {}", describe_chain(world, chain))?;
         }
-        "state" => writeln!(output, "{}", summary.told())?,
+        "state" => writeln!(output, "{}", summary.describe())?,
         _ => return Err(format!("{what} cannot be shown").into()),
     }
     Ok(output)
 }
 
-/// Who does not hold what the others hold, a line a range; and how much was looked at.
+/// Formats a comparison of replicas: one line for each range with a problem, and then the totals.
 pub(super) fn verification(verification: &Verification) -> String {
     let mut lines: Vec<String> = Vec::new();
-    let states = verification.ranges.iter().flat_map(|range| &range.holders).map(|holder| holder.compared);
+    let states = verification.ranges.iter().flat_map(|range| &range.holders).map(|replica| replica.compared);
     let loading = states.filter(|compared| *compared == Compared::Loading).count();
     for range in verification.ranges.iter().filter(|range| !range.well) {
-        let holders = range.holders.iter().map(|holder| {
-            let keys = holder.keys.map_or("nothing".to_owned(), |keys| format!("{keys} keys"));
-            format!("{} {:?} ({keys})", holder.name, holder.compared).to_lowercase()
+        let holders = range.holders.iter().map(|replica| {
+            let keys = replica.keys.map_or("nothing".to_owned(), |keys| format!("{keys} keys"));
+            format!("{} {:?} ({keys})", replica.name, replica.compared).to_lowercase()
         });
         lines.push(format!("range {}: {}", range.range, holders.collect::<Vec<_>>().join(", ")));
     }
@@ -185,26 +189,26 @@ pub(super) fn chain_of<'a>(
     Ok((range, world.newest_chain(range).ok_or("the database has not been used yet")?))
 }
 
-fn chain_words(world: &World, chain: &Chain) -> String {
+fn describe_chain(world: &World, chain: &Chain) -> String {
     format!("epoch {}, generation {}, {}", chain.epoch, chain.generation, members(world, chain))
 }
 
-/// Who holds a range, head first, and who of them does not serve.
+/// Formats the replicas of a chain, head first, and marks those that are loading or leaving.
 pub(super) fn members(world: &World, chain: &Chain) -> String {
-    let holders = chain.holders.iter().map(|holder| {
-        let state = match holder.state {
+    let holders = chain.holders.iter().map(|replica| {
+        let state = match replica.state {
             HolderState::Serving => "",
             HolderState::Loading => " loading",
             HolderState::Leaving => " leaving",
         };
-        format!("{}{state}", world.name(holder.node))
+        format!("{}{state}", world.name(replica.node))
     });
     holders.collect::<Vec<_>>().join(" - ")
 }
 
-/// What nodes noted, oldest first; what several noted in the same words is told once.
+/// Formats the events that nodes have recorded, oldest first and without duplicates.
 fn events(world: &World, since: Time, arguments: &mut Arguments) -> Result<String, Box<dyn Error>> {
-    let at = arguments.key("at").map(|name| place(world, &name)).transpose()?;
+    let at = arguments.key("at").map(|name| find_host(world, &name)).transpose()?;
     let kind = arguments.word();
     let about = arguments.key("about");
     let mut notes: Vec<_> = world
@@ -216,10 +220,10 @@ fn events(world: &World, since: Time, arguments: &mut Arguments) -> Result<Strin
         .collect();
     notes.sort_by_key(|(at, event)| (event.version, *at));
     let mut output = String::new();
-    let mut told = std::collections::BTreeSet::new();
+    let mut printed = std::collections::BTreeSet::new();
     for (_, event) in notes {
         let text = world.named(&event.text);
-        if about.as_ref().is_some_and(|about| !text.contains(about.as_str())) || !told.insert(text.clone()) {
+        if about.as_ref().is_some_and(|about| !text.contains(about.as_str())) || !printed.insert(text.clone()) {
             continue;
         }
         writeln!(output, "{:?}: {text}", event.kind)?;

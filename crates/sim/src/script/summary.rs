@@ -1,4 +1,4 @@
-//! What a mesh looks like at one instant, in few words, and what has changed since another.
+//! A short summary of the state of a mesh, and the differences between two summaries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -7,24 +7,24 @@ use crate::world::World;
 use keyval_messages::ownership::Standing;
 use keyval_types::{Epoch, Generation, RangeId, Term, Version};
 
-/// What a mesh looks like at one instant.
+/// The state of a mesh at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
-    /// Who commands, in which term.
+    /// The commander's name and term.
     pub commander: Option<(String, Term)>,
     /// The highest term that any running node knows.
     pub term: Term,
     /// The newest version that any node published.
     pub version: Version,
-    /// Who is on the roster, and how each stands.
+    /// The state of each node on the roster.
     pub roster: BTreeMap<String, Standing>,
-    /// Who votes.
+    /// The names of the voters.
     pub voters: BTreeSet<String>,
-    /// Range by range: epoch, generation, head.
+    /// The epoch, generation and head of each range.
     pub chains: Vec<(Epoch, Generation, Option<String>)>,
     /// How many ranges are served this instant.
     pub served: usize,
-    /// Processes that ended by themselves, and why.
+    /// The exit reason of each process that exited by itself.
     pub ended: BTreeMap<String, String>,
 }
 
@@ -59,8 +59,8 @@ impl Summary {
         summary
     }
 
-    /// All of it, on one line.
-    pub(super) fn told(&self) -> String {
+    /// The whole summary on one line.
+    pub(super) fn describe(&self) -> String {
         let commander =
             self.commander.as_ref().map_or("nobody".into(), |(name, term)| format!("{name} in term {term}"));
         let roster: Vec<String> = self.roster.iter().map(|(name, standing)| format!("{name} {standing}")).collect();
@@ -76,7 +76,7 @@ impl Summary {
         )
     }
 
-    /// Who heads how many ranges.
+    /// Formats the number of ranges that each node heads.
     pub(super) fn heads(&self) -> String {
         let mut heads: BTreeMap<&str, usize> = BTreeMap::new();
         for (.., head) in &self.chains {
@@ -85,7 +85,7 @@ impl Summary {
         heads.iter().map(|(name, count)| format!("{name} {count}")).collect::<Vec<_>>().join(", ")
     }
 
-    /// The ranges of which somebody else is the head now.
+    /// The ranges whose head has changed since `old`, with the old and the new head.
     pub(super) fn moved<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = (RangeId, &'a str, &'a str)> {
         let name = |head: &'a Option<String>| head.as_deref().unwrap_or("nobody");
         let both = self.chains.iter().zip(&old.chains).enumerate();
@@ -93,10 +93,10 @@ impl Summary {
             .map(move |(range, ((.., new), (.., old)))| (RangeId(range as u16), name(old), name(new)))
     }
 
-    /// What has changed since, one thing a line.
-    pub(super) fn since(&self, old: &Self) -> String {
+    /// Formats the changes since `old`, one per line.
+    pub(super) fn changes_since(&self, old: &Self) -> String {
         let mut lines = String::new();
-        self.tell_roster(old, &mut lines);
+        self.write_roster_changes(old, &mut lines);
         let commander = |it: &Option<(String, Term)>| {
             it.as_ref().map_or("nobody".to_string(), |(name, term)| format!("{name} (term {term})"))
         };
@@ -124,7 +124,7 @@ impl Summary {
         lines
     }
 
-    fn tell_roster(&self, old: &Self, lines: &mut String) {
+    fn write_roster_changes(&self, old: &Self, lines: &mut String) {
         for (name, reason) in self.ended.iter().filter(|(name, reason)| old.ended.get(*name) != Some(reason)) {
             let _ = writeln!(lines, "{name} ended: {reason}");
         }

@@ -1,17 +1,19 @@
-//! Swarms: the seed decides what happens to a mesh, and the rules are checked throughout.
+//! Random simulation runs: the seed chooses the mesh and the faults, and the checkers run throughout.
 //!
-//! Each seed draws a mesh, its weather, its clocks, and a mix of faults (swarm testing after Groce and others, 2012: a run that
-//! does not do everything does what it does more thoroughly). First comes *safety*: faults as they please, clients at work,
-//! every rule checked. Then *liveness*, as TigerBeetle does it: everything is healed, and within a stated time the mesh must be
-//! whole again: somebody commands, all agree, every range is served, the seats are filled and the shares are even. Then
-//! it is left in peace for a while, and the history of every register is checked.
+//! Each seed draws a mesh, its network conditions, its clocks and a subset of the faults. This is swarm testing (Groce and others,
+//! 2012): a run with fewer kinds of faults exercises each more thoroughly. A run has three phases:
 //!
-//! A seed is a run: [`play`] gives the same digest each time.
+//! - *Safety*: faults are injected under client load, and only the invariants must hold.
+//! - *Liveness*, as in TigerBeetle: all faults are healed, and the mesh must recover within a deadline. It needs a commander,
+//!   agreement on the dictionary, a full set of voters, and all ranges served and balanced.
+//! - *Quiet*: the mesh is left alone, and then the replicas and the client histories are checked.
+//!
+//! Runs are deterministic: [`play`] returns the same digest for the same seed and options.
 
-mod aimed;
 mod nemesis;
 mod operators;
 mod recovery;
+mod targeted;
 mod transactions;
 
 use std::collections::BTreeMap;
@@ -34,50 +36,50 @@ use keyval_types::{Database, Timing, Version};
 use nemesis::Nemesis;
 pub use nemesis::{Harm, harms};
 
-/// Within so much after the last fault the mesh must be whole again, but for the shares.
+/// The mesh must recover within this time after the last fault, except for its balance.
 pub const HEALED_WITHIN: Duration = Duration::from_secs(45);
 
-/// Within so many failure_timeouts after that the shares must be even too: two nodes that did not reach each other are not
-/// put into one chain for 120 of them.
+/// After recovery, the mesh must be balanced within this many failure timeouts. Placement keeps two nodes that could not reach each
+/// other out of the same chain for 120 of them.
 pub const EVEN_WITHIN: u32 = 160;
 
-/// Shorter runs have no ledger, so that those of `tests/regress` keep their course.
-const MIN_HARM_FOR_LEDGER: Duration = Duration::from_secs(10);
+/// Shorter runs have no ledger, so that the seeds in `tests/regress` reproduce the same runs.
+const MIN_FAULT_TIME_FOR_LEDGER: Duration = Duration::from_secs(10);
 
-/// For so long clients only read then.
-const READING: Duration = Duration::from_secs(3);
+/// How long clients only read after the mesh has recovered.
+const READ_ONLY_TIME: Duration = Duration::from_secs(3);
 
-/// For so long it is left in peace then.
-const PEACE: Duration = Duration::from_secs(5);
+/// The length of the quiet phase.
+const QUIET_TIME: Duration = Duration::from_secs(5);
 
-/// Shorter runs have no job queue, so that those of `tests/regress` keep their course.
-const MIN_HARM_FOR_QUEUE: Duration = Duration::from_secs(10);
+/// Shorter runs have no job queue, so that the seeds in `tests/regress` reproduce the same runs.
+const MIN_FAULT_TIME_FOR_QUEUE: Duration = Duration::from_secs(10);
 
-/// Shorter runs have no cross-range transactions, so that those of `tests/regress` keep their course.
-const MIN_HARM_FOR_SPANNING: Duration = Duration::from_secs(10);
+/// Shorter runs have no cross-range transactions, so that the seeds in `tests/regress` reproduce the same runs.
+const MIN_FAULT_TIME_FOR_SPANNING: Duration = Duration::from_secs(10);
 
-/// How many nodes a mesh has at first, as often as each stands here.
+/// The initial mesh sizes to draw from. Repeated entries are more likely.
 const NODES: [usize; 15] = [3, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 6, 7, 8, 9];
 
-/// How many holders a mesh keeps, as often as each stands here.
+/// The replication factors to draw from. Repeated entries are more likely.
 const COPIES: [u8; 6] = [1, 2, 2, 2, 3, 3];
 
-/// What does not depend on the seed.
+/// The parameters of a run besides its seed.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How long a mesh is harmed.
+    /// How long faults are injected, in simulated time.
     pub harm: Duration,
-    /// How many nodes it has at first; the seed decides if nobody does.
+    /// The initial number of nodes. With None, the seed decides.
     pub nodes: Option<usize>,
-    /// How many holders each range should have; the seed decides if nobody does.
+    /// The number of replicas per range. With None, the seed decides.
     pub copies: Option<u8>,
-    /// How many clients work at once.
+    /// The number of concurrent clients.
     pub clients: usize,
-    /// The only harm that is done; the seed decides if nobody does.
+    /// Restricts the run to these faults. With None, the seed alone decides.
     pub faults: Option<Vec<Harm>>,
-    /// Whether fault sites are on, whatever harm is done.
+    /// Whether the fault injection sites inside the machines are enabled, independently of `faults`.
     pub sites: bool,
-    /// How much is kept for a person to read.
+    /// The level of detail of the trace.
     pub keep: Keep,
 }
 
@@ -95,37 +97,37 @@ impl Default for Options {
     }
 }
 
-/// What came of a seed.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Which.
+    /// The run's seed.
     pub seed: u64,
-    /// Of everything that happened.
+    /// The digest of all events, which identifies the run.
     pub digest: u64,
-    /// How much time passed in it.
+    /// The simulated duration of the run.
     pub simulated: Duration,
-    /// How many things happened.
+    /// The number of events in the digest.
     pub events: u64,
-    /// What was done to the mesh, by kind.
+    /// How often each kind of fault occurred.
     pub faults: BTreeMap<&'static str, u64>,
-    /// Operations of clients that were answered, and those that were not.
+    /// The numbers of client operations that succeeded and that did not.
     pub operations: (u64, u64),
-    /// How many histories could not be judged, for that would have taken too long.
+    /// The number of histories that were too expensive to check.
     pub unfinished: u64,
-    /// The first rule that was broken, if one was.
+    /// The first violated invariant, if any.
     pub violation: Option<Violation>,
-    /// What happened, as far as it was asked for.
+    /// The trace, at the level of detail of [`Options::keep`].
     pub happenings: Vec<Happening>,
 }
 
-/// How many nodes a mesh has at first, at most.
+/// The largest initial mesh size that a seed can draw.
 pub fn most_nodes() -> usize {
     NODES.into_iter().fold(0, usize::max)
 }
 
-/// Plays one seed. A machine that panics breaks a rule too, where panics can be caught at all.
+/// Runs one seed. A panic counts as a violation, unless the build aborts on panic.
 pub fn play(seed: u64, options: &Options) -> Outcome {
-    let (mut world, mut nemesis) = begin(seed, options);
+    let (mut world, mut nemesis) = random_mesh(seed, options);
     let run = AssertUnwindSafe(|| run(seed, &mut world, &mut nemesis, options));
     if let Err(panic) = catch_unwind(run) {
         let text = panic.downcast_ref::<String>().cloned();
@@ -148,10 +150,10 @@ pub fn play(seed: u64, options: &Options) -> Outcome {
     }
 }
 
-/// Draws a mesh.
-fn begin(seed: u64, options: &Options) -> (World, Nemesis) {
+/// Draws a mesh and its nemesis from the seed.
+fn random_mesh(seed: u64, options: &Options) -> (World, Nemesis) {
     let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0x5EED);
-    // Drawn in any case, so that a seed that is played with other nodes or copies is much the same in all else.
+    // Draw these even if the options override them, so that the later draws stay the same.
     let drawn = *pick(&mut random, &NODES);
     let nodes = options.nodes.unwrap_or(drawn);
     let (drawn, least, mode) =
@@ -162,7 +164,7 @@ fn begin(seed: u64, options: &Options) -> (World, Nemesis) {
         ranges: *pick(&mut random, &[16, 16, 32, 64]),
         timing: Timing { failure_timeout, ..Timing::default() },
         factor: copies,
-        // More often than not a mesh says yes as soon as anybody has a write.
+        // Most meshes accept writes with a single replica.
         min_copies: if random.gen_ratio(1, 3) { copies.min(least) } else { 1 },
         mode,
         read_any: reads_anywhere(seed).then_some(Version(0)),
@@ -178,8 +180,12 @@ fn begin(seed: u64, options: &Options) -> (World, Nemesis) {
     world.sites = options.sites;
     let witness = nodes >= 3 && random.gen_ratio(1, 5);
     let together = random.gen_ratio(1, 3);
-    let limits =
-        Limits { archiving: archiving(seed), shared: shares(seed), memory: memory(seed), ..limits(&mut random) };
+    let limits = Limits {
+        archiving: archiving(seed),
+        shared: shares_archive(seed),
+        memory: memory(seed),
+        ..limits(&mut random)
+    };
     let names: Vec<String> = (1..=nodes).map(|number| format!("n{number}:16234")).collect();
     for index in 0..nodes {
         let join = if index == 0 && !together { vec![] } else { others(&names, index) };
@@ -203,12 +209,12 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     for host in world.hosts().collect::<Vec<_>>() {
         world.start(host);
     }
-    let habits = Habits { collections: collections(seed), ..nemesis.draw_habits() };
+    let habits = Habits { collections: collections(seed), ..nemesis.draw_workload() };
     for index in 0..options.clients {
         let at = Host(index % world.places.len());
         world.add_client(habits, at);
     }
-    let spans = spans_ranges(seed) && options.harm >= MIN_HARM_FOR_SPANNING;
+    let spans = spans_ranges(seed) && options.harm >= MIN_FAULT_TIME_FOR_SPANNING;
     if spans {
         (0..options.clients * 3 / 2).for_each(|_| world.add_spanning_teller(Method::SPANNING));
         world.job_queue.spans = one_in(3, seed ^ 0x5B0B);
@@ -216,10 +222,10 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     } else {
         (0..options.clients / 2).for_each(|_| world.add_teller(Method::CORRECT));
     }
-    if announces(seed) && options.harm >= MIN_HARM_FOR_LEDGER {
+    if announces(seed) && options.harm >= MIN_FAULT_TIME_FOR_LEDGER {
         (0..options.clients / 2).for_each(|_| world.add_teller(&[Method::Announced]));
     }
-    if has_job_queue(seed) && options.clients > 0 && options.harm >= MIN_HARM_FOR_QUEUE {
+    if has_job_queue(seed) && options.clients > 0 && options.harm >= MIN_FAULT_TIME_FOR_QUEUE {
         world.start_job_queue((options.clients * 3).div_ceil(4));
     }
     let until = world.now() + options.harm;
@@ -233,28 +239,28 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
         recovery::drain_job_queue(world);
     }
     if world.checkers.violation().is_none() {
-        recovery::rest(world, nemesis);
+        recovery::run_quiet_phase(world, nemesis);
     }
     if world.checkers.violation().is_none() && spans {
         // Waiting for the end of the decisions takes long.
         transactions::check_released(world, one_in(4, seed ^ 0xDEC1));
     }
     if world.checkers.violation().is_none() {
-        recovery::make_room(world);
+        recovery::check_writable(world);
     }
     let now = world.now();
     world.checkers.finish(now);
 }
 
-/// In every other mesh all that is bounded is so small that the bounds are met: copies go in many parts, members that
-/// were away have missed more than is kept, heads have more dirty writes than they may.
+/// Half of the meshes get limits so small that they are reached: transfers take many chunks, returning replicas have missed more
+/// than the backlog holds, and heads hit the limit on dirty writes.
 fn limits(random: &mut ChaCha8Rng) -> Limits {
     let wide = Limits::default();
     let narrow = Limits {
         backlog_bytes: *pick(random, &[200, 1 << 10, 8 << 10]),
         backlog_writes: *pick(random, &[1, 4, 64]),
         dirty_bytes: *pick(random, &[150, 600, 2 << 10]),
-        // More than the longest value: a joiner to which that much is new is streamed anew, and would never be through.
+        // Must exceed the longest value. A transfer restarts when this many new bytes pile up, so it would never finish.
         streaming_bytes: *pick(random, &[8 << 10, 32 << 10]),
         chunk_bytes: *pick(random, &[16, 64, 512]),
         parts_a_range: *pick(random, &[1, 2, 4]),
@@ -272,20 +278,20 @@ fn limits(random: &mut ChaCha8Rng) -> Limits {
     if random.gen_ratio(1, 2) { narrow } else { wide }
 }
 
-/// Half of all meshes keep archives. Drawn by itself, so that a seed is much the same in all else.
+/// Half of the meshes have archives. This has its own random stream, so that it does not shift the other draws.
 fn archiving(seed: u64) -> Archiving {
     let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0xA2C);
     let behind = Archiving::Behind(Duration::from_millis(*pick(&mut random, &[200, 20])));
     *pick(&mut random, &[Archiving::Off, Archiving::Off, behind, Archiving::Through])
 }
 
-/// Half of those share one.
-fn shares(seed: u64) -> bool {
+/// Half of the meshes with archives use a shared one.
+fn shares_archive(seed: u64) -> bool {
     ChaCha8Rng::seed_from_u64(seed ^ 0x5A1).gen_ratio(1, 2) && archiving(seed) != Archiving::Off
 }
 
-/// One mesh in four has so little memory that nodes are full at times. Drawn by itself, too. What is refused is surely not applied,
-/// and nothing gives way: where keys went by themselves no history of clients could be judged.
+/// One mesh in four has so little memory that nodes fill up. Full nodes refuse writes rather than evict, because histories with
+/// evicted keys could not be checked. This has its own random stream.
 fn memory(seed: u64) -> usize {
     let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0xF17);
     if random.gen_ratio(1, 4) { *pick(&mut random, &[4 << 10, 6 << 10, 10 << 10]) } else { usize::MAX }
@@ -311,7 +317,7 @@ fn with_collections(seed: u64, node: usize, limits: Limits) -> Limits {
     }
 }
 
-/// In one mesh in three any member that serves is read. Drawn by itself, too.
+/// One mesh in three has replica reads on. This has its own random stream.
 fn reads_anywhere(seed: u64) -> bool {
     ChaCha8Rng::seed_from_u64(seed ^ 0x4EA).gen_ratio(1, 3)
 }
@@ -364,17 +370,17 @@ fn pick<'a, T>(random: &mut ChaCha8Rng, all: &'a [T]) -> &'a T {
 mod tests {
     use super::*;
 
-    /// A short budget for every build; `keyval sim run` is for the long ones.
+    /// A few short runs for every build. `keyval sim run` does the long ones.
     #[test]
-    fn some_seeds_break_no_rule_and_are_the_same_twice() {
+    fn some_seeds_violate_no_invariant_and_are_reproducible() {
         let options = Options { harm: Duration::from_secs(60), ..Options::default() };
         for seed in 1..=8 {
             let outcome = play(seed, &options);
             assert_eq!(outcome.violation, None, "seed {seed}");
-            assert_eq!(outcome.unfinished, 0, "seed {seed}: not all was judged");
-            assert!(outcome.operations.0 > 0, "seed {seed}: nobody was served");
+            assert_eq!(outcome.unfinished, 0, "seed {seed}: a history was too wide to check");
+            assert!(outcome.operations.0 > 0, "seed {seed}: no operation succeeded");
             if seed <= 2 {
-                assert_eq!(play(seed, &options).digest, outcome.digest, "seed {seed} is not one run");
+                assert_eq!(play(seed, &options).digest, outcome.digest, "seed {seed} is not deterministic");
             }
         }
     }

@@ -1,8 +1,8 @@
-//! What a seed does to a mesh while nothing is promised but safety.
+//! Injects random faults during the safety phase of a run.
 //!
-//! A nemesis knows some kinds of harm, each seed its own; it does one, waits, and does the next. Most harm is undone after a
-//! while: processes start again, cuts heal, disks recover. What cannot be undone is kept within what the mesh can bear: never so
-//! many data directories are lost that the voters who remain are no majority.
+//! Each seed enables its own subset of the faults. The nemesis injects one, waits, and injects the next. Most faults are undone
+//! after a while: processes restart, cuts heal and disks recover. Permanent faults are limited to what the mesh can survive, so a
+//! majority of the voters always keeps its data directories.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,41 +23,41 @@ use keyval_messages::election::{Payload, Recovered, Seats};
 use keyval_messages::ownership::{Order, Role, Standing};
 use keyval_types::NodeId;
 
-/// At most so many places.
-const PLACES: usize = 9;
+/// No hosts are added beyond this number.
+const MAX_HOSTS: usize = 9;
 
-/// Clocks are wrong by less than the drift that a mesh is told to expect.
+/// The maximum clock drift, just below what the mesh is configured to tolerate.
 const DRIFT_PPM: i64 = 49_000;
 
 /// The mean pause after a fault that is aimed at a transaction, at most. Each such fault hits only one of many steps.
 const MAX_TRANSACTION_PAUSE: Duration = Duration::from_secs(2);
 
-/// A kind of harm.
+/// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
-    /// A process ends.
+    /// A process is killed.
     Kill,
-    /// A machine goes down, and nobody is told.
+    /// A host loses power, so its connections are not closed.
     PowerOff,
-    /// A process does not run on for a while.
+    /// A process is paused for a while.
     Pause,
-    /// All processes end.
+    /// All processes are killed.
     KillAll,
-    /// Two nodes do not reach each other.
+    /// The link between two nodes is cut in both directions.
     Cut,
-    /// One node does not reach another.
+    /// The link between two nodes is cut in one direction.
     OneWay,
-    /// A node reaches nobody, and nobody it.
+    /// A node is cut off from all others.
     Isolate,
-    /// Some nodes and the others do not reach each other.
+    /// The nodes are partitioned into two groups.
     Partition,
-    /// A link is cut and mended in quick turn.
+    /// A link is cut and healed several times in quick succession.
     Flap,
-    /// Writes to a disk take long.
+    /// A disk syncs slowly.
     SlowDisk,
     /// A disk is full, or fails.
     BadDisk,
-    /// A data directory is gone.
+    /// A node loses its data directory.
     LostDisk,
     /// A new node asks to join.
     Join,
@@ -65,35 +65,35 @@ pub enum Harm {
     Drop,
     /// The commander is told to step down.
     StepDown,
-    /// A clock runs at another rate.
+    /// A clock changes its rate.
     Drift,
-    /// A clock on the wall jumps.
+    /// A wall clock jumps.
     WallJump,
-    /// An actor hears nothing for a while.
+    /// An actor stops processing messages for a while.
     Stall,
-    /// A node stands for election early.
+    /// A node's election timeout fires early.
     TimeOut,
-    /// A process begins anew so soon that hardly anybody sees it.
+    /// A process restarts before failure detection is likely to notice.
     Blink,
-    /// A process does not run on for about as long as a lease lasts.
+    /// A process is paused for about the length of a lease.
     Lease,
-    /// Two neighbours of one chain, or a head and the commander, do not reach each other.
+    /// The link between a replica and its successor, or the commander, is cut.
     Neighbours,
-    /// A source, a joiner or the way between them is harmed in the middle of a join.
+    /// A replica transfer is disrupted at its source, its joiner or the link between them.
     Joiner,
-    /// A member does not run on until its chain has gone on without it.
+    /// A replica is paused until its chain has replaced it.
     WakeLate,
-    /// A head is cut off from all but its successor, which ends when another serves.
+    /// A head is cut off from all nodes but its successor, which is killed once another replica serves.
     Succession,
-    /// The commander and one that alone serves a range reach only each other, and the commander's election sleeps.
+    /// The commander and a range's only replica are partitioned from the rest, while the commander's election machine stalls.
     Enclave,
-    /// A node is to give away what it holds, and leave.
+    /// An operator drains a node.
     Drain,
-    /// A node says that it is about to end and will be back; and ends, whatever has become of that.
+    /// A node announces a restart, and is killed whether or not the mesh is ready.
     Rest,
-    /// A coordinator or a head is harmed at one step of a cross-range transaction.
+    /// A fault hits a coordinator or a head at one step of a cross-range transaction.
     Transaction,
-    /// None.
+    /// No fault.
     Peace,
 }
 
@@ -129,7 +129,7 @@ const ALL: [Harm; 29] = [
     Harm::Transaction,
 ];
 
-/// All of it.
+/// All kinds of faults, except [`Harm::Peace`].
 pub fn harms() -> impl Iterator<Item = Harm> {
     ALL.into_iter()
 }
@@ -171,7 +171,7 @@ impl Harm {
     }
 }
 
-/// As it is counted, with dashes for spaces.
+/// The fault's name in the statistics, with dashes for spaces.
 impl fmt::Display for Harm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name().replace(' ', "-"))
@@ -182,14 +182,14 @@ impl FromStr for Harm {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        ALL.into_iter().chain([Self::Peace]).find(|harm| harm.to_string() == text).ok_or_else(|| {
+        ALL.into_iter().chain([Self::Peace]).find(|fault| fault.to_string() == text).ok_or_else(|| {
             let known: Vec<String> = ALL.iter().map(ToString::to_string).collect();
             format!("{text:?} is not a fault; the faults are: {}", known.join(", "))
         })
     }
 }
 
-/// What undoes harm.
+/// A scheduled action that ends a fault or completes it.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Undo {
     Start(Host),
@@ -200,47 +200,53 @@ pub(super) enum Undo {
     End(Host),
 }
 
-/// A seed's will.
+/// The source of the faults of one run.
 #[derive(Debug)]
 pub(super) struct Nemesis {
+    /// The generator for faults, separate from that of the simulation.
     pub(super) random: ChaCha8Rng,
-    knows: Vec<Harm>,
+    /// The faults to draw from. Repeated entries are more likely.
+    faults: Vec<Harm>,
+    /// The mean pause between two faults.
     pause: Duration,
-    /// So long after all clients have asked something harm is done, at most.
-    pub(super) haste: Duration,
+    /// The longest delay between waking the clients and injecting a fault.
+    pub(super) max_fault_delay: Duration,
+    /// The scheduled undo actions, with their times.
     pub(super) undo: Vec<(Time, Undo)>,
-    /// Nodes whose data directory is gone, or that an operator has dropped: they never come back.
+    /// The nodes that never come back, because they lost their data directory or were dropped.
     pub(super) gone: BTreeSet<NodeId>,
-    /// When operators last said that such a node will not come back, and that a node may stay.
-    pub(super) vouched: Time,
-    pub(super) kept: Time,
+    /// When the operator last dropped lost nodes.
+    pub(super) last_drop_order: Time,
+    /// When the operator last aborted the drains.
+    pub(super) last_abort_order: Time,
+    /// How often each fault was injected, by name.
     counts: BTreeMap<&'static str, u64>,
 }
 
 impl Nemesis {
-    /// One that knows about half of all harm; or of that only what is named.
+    /// Enables a random half of the faults, further restricted to `only` if that is given.
     pub(super) fn new(mut random: ChaCha8Rng, drifts: bool, only: Option<&[Harm]>) -> Self {
-        let mut knows: Vec<Harm> =
-            harms().filter(|harm| *harm != Harm::Transaction && random.gen_ratio(1, 2)).collect();
+        let mut faults: Vec<Harm> =
+            harms().filter(|fault| *fault != Harm::Transaction && random.gen_ratio(1, 2)).collect();
         if drifts {
-            knows.push(Harm::Drift);
+            faults.push(Harm::Drift);
         }
-        knows.push(Harm::Peace);
-        // It has peace instead of what it is not to do: so what it draws, and with it the run, stays alike.
+        faults.push(Harm::Peace);
+        // Replace excluded faults with `Peace` instead of removing them, so that the random draws stay aligned.
         if let Some(only) = only {
-            knows.iter_mut().filter(|harm| !only.contains(harm)).for_each(|harm| *harm = Harm::Peace);
+            faults.iter_mut().filter(|fault| !only.contains(fault)).for_each(|fault| *fault = Harm::Peace);
         }
         let pause = Duration::from_millis([800, 3_000, 10_000, 25_000][random.gen_range(0..4)]);
-        let haste = Duration::from_micros([400, 2_000, 10_000, 60_000][random.gen_range(0..4)]);
+        let max_fault_delay = Duration::from_micros([400, 2_000, 10_000, 60_000][random.gen_range(0..4)]);
         Self {
             random,
-            knows,
+            faults,
             pause,
-            haste,
+            max_fault_delay,
             undo: Vec::new(),
             gone: BTreeSet::new(),
-            vouched: Time(0),
-            kept: Time(0),
+            last_drop_order: Time(0),
+            last_abort_order: Time(0),
             counts: BTreeMap::new(),
         }
     }
@@ -248,18 +254,18 @@ impl Nemesis {
     /// Aims half of all faults at cross-range transactions, unless `only` rules that out.
     pub(super) fn aim_at_transactions(&mut self, only: Option<&[Harm]>) {
         let is_allowed = only.is_none_or(|only| only.contains(&Harm::Transaction));
-        self.knows.resize(self.knows.len() * 2, if is_allowed { Harm::Transaction } else { Harm::Peace });
+        self.faults.resize(self.faults.len() * 2, if is_allowed { Harm::Transaction } else { Harm::Peace });
     }
 
-    /// How clients work. Few registers are asked for more often at once; where all keys lie in few slots, a copy takes many
-    /// parts; and to change a long value is a short command.
-    pub(super) fn draw_habits(&mut self) -> Habits {
+    /// Draws the clients' workload. Few registers cause contention, keys in few slots make transfers take many chunks, and long
+    /// values make commands shorter than the values that they change.
+    pub(super) fn draw_workload(&mut self) -> Habits {
         let mut pick = |all: [u32; 4]| all[self.random.gen_range(0..4)];
         let (keys, crowd, long) = (pick([24, 24, 6, 2]), pick([0, 0, 1, 3]), pick([4, 4, 4, 40]));
         Habits { keys, crowd, long, others: 20, objects: 35, batches: 8, straight: 20, again: 50, ..Habits::PLAIN }
     }
 
-    /// What it did, what came of that on the network, and how often a client met a full node.
+    /// Counts the injected faults, broken connections, out-of-memory errors and fired fault sites.
     pub(super) fn counts(&self, world: &World) -> BTreeMap<&'static str, u64> {
         let mut counts = self.counts.clone();
         counts.insert("broken connections", world.network.broken());
@@ -269,23 +275,23 @@ impl Nemesis {
         counts
     }
 
-    /// Does one thing, and lets some time pass.
+    /// Injects one fault and lets some time pass.
     pub(super) fn act(&mut self, world: &mut World) {
-        self.vouch(world);
-        let harm = *self.knows.choose(&mut self.random).expect("it knows peace at least");
-        // Harm is done where it hurts: while commands are on their way.
+        self.drop_lost_nodes(world);
+        let fault = *self.faults.choose(&mut self.random).expect("the list always contains `Peace`");
+        // Inject the fault while commands are in flight.
         world.hurry_clients();
-        let moment = between(&mut self.random, (Duration::ZERO, self.haste));
+        let moment = between(&mut self.random, (Duration::ZERO, self.max_fault_delay));
         self.wait(world, world.now() + moment);
-        if self.harm(world, harm).is_some() {
-            *self.counts.entry(harm.name()).or_default() += 1;
+        if self.inject(world, fault).is_some() {
+            *self.counts.entry(fault.name()).or_default() += 1;
         }
-        let pause = if harm == Harm::Transaction { self.pause.min(MAX_TRANSACTION_PAUSE) } else { self.pause };
+        let pause = if fault == Harm::Transaction { self.pause.min(MAX_TRANSACTION_PAUSE) } else { self.pause };
         let until = world.now() + between(&mut self.random, (Duration::ZERO, pause * 2));
         self.wait(world, until);
     }
 
-    /// Lets time pass, and undoes what is due.
+    /// Advances the time to `until`, and runs the undo actions that fall due.
     pub(super) fn wait(&mut self, world: &mut World, until: Time) {
         loop {
             self.undo.sort_by_key(|(at, _)| *at);
@@ -313,7 +319,7 @@ impl Nemesis {
         }
     }
 
-    /// Starts a process; as a new node where the former was removed from the mesh.
+    /// Starts a process unless one is running. If the host's node was removed from the mesh, it starts as a new node.
     pub(super) fn start(&mut self, world: &mut World, host: Host) {
         if world.places[host.0].node.is_some() {
             return;
@@ -332,18 +338,18 @@ impl Nemesis {
         world.start(host);
     }
 
-    fn harm(&mut self, world: &mut World, harm: Harm) -> Option<()> {
+    fn inject(&mut self, world: &mut World, fault: Harm) -> Option<()> {
         let runs: Vec<Host> = world.hosts().filter(|host| world.places[host.0].runs()).collect();
         let one = *runs.choose(&mut self.random)?;
-        match harm {
+        match fault {
             Harm::Kill => self.kill(world, one, false),
             Harm::PowerOff => self.kill(world, one, true),
             Harm::KillAll => runs.into_iter().for_each(|host| self.kill(world, host, false)),
             Harm::Pause => {
-                // The commander is the more interesting one.
+                // Prefer the commander, whose pause is more disruptive.
                 let one = world.commander().filter(|_| self.random.gen_ratio(1, 3)).map_or(one, |it| it.host);
                 world.pause(one);
-                self.later(world, Undo::Resume(one), Duration::from_secs(8));
+                self.undo_later(world, Undo::Resume(one), Duration::from_secs(8));
             }
             Harm::Cut => {
                 let other = self.other(world, one)?;
@@ -356,14 +362,14 @@ impl Nemesis {
             }
             Harm::Isolate => {
                 let one = world.commander().filter(|_| self.random.gen_ratio(1, 2)).map_or(one, |it| it.host);
-                self.part(world, &[one]);
+                self.partition(world, &[one]);
             }
             Harm::Partition => {
                 let all: Vec<Host> = world.hosts().collect();
                 let most = Some(all.len() / 2).filter(|most| *most > 0)?;
                 let size = self.random.gen_range(1..=most);
                 let side: Vec<Host> = all.choose_multiple(&mut self.random, size).copied().collect();
-                self.part(world, &side);
+                self.partition(world, &side);
             }
             Harm::Flap => {
                 let other = self.other(world, one)?;
@@ -382,17 +388,17 @@ impl Nemesis {
                 let by = between(&mut self.random, (Duration::from_millis(20), Duration::from_secs(4)));
                 world.tell_of(one, || format!("has a slow disk: {by:?} for each sync"));
                 world.places[one.0].disk.health = Health::Slow(by);
-                self.later(world, Undo::Disk(one), Duration::from_secs(30));
+                self.undo_later(world, Undo::Disk(one), Duration::from_secs(30));
             }
             Harm::BadDisk => {
-                // One that is full is waited for; one that fails ends the process.
+                // A node waits for a full disk, but exits on an I/O error.
                 let (health, undo) = match self.random.gen_ratio(1, 2) {
                     true => (Health::Full, Undo::Disk(one)),
                     false => (Health::Fails, Undo::Start(one)),
                 };
                 world.tell_of(one, || format!("has an unhealthy disk: {health:?}"));
                 world.places[one.0].disk.health = health;
-                self.later(world, undo, Duration::from_secs(20));
+                self.undo_later(world, undo, Duration::from_secs(20));
             }
             Harm::LostDisk => self.lose_disk(world, one)?,
             Harm::Join => self.join(world)?,
@@ -419,23 +425,23 @@ impl Nemesis {
                 world.stall(one, room, span);
             }
             Harm::TimeOut => world.time_out(one),
-            Harm::Blink => self.blink(world, one),
+            Harm::Blink => self.restart_quickly(world, one),
             Harm::Lease => self.pause_for_a_lease(world, one),
             Harm::Neighbours => self.cut_neighbours(world)?,
-            Harm::Joiner => self.harm_join(world)?,
-            Harm::WakeLate => self.wake_late(world)?,
-            Harm::Succession => self.succeed_twice(world)?,
-            Harm::Enclave => self.enclose(world)?,
+            Harm::Joiner => self.disrupt_join(world)?,
+            Harm::WakeLate => self.resume_after_replacement(world)?,
+            Harm::Succession => self.fail_over_twice(world)?,
+            Harm::Enclave => self.isolate_with_commander(world)?,
             Harm::Drain => self.drain(world, one)?,
-            Harm::Rest => self.rest(world, one)?,
-            Harm::Transaction => self.harm_transaction(world)?,
+            Harm::Rest => self.restart_gracefully(world, one)?,
+            Harm::Transaction => self.disrupt_transaction(world)?,
             Harm::Peace => {}
         }
         Some(())
     }
 
-    pub(super) fn later(&mut self, world: &World, undo: Undo, bound: Duration) {
-        // Short spans are as likely as long ones: each order of magnitude counts the same.
+    pub(super) fn undo_later(&mut self, world: &World, undo: Undo, bound: Duration) {
+        // The delay is log-uniform, so each order of magnitude is equally likely.
         let bound = bound.as_secs_f64();
         let span = bound * (-self.random.gen_range(0.0..6.0_f64)).exp();
         self.undo.push((world.now() + Duration::from_secs_f64(span), undo));
@@ -448,22 +454,22 @@ impl Nemesis {
 
     pub(super) fn kill(&mut self, world: &mut World, host: Host, silently: bool) {
         world.kill(host, silently);
-        self.later(world, Undo::Start(host), Duration::from_secs(25));
+        self.undo_later(world, Undo::Start(host), Duration::from_secs(25));
     }
 
     fn cut(&mut self, world: &mut World, from: Host, to: Host) {
         world.cut(from, to);
-        self.later(world, Undo::Heal(from, to), Duration::from_secs(40));
+        self.undo_later(world, Undo::Heal(from, to), Duration::from_secs(40));
     }
 
-    fn part(&mut self, world: &mut World, side: &[Host]) {
+    fn partition(&mut self, world: &mut World, side: &[Host]) {
         let others: Vec<Host> = world.hosts().filter(|host| !side.contains(host)).collect();
         let before = self.undo.len();
         for (host, other) in side.iter().flat_map(|host| others.iter().map(move |other| (*host, *other))) {
             self.cut(world, host, other);
             self.cut(world, other, host);
         }
-        // A partition heals as one, more often than not.
+        // Most partitions heal all at once.
         if self.random.gen_ratio(3, 4) && before < self.undo.len() {
             let at = self.undo[before].0;
             self.undo[before..].iter_mut().for_each(|undo| undo.0 = at);
@@ -472,48 +478,49 @@ impl Nemesis {
 
     fn lose_disk(&mut self, world: &mut World, host: Host) -> Option<()> {
         let node = world.places[host.0].disk.identity()?.node;
-        if !self.is_bearable(world, node) {
+        if !self.can_lose(world, node) {
             return None;
         }
         world.kill(host, false);
         world.lose_disk(host);
         self.gone.insert(node);
-        self.later(world, Undo::Start(host), Duration::from_secs(25));
+        self.undo_later(world, Undo::Start(host), Duration::from_secs(25));
         Some(())
     }
 
-    /// Whether those who are left are a majority that can rule, in whatever way the voters may be changing: also when those have
-    /// given up their seats who are to leave, which they may do before anybody knows that this node is lost.
-    pub(super) fn is_bearable(&self, world: &World, node: NodeId) -> bool {
+    /// Whether the remaining voters can still elect a commander if `node` is lost for good. This must hold under every pending
+    /// change of voters, and also after draining nodes have given up their votes, which may happen before the loss is detected.
+    pub(super) fn can_lose(&self, world: &World, node: NodeId) -> bool {
         let Some(dictionary) = world.newest_dictionary() else { return false };
         let is_witness = |id: &NodeId| dictionary.roster.get(id).is_some_and(|it| it.node.role == Role::Witness);
         let leavers: BTreeSet<NodeId> = dictionary.leavers().collect();
         let is_lost = |id: &NodeId| *id == node || self.gone.contains(id);
-        // Of whom nobody knows yet that it is lost, the commander may at this moment give the seat of one who would be back.
+        // Until a loss is detected, the commander may promote the lost node in place of a voter that would come back.
         let is_unnoticed = |id: &NodeId| dictionary.roster.get(id).is_some_and(|it| it.standing != Standing::Suspect);
         let unnoticed: BTreeSet<NodeId> = self.gone.iter().copied().chain([node]).filter(is_unnoticed).collect();
-        let can_rule = |voters: &[NodeId]| {
+        let can_elect = |voters: &[NodeId]| {
             let left = || voters.iter().filter(|voter| !is_lost(voter));
-            let heirs = unnoticed.iter().filter(|id| !voters.contains(id)).count();
-            voters.is_empty() || left().count() * 2 > voters.len() + heirs * 2 && left().any(|voter| !is_witness(voter))
+            let replacements = unnoticed.iter().filter(|id| !voters.contains(id)).count();
+            voters.is_empty()
+                || left().count() * 2 > voters.len() + replacements * 2 && left().any(|voter| !is_witness(voter))
         };
         let is_majority = |voters: &[NodeId]| {
             let stay: Vec<NodeId> = voters.iter().copied().filter(|voter| !leavers.contains(voter)).collect();
-            can_rule(voters) && can_rule(&stay)
+            can_elect(voters) && can_elect(&stay)
         };
-        let bears = |seats: &Seats| is_majority(&seats.voters) && is_majority(&seats.outgoing);
-        // The change that is known to one node only may be the one that holds, even if it only lies in a log so far.
+        let survives = |seats: &Seats| is_majority(&seats.voters) && is_majority(&seats.outgoing);
+        // A change of voters may take effect even if only one node knows it, or if it is only an uncommitted log entry.
         let mut known = world.places.iter().filter_map(|place| place.node.as_ref()?.published.as_ref());
         let returns = |disk: &&Disk| disk.identity().is_some_and(|identity| !self.gone.contains(&identity.node));
         let mut logged =
             world.places.iter().map(|place| &place.disk).filter(returns).flat_map(|disk| voters_in(&disk.written()));
-        world.newest().is_some_and(|newest| bears(&newest.seats))
-            && known.all(|published| bears(&published.seats))
+        world.newest().is_some_and(|newest| survives(&newest.seats))
+            && known.all(|published| survives(&published.seats))
             && logged.all(|voters| is_majority(&voters))
     }
 
     fn join(&mut self, world: &mut World) -> Option<()> {
-        if world.places.len() >= PLACES {
+        if world.places.len() >= MAX_HOSTS {
             return None;
         }
         let asked = self.random.gen_range(0..world.places.len());
@@ -526,7 +533,7 @@ impl Nemesis {
     }
 }
 
-/// Who votes as of the last committed record of a log, and after each later one.
+/// The set of voters at the commit index of a log, and after each later change.
 fn voters_in(log: &Recovered) -> Vec<Vec<NodeId>> {
     let (start, mut voters) = log.snapshot.as_ref().map(|it| (it.index, it.seats.voters.clone())).unwrap_or_default();
     let committed = log.hard.commit.max(start);

@@ -1,4 +1,4 @@
-//! What is promised once nothing is done to a mesh any more: it becomes whole by itself, in time.
+//! The liveness checks: once the faults have stopped, the mesh must recover by itself within a deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::nemesis::Nemesis;
-use super::{EVEN_WITHIN, HEALED_WITHIN, PEACE, READING, World};
+use super::{EVEN_WITHIN, HEALED_WITHIN, QUIET_TIME, READ_ONLY_TIME, World};
 use crate::checker::{QueueEvent, unequal, uneven};
 use crate::disk::Health;
 use crate::network::{Host, Weather};
@@ -16,10 +16,10 @@ use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, HolderState, Role, Standing};
 use keyval_types::{NodeId, RangeId};
 
-/// How often is looked whether a mesh is whole.
-const LOOK: Duration = Duration::from_millis(20);
+/// How often the recovery conditions are evaluated.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Heals everything, and waits until the mesh is whole; clients come to rest meanwhile.
+/// Heals all faults, waits for the mesh to recover, and stops the clients.
 pub(super) fn heal(world: &mut World, nemesis: &mut Nemesis) {
     world.heal_all();
     world.calm_sites();
@@ -29,26 +29,26 @@ pub(super) fn heal(world: &mut World, nemesis: &mut Nemesis) {
         world.resume(host);
         nemesis.start(world, host);
     }
-    become_whole(world, nemesis);
+    await_recovery(world, nemesis);
 }
 
-/// What a mesh that is left alone comes to within the stated times, or breaks a promise.
-fn become_whole(world: &mut World, nemesis: &mut Nemesis) {
-    let healed = world.until_each(LOOK, HEALED_WITHIN, |world| {
-        // Who learns only now that it was removed meanwhile comes back as a new node.
+/// Waits for the mesh to recover and rebalance, and records a violation if it misses a deadline.
+fn await_recovery(world: &mut World, nemesis: &mut Nemesis) {
+    let healed = world.until_each(POLL_INTERVAL, HEALED_WITHIN, |world| {
+        // A node that learns only now of its removal exits, and is restarted as a new node.
         for host in world.hosts().collect::<Vec<_>>() {
             nemesis.start(world, host);
         }
-        nemesis.vouch(world);
-        nemesis.keep_some(world);
-        world.checkers.violation().is_some() || lacks(world).is_none()
+        nemesis.drop_lost_nodes(world);
+        nemesis.abort_total_drain(world);
+        world.checkers.violation().is_some() || find_problem(world).is_none()
     });
     let now = world.now();
-    if let (false, Some(lack)) = (healed, lacks(world)) {
-        world.checkers.violate(now, "healed_in_time", lack);
+    if let (false, Some(problem)) = (healed, find_problem(world)) {
+        world.checkers.violate(now, "healed_in_time", problem);
         return;
     }
-    if !become_even(world, nemesis) {
+    if !await_balance(world, nemesis) {
         return;
     }
     read_all(world);
@@ -58,22 +58,22 @@ fn become_whole(world: &mut World, nemesis: &mut Nemesis) {
     }
 }
 
-/// Waits until each drone has its share and each range its holders. False if that takes longer than is promised.
-fn become_even(world: &mut World, nemesis: &mut Nemesis) -> bool {
+/// Waits until the mesh is balanced, fully replicated and done draining. Returns false if it misses the deadline.
+fn await_balance(world: &mut World, nemesis: &mut Nemesis) -> bool {
     let within = world.settings.timing.failure_timeout * EVEN_WITHIN;
-    let lacking = |world: &World| {
+    let imbalance = |world: &World| {
         let newest = world.newest_dictionary()?;
-        uneven(newest).or_else(|| thin(newest)).or_else(|| leaving(newest))
+        uneven(newest).or_else(|| under_replicated(newest)).or_else(|| leaving(newest))
     };
     let is_over = |world: &mut World| {
-        // An order to leave may have been on its way when the last fault ended.
-        nemesis.keep_some(world);
-        world.checkers.violation().is_some() || lacking(world).is_none()
+        // A drain command may have been in flight when the faults stopped.
+        nemesis.abort_total_drain(world);
+        world.checkers.violation().is_some() || imbalance(world).is_none()
     };
-    let is_even = world.until_each(LOOK, within, is_over);
+    let is_even = world.until_each(POLL_INTERVAL, within, is_over);
     if !is_even {
         let now = world.now();
-        world.checkers.violate(now, "even_in_time", lacking(world).unwrap_or_default());
+        world.checkers.violate(now, "even_in_time", imbalance(world).unwrap_or_default());
     }
     is_even
 }
@@ -85,9 +85,9 @@ pub(super) fn drain_job_queue(world: &mut World) {
     let is_empty = |world: &mut World| {
         !world.job_queue.is_pushing() && ask(world, &["EXISTS", first, second]) == Some(Told::Reply(Reply::Integer(0)))
     };
-    let is_drained = can_write(world) && world.until_each(LOOK, HEALED_WITHIN, is_empty);
+    let is_drained = can_write(world) && world.until_each(POLL_INTERVAL, HEALED_WITHIN, is_empty);
     world.stop_consumers();
-    let has_stopped = world.until_each(LOOK, HEALED_WITHIN, |world| !world.job_queue.is_popping());
+    let has_stopped = world.until_each(POLL_INTERVAL, HEALED_WITHIN, |world| !world.job_queue.is_popping());
     if !has_stopped || !is_drained && can_write(world) {
         let now = world.now();
         world.checkers.violate(now, "drained_in_time", format!("the job queue is stuck: {:?}", world.job_queue));
@@ -96,19 +96,19 @@ pub(super) fn drain_job_queue(world: &mut World) {
     }
 }
 
-/// Nothing happens for a while. Moves may have gone on: a mesh that was even can be uneven for the time that one of two steps
-/// waits for nodes that did not reach each other.
-pub(super) fn rest(world: &mut World, nemesis: &mut Nemesis) {
-    world.advance(PEACE);
-    judge_rest(world, nemesis);
+/// Leaves the mesh alone for a while and then checks it. Moves may continue: a balanced mesh can become unbalanced while a two-step
+/// move waits for nodes that could not reach each other.
+pub(super) fn run_quiet_phase(world: &mut World, nemesis: &mut Nemesis) {
+    world.advance(QUIET_TIME);
+    check_quiet(world, nemesis);
 }
 
-/// Who has just joined a chain calls what it has clean a lease late, where members are read (G26).
-fn judge_rest(world: &mut World, nemesis: &mut Nemesis) {
+/// Checks a quiet mesh. With replica reads on, a new replica marks its writes clean one lease late (G26), so this waits a little.
+fn check_quiet(world: &mut World, nemesis: &mut Nemesis) {
     let until = world.now() + world.settings.timing.failure_timeout * 4;
     let is_unsettled = |world: &World| unequal(&world.whole_views()).or_else(|| unswept(world)).is_some();
-    while become_even(world, nemesis) && is_unsettled(world) && world.now() < until {
-        world.advance(LOOK);
+    while await_balance(world, nemesis) && is_unsettled(world) && world.now() < until {
+        world.advance(POLL_INTERVAL);
     }
     world.look_quietly();
     check_swept(world);
@@ -126,14 +126,14 @@ fn unswept(world: &World) -> Option<String> {
     world.orphans().filter(|_| can_write(world))
 }
 
-/// Whether there are as many drones as must have each write.
+/// Whether there are enough drones to satisfy `min_copies`.
 pub(super) fn can_write(world: &World) -> bool {
     world.newest_dictionary().map_or(0, drones) >= usize::from(world.settings.min_copies)
 }
 
-/// Where nodes may be full every range takes writes again as soon as somebody has deleted enough. The histories of clients have ended
-/// before. Where fewer drones are left than have to have a write nobody can write, room or not.
-pub(super) fn make_room(world: &mut World) {
+/// With a memory limit, every range must accept writes again once keys have been deleted. This deletes all keys, so it runs after
+/// the client histories have ended. It is skipped if there are too few drones for any write.
+pub(super) fn check_writable(world: &mut World) {
     let is_bounded = world.places.iter().any(|place| place.spec.limits.memory != usize::MAX);
     if !is_bounded || !can_write(world) {
         return;
@@ -147,15 +147,15 @@ pub(super) fn make_room(world: &mut World) {
         }
     }
     for (range, key) in keys {
-        if let Err(last) = insist(world, &["SET", &key, "taken"]) {
+        if let Err(last) = retry_with_flush(world, &["SET", &key, "taken"]) {
             let now = world.now();
             return world.checkers.violate(now, "room_in_time", format!("range {range} takes no write: {last}"));
         }
     }
 }
 
-/// Asks until it is done, and deletes all keys whenever it is not; or says what came of it last.
-fn insist(world: &mut World, command: &[&str]) -> Result<(), String> {
+/// Retries a command until it succeeds, with a `FLUSHALL` after each failure. Returns the last outcome on timeout.
+fn retry_with_flush(world: &mut World, command: &[&str]) -> Result<(), String> {
     let until = world.now() + HEALED_WITHIN;
     loop {
         match ask(world, command) {
@@ -163,60 +163,60 @@ fn insist(world: &mut World, command: &[&str]) -> Result<(), String> {
             last if world.now() >= until => return Err(format!("{last:?}")),
             _ => drop(ask(world, &["FLUSHALL"])),
         }
-        world.advance(LOOK);
+        world.advance(POLL_INTERVAL);
     }
 }
 
 fn ask(world: &mut World, command: &[&str]) -> Option<Told> {
-    let words = command.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-    // The process at any one place may have left the mesh and ended.
+    let arguments = command.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+    // Use the commander, because any other node may have left the mesh and exited.
     let at = world.commander().map_or(Host(0), |standing| standing.host);
-    let ask = world.ask(at, words, Asker::Story, HEALED_WITHIN);
-    let mut told = None;
+    let ask = world.ask(at, arguments, Asker::Story, HEALED_WITHIN);
+    let mut outcome = None;
     world.until(HEALED_WITHIN * 2, |world| {
-        told = world.told(ask);
-        told.is_some()
+        outcome = world.told(ask);
+        outcome.is_some()
     });
-    told.map(|(_, told)| told)
+    outcome.map(|(_, outcome)| outcome)
 }
 
-/// Clients only read for a while: what was lost would be missed now at the latest.
+/// Makes the clients only read for a while, which exposes lost writes.
 fn read_all(world: &mut World) {
     for client in &mut world.clients {
         (client.habits.writes, client.habits.others) = (0, 0);
     }
-    world.advance(READING);
+    world.advance(READ_ONLY_TIME);
 }
 
-/// A range that has fewer holders than it should have, or one that is on its way in or out; none if all are as they should be.
-fn thin(dictionary: &Dictionary) -> Option<String> {
+/// Describes a range that has the wrong number of replicas, or one that is loading or leaving, if there is such a range.
+fn under_replicated(dictionary: &Dictionary) -> Option<String> {
     let wanted = drones(dictionary).min(usize::from(dictionary.settings.factor));
     let is_full = |chain: &Chain| {
-        chain.holders.len() == wanted && chain.holders.iter().all(|holder| holder.state == HolderState::Serving)
+        chain.holders.len() == wanted && chain.holders.iter().all(|replica| replica.state == HolderState::Serving)
     };
     let (range, chain) = dictionary.ranges().find(|(_, chain)| !is_full(chain))?;
     Some(format!("range {range} should have {wanted} replicas: {chain:?}"))
 }
 
-/// How many drones hold ranges, or may.
+/// The number of drones that are up.
 fn drones(dictionary: &Dictionary) -> usize {
     dictionary.drones().filter(|member| member.standing == Standing::Up).count()
 }
 
-/// A node that is to leave and has not; none if there is none.
+/// Describes a node that is still draining, if there is one.
 fn leaving(dictionary: &Dictionary) -> Option<String> {
     let member = dictionary.roster.values().find(|member| member.standing == Standing::Draining)?;
     Some(format!("{} drains, and still holds {}", member.node.name, dictionary.tally(member.node.id).held))
 }
 
-/// What a mesh lacks, with all its processes running and nothing in their way; none if it is whole.
-fn lacks(world: &World) -> Option<String> {
+/// Describes why a mesh without faults has not recovered yet. None if it has.
+fn find_problem(world: &World) -> Option<String> {
     let running: Vec<_> = world.places.iter().filter_map(|place| Some((place, place.node.as_ref()?))).collect();
     let Some(commander) = world.commander() else { return Some("nobody commands".into()) };
     let newest = world.newest()?;
     let dictionary = &newest.dictionary;
     for (place, node) in &running {
-        let (id, life) = node.me();
+        let (id, incarnation) = node.me();
         let Some(published) = &node.published else { return Some(format!("{} knows nothing", place.name)) };
         if (published.dictionary.version, published.term) != (dictionary.version, commander.term) {
             return Some(format!(
@@ -226,10 +226,10 @@ fn lacks(world: &World) -> Option<String> {
         }
         match dictionary.roster.get(&id) {
             None => return Some(format!("{} is not on the roster", place.name)),
-            Some(member) if member.node.incarnation != life => {
+            Some(member) if member.node.incarnation != incarnation => {
                 return Some(format!("{} is on the roster with an earlier incarnation", place.name));
             }
-            // Who leaves takes its time: what it holds moves to nodes that reach each other, and who did not is avoided for a while.
+            // Draining is allowed here. It can be slow, because placement avoids recently unreachable pairs of nodes for a while.
             Some(member) if !matches!(member.standing, Standing::Up | Standing::Draining) => {
                 return Some(format!("{} is {}", place.name, member.standing));
             }
@@ -242,9 +242,9 @@ fn lacks(world: &World) -> Option<String> {
     let witnesses = alive.iter().filter(is_witness).count();
     let wanted = world.seats_for(alive.len() - witnesses, witnesses);
     let held = seats.voters.iter().filter(|voter| alive.contains(voter)).count();
-    // A dead voter may keep its seat while nobody is there to take it.
-    let heirs = seats.learners.iter().any(|learner| alive.contains(learner));
-    if held < wanted || (held < seats.voters.len() && heirs) || !seats.outgoing.is_empty() {
+    // A dead node may remain a voter while no learner can replace it.
+    let has_replacement = seats.learners.iter().any(|learner| alive.contains(learner));
+    if held < wanted || (held < seats.voters.len() && has_replacement) || !seats.outgoing.is_empty() {
         return Some(format!("{wanted} of {alive:?} should vote: {seats:?}"));
     }
     if world.served() != dictionary.chains.len() {
@@ -293,63 +293,63 @@ mod tests {
     }
 
     #[test]
-    fn a_mesh_at_rest_keeps_its_promises() {
+    fn a_mesh_without_faults_passes_the_liveness_checks() {
         let (mut world, mut nemesis) = world(2);
-        become_whole(&mut world, &mut nemesis);
+        await_recovery(&mut world, &mut nemesis);
         world.look_quietly();
         assert_eq!(world.checkers.violation(), None);
     }
 
     #[test]
-    fn who_has_just_joined_calls_its_writes_clean_a_lease_late() {
+    fn the_quiet_check_allows_a_new_replica_to_mark_writes_clean_a_lease_late() {
         let settings = MeshSettings { factor: 2, read_any: Some(Version(0)), ..MeshSettings::default() };
         let (mut world, mut nemesis) = mesh(2, settings);
         world.rest_clients();
         let host = world.add_place(Spec { join: vec!["n1:16234".into()], ..Spec::default() });
         world.start(host);
-        let is_thin = |world: &mut World| thin(world.newest_dictionary().expect("a mesh")).is_some();
-        assert!(world.until(HEALED_WITHIN, is_thin), "it is being given its share");
-        judge_rest(&mut world, &mut nemesis);
+        let is_thin = |world: &mut World| under_replicated(world.newest_dictionary().expect("a mesh")).is_some();
+        assert!(world.until(HEALED_WITHIN, is_thin), "ranges start moving to the new node");
+        check_quiet(&mut world, &mut nemesis);
         assert_eq!(world.checkers.violation(), None);
     }
 
     #[test]
-    fn a_mesh_that_is_not_whole_in_time_is_found() {
+    fn a_mesh_that_does_not_recover_in_time_is_found() {
         let (mut world, mut nemesis) = world(2);
         world.cut(Host(0), Host(2));
         world.cut(Host(2), Host(0));
         world.cut(Host(1), Host(2));
         world.advance(Duration::from_secs(3));
-        become_whole(&mut world, &mut nemesis);
-        let violation = world.checkers.violation().expect("n3 hears nobody");
+        await_recovery(&mut world, &mut nemesis);
+        let violation = world.checkers.violation().expect("n3 receives nothing");
         assert_eq!(violation.checker, "healed_in_time", "{violation}");
     }
 
     #[test]
     fn a_mesh_that_does_not_fill_its_chains_in_time_is_found() {
         let (mut world, mut nemesis) = world(3);
-        // Both hear the commander, but two that do not reach each other never stand in one chain.
+        // Both reach the commander, but two nodes that cannot reach each other are never placed in one chain.
         world.cut(Host(1), Host(2));
         world.cut(Host(2), Host(1));
         world.advance(Duration::from_secs(5));
-        become_whole(&mut world, &mut nemesis);
-        let violation = world.checkers.violation().expect("each range lacks a holder");
+        await_recovery(&mut world, &mut nemesis);
+        let violation = world.checkers.violation().expect("each range lacks a replica");
         assert_eq!(violation.checker, "even_in_time", "{violation}");
     }
 
     #[test]
-    fn a_mesh_that_takes_no_write_whatever_is_deleted_is_found() {
+    fn a_mesh_that_refuses_writes_even_after_a_flush_is_found() {
         let (mut world, _) = world(1);
         world.rest_clients();
-        // So little that each node is full with one key.
+        // One key fills a node.
         world.places.iter_mut().for_each(|place| place.spec.limits.memory = 100);
         (0..3).for_each(|index| world.kill(Host(index), false));
         (0..3).for_each(|index| world.start(Host(index)));
-        make_room(&mut world);
+        check_writable(&mut world);
         assert_eq!(world.checkers.violation(), None);
-        // Whoever is left can do nothing without a majority.
+        // The remaining node has no majority, so it cannot accept writes.
         (1..3).for_each(|index| world.kill(Host(index), false));
-        make_room(&mut world);
+        check_writable(&mut world);
         let violation = world.checkers.violation().expect("nothing can be written");
         assert_eq!(violation.checker, "room_in_time", "{violation}");
     }
@@ -365,7 +365,7 @@ mod tests {
             assert_eq!(ask(world, &["DEL", "set"]), Some(Told::Reply(Reply::Integer(1))));
         };
         delete_large_set(&mut world);
-        judge_rest(&mut world, &mut nemesis);
+        check_quiet(&mut world, &mut nemesis);
         assert_eq!(world.checkers.violation(), None);
         delete_large_set(&mut world);
         check_swept(&mut world);
@@ -373,21 +373,21 @@ mod tests {
     }
 
     #[test]
-    fn two_drones_need_not_take_what_three_must_have() {
+    fn a_mesh_with_fewer_drones_than_min_copies_need_not_accept_writes() {
         let (mut world, _) = mesh(2, MeshSettings { factor: 3, min_copies: 3, ..MeshSettings::default() });
         world.rest_clients();
         world.places.iter_mut().for_each(|place| place.spec.limits.memory = 4 << 10);
-        make_room(&mut world);
+        check_writable(&mut world);
         assert_eq!(world.checkers.violation(), None);
     }
 
     #[test]
-    fn a_range_with_a_holder_too_few_is_found() {
+    fn an_under_replicated_range_is_found() {
         let (mut world, _) = world(1);
         let mut dictionary = world.newest_dictionary().expect("there is a mesh").clone();
-        assert_eq!(thin(&dictionary), None);
+        assert_eq!(under_replicated(&dictionary), None);
         dictionary.settings.factor = 2;
-        assert!(thin(&dictionary).expect("there is one holder").contains("should have 2 replicas"));
+        assert!(under_replicated(&dictionary).expect("there is one replica").contains("should have 2 replicas"));
         world.rest_clients();
     }
 }

@@ -26,25 +26,25 @@ const UNLOCKED_WITHIN: u32 = 10;
 /// A head deletes a decision at the second of two checks that are 45 s apart on its own clock.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(110);
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Nemesis {
-    /// Harms the coordinator, the head, or the links of one of them, just after a request was sent or has arrived.
-    pub(super) fn harm_transaction(&mut self, world: &mut World) -> Option<()> {
+    /// Injects a fault into the coordinator, the head or their links, just after a request was sent or has arrived.
+    pub(super) fn disrupt_transaction(&mut self, world: &mut World) -> Option<()> {
         let step = *STEPS.choose(&mut self.random)?;
-        self.harm_step(world, step)?;
-        // The recovery from that fault is harmed too.
+        self.disrupt_step(world, step)?;
+        // Sometimes disrupt the recovery from that fault too.
         if self.random.gen_ratio(1, 3) {
-            self.harm_step(world, "status");
+            self.disrupt_step(world, "status");
         }
         Some(())
     }
 
-    fn harm_step(&mut self, world: &mut World, step: &str) -> Option<()> {
-        let deed = *[Deed::Says, Deed::Hears].choose(&mut self.random)?;
-        let Sighting { host, peer, range } = world.wait_for(Watch::anywhere(deed, step), STEP_WITHIN)?;
+    fn disrupt_step(&mut self, world: &mut World, step: &str) -> Option<()> {
+        let action = *[Deed::Says, Deed::Hears].choose(&mut self.random)?;
+        let Sighting { host, peer, range } = world.wait_for(Watch::anywhere(action, step), STEP_WITHIN)?;
         let peer = world.find_host(peer)?;
-        let (coordinator, head) = if deed == Deed::Says { (host, peer) } else { (peer, host) };
+        let (coordinator, head) = if action == Deed::Says { (host, peer) } else { (peer, host) };
         let successor = world.newest_chain(range?)?.holders.get(1).and_then(|holder| world.find_host(holder.node));
         if self.random.gen_ratio(1, 2) {
             let longest = world.network.weather.delay.1 * 3;
@@ -55,7 +55,7 @@ impl Nemesis {
         match self.random.gen_range(0..12) {
             0 => self.kill(world, victim, false),
             1 => self.kill(world, victim, true),
-            2 => self.blink(world, victim),
+            2 => self.restart_quickly(world, victim),
             3 | 4 => self.pause_for_a_lease(world, victim),
             5 | 6 => world.stall(coordinator, Room::Door, span),
             7 => world.stall(head, Room::Store(0), span),
@@ -85,7 +85,7 @@ impl Nemesis {
 
 /// Once the clients have stopped, all locks and intents must go, and after their lifetime all decisions. Removing them takes writes.
 pub(super) fn check_released(world: &mut World, waits_for_decisions: bool) {
-    world.until_each(LOOK, HEALED_WITHIN, |world| !world.tellers.iter().any(Teller::is_busy));
+    world.until_each(POLL_INTERVAL, HEALED_WITHIN, |world| !world.tellers.iter().any(Teller::is_busy));
     let within = world.settings.timing.failure_timeout * UNLOCKED_WITHIN;
     check_gone(world, within, World::locks);
     if waits_for_decisions {
@@ -94,7 +94,7 @@ pub(super) fn check_released(world: &mut World, waits_for_decisions: bool) {
 }
 
 fn check_gone(world: &mut World, within: Duration, remains: impl Fn(&World) -> Option<String>) {
-    world.until_each(LOOK, within, |world| !can_write(world) || remains(world).is_none());
+    world.until_each(POLL_INTERVAL, within, |world| !can_write(world) || remains(world).is_none());
     if let Some(remains) = remains(world).filter(|_| can_write(world)) {
         let now = world.now();
         world.checkers.violate(now, "released_in_time", remains);

@@ -1,4 +1,4 @@
-//! Places and the processes that run there: how they start, end, pause, and what their disks do meanwhile.
+//! Simulated hosts: starting, killing and pausing their processes, and driving their disks and archives.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,36 +25,36 @@ use keyval_messages::ownership::{Addresses, Candidate, MeshSettings, Role};
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, RangeId};
 use keyval_wire::codec;
 
-/// After so long without the log a node asks whether it still belongs to its mesh, and then again with growing pauses.
-pub(super) const INTRODUCTION: Duration = Duration::from_secs(2);
+/// A node without a commander asks after this long whether it is still a member, and then again with backoff.
+pub(super) const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// It takes up to so long to read what an archive has for one worker.
-const READING: Duration = Duration::from_secs(1);
+/// The longest time that loading one worker's ranges from the archive takes.
+const MAX_ARCHIVE_LOAD_TIME: Duration = Duration::from_secs(1);
 
-/// After so long what a disk refused is tried again.
-const DISK_AGAIN: Duration = Duration::from_millis(100);
+/// The delay before a refused disk operation is retried.
+const DISK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How many notes of a process are kept.
-const NOTES: usize = 1_000;
+/// How many operator events are kept for each host.
+const MAX_EVENTS: usize = 1_000;
 
-/// What a node at a place is given.
+/// The configuration of the nodes that run on a host.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    /// What it does.
+    /// Whether the node is a drone or a witness.
     pub role: Role,
-    /// Its zone.
+    /// The node's failure zone.
     pub zone: String,
-    /// Its share.
+    /// The node's weight in the placement of ranges.
     pub weight: u32,
-    /// Where it asks for a mesh.
+    /// The addresses to which the node sends join requests.
     pub join: Vec<String>,
-    /// Whether it founds one if nobody it asked knows one.
+    /// Whether the node founds a mesh if none of those addresses belongs to one.
     pub found: bool,
-    /// How many stores it has.
+    /// The number of workers, each with one store.
     pub workers: usize,
-    /// How long it holds commands.
+    /// How long a command may be held while its range is unavailable.
     pub park: Duration,
-    /// What its stores keep at most.
+    /// The size limits of the stores.
     pub limits: Limits,
 }
 
@@ -73,56 +73,61 @@ impl Default for Spec {
     }
 }
 
-/// A place where a node runs: a clock, a disk, an address, and a process, if it lives.
+/// A simulated host: a clock, a disk, an address, and at most one process.
 #[derive(Debug)]
 pub struct Place {
-    /// n1, n2...
+    /// The host's name: n1, n2 and so on.
     pub name: String,
-    /// What a node here is given.
+    /// The configuration for the next process that starts here.
     pub spec: Spec,
-    /// Its clock.
+    /// The host's clock, which survives restarts.
     pub clock: Clock,
-    /// Its disk.
+    /// The disk with the node's identity and Raft journal.
     pub disk: Disk,
-    /// What is kept there of the copies that its nodes held.
+    /// The archive of the replicas that this host has held.
     pub archive: Archive,
-    /// The process, while it lives.
+    /// The process, if one is running or paused.
     pub node: Option<Node>,
-    /// Counts the processes that ran here.
+    /// The id of the current process. It changes on every start and exit, which makes older events stale.
     pub process: u64,
-    /// Why the last process ended, if it did by itself.
+    /// Why the last process exited, if it did so by itself.
     pub ended: Option<String>,
-    /// Who was last heard on a control connection, in which life, and when.
+    /// Each peer's incarnation and the time of its last activity on a control connection.
     pub heard: BTreeMap<NodeId, (Incarnation, Time)>,
-    /// The dictionary whose roster its links follow.
+    /// The dictionary from whose roster the links were last updated.
     pub(super) linked: Option<Arc<Dictionary>>,
+    /// When the process's timer fires. Timer events for other times are stale.
     pub(super) wake: Option<Time>,
+    /// How many journal writes the running sync covers, or 0 if none is running.
     pub(super) syncing: usize,
     /// The highest feature level of the build that is started here.
     pub(crate) feature_level: FeatureLevel,
     paused: bool,
-    /// Until when its process was last paused, or a part of it stalled.
-    pub(super) hindered: Time,
+    /// The end of the latest pause of the process, or stall of one of its machines.
+    pub(super) blocked_until: Time,
+    /// The events that fell due while the process was paused.
     stashed: VecDeque<Event>,
+    /// The most recent operator events, oldest first.
     notes: VecDeque<(Time, events::Event)>,
+    /// How many node identities this host has had.
     nodes: u64,
 }
 
 impl Place {
-    /// Whether its process is paused.
+    /// Whether the host's process is paused.
     pub fn is_paused(&self) -> bool {
         self.paused
     }
 
-    /// Up to when its archive must have what was acknowledged. None: there is none, or its process was kept from writing it. What the
-    /// disk is late with does not count against the window.
-    pub(super) fn owed(&self, now: Time) -> Option<Time> {
+    /// The time up to which acknowledged writes must be in the archive. None if archiving is off, or if a pause or stall kept the
+    /// process from writing. Time spent waiting for the disk does not count against the window.
+    pub(super) fn archive_deadline(&self, now: Time) -> Option<Time> {
         let window = self.spec.limits.archiving.window()?;
         if window.is_zero() {
             return Some(now);
         }
         let owed = Time(self.archive.waiting_since().unwrap_or(now).0.checked_sub(window.as_nanos() as u64)?);
-        (!self.paused && self.hindered < owed).then_some(owed)
+        (!self.paused && self.blocked_until < owed).then_some(owed)
     }
 
     /// Whether a process runs here, and is not paused.
@@ -130,12 +135,12 @@ impl Place {
         self.node.is_some() && !self.paused
     }
 
-    /// What its processes noted for people, oldest first.
+    /// The operator events that the host's processes have recorded, oldest first.
     pub fn notes(&self) -> impl Iterator<Item = &(Time, events::Event)> {
         self.notes.iter()
     }
 
-    /// The address at which it can be asked to join.
+    /// The address of the host's peer port.
     pub fn peer_address(&self) -> String {
         format!("{}:16234", self.name)
     }
@@ -145,7 +150,7 @@ impl Place {
     }
 
     pub(super) fn note(&mut self, at: Time, event: events::Event) {
-        if self.notes.len() == NOTES {
+        if self.notes.len() == MAX_EVENTS {
             self.notes.pop_front();
         }
         self.notes.push_back((at, event));
@@ -153,14 +158,14 @@ impl Place {
 }
 
 impl World {
-    /// One place more, where nothing runs yet.
+    /// Adds a host without starting a process on it.
     pub fn add_place(&mut self, spec: Spec) -> Host {
         let host = Host(self.places.len());
-        let shown = Instant(self.random.gen_range(1_000_000_000..1_000_000_000_000));
+        let reading = Instant(self.random.gen_range(1_000_000_000..1_000_000_000_000));
         self.places.push(Place {
             name: format!("n{}", host.0 + 1),
             spec,
-            clock: Clock::new(self.queue.now(), shown, 0),
+            clock: Clock::new(self.queue.now(), reading, 0),
             disk: Disk::default(),
             archive: Archive::default(),
             node: None,
@@ -172,7 +177,7 @@ impl World {
             syncing: 0,
             feature_level: FeatureLevel::HIGHEST,
             paused: false,
-            hindered: Time(0),
+            blocked_until: Time(0),
             stashed: VecDeque::new(),
             notes: VecDeque::new(),
             nodes: 0,
@@ -180,25 +185,25 @@ impl World {
         host
     }
 
-    /// The place of this name.
+    /// The host with this name.
     pub fn host(&self, name: &str) -> Option<Host> {
         let number: usize = name.strip_prefix('n')?.parse().ok()?;
         let host = Host(number.checked_sub(1)?);
         self.places.get(host.0).map(|_| host)
     }
 
-    /// All places.
+    /// All hosts, in order.
     pub fn hosts(&self) -> impl Iterator<Item = Host> + use<> {
         (0..self.places.len()).map(Host)
     }
 
-    /// Starts a process, with what the disk holds.
+    /// Starts a process from the state on the host's disk.
     pub fn start(&mut self, host: Host) {
         assert!(self.places[host.0].node.is_none(), "two processes with one data directory");
         let (known, recovered) = self.open_disk(host);
         let setup = self.setup(host, &known);
         let (node, life) = (known.node, known.incarnation);
-        self.fold(b'+', host, node.0 << 16 | life.0);
+        self.record(b'+', host, node.0 << 16 | life.0);
         self.tell_of(host, || format!("starts as {node:?}/{life}"));
         let fact = Fact::Started { node, life, term: recovered.hard.term };
         self.checkers.observe(self.queue.now(), &fact);
@@ -212,21 +217,21 @@ impl World {
         place.node = Some(process);
         place.ended = None;
         let process = place.process;
-        self.later(INTRODUCTION, Event::Introduce(host, process, INTRODUCTION));
-        self.carry_out(host, out);
-        self.wind(host);
+        self.later(MEMBERSHIP_CHECK_INTERVAL, Event::CheckMembership(host, process, MEMBERSHIP_CHECK_INTERVAL));
+        self.apply_effects(host, out);
+        self.arm_timer(host);
     }
 
-    /// The identity on the disk, with a new life; a new one on an empty disk.
+    /// Reads the disk and increments its incarnation. An empty disk gets a new identity.
     fn open_disk(&mut self, host: Host) -> (Identity, Recovered) {
-        let counter = self.next();
+        let counter = self.next_id();
         let place = &mut self.places[host.0];
         place.process = counter;
         let identity = match place.disk.identity() {
             Some(known) => Identity { incarnation: known.incarnation.next(), ..known.clone() },
             None => {
                 place.nodes += 1;
-                // The first node of a place has the place's number, so that a record can be read.
+                // A host's first node gets the host's number as its id, which makes traces readable.
                 let node = NodeId((place.nodes - 1) << 8 | (host.0 as u64 + 1));
                 let letter = (place.nodes > 1).then(|| char::from(b'a' + (place.nodes - 1) as u8 % 26));
                 self.names.insert(node, place.name.chars().chain(letter).collect());
@@ -234,7 +239,7 @@ impl World {
             }
         };
         place.disk.keep_identity(identity.clone());
-        // What the journal holds has to survive its encoding.
+        // Pass the journal through the codec, to test that too.
         let recovered = codec::decode(&codec::encode(&place.disk.recover())).expect("what was encoded can be decoded");
         (identity, recovered)
     }
@@ -253,7 +258,7 @@ impl World {
             name: name.clone(),
             addresses,
             zone: spec.zone.clone(),
-            // As a real one says: it holds nothing.
+            // A real witness also reports a weight of 0.
             weight: if spec.role == Role::Witness { 0 } else { spec.weight },
             role: spec.role,
             archives: spec.limits.archiving != Archiving::Off,
@@ -278,7 +283,7 @@ impl World {
         }
     }
 
-    /// Adds what a life has met to what all have.
+    /// Adds the fault site counts of an exited process to the totals.
     fn count_fired(&mut self, luck: &Luck) {
         for (site, times) in luck.fired().filter(|(_, times)| *times > 0) {
             *self.fired.entry(site.name()).or_default() += u64::from(times);
@@ -295,22 +300,22 @@ impl World {
         fired
     }
 
-    /// Switches fault sites off, in all that runs and all that will.
+    /// Disables the fault sites in all current and future processes.
     pub fn calm_sites(&mut self) {
         self.sites = false;
         self.places.iter_mut().filter_map(|place| place.node.as_mut()).for_each(|node| node.setup.luck.calm());
     }
 
-    /// Ends a process: what it had not synced may be lost. Where its machine goes down too, nobody is told so.
+    /// Kills a process, which may lose its unsynced writes. If `silently`, the host loses power and connections are not closed.
     pub fn kill(&mut self, host: Host, silently: bool) {
         self.show_archive(host);
         let Some(ended) = self.places[host.0].node.take() else { return };
         let (node, life) = ended.me();
         self.count_fired(&ended.setup.luck);
         self.checkers.observe(self.queue.now(), &Fact::Ended { node, life });
-        self.fold(b'-', host, u64::from(silently));
+        self.record(b'-', host, u64::from(silently));
         self.tell_of(host, || if silently { "ends, with its machine".into() } else { "ends".into() });
-        let process = self.next();
+        let process = self.next_id();
         let place = &mut self.places[host.0];
         place.disk.crash(&mut self.random);
         if place.archive.waiting() > 0 {
@@ -322,55 +327,56 @@ impl World {
         place.syncing = 0;
         place.paused = false;
         place.heard.clear();
-        // What its sockets had received dies with it; what others wait for is settled by themselves.
+        // Events that queued up during a pause die with the process. Join requests are rescheduled, so that their senders get an
+        // error.
         let stashed = std::mem::take(&mut place.stashed);
-        for event in stashed.into_iter().filter(|event| matches!(event, Event::JoinAsked(..))) {
+        for event in stashed.into_iter().filter(|event| matches!(event, Event::JoinRequested(..))) {
             self.later(Duration::ZERO, event);
         }
         self.on_network_change(|network, context| network.end(host, silently, context));
-        self.lose_asks(host);
+        self.fail_requests(host);
     }
 
-    /// A process ends by itself.
+    /// Handles a process that exits by itself.
     pub(super) fn on_end(&mut self, host: Host, reason: String) {
         self.tell_of(host, || format!("gives up: {reason}"));
         self.kill(host, false);
         self.places[host.0].ended = Some(reason);
     }
 
-    /// A process ends, and another begins as soon as the operating system lets it.
-    pub(super) fn on_begin_again(&mut self, host: Host, reason: String) {
+    /// Handles a process that exits in order to restart.
+    pub(super) fn on_restart(&mut self, host: Host, reason: String) {
         self.on_end(host, reason);
         let process = self.places[host.0].process;
-        self.later(Duration::from_millis(5), Event::Begin(host, process));
+        self.later(Duration::from_millis(5), Event::Restart(host, process));
     }
 
-    /// A copy in a process changes, and nobody is told.
+    /// Corrupts a host's replica of a range by applying a change outside replication.
     pub fn tamper(&mut self, host: Host, range: RangeId, change: &Change) {
-        self.fold(b'T', host, u64::from(range.0));
+        self.record(b'T', host, u64::from(range.0));
         self.tell_of(host, || format!("has its copy of range {range} tampered with"));
         self.places[host.0].node.iter_mut().for_each(|node| node.tamper(range, change));
     }
 
-    /// The process does not run on; its sockets still receive.
+    /// Pauses a process, like `SIGSTOP`. Its sockets still receive.
     pub fn pause(&mut self, host: Host) {
         if self.places[host.0].runs() {
-            self.fold(b'.', host, 0);
+            self.record(b'.', host, 0);
             self.tell_of(host, || "is paused".into());
             self.places[host.0].paused = true;
         }
     }
 
-    /// The process runs on, and meets what has come meanwhile.
+    /// Resumes a paused process, which then handles the events that have queued up.
     pub fn resume(&mut self, host: Host) {
         if !std::mem::take(&mut self.places[host.0].paused) {
             return;
         }
-        self.places[host.0].hindered = self.places[host.0].hindered.max(self.now());
-        self.fold(b'>', host, 0);
+        self.places[host.0].blocked_until = self.places[host.0].blocked_until.max(self.now());
+        self.record(b'>', host, 0);
         self.tell_of(host, || "runs on".into());
         let mut stashed = std::mem::take(&mut self.places[host.0].stashed);
-        // Timers and sockets are looked at in no certain order.
+        // A real process may see its timer before or after its socket events.
         if let Some(place) = stashed.iter().position(|event| matches!(event, Event::Wake(..)))
             && let Some(wake) = stashed.remove(place)
         {
@@ -380,13 +386,13 @@ impl World {
         for event in stashed {
             self.perform(event);
         }
-        self.wind(host);
+        self.arm_timer(host);
     }
 
-    /// The data directory of a place where nothing runs is lost. Its operator names the others to it, so that it comes back to
-    /// them and founds no mesh of its own.
+    /// Erases the data directory of a stopped host. Also sets the other hosts as its join addresses, as an operator would, so that
+    /// it rejoins instead of founding a new mesh.
     pub fn lose_disk(&mut self, host: Host) {
-        assert!(self.places[host.0].node.is_none(), "a running process would notice");
+        assert!(self.places[host.0].node.is_none(), "only a stopped host can lose its disk");
         self.tell_of(host, || "has lost its data directory".into());
         let others = self.hosts().filter(|other| *other != host).map(|other| self.places[other.0].peer_address());
         let join = others.collect();
@@ -394,20 +400,20 @@ impl World {
         place.disk.wipe();
         let archive = std::mem::take(&mut place.archive);
         if place.spec.limits.shared {
-            self.relics.push(archive);
+            self.orphaned_archives.push(archive);
         }
         place.spec.join = join;
         place.spec.found = false;
     }
 
     pub(super) fn on_persist(&mut self, host: Host, save: Save) {
-        self.fold(b'D', host, save.number);
+        self.record(b'D', host, save.number);
         self.places[host.0].disk.write(save);
         self.begin_sync(host);
     }
 
     pub(super) fn on_archive(&mut self, host: Host, worker: usize, number: u64, records: Vec<Record>) {
-        self.fold(b'A', host, number);
+        self.record(b'A', host, number);
         self.places[host.0].archive.write(self.queue.now(), worker, number, records);
         self.begin_archiving(host);
     }
@@ -422,33 +428,34 @@ impl World {
         }
     }
 
-    /// One range after the other, while the process does all else.
-    pub(super) fn on_recall(&mut self, host: Host, worker: usize, ranges: &[RangeId]) {
+    /// Schedules the loading of ranges from the archive, one after another, while the process keeps running.
+    pub(super) fn on_load(&mut self, host: Host, worker: usize, ranges: &[RangeId]) {
         let process = self.places[host.0].process;
-        let each = Duration::from_nanos(self.random.gen_range(0..READING.as_nanos() as u64)) / ranges.len() as u32;
+        let each = Duration::from_nanos(self.random.gen_range(0..MAX_ARCHIVE_LOAD_TIME.as_nanos() as u64))
+            / ranges.len() as u32;
         for (range, place) in ranges.iter().zip(1..) {
-            self.later(each * place, Event::Recalled(host, process, worker, *range));
+            self.later(each * place, Event::Loaded(host, process, worker, *range));
         }
     }
 
-    pub(super) fn on_recalled(&mut self, host: Host, process: u64, worker: usize, range: RangeId) {
+    pub(super) fn on_loaded(&mut self, host: Host, process: u64, worker: usize, range: RangeId) {
         let place = &self.places[host.0];
         if place.disk.health.refusal().is_some() && place.process == process && place.node.is_some() {
-            return self.later(DISK_AGAIN, Event::Recalled(host, process, worker, range));
+            return self.later(DISK_RETRY_INTERVAL, Event::Loaded(host, process, worker, range));
         }
         let copy = place.archive.copy(range).cloned().map(Box::new);
-        self.tell_process(host, process, Mail::Store(worker, store::Input::Recalled { range, copy }));
+        self.deliver_to(host, process, Mail::Store(worker, store::Input::Recalled { range, copy }));
     }
 
-    /// Whoever reads what all share waits for it as for its own disk.
-    pub(super) fn on_salvage(&mut self, host: Host, worker: usize, lookups: Vec<store::Lookup>) {
+    /// Schedules a read of the shared archive, which takes as long as a sync of the local disk.
+    pub(super) fn on_shared_load(&mut self, host: Host, worker: usize, lookups: Vec<store::Lookup>) {
         let place = &mut self.places[host.0];
         let (span, process) = (place.disk.sync_time(&mut self.random), place.process);
-        self.later(span, Event::Salvaged(host, process, worker, lookups));
+        self.later(span, Event::SharedLoaded(host, process, worker, lookups));
     }
 
-    pub(super) fn on_salvaged(&mut self, host: Host, process: u64, worker: usize, lookups: &[store::Lookup]) {
-        let archives = || self.places.iter().map(|place| &place.archive).chain(&self.relics);
+    pub(super) fn on_shared_loaded(&mut self, host: Host, process: u64, worker: usize, lookups: &[store::Lookup]) {
+        let archives = || self.places.iter().map(|place| &place.archive).chain(&self.orphaned_archives);
         let newest = |lookup: &store::Lookup| {
             let copies = archives().flat_map(Archive::copies).filter(|(of, copy, _)| *of == lookup.range && copy.whole);
             let (_, archived, keyspace) = copies.max_by_key(|(_, copy, _)| copy.applied)?;
@@ -456,26 +463,26 @@ impl World {
         };
         let salvaged: Vec<_> = lookups.iter().map(|lookup| (lookup.range, lookup.epoch, newest(lookup))).collect();
         for (range, epoch, copy) in salvaged {
-            self.tell_process(host, process, Mail::Store(worker, store::Input::Salvaged { range, epoch, copy }));
+            self.deliver_to(host, process, Mail::Store(worker, store::Input::Salvaged { range, epoch, copy }));
         }
     }
 
-    /// An archive that is refused tries again, for as long as it takes.
+    /// Completes a sync of the archive, or retries it for as long as the disk refuses.
     pub(super) fn on_archived(&mut self, host: Host, process: u64) {
         let place = &mut self.places[host.0];
         if place.process != process || place.node.is_none() {
             return;
         }
         if place.disk.health.refusal().is_some() {
-            return self.later(DISK_AGAIN, Event::Archived(host, process));
+            return self.later(DISK_RETRY_INTERVAL, Event::Archived(host, process));
         }
         for (worker, number) in place.archive.sync() {
-            self.tell_process(host, process, Mail::Store(worker, store::Input::Archived(number)));
+            self.deliver_to(host, process, Mail::Store(worker, store::Input::Archived(number)));
         }
         self.begin_archiving(host);
     }
 
-    /// All that waits when a sync begins becomes stable together.
+    /// Starts a journal sync that covers all pending writes, unless one is running.
     fn begin_sync(&mut self, host: Host) {
         let place = &mut self.places[host.0];
         if place.syncing == 0 && place.disk.waiting() > 0 {
@@ -492,25 +499,25 @@ impl World {
             return;
         }
         if place.disk.health == Health::Full {
-            // Ends nobody: what waits is tried again until there is room.
-            return self.later(DISK_AGAIN, Event::Synced(host, process));
+            // A full disk is not fatal: the sync is retried until there is space.
+            return self.later(DISK_RETRY_INTERVAL, Event::Synced(host, process));
         }
         let count = std::mem::take(&mut place.syncing);
         let refusal = place.disk.health.refusal();
         let input = match refusal {
             Some(reason) => election::Input::DiskFailed(reason.into()),
-            None => election::Input::Persisted(place.disk.sync(count).expect("something was asked for")),
+            None => election::Input::Persisted(place.disk.sync(count).expect("a sync covers at least one write")),
         };
         self.show_log(host);
-        self.fold(b'S', host, count as u64);
-        self.tell_process(host, process, Mail::Election(input));
-        // Said once: the process ends by it as soon as it hears of it.
+        self.record(b'S', host, count as u64);
+        self.deliver_to(host, process, Mail::Election(input));
+        // A failure is reported only once, because the process exits on it.
         if refusal.is_none() {
             self.begin_sync(host);
         }
     }
 
-    /// Shows the checkers what the disk of a place holds of the agreed log.
+    /// Shows the checkers the durable Raft log of a host.
     fn show_log(&mut self, host: Host) {
         let disk = &self.places[host.0].disk;
         if let Some(Identity { node, .. }) = disk.identity() {
@@ -518,7 +525,7 @@ impl World {
         }
     }
 
-    /// A mesh is founded: its first record is stable before anything else happens.
+    /// Founds a mesh. Its first Raft state is durable before anything else happens.
     pub(super) fn on_found(&mut self, host: Host) {
         let mesh = MeshId(self.random.r#gen());
         let Some(node) = &self.places[host.0].node else { return };
@@ -542,14 +549,14 @@ impl World {
         place.disk.keep_identity(Identity { node: id, incarnation, mesh: Some((mesh, settings.clone())) });
         node.enter(mesh, &settings, place.disk.recover(), now);
         let process = place.process;
-        self.later(INTRODUCTION, Event::Introduce(host, process, INTRODUCTION));
+        self.later(MEMBERSHIP_CHECK_INTERVAL, Event::CheckMembership(host, process, MEMBERSHIP_CHECK_INTERVAL));
         let Some(node) = &mut self.places[host.0].node else { return };
         let mut out: Vec<Out> = Vec::new();
         node.on_timer(now, &mut out);
-        self.carry_out(host, out);
+        self.apply_effects(host, out);
     }
 
-    /// Changes the network, and tells whoever has to be told.
+    /// Runs an operation on the network, schedules its events and delivers its notifications.
     pub(super) fn on_network_change(&mut self, change: impl FnOnce(&mut crate::network::Network, &mut Context<'_>)) {
         let (mut later, mut news) = (std::mem::take(&mut self.later), std::mem::take(&mut self.news));
         let now = self.queue.now();

@@ -10,10 +10,10 @@ use keyval_messages::client::{Reply, Request};
 use keyval_types::{Generation, Instant, RangeId};
 use rand::Rng;
 
-use super::asks::What;
+use super::requests::Payload;
 use super::{Asker, Event, Told, World};
 use crate::checker::{Came, Fact, QueueEvent};
-use crate::client::came_of;
+use crate::client::outcome_of;
 use crate::clock::Time;
 use crate::network::{Host, between};
 
@@ -21,11 +21,11 @@ use crate::network::{Host, between};
 const KEYS: [&str; 2] = ["{queue}a", "{queue}b"];
 const SPANNING_KEYS: [&str; 2] = ["{b}queue", "{d}queue"];
 
-const PUSH_PATIENCE: Duration = Duration::from_secs(4);
+const PUSH_TIMEOUT: Duration = Duration::from_secs(4);
 const THINK: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(400));
 
 /// A consumer stands for a session, which waits for its router however long that takes.
-const SESSION_PATIENCE: Duration = Duration::from_secs(86_400);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 /// The clients of the queue.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ pub struct JobQueue {
 struct Consumer {
     connection: Option<Connection>,
     pop: Option<Pop>,
-    /// When it acts next. Events for other times are stale.
+    /// When the consumer acts next. Events for other times are stale.
     due: Option<Time>,
 }
 
@@ -68,12 +68,12 @@ struct Pop {
 }
 
 impl JobQueue {
-    /// Its lists.
+    /// The keys of the queue's two lists.
     pub fn keys(&self) -> [&'static str; 2] {
         if self.spans { SPANNING_KEYS } else { KEYS }
     }
 
-    /// Whether it has any clients.
+    /// Whether the queue has any consumers.
     pub fn is_used(&self) -> bool {
         !self.consumers.is_empty()
     }
@@ -95,7 +95,7 @@ impl World {
         let queue = &mut self.job_queue;
         (queue.produces, queue.consumes) = (true, true);
         queue.consumers.resize_with(consumers, Consumer::default);
-        self.asked.insert(self.queue_range());
+        self.used_ranges.insert(self.queue_range());
         self.later(Duration::ZERO, Event::Producer);
         (0..consumers).for_each(|index| self.think(index));
     }
@@ -126,15 +126,15 @@ impl World {
         if !self.job_queue.produces {
             return;
         }
-        let (element, host) = (self.next(), Host(self.random.gen_range(0..self.places.len())));
+        let (element, host) = (self.next_id(), Host(self.random.gen_range(0..self.places.len())));
         let line = format!("RPUSH {} {element}", self.job_queue.keys()[self.random.gen_range(0..2)]);
         self.job_queue.push = Some((element, self.queue_generation()));
-        self.ask(host, arguments(&line), Asker::Producer, PUSH_PATIENCE);
+        self.ask(host, arguments(&line), Asker::Producer, PUSH_TIMEOUT);
     }
 
-    pub(super) fn producer_told(&mut self, told: &Told) {
+    pub(super) fn on_producer_outcome(&mut self, outcome: &Told) {
         let (element, start) = self.job_queue.push.take().expect("a push is running");
-        match came_of(told) {
+        match outcome_of(outcome) {
             Came::Answer(_) => self.report_queue_event(|_| QueueEvent::Pushed(element, start)),
             Came::Refused => self.report_queue_event(|_| QueueEvent::Refused(element)),
             Came::Unknown => {}
@@ -182,7 +182,7 @@ impl World {
     fn connect(&mut self) -> Option<Connection> {
         let host = Host(self.random.gen_range(0..self.places.len()));
         let (_, incarnation) = self.places[host.0].node.as_ref()?.me();
-        let next_command = WaiterId { incarnation, client: self.next(), first_attempt: 0 };
+        let next_command = WaiterId { incarnation, client: self.next_id(), first_attempt: 0 };
         Some(Connection { host, process: self.places[host.0].process, next_command })
     }
 
@@ -190,10 +190,10 @@ impl World {
         self.places[host.0].process == process && self.places[host.0].node.is_some()
     }
 
-    pub(super) fn consumer_told(&mut self, index: usize, name: u64, told: Told) {
+    pub(super) fn on_consumer_outcome(&mut self, index: usize, name: u64, outcome: Told) {
         let Some(pop) = &mut self.job_queue.consumers[index].pop else { return };
         let Some((_, is_recall)) = pop.request.take_if(|(request, _)| *request == name) else { return };
-        let Told::Reply(reply) = told else { return self.lose_pop(index) };
+        let Told::Reply(reply) = outcome else { return self.lose_pop(index) };
         self.job_queue.recalled += u64::from(is_recall && matches!(reply, Reply::Array(_)));
         self.step_pop(index, Input::Reply(reply));
     }
@@ -218,11 +218,11 @@ impl World {
             match effect {
                 Effect::Send { request, .. } => {
                     let is_recall = request.words[0] == "RECALL";
-                    let name = self.ask_for(host, What::InSession(request), Asker::Consumer(index), SESSION_PATIENCE);
+                    let name = self.submit(host, Payload::InSession(request), Asker::Consumer(index), SESSION_TIMEOUT);
                     self.pop(index).request = Some((name, is_recall));
                 }
                 Effect::Notify(request) => {
-                    _ = self.ask_for(host, What::InSession(request), Asker::Consumer(index), SESSION_PATIENCE)
+                    _ = self.submit(host, Payload::InSession(request), Asker::Consumer(index), SESSION_TIMEOUT)
                 }
                 Effect::Withdraw => {
                     self.later(Duration::ZERO, Event::Withdraw(host, connection.process, next_command.client))

@@ -1,18 +1,19 @@
-//! The made-up world: places where nodes run, what is between them, and the queue of all that is to come.
+//! The state of a simulation run: the hosts, the network, the clients and the event queue.
 //!
-//! Whoever drives a world (a story, a swarm) starts processes, harms them, asks them as clients do, and lets time pass
-//! ([`World::advance`]). Everything else follows from the seed. `hosts` starts and ends processes, `wires` carries what they
-//! say to each other, `asks` brings clients' commands, `sight` looks at all of it from outside, `watch` stops at an instant.
+//! A scenario or a random run drives the [`World`]: it starts processes, injects faults, sends requests and advances time
+//! ([`World::advance`]). Everything else follows from the seed. `hosts` manages processes and disks, `peers` carries messages
+//! between nodes, `requests` carries client commands, `inspect` reads the global state, and `watch` stops the run at a chosen
+//! event.
 
 mod announcements;
-mod asks;
 mod hosts;
+mod inspect;
 mod job_queue;
+mod peers;
+mod requests;
 mod rounds;
-mod sight;
 mod tellers;
 mod watch;
-mod wires;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,10 +22,10 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-pub use asks::{Asker, Told};
 pub use hosts::{Place, Spec};
+pub use inspect::Standing;
 pub use job_queue::JobQueue;
-pub use sight::Standing;
+pub use requests::{Asker, Told};
 pub use tellers::Teller;
 pub use watch::{Deed, Sighting, Watch};
 
@@ -36,7 +37,6 @@ use super::network::{self, Host, Network, between};
 use super::node::{Mail, Node, Out, Room};
 use super::queue::Queue;
 use super::trace::Trace;
-use asks::Ask;
 use keyval_engine::commands::KeyMap;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
@@ -48,47 +48,48 @@ use keyval_messages::events;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Cause, Chain, MeshSettings};
 use keyval_types::{Database, Generation, NodeId, Now, RangeId};
+use requests::PendingRequest;
 
-/// How often all nodes are looked at.
-const SAMPLE: Duration = Duration::from_millis(50);
+/// How often the checkers get a snapshot of all nodes.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// One look of so many counts what waits in queues, which grow slowly, and what archives have.
-const COUNTED_SAMPLES: u64 = 4;
+/// Every nth snapshot also checks archives and queue lengths, which change slowly.
+const QUEUE_SAMPLE_PERIOD: u64 = 4;
 
-/// One look of so many goes through all keys.
-const WHOLE_SAMPLES: u64 = 40;
+/// Every nth snapshot also includes the digest of each replica, which reads all keys.
+const DIGEST_SAMPLE_PERIOD: u64 = 40;
 
-/// A timer rings up to so much late.
-const LATE: Duration = Duration::from_millis(1);
+/// A timer fires up to this much late.
+const MAX_TIMER_DELAY: Duration = Duration::from_millis(1);
 
-/// What is to come.
+/// A scheduled event. A `u64` after a `Host` is the id of the process that the event is meant for.
 #[derive(Clone, Debug)]
 enum Event {
-    /// Something on the network.
+    /// An event of the network.
     Network(network::Event),
-    /// A timer of a process.
+    /// The timer that a process set for this time fires.
     Wake(Host, u64, Time),
-    /// A sync of a process's journal is over.
+    /// A sync of the Raft journal completes.
     Synced(Host, u64),
-    /// A sync of a process's archive is over.
+    /// A sync of the archive completes.
     Archived(Host, u64),
-    /// The archive of a process is read.
-    Recalled(Host, u64, usize, RangeId),
-    /// The archive that all share is read for a process.
-    Salvaged(Host, u64, usize, Vec<Lookup>),
-    /// A process that looks for a mesh is heard at an address.
-    JoinAsked(Host, u64, String, Host),
-    /// It is told.
-    JoinTold(Host, u64, String, Result<JoinAnswer, String>),
-    /// Nobody has answered it.
+    /// A range has been loaded from the archive for a worker.
+    Loaded(Host, u64, usize, RangeId),
+    /// A worker's lookups in the shared archive complete.
+    SharedLoaded(Host, u64, usize, Vec<Lookup>),
+    /// A process's join request reaches the host at this address.
+    JoinRequested(Host, u64, String, Host),
+    /// A process receives the answer to its join request.
+    JoinAnswered(Host, u64, String, Result<JoinAnswer, String>),
+    /// The join request on this connection times out.
     JoinUnanswered(u64),
-    /// A client's command reaches a process.
+    /// The request with this id reaches a process.
     Submitted(Host, u64, u64),
-    /// A client is told.
-    Told(u64, Told),
-    /// A client stops waiting.
-    GivenUp(u64),
-    /// A client acts.
+    /// The outcome of the request with this id reaches its sender.
+    Outcome(u64, Told),
+    /// The request with this id times out.
+    TimedOut(u64),
+    /// A background client sends its next request.
     Client(usize),
     /// A teller sends its next command.
     Teller(usize),
@@ -98,81 +99,94 @@ enum Event {
     Consumer(usize),
     /// A session withdraws its requests from the router of a process.
     Withdraw(Host, u64, u64),
-    /// All nodes are looked at.
+    /// The checkers get a snapshot of all nodes.
     Sample,
-    /// A process that ended to begin again begins.
-    Begin(Host, u64),
-    /// A process that knows of no commander asks those it joined by whether it still belongs to them.
-    Introduce(Host, u64, Duration),
-    /// A machine hears again.
+    /// A process that exited in order to restart starts again.
+    Restart(Host, u64),
+    /// A process without a commander asks its join addresses whether it is still a member. The duration is the current backoff.
+    CheckMembership(Host, u64, Duration),
+    /// A machine's stall ends.
     Unstall(Host, u64, Room),
 }
 
-/// One that asked to join and waits for an answer.
+/// A process that waits for the answer to its join request.
 #[derive(Debug)]
 struct Joiner {
     host: Host,
     process: u64,
     address: String,
-    asked: (Host, u64),
+    contact: (Host, u64),
 }
 
-/// A made-up world.
+/// The whole state of a simulation run.
 #[derive(Debug)]
 pub struct World {
-    /// What all meshes here are founded with.
+    /// The settings with which a node founds a mesh.
     pub settings: MeshSettings,
     /// The database that all connections select.
     pub database: Database,
     /// See [`crate::node::Setup::loses_observations`].
     pub loses_observations: bool,
-    /// The network.
+    /// The network between the hosts.
     pub network: Network,
-    /// The rules.
+    /// The invariants, and the first violation.
     pub checkers: Checkers,
-    /// The record.
+    /// The digest and log of the run.
     pub trace: Trace,
-    /// Everybody's luck.
+    /// The seeded generator for delays, event order and client choices.
     pub random: ChaCha8Rng,
-    /// The places, in order.
+    /// The hosts, indexed by [`Host`].
     pub places: Vec<Place>,
-    /// Clients that work by themselves.
+    /// The background clients.
     pub clients: Vec<Client>,
     /// The clients that make transfers between accounts.
     pub tellers: Vec<Teller>,
     /// The clients that use blocking pops.
     pub job_queue: JobQueue,
-    /// Whether fault sites are on in processes that start.
+    /// Whether fault injection sites are enabled in newly started processes.
     pub sites: bool,
+    /// The current round of the tellers whose keys span ranges.
     round: rounds::Round,
+    /// The keys that the clients currently use for objects and collections.
     eras: Eras,
+    /// The scheduled events, and the true time.
     queue: Queue<Event>,
+    /// The name of every node that has ever started.
     names: BTreeMap<NodeId, String>,
+    /// The unanswered join requests, by connection id.
     joiners: BTreeMap<u64, Joiner>,
-    asks: BTreeMap<u64, Ask>,
-    /// The ranges that clients have asked for.
-    asked: BTreeSet<RangeId>,
+    /// The pending requests, by the id of their first command.
+    requests: BTreeMap<u64, PendingRequest>,
+    /// The ranges that clients have used.
+    used_ranges: BTreeSet<RangeId>,
+    /// The outcomes that a scenario has not collected yet, by request id.
     told: BTreeMap<u64, (Time, Told)>,
+    /// The newest state that any node has published.
     newest: Option<Arc<Published>>,
-    /// How many generations of a range began with all that was acknowledged, so that clients must not notice.
+    /// For each range, how many of its generations started with all acknowledged writes. The histories ignore those changes.
     seamless: BTreeMap<RangeId, u64>,
-    /// What nodes whose directories are lost had kept where all share an archive.
-    relics: Vec<Archive>,
+    /// The parts of the shared archive that were written by nodes that have since lost their data directory.
+    orphaned_archives: Vec<Archive>,
+    /// How often each fault site fired in processes that have exited.
     fired: BTreeMap<&'static str, u64>,
+    /// The active watch, if any.
     watched: Option<Watch>,
-    /// Room for what leaves the machines of a process, used again and again.
-    spare: Vec<Out>,
-    /// The same for what the network has to say, later and now.
+    /// A reusable buffer for the effects that leave a process.
+    out_buffer: Vec<Out>,
+    /// A reusable buffer for the events that the network schedules.
     later: Vec<(Time, network::Event)>,
+    /// A reusable buffer for the network's notifications.
     news: Vec<network::News>,
+    /// The last id given to a process, request or connection.
     counter: u64,
+    /// The number of periodic snapshots so far.
     samples: u64,
     /// How many messages nodes have sent to each other.
-    said: u64,
+    messages_sent: u64,
 }
 
 impl World {
-    /// A world of this seed, with no places yet.
+    /// Creates a simulation without hosts.
     pub fn new(seed: u64, settings: MeshSettings) -> Self {
         let mut world = Self {
             settings,
@@ -192,22 +206,22 @@ impl World {
             queue: Queue::default(),
             names: BTreeMap::new(),
             joiners: BTreeMap::new(),
-            asks: BTreeMap::new(),
-            asked: BTreeSet::new(),
+            requests: BTreeMap::new(),
+            used_ranges: BTreeSet::new(),
             told: BTreeMap::new(),
             newest: None,
             seamless: BTreeMap::new(),
-            relics: Vec::new(),
+            orphaned_archives: Vec::new(),
             fired: BTreeMap::new(),
             watched: None,
-            spare: Vec::new(),
+            out_buffer: Vec::new(),
             later: Vec::new(),
             news: Vec::new(),
             counter: 0,
             samples: 0,
-            said: 0,
+            messages_sent: 0,
         };
-        world.later(SAMPLE, Event::Sample);
+        world.later(SAMPLE_INTERVAL, Event::Sample);
         world
     }
 
@@ -223,12 +237,12 @@ impl World {
         world
     }
 
-    /// The true time.
+    /// The current true time.
     pub fn now(&self) -> Time {
         self.queue.now()
     }
 
-    /// Lets time pass.
+    /// Advances the time by `span`, and runs all events until then.
     pub fn advance(&mut self, span: Duration) {
         let until = self.now() + span;
         while self.queue.next_at().is_some_and(|at| at <= until) {
@@ -237,12 +251,12 @@ impl World {
         self.queue.pass(until);
     }
 
-    /// Lets time pass until something holds, for as long as that at most. Whether it came to hold.
+    /// Advances the time until `holds` is true, for at most `within`. Returns whether it became true.
     pub fn until(&mut self, within: Duration, holds: impl FnMut(&mut Self) -> bool) -> bool {
         self.until_each(Duration::from_millis(1), within, holds)
     }
 
-    /// The same, for a condition that is dear to evaluate: it is looked at once in such a span.
+    /// Like [`World::until`], but evaluates the condition only once per `span`, for expensive conditions.
     pub fn until_each(&mut self, span: Duration, within: Duration, mut holds: impl FnMut(&mut Self) -> bool) -> bool {
         let until = self.now() + within;
         loop {
@@ -257,7 +271,7 @@ impl World {
         }
     }
 
-    /// The same, and all stands still at the very event after which it holds.
+    /// Like [`World::until`], but evaluates the condition after every event and stops right there.
     pub fn until_event(&mut self, within: Duration, mut holds: impl FnMut(&Self) -> bool) -> bool {
         let until = self.now() + within;
         while !holds(self) {
@@ -270,7 +284,7 @@ impl World {
         true
     }
 
-    /// The next thing happens.
+    /// Runs the next event, or queues it if its process is paused.
     fn step(&mut self) {
         let Some(event) = self.queue.pop() else { return };
         let listener = event.listener();
@@ -278,11 +292,11 @@ impl World {
             place.stash(event);
             return;
         }
-        // Whoever hears a frame is wound when it has.
+        // Delivering a frame already rearms the receiver's timer.
         let is_frame = matches!(event, Event::Network(network::Event::Arrive { .. }));
         self.perform(event);
         if let Some(host) = listener.filter(|_| !is_frame) {
-            self.wind(host);
+            self.arm_timer(host);
         }
     }
 
@@ -292,28 +306,32 @@ impl World {
             Event::Wake(host, process, at) => self.on_wake(host, process, at),
             Event::Synced(host, process) => self.on_synced(host, process),
             Event::Archived(host, process) => self.on_archived(host, process),
-            Event::Recalled(host, process, worker, range) => self.on_recalled(host, process, worker, range),
-            Event::Salvaged(host, process, worker, lookups) => self.on_salvaged(host, process, worker, &lookups),
-            Event::JoinAsked(host, process, address, asked) => self.on_join_asked(host, process, address, asked),
-            Event::JoinTold(host, process, address, answer) => {
-                self.fold(b'J', host, process);
+            Event::Loaded(host, process, worker, range) => self.on_loaded(host, process, worker, range),
+            Event::SharedLoaded(host, process, worker, lookups) => {
+                self.on_shared_loaded(host, process, worker, &lookups)
+            }
+            Event::JoinRequested(host, process, address, asked) => {
+                self.on_join_requested(host, process, address, asked)
+            }
+            Event::JoinAnswered(host, process, address, answer) => {
+                self.record(b'J', host, process);
                 let input = joining::Input::Answered { address, answer };
-                self.tell_process(host, process, Mail::Joining(input));
+                self.deliver_to(host, process, Mail::Joining(input));
             }
             Event::JoinUnanswered(connection) => self.on_join_unanswered(connection),
             Event::Submitted(host, process, ask) => self.on_submitted(host, process, ask),
-            Event::Told(ask, told) => self.on_told(ask, told),
-            Event::GivenUp(ask) => self.on_told(ask, Told::Nothing),
+            Event::Outcome(ask, told) => self.on_outcome(ask, told),
+            Event::TimedOut(ask) => self.on_outcome(ask, Told::Nothing),
             Event::Client(client) => self.on_client(client),
             Event::Teller(teller) => self.on_teller(teller),
             Event::Producer => self.on_producer(),
             Event::Consumer(consumer) => self.on_consumer(consumer),
             Event::Withdraw(host, process, session) => {
-                self.tell_process(host, process, Mail::Door(door::Input::Withdraw(session)))
+                self.deliver_to(host, process, Mail::Door(door::Input::Withdraw(session)))
             }
             Event::Sample => self.on_sample(),
-            Event::Introduce(host, process, pause) => self.on_introduce(host, process, pause),
-            Event::Begin(host, process) => {
+            Event::CheckMembership(host, process, pause) => self.on_check_membership(host, process, pause),
+            Event::Restart(host, process) => {
                 if self.places[host.0].process == process && self.places[host.0].node.is_none() {
                     self.start(host);
                 }
@@ -323,24 +341,24 @@ impl World {
                 if let Some(node) = self.process(host, process) {
                     let mut out = Vec::new();
                     node.unstall(room, now, &mut out);
-                    self.carry_out(host, out);
+                    self.apply_effects(host, out);
                 }
             }
         }
     }
 
     fn on_sample(&mut self) {
-        self.later(SAMPLE, Event::Sample);
+        self.later(SAMPLE_INTERVAL, Event::Sample);
         self.samples += 1;
         let views = match self.samples {
-            count if count.is_multiple_of(WHOLE_SAMPLES) => self.whole_views(),
-            count => self.views(count.is_multiple_of(COUNTED_SAMPLES)),
+            count if count.is_multiple_of(DIGEST_SAMPLE_PERIOD) => self.whole_views(),
+            count => self.views(count.is_multiple_of(QUEUE_SAMPLE_PERIOD)),
         };
         self.checkers.observe(self.queue.now(), &Fact::Sample(&views));
-        if self.samples.is_multiple_of(WHOLE_SAMPLES) {
+        if self.samples.is_multiple_of(DIGEST_SAMPLE_PERIOD) {
             self.show_replicas();
         }
-        if self.samples.is_multiple_of(COUNTED_SAMPLES) {
+        if self.samples.is_multiple_of(QUEUE_SAMPLE_PERIOD) {
             (0..self.places.len()).for_each(|place| self.show_archive(Host(place)));
         }
     }
@@ -351,61 +369,61 @@ impl World {
             return;
         }
         place.wake = None;
-        self.fold(b'W', host, process);
+        self.record(b'W', host, process);
         let now = self.read(host);
-        let mut out = std::mem::take(&mut self.spare);
+        let mut out = std::mem::take(&mut self.out_buffer);
         if let Some(node) = &mut self.places[host.0].node {
             node.on_timer(now, &mut out);
         }
-        self.carry_out(host, out);
+        self.apply_effects(host, out);
     }
 
-    /// Sets a process's alarm for its next deadline.
-    fn wind(&mut self, host: Host) {
+    /// Schedules a process's timer for its next deadline.
+    fn arm_timer(&mut self, host: Host) {
         let now = self.now();
         let place = &mut self.places[host.0];
         let Some(deadline) = place.node.as_ref().and_then(Node::deadline) else { return };
         let due = place.clock.when(deadline, now);
-        // An alarm that rings about then does for both.
-        if place.wake.is_some_and(|at| at <= due + LATE) {
+        // A timer that already fires by then is good enough.
+        if place.wake.is_some_and(|at| at <= due + MAX_TIMER_DELAY) {
             return;
         }
-        let at = due + between(&mut self.random, (Duration::ZERO, LATE));
+        let at = due + between(&mut self.random, (Duration::ZERO, MAX_TIMER_DELAY));
         place.wake = Some(at);
         let process = place.process;
         self.queue.push(at, &mut self.random, Event::Wake(host, process, at));
     }
 
-    /// Tells a machine of a process something, if that process still runs.
-    fn tell_process(&mut self, host: Host, process: u64, mail: Mail) {
+    /// Delivers an input to a machine, unless that process has exited.
+    fn deliver_to(&mut self, host: Host, process: u64, mail: Mail) {
         let now = self.read(host);
-        let mut out = std::mem::take(&mut self.spare);
+        let mut out = std::mem::take(&mut self.out_buffer);
         if let Some(node) = self.process(host, process) {
             node.hear(mail, now, &mut out);
         }
-        self.carry_out(host, out);
+        self.apply_effects(host, out);
     }
 
-    /// Tells a machine of the process at this place something now.
+    /// Delivers an input to a machine of the host's current process.
     pub fn tell(&mut self, host: Host, mail: Mail) {
         let process = self.places[host.0].process;
-        self.tell_process(host, process, mail);
-        self.wind(host);
+        self.deliver_to(host, process, mail);
+        self.arm_timer(host);
     }
 
-    /// Ends a node's election timeout now.
+    /// Fires a node's election timeout now.
     pub fn time_out(&mut self, host: Host) {
         self.tell_of(host, || "has waited long enough for a commander".into());
         self.tell(host, Mail::Election(election::Input::TimeOut));
     }
 
-    /// A machine's mail waits for a while, as an actor's does whose thread is busy.
+    /// Stalls a machine for `span`, like an actor on a busy thread.
     pub fn stall(&mut self, host: Host, room: Room, span: Duration) {
         let process = self.places[host.0].process;
         self.tell_of(host, || format!("stalls: {room:?} hears nothing for {span:?}"));
         if let Some(node) = &mut self.places[host.0].node {
             node.stall(room);
-            self.places[host.0].hindered = self.places[host.0].hindered.max(self.now() + span);
+            self.places[host.0].blocked_until = self.places[host.0].blocked_until.max(self.now() + span);
             self.later(span, Event::Unstall(host, process, room));
         }
     }
@@ -415,10 +433,10 @@ impl World {
         place.node.as_mut().filter(|_| place.process == process)
     }
 
-    /// Carries out what left the machines of a process, in order.
-    fn carry_out(&mut self, host: Host, mut out: Vec<Out>) {
+    /// Applies the effects that left a process, in order.
+    fn apply_effects(&mut self, host: Host, mut out: Vec<Out>) {
         for out in out.drain(..) {
-            // Something before it ended the process: what comes after it does not happen.
+            // An earlier effect has ended the process, so the rest are dropped.
             if self.places[host.0].node.is_none() {
                 return;
             }
@@ -427,8 +445,8 @@ impl World {
                 Out::SendBack(connection, message) => self.send_back(connection, message),
                 Out::Persist(save) => self.on_persist(host, save),
                 Out::Archive(worker, number, records) => self.on_archive(host, worker, number, records),
-                Out::Recall(worker, ranges) => self.on_recall(host, worker, &ranges),
-                Out::Salvage(worker, lookups) => self.on_salvage(host, worker, lookups),
+                Out::Recall(worker, ranges) => self.on_load(host, worker, &ranges),
+                Out::Salvage(worker, lookups) => self.on_shared_load(host, worker, lookups),
                 Out::Ask(address) => self.on_ask_to_join(host, address),
                 Out::Found => self.on_found(host),
                 Out::Joined(mesh, settings) => self.on_joined(host, mesh, settings),
@@ -449,15 +467,15 @@ impl World {
                     self.tell_of(host, || format!("says: {text}"));
                 }
                 Out::End(reason) => self.on_end(host, reason),
-                Out::BeginAgain(reason) => self.on_begin_again(host, reason),
+                Out::BeginAgain(reason) => self.on_restart(host, reason),
             }
         }
-        self.spare = out;
+        self.out_buffer = out;
     }
 
     fn on_published(&mut self, host: Host, published: Arc<Published>) {
         let Some((node, life)) = self.places[host.0].node.as_ref().map(Node::me) else { return };
-        self.fold(b'P', host, published.dictionary.version.0 << 20 ^ published.term.0);
+        self.record(b'P', host, published.dictionary.version.0 << 20 ^ published.term.0);
         self.trace.line(self.queue.now(), || {
             let Published { dictionary, term, commander, commanding, seats } = &*published;
             format!(
@@ -466,7 +484,7 @@ impl World {
             )
         });
         self.checkers.observe(self.queue.now(), &Fact::Published { node, life, published: &published });
-        // Seats change without a new version; of those the commander knows first.
+        // The voters can change without a new dictionary version, and the commander learns of that first.
         let is_newer = |old: &Arc<Published>| {
             let (old, new) = ((old.dictionary.version, old.term), (published.dictionary.version, published.term));
             old < new || old == new && published.commanding
@@ -478,7 +496,7 @@ impl World {
         self.on_roster(host, &published.dictionary);
     }
 
-    /// A dictionary is agreed that nobody had published before: which chains are new in it.
+    /// Shows the checkers each chain that has changed in a newly committed dictionary.
     fn on_agreed(&mut self, before: Option<&Published>, dictionary: &Dictionary) {
         for (range, chain) in dictionary.ranges() {
             let known = before.and_then(|before| before.dictionary.chains.get(usize::from(range.0)));
@@ -520,19 +538,19 @@ impl World {
         place.note(now, event);
     }
 
-    /// Notes a generation that goes on with an archive which has all that was acknowledged.
+    /// Counts a new generation as seamless if it was recovered from an archive that has all acknowledged writes.
     fn seamless(&mut self, range: RangeId, known: Option<&Arc<Chain>>, chain: &Chain) {
         let is_next = known.is_some_and(|known| known.generation.next() == chain.generation);
         let writes_through = self.places.iter().all(|place| place.spec.limits.archiving == Archiving::Through);
         let is_shared = self.places.iter().all(|place| place.spec.limits.shared);
-        // What all can read is never lost. Elsewhere whoever served last has all in its archive; another's may be of long ago.
+        // A shared archive is always complete. A local one is complete only if its node was among the last to serve.
         let has_all = is_shared || matches!(&chain.cause, Cause::Recalled { from, lost } if lost.contains(from));
         if is_next && writes_through && has_all {
             *self.seamless.entry(range).or_default() += 1;
         }
     }
 
-    /// The generation of a range, as known to be agreed by anybody, and as clients may notice it.
+    /// The newest generation of a range, not counting the changes that lost no acknowledged write.
     pub fn generation(&self, range: RangeId) -> Generation {
         let seamless = self.seamless.get(&range).copied().unwrap_or_default();
         // A pinned range starts in generation 1.
@@ -550,17 +568,17 @@ impl World {
         KeyMap::of_database(self.database, self.settings.ranges.into(), false)
     }
 
-    /// The newest that any node has published.
+    /// The newest state that any node has published.
     pub fn newest(&self) -> Option<&Arc<Published>> {
         self.newest.as_ref()
     }
 
-    /// What a node is called: by its place; with a letter from the second node there on.
+    /// A node's name: that of its host, plus a letter for each later node there, as in n2, n2b, n2c.
     pub fn name(&self, node: NodeId) -> String {
         self.names.get(&node).cloned().unwrap_or_else(|| format!("{node:?}"))
     }
 
-    /// A text of a machine, with nodes' ids as their names.
+    /// Replaces the node ids in a text with their names.
     pub fn named(&self, text: &str) -> String {
         let ids = self.names.iter().map(|(id, name)| (format!("{id}"), name));
         ids.fold(text.to_string(), |text, (id, name)| text.replace(&id, name))
@@ -571,7 +589,7 @@ impl World {
         self.queue.push(at, &mut self.random, event);
     }
 
-    /// What the clock of a place shows.
+    /// The current reading of a host's clock.
     pub fn clock(&self, host: Host) -> Now {
         self.read(host)
     }
@@ -580,21 +598,21 @@ impl World {
         self.places[host.0].clock.read(self.now())
     }
 
-    /// Tells something about a place to whoever reads what happened.
+    /// Logs an event about a host in the trace.
     pub fn tell_of(&mut self, host: Host, text: impl FnOnce() -> String) {
         self.trace.tell(self.queue.now(), Some(&self.places[host.0].name), text);
     }
 
-    fn fold(&mut self, kind: u8, host: Host, what: u64) {
+    fn record(&mut self, kind: u8, host: Host, what: u64) {
         self.trace.fold(self.queue.now(), kind, host.0 as u64, what);
     }
 
-    fn next(&mut self) -> u64 {
+    fn next_id(&mut self) -> u64 {
         self.counter += 1;
         self.counter
     }
 
-    /// Draws a number.
+    /// Draws a random number from the run's generator.
     pub fn draw(&mut self, bounds: std::ops::Range<u64>) -> u64 {
         self.random.gen_range(bounds)
     }
@@ -607,28 +625,28 @@ impl Event {
             Self::Wake(host, ..)
             | Self::Synced(host, _)
             | Self::Archived(host, _)
-            | Self::Recalled(host, ..)
-            | Self::Salvaged(host, ..)
-            | Self::JoinTold(host, ..)
+            | Self::Loaded(host, ..)
+            | Self::SharedLoaded(host, ..)
+            | Self::JoinAnswered(host, ..)
             | Self::Submitted(host, ..)
             | Self::Withdraw(host, ..)
-            | Self::Introduce(host, ..)
+            | Self::CheckMembership(host, ..)
             | Self::Unstall(host, ..) => Some(*host),
-            Self::JoinAsked(.., asked) => Some(*asked),
+            Self::JoinRequested(.., asked) => Some(*asked),
             Self::JoinUnanswered(_)
-            | Self::Told(..)
-            | Self::GivenUp(_)
+            | Self::Outcome(..)
+            | Self::TimedOut(_)
             | Self::Client(_)
             | Self::Teller(_)
             | Self::Producer
             | Self::Consumer(_)
-            | Self::Begin(..)
+            | Self::Restart(..)
             | Self::Sample => None,
         }
     }
 }
 
-/// The text of an answer, as a story shows it.
+/// Formats a reply for a scenario's output.
 pub fn words(reply: &Reply) -> String {
     match reply {
         Reply::Simple(text) => text.to_string(),

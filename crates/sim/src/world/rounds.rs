@@ -1,7 +1,7 @@
 //! Divides the work of the tellers whose keys span ranges into rounds, each with fresh keys.
 //!
 //! That keeps lists and histories short. It also confines a loss of data, which may tear a transaction: a round ends as soon as one of its
-//! ranges has lost acknowledged writes, and what its clients learn afterwards is ignored. Any other round ends with an audit of the
+//! ranges has lost acknowledged writes, and its clients' later outcomes are ignored. Any other round ends with an audit of the
 //! accounts and one of the lists, which start after its last write has ended.
 
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::network::Host;
 /// After this many tasks, a round starts no more writes.
 const TASKS: u64 = 80;
 
-const DELETION_PATIENCE: Duration = Duration::from_secs(4);
+const DELETION_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The current round.
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ pub(super) struct Round {
     has_audited_accounts: bool,
 }
 
-/// What a task is to its round.
+/// The round that a task belongs to, and its role there.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Assignment {
     round: u64,
@@ -66,7 +66,7 @@ impl World {
     }
 
     /// Notes the end of a task. Returns whether its result counts.
-    pub(super) fn hand_in(&mut self, assignment: Assignment, work: &Work, has_succeeded: bool) -> bool {
+    pub(super) fn complete_assignment(&mut self, assignment: Assignment, work: &Work, has_succeeded: bool) -> bool {
         self.end_round_after_loss();
         if assignment.round != self.round.number {
             return false;
@@ -93,7 +93,7 @@ impl World {
         let keys = (last.saturating_sub(1)..=last).flat_map(|round| Keys::Round(round).all());
         let command = std::iter::once("DEL".to_owned()).chain(keys).map(Bytes::from).collect();
         let at = Host(self.random.gen_range(0..self.places.len()));
-        self.ask(at, command, Asker::Nobody, DELETION_PATIENCE);
+        self.ask(at, command, Asker::Nobody, DELETION_TIMEOUT);
     }
 
     /// The sum of the generations of these keys' ranges. It rises whenever one of them loses acknowledged writes.

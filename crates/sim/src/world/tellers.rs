@@ -9,7 +9,7 @@ use keyval_commands::transaction::{Continuation, Routing, Step, Transaction};
 use keyval_messages::client::{Reply, Request, WordList};
 use rand::Rng;
 
-use super::asks::What;
+use super::requests::Payload;
 use super::rounds::Assignment;
 use super::{Asker, Event, Told, World};
 use crate::checker::{Fact, ListOutcome};
@@ -18,7 +18,7 @@ use crate::client::lists::ListTask;
 use crate::client::teller::{Finished, Keys, Method, Task};
 use crate::network::{Host, between};
 
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The pause between two tasks, and between a reply and the next command of a task.
 const THINK: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(600));
@@ -31,7 +31,7 @@ const BURST_INTERVAL: Duration = Duration::from_millis(800);
 const BURST_DELAYS: u32 = 8;
 
 /// Long enough for a coordinator to give up.
-const SPANNING_PATIENCE: Duration = Duration::from_secs(12);
+const SPANNING_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The task of a teller.
 #[derive(Debug)]
@@ -59,14 +59,14 @@ impl Work {
 /// A client that makes transfers, and its connection.
 #[derive(Debug)]
 pub struct Teller {
-    /// Whether it starts another task.
+    /// Whether the teller starts another task after the current one.
     pub works: bool,
-    /// How many of its transfers were acknowledged.
+    /// How many of the teller's transfers were acknowledged.
     pub transfers: u64,
     /// How many ledger entries were announced as notifications. Only the first teller counts them.
     pub(super) notifications: u64,
     methods: &'static [Method],
-    /// Whether its keys span ranges. It then also works on lists.
+    /// Whether the teller's keys span ranges. Such a teller also works on lists.
     spans: bool,
     at: Host,
     task: Option<Work>,
@@ -81,8 +81,8 @@ impl Teller {
         self.task.is_some()
     }
 
-    fn patience(&self) -> Duration {
-        if self.spans { SPANNING_PATIENCE } else { PATIENCE }
+    fn timeout(&self) -> Duration {
+        if self.spans { SPANNING_TIMEOUT } else { TIMEOUT }
     }
 }
 
@@ -121,8 +121,8 @@ impl World {
         let arguments: WordList = task.command().split(' ').map(|word| Bytes::from(word.to_owned())).collect();
         let spec = commands::resolve(&arguments).expect("a teller sends valid commands");
         if !teller.transaction.queues(spec) && !matches!(spec.work, commands::Work::Transaction(_)) {
-            let (at, patience) = (teller.at, teller.patience());
-            self.ask(at, arguments.into_vec(), Asker::Teller(index), patience);
+            let (at, timeout) = (teller.at, teller.timeout());
+            self.ask(at, arguments.into_vec(), Asker::Teller(index), timeout);
             return;
         }
         let known = self.places[teller.at.0].node.as_ref().and_then(|node| node.known());
@@ -156,14 +156,15 @@ impl World {
     fn teller_sends(&mut self, index: usize, requests: Vec<Request>, continuation: Option<Continuation>) {
         let teller = &mut self.tellers[index];
         teller.continuation = continuation;
-        let (at, patience) = (teller.at, teller.patience());
-        self.asked.extend(requests.iter().map(|request| request.range));
-        self.ask_for(at, What::Requests(requests), Asker::Teller(index), patience);
+        let (at, timeout) = (teller.at, teller.timeout());
+        self.used_ranges.extend(requests.iter().map(|request| request.range));
+        self.submit(at, Payload::Requests(requests), Asker::Teller(index), timeout);
     }
 
-    pub(super) fn teller_told(&mut self, index: usize, told: &Told) {
+    pub(super) fn on_teller_outcome(&mut self, index: usize, outcome: &Told) {
         let teller = &mut self.tellers[index];
-        let mut reply = if let Told::Reply(reply) = told { reply.clone() } else { Reply::error("UNCERTAIN no reply") };
+        let mut reply =
+            if let Told::Reply(reply) = outcome { reply.clone() } else { Reply::error("UNCERTAIN no reply") };
         if let Some(continuation) = teller.continuation.take() {
             reply = teller.transaction.resume(continuation, reply, |_, _| unreachable!("it queues only data commands"));
         }
@@ -205,7 +206,7 @@ impl World {
             Work::Bank(_) => finished != Finished::Nothing,
             Work::Lists(task) => matches!(task.transaction.outcome, ListOutcome::Committed(_)),
         };
-        match (assignment.is_none_or(|it| self.hand_in(it, &work, has_succeeded)), work, finished) {
+        match (assignment.is_none_or(|it| self.complete_assignment(it, &work, has_succeeded)), work, finished) {
             (true, Work::Lists(task), _) => self.checkers.observe(now, &Fact::ListTransaction(&task.transaction)),
             (true, _, Finished::Audit(balances)) if balances.iter().sum::<i64>() != 0 => {
                 self.checkers.violate(now, "total", format!("the balances {balances:?} do not add up to zero"));

@@ -1,5 +1,4 @@
-//! What somebody waits for to happen, so that all stands still right after it: a node says or hears something, or asks for a
-//! change as commander.
+//! Breakpoints for a run: a watch stops it right after a node sends or receives a given message, or proposes a given change.
 
 use std::time::Duration;
 
@@ -14,25 +13,25 @@ use keyval_messages::peer::PeerMessage;
 use keyval_types::{NodeId, RangeId};
 use keyval_wire::codec;
 
-/// What a node does.
+/// The kind of event that a watch waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deed {
-    /// It has said it: the network has it.
+    /// The node has handed a message to the network.
     Says,
-    /// It has heard it, and done what follows.
+    /// The node has received and handled a message.
     Hears,
-    /// It has asked for it, as commander.
+    /// The node has proposed a change as commander.
     Proposes,
 }
 
-/// Something that is waited for.
+/// An event at which the run should stop.
 #[derive(Clone, Debug)]
 pub struct Watch {
-    /// None for any node.
+    /// The name of the watched node, or None for any node.
     by: Option<String>,
-    deed: Deed,
-    word: String,
-    with: Option<String>,
+    action: Deed,
+    name: String,
+    peer: Option<String>,
     range: Option<RangeId>,
     seen: Option<Sighting>,
 }
@@ -49,28 +48,28 @@ pub struct Sighting {
 }
 
 impl Watch {
-    /// A node, by name, does something, in a word; to or from this one, and about this range, if it matters.
-    pub fn new(by: String, deed: Deed, word: String, with: Option<String>, range: Option<RangeId>) -> Self {
-        Self { by: Some(by), deed, word, with, range, seen: None }
+    /// Watches the node named `by` for a message or proposal named `word`, optionally only with one peer or about one range.
+    pub fn new(by: String, action: Deed, word: String, with: Option<String>, range: Option<RangeId>) -> Self {
+        Self { by: Some(by), action, name: word, peer: with, range, seen: None }
     }
 
-    /// Any node sends or receives a message with this name.
-    pub fn anywhere(deed: Deed, word: &str) -> Self {
-        Self { by: None, deed, word: word.into(), with: None, range: None, seen: None }
+    /// Watches all nodes for a message with this name.
+    pub fn anywhere(action: Deed, word: &str) -> Self {
+        Self { by: None, action, name: word.into(), peer: None, range: None, seen: None }
     }
 
     fn is_about(&self, word: &str, range: Option<RangeId>) -> bool {
-        self.word.eq_ignore_ascii_case(word) && self.range.is_none_or(|wanted| range == Some(wanted))
+        self.name.eq_ignore_ascii_case(word) && self.range.is_none_or(|wanted| range == Some(wanted))
     }
 }
 
 impl World {
-    /// From now on this is looked out for.
+    /// Sets or clears the active watch.
     pub fn watch(&mut self, watch: Option<Watch>) {
         self.watched = watch;
     }
 
-    /// Whether what is looked out for has happened.
+    /// Whether the watched event has happened.
     pub fn has_seen(&self) -> bool {
         self.watched.as_ref().is_some_and(|watch| watch.seen.is_some())
     }
@@ -82,13 +81,13 @@ impl World {
         self.watched.take()?.seen
     }
 
-    pub(super) fn watch_message(&mut self, deed: Deed, ends: (Host, NodeId), message: &PeerMessage) {
-        self.watch_exchange(deed, ends, || word_of(message));
+    pub(super) fn watch_message(&mut self, action: Deed, ends: (Host, NodeId), message: &PeerMessage) {
+        self.watch_exchange(action, ends, || name_and_range(message));
     }
 
-    /// Looks at a coordinator's request.
-    pub(super) fn watch_request(&mut self, deed: Deed, ends: (Host, NodeId), request: &Request) {
-        self.watch_exchange(deed, ends, || {
+    /// Matches a request of a transaction coordinator against the active watch.
+    pub(super) fn watch_request(&mut self, action: Deed, ends: (Host, NodeId), request: &Request) {
+        self.watch_exchange(action, ends, || {
             let payload: ParticipantRequest = codec::decode(&request.words[1]).expect("a coordinator has encoded it");
             (first_word(&payload), Some(request.range))
         });
@@ -96,12 +95,12 @@ impl World {
 
     fn watch_exchange(
         &mut self,
-        deed: Deed,
+        action: Deed,
         (host, peer): (Host, NodeId),
         name: impl FnOnce() -> (String, Option<RangeId>),
     ) {
-        let Some(watch) = self.watched_by(host, deed) else { return };
-        let is_with = watch.with.as_ref().is_none_or(|name| *name == self.name(peer));
+        let Some(watch) = self.watched_by(host, action) else { return };
+        let is_with = watch.peer.as_ref().is_none_or(|name| *name == self.name(peer));
         let (word, range) = name();
         if is_with && watch.is_about(&word, range) {
             self.see(Sighting { host, peer, range });
@@ -119,17 +118,17 @@ impl World {
         if is_meant {
             self.see(Sighting {
                 host,
-                peer: self.places[host.0].node.as_ref().expect("it is watched").me().0,
+                peer: self.places[host.0].node.as_ref().expect("a watched node is running").me().0,
                 range: None,
             });
         }
     }
 
-    fn watched_by(&self, host: Host, deed: Deed) -> Option<&Watch> {
+    fn watched_by(&self, host: Host, action: Deed) -> Option<&Watch> {
         let me = self.places[host.0].node.as_ref()?.me().0;
         self.watched
             .as_ref()
-            .filter(|watch| watch.deed == deed && watch.by.as_ref().is_none_or(|by| *by == self.name(me)))
+            .filter(|watch| watch.action == action && watch.by.as_ref().is_none_or(|by| *by == self.name(me)))
     }
 
     fn see(&mut self, sighting: Sighting) {
@@ -137,8 +136,8 @@ impl World {
     }
 }
 
-/// What a message is called, and the range it is about.
-fn word_of(message: &PeerMessage) -> (String, Option<RangeId>) {
+/// The name of a message, and the range that it is about.
+fn name_and_range(message: &PeerMessage) -> (String, Option<RangeId>) {
     match message {
         PeerMessage::Election(message) => (first_word(&message.kind), None),
         PeerMessage::Heartbeat(message) => (first_word(message), None),
@@ -152,7 +151,7 @@ fn word_of(message: &PeerMessage) -> (String, Option<RangeId>) {
             (first_word(message), range)
         }
         PeerMessage::Chain(frame) => match &frame.message {
-            // Said when nothing is to be forwarded.
+            // A `Forward` without writes gets its own name, so that a watch for `forward` stops only at real writes.
             ChainMessage::Forward { writes, .. } if writes.is_empty() => ("comparison".into(), Some(frame.range)),
             message => (first_word(message), Some(frame.range)),
         },

@@ -1,8 +1,8 @@
-//! Harm that is aimed: at a joiner and its source in the middle of a join, at a head and its successor, at one node while
-//! another takes its place. What a mesh guards against by a hair is seldom met by chance, and met here in every other seed.
+//! Targeted faults, which hit the narrow races that random faults seldom find: a joiner and its source during a transfer, a head
+//! and its successor, or a node while it is being replaced.
 //!
-//! A hunt looks at the newest dictionary, waits for the moment it wants, within bounds, and strikes then. The moments are those
-//! in which two members believe different epochs, or in which what was said is not yet carried out.
+//! Each fault picks its victims from the newest dictionary, waits a bounded time for the right moment, and then strikes. It aims
+//! for moments at which two replicas are in different epochs, or a message has been sent but not acted on.
 
 use std::time::Duration;
 
@@ -16,21 +16,21 @@ use crate::world::World;
 use keyval_messages::ownership::{Chain, Holder};
 use keyval_types::RangeId;
 
-/// How long a hunt waits for a join to begin; and for one that it has brought about.
+/// How long to wait for a replica transfer to start: by itself, and after provoking one.
 const JOIN_WITHIN: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(3));
 
 const MS: Duration = Duration::from_millis(1);
 
 impl Nemesis {
-    /// A process ends and begins anew so soon that hardly anybody sees it.
-    pub(super) fn blink(&mut self, world: &mut World, host: Host) {
+    /// Kills a process and restarts it before failure detection is likely to notice.
+    pub(super) fn restart_quickly(&mut self, world: &mut World, host: Host) {
         let silently = self.random.gen_ratio(1, 2);
         world.kill(host, silently);
         let after = between(&mut self.random, (MS, MS * 60));
         self.undo.push((world.now() + after, Undo::Start(host)));
     }
 
-    /// A pause about as long as a lease is, or a commander's, or the way to a verdict.
+    /// Pauses a process for about one to six failure timeouts, to hit the end of a lease or the decision that the node has failed.
     pub(super) fn pause_for_a_lease(&mut self, world: &mut World, host: Host) {
         let times = [1.0, 1.0, 2.0, 4.0, 6.0][self.random.gen_range(0..5)] * self.random.gen_range(0.85..1.25);
         let span = world.settings.timing.failure_timeout.mul_f64(times);
@@ -38,9 +38,9 @@ impl Nemesis {
         self.undo.push((world.now() + span, Undo::Resume(host)));
     }
 
-    /// Two members of a chain, or its head and the commander, do not reach each other; all others reach both.
+    /// Cuts the link between a replica and either its successor or the commander. All other links stay up.
     pub(super) fn cut_neighbours(&mut self, world: &mut World) -> Option<()> {
-        let (_, chain) = self.some_chain(world, |chain| chain.holders.len() > 1)?;
+        let (_, chain) = self.random_chain(world, |chain| chain.holders.len() > 1)?;
         let place = self.random.gen_range(1..chain.holders.len());
         let one = host_of(world, &chain.holders[place - 1])?;
         let commander = world.commander().map(|it| it.host).filter(|host| *host != one);
@@ -57,14 +57,14 @@ impl Nemesis {
         Some(())
     }
 
-    /// In the middle of a join the source, the joiner, the way between them or the one who is to promote is harmed.
-    pub(super) fn harm_join(&mut self, world: &mut World) -> Option<()> {
+    /// Disrupts a replica transfer at its source, its joiner, the link between them, or the commander that must promote the joiner.
+    pub(super) fn disrupt_join(&mut self, world: &mut World) -> Option<()> {
         let (range, source, joiner) = self.find_join(world)?;
         world.hurry_clients();
         let (source, joiner) = (host_of(world, &source)?, host_of(world, &joiner)?);
         let commander = world.commander().map(|it| it.host);
         if self.random.gen_ratio(1, 2) {
-            // The joiner has all, and the commander hears of it late.
+            // Stall the commander, so that it learns late that the joiner has caught up.
             let busy = between(&mut self.random, (MS * 20, MS * 400));
             commander.into_iter().for_each(|host| world.stall(host, Room::Ownership, busy));
             world.until(MS * 200, |world| is_gated(world, source, range));
@@ -79,20 +79,20 @@ impl Nemesis {
                 self.cut_for(world, (source, joiner), bound);
                 self.cut_for(world, (joiner, source), bound);
             }
-            2 => self.blink(world, source),
-            3 => self.blink(world, joiner),
+            2 => self.restart_quickly(world, source),
+            3 => self.restart_quickly(world, joiner),
             4 => self.kill(world, source, true),
             _ => self.pause_for_a_lease(world, source),
         }
-        // What is written now must not be missing later.
+        // Provoke writes now, to check that the fault does not lose them.
         world.hurry_clients();
         Some(())
     }
 
-    /// A range that is being loaded; one that clients ask for, more often than not. If need be somebody begins anew for it.
+    /// Waits for a replica transfer, preferably of a range that clients use. Half the time it provokes one with a restart.
     fn find_join(&mut self, world: &mut World) -> Option<(RangeId, Holder, Holder)> {
         let wanted = match self.random.gen_ratio(1, 2) {
-            true => Some(self.bring_about_join(world)?),
+            true => Some(self.provoke_join(world)?),
             false => None,
         };
         let within = wanted.map_or(JOIN_WITHIN.0, |_| JOIN_WITHIN.1);
@@ -102,31 +102,30 @@ impl Nemesis {
             return None;
         }
         let joins = joining(world).filter(|(range, ..)| is_wanted(*range)).collect();
-        self.one_asked_for(world, joins, |(range, ..)| *range)
+        self.choose_preferring_used(world, joins, |(range, ..)| *range)
     }
 
-    /// A member of a chain begins anew, so that somebody joins it.
-    fn bring_about_join(&mut self, world: &mut World) -> Option<RangeId> {
-        let (range, chain) = self.some_chain(world, |chain| chain.serving().count() > 1)?;
+    /// Restarts a replica, so that its chain needs a new one. Returns the range.
+    fn provoke_join(&mut self, world: &mut World) -> Option<RangeId> {
+        let (range, chain) = self.random_chain(world, |chain| chain.serving().count() > 1)?;
         let out = host_of(world, chain.holders.choose(&mut self.random)?)?;
         if world.commander().is_none_or(|it| it.host == out) {
             return None;
         }
-        self.blink(world, out);
-        // What is due is undone while time passes in a hunt, too.
+        self.restart_quickly(world, out);
+        // `wait` also runs the undo actions that are due, which restarts the process.
         let until = world.now() + MS * 60;
         self.wait(world, until);
         Some(range)
     }
 
-    /// A member sleeps until its chain goes on without it and another is on its way in; then it wakes, and says what it had
-    /// to say in an epoch that has passed.
-    pub(super) fn wake_late(&mut self, world: &mut World) -> Option<()> {
-        let (range, chain) = self.some_chain(world, |chain| chain.holders.len() > 1)?;
+    /// Pauses a replica until its chain has dropped it and is adding another. It then resumes and sends messages of a stale epoch.
+    pub(super) fn resume_after_replacement(&mut self, world: &mut World) -> Option<()> {
+        let (range, chain) = self.random_chain(world, |chain| chain.holders.len() > 1)?;
         let out = *chain.holders.choose(&mut self.random)?;
         let host = host_of(world, &out).filter(|host| world.commander().is_none_or(|it| it.host != *host))?;
         world.hurry_clients();
-        let moment = between(&mut self.random, (Duration::ZERO, self.haste));
+        let moment = between(&mut self.random, (Duration::ZERO, self.max_fault_delay));
         world.advance(moment);
         world.pause(host);
         let longest = world.settings.timing.failure_timeout * 6 + world.settings.repair_after;
@@ -139,10 +138,10 @@ impl Nemesis {
         Some(())
     }
 
-    /// A head is cut off from all but its successor. When its chain goes on without it and somebody new serves, the successor
-    /// dies: whoever leads then has promised nothing to the head that was cut off, whose leases may still run.
-    pub(super) fn succeed_twice(&mut self, world: &mut World) -> Option<()> {
-        let (range, chain) = self.some_chain(world, |chain| chain.serving().count() > 1)?;
+    /// Cuts a head off from all nodes but its successor. Once the chain has dropped the head and another replica serves, kills the
+    /// successor. The third head has granted no lease to the first, whose leases may still be valid.
+    pub(super) fn fail_over_twice(&mut self, world: &mut World) -> Option<()> {
+        let (range, chain) = self.random_chain(world, |chain| chain.serving().count() > 1)?;
         let (first, second) = (chain.holders[0], chain.holders[1]);
         let (head, next) = (host_of(world, &first)?, host_of(world, &second)?);
         if world.commander().is_none_or(|it| it.host == head || it.host == next) {
@@ -161,20 +160,20 @@ impl Nemesis {
         Some(())
     }
 
-    /// The commander and one that alone serves a range reach nobody but each other, and the machine that would notice that
-    /// nobody follows it any more hears nothing, until the others have long gone on without both.
-    pub(super) fn enclose(&mut self, world: &mut World) -> Option<()> {
-        let (_, chain) = self.some_chain(world, |chain| chain.serving().count() == 1)?;
-        let holder = host_of(world, chain.serving().next()?)?;
+    /// Partitions the commander and the only serving replica of a range from all other nodes. Also stalls the commander's election
+    /// machine, so that it notices the loss of its quorum only long after the majority has moved on.
+    pub(super) fn isolate_with_commander(&mut self, world: &mut World) -> Option<()> {
+        let (_, chain) = self.random_chain(world, |chain| chain.serving().count() == 1)?;
+        let replica = host_of(world, chain.serving().next()?)?;
         let commander = world.commander()?.host;
-        self.cut_off(world, commander, holder, 14);
-        self.cut_off(world, holder, commander, 14);
+        self.cut_off(world, commander, replica, 14);
+        self.cut_off(world, replica, commander, 14);
         let times = self.random.gen_range(1.0..10.0);
         world.stall(commander, Room::Election, world.settings.timing.failure_timeout.mul_f64(times));
         Some(())
     }
 
-    /// Cuts a node off from all but one other, for so many failure_timeouts.
+    /// Cuts a node off from all nodes except `but`, for `times` failure timeouts.
     fn cut_off(&mut self, world: &mut World, host: Host, but: Host, times: u32) {
         let at = world.now() + world.settings.timing.failure_timeout * times;
         for other in world.hosts().filter(|other| *other != host && *other != but).collect::<Vec<_>>() {
@@ -186,17 +185,23 @@ impl Nemesis {
 
     fn cut_for(&mut self, world: &mut World, (from, to): (Host, Host), bound: Duration) {
         world.cut(from, to);
-        self.later(world, Undo::Heal(from, to), bound);
+        self.undo_later(world, Undo::Heal(from, to), bound);
     }
 
-    /// Any chain that is as wanted.
-    fn some_chain(&mut self, world: &World, wanted: impl Fn(&Chain) -> bool) -> Option<(RangeId, Chain)> {
+    /// A random chain that satisfies `wanted`.
+    fn random_chain(&mut self, world: &World, wanted: impl Fn(&Chain) -> bool) -> Option<(RangeId, Chain)> {
         let chains = world.newest_dictionary()?.ranges().filter(|(_, chain)| wanted(chain)).collect();
-        self.one_asked_for(world, chains, |(range, _)| *range).map(|(range, chain)| (range, Chain::clone(chain)))
+        self.choose_preferring_used(world, chains, |(range, _)| *range)
+            .map(|(range, chain)| (range, Chain::clone(chain)))
     }
 
-    /// Any of these; of a range that clients ask for, more often than not, for harm is missed elsewhere.
-    fn one_asked_for<T: Clone>(&mut self, world: &World, all: Vec<T>, range: impl Fn(&T) -> RangeId) -> Option<T> {
+    /// A random item, preferably of a range that clients use, because the histories would not show damage to other ranges.
+    fn choose_preferring_used<T: Clone>(
+        &mut self,
+        world: &World,
+        all: Vec<T>,
+        range: impl Fn(&T) -> RangeId,
+    ) -> Option<T> {
         let asked: Vec<&T> = all.iter().filter(|one| world.is_asked_for(range(one))).collect();
         let from_asked = self.random.gen_ratio(3, 4) && !asked.is_empty();
         if from_asked {
@@ -207,20 +212,20 @@ impl Nemesis {
     }
 }
 
-/// The ranges that somebody is loading: its source and the joiner.
+/// The ranges with a loading replica, each with the source and the joiner.
 fn joining(world: &World) -> impl Iterator<Item = (RangeId, Holder, Holder)> {
     let ranges = world.newest_dictionary().into_iter().flat_map(|newest| newest.ranges());
     ranges.filter_map(|(range, chain)| {
-        let joiner = chain.holders.last().filter(|holder| !holder.state.serves())?;
+        let joiner = chain.holders.last().filter(|replica| !replica.state.serves())?;
         Some((range, *chain.serving().last()?, *joiner))
     })
 }
 
-/// Where a holder runs, in the life that the chain lists.
-fn host_of(world: &World, holder: &Holder) -> Option<Host> {
+/// The host on which a replica runs with the incarnation that the chain lists. None if that process is paused or gone.
+fn host_of(world: &World, replica: &Holder) -> Option<Host> {
     let lives = |host: &Host| {
         let place = &world.places[host.0];
-        place.runs() && place.node.as_ref().is_some_and(|node| node.me() == (holder.node, holder.incarnation))
+        place.runs() && place.node.as_ref().is_some_and(|node| node.me() == (replica.node, replica.incarnation))
     };
     world.hosts().find(lives)
 }
@@ -231,11 +236,11 @@ fn is_gated(world: &World, source: Host, range: RangeId) -> bool {
     seen.flatten().is_some_and(|seen| seen.gate)
 }
 
-fn lists(chain: &Chain, holder: &Holder) -> bool {
-    chain.holder(holder.node, holder.incarnation).is_some()
+fn lists(chain: &Chain, replica: &Holder) -> bool {
+    chain.holder(replica.node, replica.incarnation).is_some()
 }
 
-/// Whether somebody serves beside the first of a chain, who is the one expected.
-fn is_other(holder: &Holder, chain: &Chain, first: &Holder) -> bool {
-    chain.head().is_some_and(|head| head.node == first.node) && holder.node != first.node
+/// Whether `first` is the chain's head and `replica` is a different node.
+fn is_other(replica: &Holder, chain: &Chain, first: &Holder) -> bool {
+    chain.head().is_some_and(|head| head.node == first.node) && replica.node != first.node
 }

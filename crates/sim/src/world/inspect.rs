@@ -1,4 +1,4 @@
-//! What can be seen of the world from outside: who runs, what each knows, who can answer for what.
+//! Queries on the global state of a run: which nodes run, what each knows, and which can answer for each range.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,19 @@ use keyval_machines::store::Progress;
 use keyval_messages::ownership::Chain;
 use keyval_types::{NodeId, Now, RangeId, Term};
 
-/// Who commands, as seen from outside.
+/// The current commander.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// Where.
+    /// The commander's host.
     pub host: Host,
-    /// Who.
+    /// The commander's id.
     pub node: NodeId,
-    /// In which term.
+    /// The commander's term.
     pub term: Term,
 }
 
 impl World {
-    /// The running node that commands, in the highest term in which one does.
+    /// Of the running nodes that believe they are the commander, the one with the highest term.
     pub fn commander(&self) -> Option<Standing> {
         self.hosts()
             .filter_map(|host| {
@@ -32,21 +32,21 @@ impl World {
                 let published = node.published.as_ref().filter(|published| published.commanding)?;
                 Some(Standing { host, node: node.me().0, term: published.term })
             })
-            .max_by_key(|standing| standing.term)
+            .max_by_key(|commander| commander.term)
     }
 
-    /// What a node knows to be agreed.
+    /// The committed dictionary that a host's process last published.
     pub fn dictionary(&self, host: Host) -> Option<&Dictionary> {
         let node = self.places[host.0].node.as_ref()?;
         node.published.as_ref().map(|published| &*published.dictionary)
     }
 
-    /// The newest dictionary that anybody knows.
+    /// The newest dictionary that any node has published.
     pub fn newest_dictionary(&self) -> Option<&Dictionary> {
         self.newest.as_ref().map(|newest| &*newest.dictionary)
     }
 
-    /// Whoever can answer for a range at this instant; a paused process can, once it runs on before its lease has ended.
+    /// The nodes that can answer for a range now. A paused process counts while its lease is valid, since it could resume.
     pub fn answerers(&self, range: RangeId) -> Vec<NodeId> {
         let can = |host: Host| {
             let node = self.places[host.0].node.as_ref()?;
@@ -55,18 +55,18 @@ impl World {
         self.hosts().filter_map(can).collect()
     }
 
-    /// Whether each range has somebody who can answer and runs.
+    /// Whether a running node can answer for every range.
     pub fn is_served(&self) -> bool {
         self.newest_dictionary().is_some_and(|newest| self.served() == newest.chains.len())
     }
 
-    /// How many ranges have somebody who can answer and runs.
+    /// The number of ranges for which a running node can answer.
     pub fn served(&self) -> usize {
         let ranges = self.newest_dictionary().map_or(0, |newest| newest.chains.len());
         ranges - self.unserved().len()
     }
 
-    /// The ranges for which nobody who runs can answer.
+    /// The ranges for which no running node can answer.
     pub fn unserved(&self) -> Vec<RangeId> {
         let ranges = self.newest_dictionary().map_or(0, |newest| newest.chains.len() as u16);
         let answers = |host: Host, range: RangeId| {
@@ -77,12 +77,12 @@ impl World {
         (0..ranges).map(RangeId).filter(|range| !self.hosts().any(|host| answers(host, *range))).collect()
     }
 
-    /// How many nodes should vote, of so many drones and witnesses.
+    /// The number of voters that a mesh with this many drones and witnesses should have.
     pub fn seats_for(&self, drones: usize, witnesses: usize) -> usize {
         seats_for(drones, witnesses, usize::from(self.settings.voters))
     }
 
-    /// All processes at this instant, with what waits in their queues if that is counted.
+    /// A snapshot of every process. It includes queue lengths if `counts` is set.
     pub fn views(&self, counts: bool) -> Vec<View> {
         self.hosts().filter_map(|host| self.view(host, counts)).collect()
     }
@@ -112,7 +112,7 @@ impl World {
         })
     }
 
-    /// Where any member is read, what this one can be asked for: it heads some of that.
+    /// If replica reads are on: the ranges that a node can read, including those that it heads, with its progress in each.
     fn reads(&self, node: &Node, heads: &[RangeId], now: Now) -> Vec<(RangeId, Progress)> {
         if self.settings.read_any.is_none() {
             return Vec::new();
@@ -123,7 +123,7 @@ impl World {
         heads.iter().copied().chain(reads).filter_map(progress).collect()
     }
 
-    /// What every living process has of a range.
+    /// The state of a range's replica in every process.
     pub fn copies(&self, range: RangeId) -> Vec<Copied> {
         let nodes = self.places.iter().filter_map(|place| place.node.as_ref());
         let copied = |node: &Node| {
@@ -133,7 +133,7 @@ impl World {
         nodes.map(copied).collect()
     }
 
-    /// All processes at this instant, with what each has of every range, key by key: dear, so for quiet moments.
+    /// A snapshot of every process with the digest of each replica. This reads all keys, so it is expensive.
     pub fn whole_views(&self) -> Vec<View> {
         let mut views = self.views(true);
         let nodes = self.places.iter().filter_map(|place| place.node.as_ref());
@@ -147,13 +147,13 @@ impl World {
         views
     }
 
-    /// Shows the checkers what a process would leave of the ranges that it serves, if it ended now.
+    /// Shows the checkers what a host's archive would hold of the ranges that it serves, if it crashed now.
     pub(super) fn show_archive(&mut self, host: Host) {
         let (place, now) = (&self.places[host.0], self.queue.now());
         let Some((node, life)) = place.node.as_ref().map(Node::me) else { return };
-        let (Some(owed), Some(newest)) = (place.owed(now), &self.newest) else { return };
+        let (Some(owed), Some(newest)) = (place.archive_deadline(now), &self.newest) else { return };
         for (range, chain) in newest.dictionary.ranges() {
-            if chain.serving().any(|holder| (holder.node, holder.incarnation) == (node, life)) {
+            if chain.serving().any(|replica| (replica.node, replica.incarnation) == (node, life)) {
                 let kept = place.archive.copy(range).map(|(kept, _)| *kept);
                 self.checkers.observe(now, &Fact::Archived { node, range, chain, kept, owed });
             }
@@ -184,9 +184,9 @@ impl World {
     /// Describes a node that has locks or intents of a cross-range transaction, if there is one.
     pub(crate) fn locks(&self) -> Option<String> {
         let has_locks = |node: &Node| node.stores().iter().any(|store| store.lock_holders() > 0);
-        let holder = self.places.iter().find(|place| place.runs() && place.node.as_ref().is_some_and(has_locks));
+        let replica = self.places.iter().find(|place| place.runs() && place.node.as_ref().is_some_and(has_locks));
         let stored = || [Ledger::Intents, Ledger::Locks].into_iter().find_map(|table| self.ledger_records(table));
-        holder.map(|place| format!("{} holds the locks of a transaction", place.name)).or_else(stored)
+        replica.map(|place| format!("{} holds the locks of a transaction", place.name)).or_else(stored)
     }
 
     /// Describes a serving replica that has records in a table of its ledger, if there is one.
@@ -205,7 +205,7 @@ impl World {
         self.hosts().find(|host| self.places[host.0].node.as_ref().is_some_and(|it| it.me().0 == node))
     }
 
-    /// Shows the world to the checkers as one in which nothing has happened for a while.
+    /// Runs the checks that apply only to a quiet mesh.
     pub fn look_quietly(&mut self) {
         let views = self.whole_views();
         self.checkers.observe(self.queue.now(), &Fact::Quiet(&views));
@@ -219,7 +219,7 @@ fn serves(node: &Node, range: RangeId) -> bool {
 }
 
 fn is_serving(node: &Node, chain: &Chain) -> bool {
-    chain.serving().any(|holder| (holder.node, holder.incarnation) == node.me())
+    chain.serving().any(|replica| (replica.node, replica.incarnation) == node.me())
 }
 
 /// The archived copy of a range that the node serves, if it is complete and ends with the same write as the replica.
@@ -230,12 +230,11 @@ fn archived_equivalent<'a>(place: &'a Place, node: &Node, range: RangeId) -> Opt
     (archived.whole && is_same_write && serves(node, range)).then_some(keyspace)
 }
 
-/// How many of these should vote: an odd number, or both of two, and never so many witnesses that a majority could be theirs
-/// alone, since none of them stands.
+/// The number of voters: an odd number, or two. Witnesses cannot be elected, so they must never form a majority on their own.
 fn seats_for(drones: usize, witnesses: usize, at_most: usize) -> usize {
     let may_vote = |count: &usize| *count <= 2 || !count.is_multiple_of(2);
-    let can_rule = |count: &usize| count.saturating_sub(drones) < count / 2 + 1;
-    (1..=at_most.min(drones + witnesses)).rev().filter(may_vote).find(can_rule).unwrap_or(0)
+    let can_elect = |count: &usize| count.saturating_sub(drones) < count / 2 + 1;
+    (1..=at_most.min(drones + witnesses)).rev().filter(may_vote).find(can_elect).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -243,11 +242,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_odd_number_votes_and_witnesses_are_never_a_majority() {
+    fn the_number_of_voters_is_odd_and_witnesses_are_never_a_majority() {
         let seats = |drones, witnesses| seats_for(drones, witnesses, 5);
         assert_eq!([1, 2, 3, 4, 5, 9].map(|drones| seats(drones, 0)), [1, 2, 3, 3, 5, 5]);
         assert_eq!([seats(1, 1), seats(2, 1), seats(3, 1), seats(4, 1)], [2, 3, 3, 5]);
         assert_eq!([seats(1, 2), seats(2, 3), seats(3, 2), seats(3, 3)], [2, 3, 5, 5]);
-        assert_eq!(seats(0, 3), 0, "nobody could stand");
+        assert_eq!(seats(0, 3), 0, "witnesses cannot be elected");
     }
 }

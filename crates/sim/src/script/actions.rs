@@ -1,10 +1,10 @@
-//! What a story can do to a mesh.
+//! The scenario commands that change a mesh: starting nodes, injecting faults and sending operator commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::time::Duration;
 
-use super::{Answer, Arguments, PATIENCE, place, span};
+use super::{Arguments, CommandResult, DEFAULT_TIMEOUT, find_host, parse_duration};
 use bytes::Bytes;
 
 use crate::client::Habits;
@@ -20,19 +20,19 @@ use keyval_messages::ownership::{GiveUp, MeshSettings, Order, ReplicationMode, R
 use keyval_messages::peer::Lane;
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, SLOTS, Timing, Version};
 
-/// No wall clock is further from the truth.
+/// The largest wall clock jump that a scenario may ask for.
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-/// A world for the mesh that the arguments describe.
+/// Creates a simulation, without hosts yet, from the arguments of `mesh`.
 pub(super) fn mesh(arguments: &mut Arguments) -> Result<World, Box<dyn Error>> {
     let factor = arguments.number("copies", 1)?;
-    let failure_timeout = arguments.key_span("timeout")?.unwrap_or(Duration::from_millis(500));
+    let failure_timeout = arguments.key_duration("timeout")?.unwrap_or(Duration::from_millis(500));
     let give_up = match arguments.key("give_up").as_deref() {
         None => GiveUp::ByCopies,
         Some("never") => GiveUp::Never,
-        Some(text) => GiveUp::After(span(text)?),
+        Some(text) => GiveUp::After(parse_duration(text)?),
     };
-    let settings = lawful(MeshSettings {
+    let settings = validate(MeshSettings {
         ranges: arguments.number("ranges", 16)?,
         timing: Timing { failure_timeout, ..Timing::default() },
         factor,
@@ -49,7 +49,7 @@ pub(super) fn mesh(arguments: &mut Arguments) -> Result<World, Box<dyn Error>> {
             Some(other) => return Err(format!("reads={other}: expected head or anywhere").into()),
         },
         voters: arguments.number("voters", 5)?,
-        node_expiry: arguments.key_span("expiry")?.unwrap_or(Duration::from_secs(900)),
+        node_expiry: arguments.key_duration("expiry")?.unwrap_or(Duration::from_secs(900)),
         ..MeshSettings::default()
     })?;
     let mut world = World::new(arguments.number("seed", 1)?, settings);
@@ -57,8 +57,8 @@ pub(super) fn mesh(arguments: &mut Arguments) -> Result<World, Box<dyn Error>> {
     Ok(world)
 }
 
-/// What no settings of a node may say, no story may: machines believe that somebody has looked.
-fn lawful(settings: MeshSettings) -> Result<MeshSettings, Box<dyn Error>> {
+/// Rejects settings that a real node would reject, because the machines assume validated settings.
+fn validate(settings: MeshSettings) -> Result<MeshSettings, Box<dyn Error>> {
     let MeshSettings { ranges, factor, min_copies, voters, timing, .. } = &settings;
     let timeouts = Duration::from_millis(100)..=Duration::from_secs(60);
     let rules = [
@@ -74,8 +74,8 @@ fn lawful(settings: MeshSettings) -> Result<MeshSettings, Box<dyn Error>> {
     }
 }
 
-/// Adds places and starts what the arguments say, without the last ones, which come later. How many nodes should come to be
-/// a mesh, if it is to be waited for.
+/// Adds and starts the hosts of `mesh`, except the last `later` ones, which the caller adds. Returns the number of nodes to wait
+/// for, or None if the scenario does not wait.
 pub(super) fn start_mesh(
     world: &mut World,
     arguments: &mut Arguments,
@@ -97,8 +97,8 @@ pub(super) fn start_mesh(
     let start = arguments.key("start").unwrap_or("founder".into());
     let limits = match arguments.key("parts").as_deref() {
         None => Limits::default(),
-        // Each byte of a copy travels by itself, and the next when it has arrived. One recent write is kept, so that who
-        // has missed more, or comes anew, is streamed.
+        // Stream a replica one byte at a time. Keep only one recent write, so that a replica that is new or has missed more needs a
+        // full transfer.
         Some("small") => Limits { chunk_bytes: 1, parts_a_range: 1, backlog_writes: 1, ..Limits::default() },
         Some(other) => return Err(format!("parts={other}: expected small").into()),
     };
@@ -118,12 +118,12 @@ pub(super) fn start_mesh(
     if keys_a_step == 0 || packed_bytes > limits.packed_bytes {
         return Err(format!("sweep= takes 1 or more, and packed= at most {}", limits.packed_bytes).into());
     }
-    let limits = bounded(Limits { archiving, shared, packed_bytes, keys_a_step, ..limits }, arguments)?;
+    let limits = with_memory_limits(Limits { archiving, shared, packed_bytes, keys_a_step, ..limits }, arguments)?;
     let names: Vec<String> = (1..=nodes).map(|number| format!("n{number}:16234")).collect();
     for index in 0..nodes {
         let role = if index >= nodes - witnesses { Role::Witness } else { Role::Drone };
         let others = || names.iter().filter(|name| **name != names[index]).cloned().collect();
-        // Started together, the first lists the others too, and founds a mesh when nobody it asked knows one.
+        // With `start=together`, the first node lists the others too, and founds a mesh if none of them has one.
         let (join, found) = match (start.as_str(), index) {
             ("together", 0) => (others(), true),
             ("together", _) => (others(), false),
@@ -137,7 +137,7 @@ pub(super) fn start_mesh(
         "none" => return Ok(None),
         "founder" => {
             world.start(Host(0));
-            world.until(PATIENCE, |world| world.commander().is_some());
+            world.until(DEFAULT_TIMEOUT, |world| world.commander().is_some());
             (1..nodes).for_each(|index| world.start(Host(index)));
         }
         "together" => (0..nodes).for_each(|index| world.start(Host(index))),
@@ -153,8 +153,8 @@ fn workers(arguments: &mut Arguments) -> Result<usize, Box<dyn Error>> {
     }
 }
 
-/// The limits with `memory=` and `policy=`.
-fn bounded(limits: Limits, arguments: &mut Arguments) -> Result<Limits, Box<dyn Error>> {
+/// Applies the arguments `memory=` and `policy=` to the limits.
+fn with_memory_limits(limits: Limits, arguments: &mut Arguments) -> Result<Limits, Box<dyn Error>> {
     let eviction = match arguments.key("policy") {
         None => limits.eviction,
         Some(name) => {
@@ -167,7 +167,7 @@ fn bounded(limits: Limits, arguments: &mut Arguments) -> Result<Limits, Box<dyn 
     }
 }
 
-/// Adds a drone that weighs next to nothing. It comes when all ranges have their places, so that it holds none.
+/// Adds a drone of minimal weight. It joins after all ranges are placed, so it gets none.
 pub(super) fn add_bare(world: &mut World) -> Host {
     let first = &world.places[0];
     let join = vec![format!("{}:16234", first.name)];
@@ -176,25 +176,25 @@ pub(super) fn add_bare(world: &mut World) -> Host {
     host
 }
 
-/// Has the commander hand over to a node, and waits until that commands.
-pub(super) fn instate(world: &mut World, host: Host) -> Result<(), Box<dyn Error>> {
+/// Transfers leadership to a node, and waits until it is the commander.
+pub(super) fn make_commander(world: &mut World, host: Host) -> Result<(), Box<dyn Error>> {
     let to = node(world, &world.places[host.0].name)?;
     let commander = world.commander().ok_or("there is no commander")?.host;
-    let ask = world.order(commander, Order::StepDown { to: Some(to) }, PATIENCE);
-    let answer = told(world, ask);
-    match world.until(PATIENCE, |world| world.commander().is_some_and(|it| it.host == host)) {
+    let request = world.order(commander, Order::StepDown { to: Some(to) }, DEFAULT_TIMEOUT);
+    let answer = await_outcome(world, request);
+    match world.until(DEFAULT_TIMEOUT, |world| world.commander().is_some_and(|it| it.host == host)) {
         true => Ok(()),
         false => Err(format!("{} does not take over: {answer}", world.places[host.0].name).into()),
     }
 }
 
-/// Does what a line says.
-pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> Answer {
+/// Runs a scenario command that changes the mesh.
+pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> CommandResult {
     match name {
         "new" => new(world, arguments)?,
         "start" => {
             let mut running = Vec::new();
-            each(world, arguments, |world, host| match world.places[host.0].node {
+            for_each_host(world, arguments, |world, host| match world.places[host.0].node {
                 None => world.start(host),
                 Some(_) => running.push(world.places[host.0].name.clone()),
             })?;
@@ -204,24 +204,24 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> A
         }
         "kill" => {
             let silently = arguments.key("power").is_some_and(|power| power == "off");
-            each(world, arguments, |world, host| world.kill(host, silently))?;
+            for_each_host(world, arguments, |world, host| world.kill(host, silently))?;
         }
-        "pause" => each(world, arguments, |world, host| world.pause(host))?,
-        "resume" => each(world, arguments, |world, host| world.resume(host))?,
+        "pause" => for_each_host(world, arguments, |world, host| world.pause(host))?,
+        "resume" => for_each_host(world, arguments, |world, host| world.resume(host))?,
         "restart" => restart(world, arguments)?,
         "cut" | "isolate" | "partition" | "heal" => network(world, name, arguments)?,
         "hold" | "release" | "reset" => between_two(world, name, arguments)?,
         "weather" => weather(world, arguments)?,
         "disk" => disk(world, arguments)?,
         "clock" => clock(world, arguments)?,
-        "timeout" => each(world, arguments, |world, host| world.time_out(host))?,
+        "timeout" => for_each_host(world, arguments, |world, host| world.time_out(host))?,
         "stall" => stall(world, arguments)?,
-        "rumour" => rumour(world, arguments)?,
+        "rumour" => report_failure(world, arguments)?,
         "clients" => clients(world, arguments)?,
         "fill" => return fill(world, arguments),
         "rest" => {
             world.rest_clients();
-            if !world.until(PATIENCE, |world| world.clients.iter().all(|client| !client.is_busy())) {
+            if !world.until(DEFAULT_TIMEOUT, |world| world.clients.iter().all(|client| !client.is_busy())) {
                 return Err("a client waits for ever".into());
             }
             let answered: u64 = world.clients.iter().map(|client| client.answered).sum();
@@ -234,10 +234,10 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> A
             return order(world, Order::StepDown { to }, arguments);
         }
         "takeover" => {
-            let host = place(world, &arguments.word().ok_or("who?")?)?;
+            let host = find_host(world, &arguments.word().ok_or("who?")?)?;
             let version = world.dictionary(host).ok_or("it has no dictionary")?.version;
-            let ask = world.order(host, Order::TakeOver { version }, PATIENCE);
-            return Ok(told(world, ask));
+            let request = world.order(host, Order::TakeOver { version }, DEFAULT_TIMEOUT);
+            return Ok(await_outcome(world, request));
         }
         "drop" => return order_about(world, arguments, |node| Order::Drop { node }),
         "drain" => {
@@ -275,7 +275,7 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> A
     Ok(String::new())
 }
 
-fn each(
+fn for_each_host(
     world: &mut World,
     arguments: &mut Arguments,
     mut act: impl FnMut(&mut World, Host),
@@ -286,7 +286,7 @@ fn each(
     }
     let mut hosts = match names[0].as_str() {
         "all" => world.hosts().collect(),
-        _ => names.iter().map(|name| place(world, name)).collect::<Result<Vec<_>, _>>()?,
+        _ => names.iter().map(|name| find_host(world, name)).collect::<Result<Vec<_>, _>>()?,
     };
     let mut known = BTreeSet::new();
     hosts.retain(|host| known.insert(*host));
@@ -302,7 +302,7 @@ fn new(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error
     };
     let level = feature_level(arguments)?.unwrap_or(FeatureLevel::HIGHEST);
     let join = arguments.key("join").unwrap_or("n1".into());
-    let limits = bounded(world.places[0].spec.limits, arguments)?;
+    let limits = with_memory_limits(world.places[0].spec.limits, arguments)?;
     let spec = Spec {
         role,
         zone: arguments.key("zone").unwrap_or_default(),
@@ -339,7 +339,7 @@ fn restart(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn E
     let lost = arguments.key("disk").is_some_and(|disk| disk == "lost");
     let level = feature_level(arguments)?;
     let mut named = Vec::new();
-    each(world, arguments, |world, host| {
+    for_each_host(world, arguments, |world, host| {
         world.kill(host, false);
         if let Some(level) = level {
             world.places[host.0].feature_level = level;
@@ -349,14 +349,14 @@ fn restart(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn E
         }
         named.push(host);
     })?;
-    // All are down before the first is up again.
+    // Stop all the nodes before starting any.
     named.into_iter().for_each(|host| world.start(host));
     Ok(())
 }
 
 fn network(world: &mut World, name: &str, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
     let way = arguments.key("way");
-    let hosts = arguments.rest().iter().map(|name| place(world, name)).collect::<Result<Vec<_>, _>>()?;
+    let hosts = arguments.rest().iter().map(|name| find_host(world, name)).collect::<Result<Vec<_>, _>>()?;
     let others: Vec<Host> = world.hosts().filter(|host| !hosts.contains(host)).collect();
     match (name, hosts.as_slice()) {
         ("heal", []) => world.heal_all(),
@@ -405,23 +405,23 @@ fn between_two(world: &mut World, name: &str, arguments: &mut Arguments) -> Resu
 }
 
 fn one_or_all(world: &World, name: &str) -> Result<Vec<Host>, Box<dyn Error>> {
-    if name == "all" { Ok(world.hosts().collect()) } else { Ok(vec![place(world, name)?]) }
+    if name == "all" { Ok(world.hosts().collect()) } else { Ok(vec![find_host(world, name)?]) }
 }
 
 fn weather(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
     let weather = &mut world.network.weather;
-    if let Some(delay) = arguments.key_span("delay")? {
+    if let Some(delay) = arguments.key_duration("delay")? {
         weather.delay = (delay / 2, delay);
     }
     weather.late = arguments.number("late", weather.late)?;
-    weather.late_by = arguments.key_span("late_by")?.unwrap_or(weather.late_by);
+    weather.late_by = arguments.key_duration("late_by")?.unwrap_or(weather.late_by);
     weather.breaks = arguments.number("breaks", weather.breaks)?;
     Ok(())
 }
 
 fn disk(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
-    let host = place(world, &arguments.word().ok_or("disk needs a node")?)?;
-    let health = match (arguments.word().as_deref(), arguments.key_span("slow")?) {
+    let host = find_host(world, &arguments.word().ok_or("disk needs a node")?)?;
+    let health = match (arguments.word().as_deref(), arguments.key_duration("slow")?) {
         (None, Some(span)) => Health::Slow(span),
         (Some("ok"), None) => Health::Well,
         (Some("full"), None) => Health::Full,
@@ -433,7 +433,7 @@ fn disk(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Erro
 }
 
 fn clock(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
-    let host = place(world, &arguments.word().ok_or("clock needs a node")?)?;
+    let host = find_host(world, &arguments.word().ok_or("clock needs a node")?)?;
     let now = world.now();
     if let Some(text) = arguments.key("drift") {
         let percent = text.trim_end_matches('%').parse().ok().filter(|percent: &f64| percent.abs() < 50.0);
@@ -441,7 +441,7 @@ fn clock(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Err
         world.places[host.0].clock.set_drift(now, (percent * 10_000.0) as i64);
     }
     if let Some(text) = arguments.key("wall") {
-        let by = span(text.trim_start_matches(['-', '+']))?;
+        let by = parse_duration(text.trim_start_matches(['-', '+']))?;
         if by > CENTURY {
             return Err("wall= takes a hundred years at most".into());
         }
@@ -452,8 +452,8 @@ fn clock(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Err
 }
 
 fn stall(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
-    let host = place(world, &arguments.word().ok_or("stall needs a node")?)?;
-    let room = match arguments.word().as_deref() {
+    let host = find_host(world, &arguments.word().ok_or("stall needs a node")?)?;
+    let machine = match arguments.word().as_deref() {
         Some("election") => Room::Election,
         Some("heartbeat") => Room::Heartbeat,
         Some("ownership") => Room::Ownership,
@@ -461,18 +461,18 @@ fn stall(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Err
         Some("store") => Room::Store(0),
         _ => return Err("expected election, heartbeat, ownership, store or door".into()),
     };
-    let span = arguments.span()?;
-    world.stall(host, room, span);
+    let span = arguments.parse_duration()?;
+    world.stall(host, machine, span);
     Ok(())
 }
 
-/// One node tells the commander that it does not hear another, true or not.
-fn rumour(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
-    let from = place(world, &arguments.word().ok_or("expected the reporting node")?)?;
-    let about = place(world, &arguments.word().ok_or("expected the node that is reported")?)?;
+/// Makes one node report another as unreachable to the commander, whether or not that is true.
+fn report_failure(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let from = find_host(world, &arguments.word().ok_or("expected the reporting node")?)?;
+    let about = find_host(world, &arguments.word().ok_or("expected the node that is reported")?)?;
     let commander = world.commander().ok_or("there is no commander")?.host;
-    let life = |host: Host| world.places[host.0].disk.identity().map(|it| (it.node, it.incarnation));
-    let ((from, incarnation), (about, its)) = (life(from).ok_or("no node")?, life(about).ok_or("no node")?);
+    let identity = |host: Host| world.places[host.0].disk.identity().map(|it| (it.node, it.incarnation));
+    let ((from, incarnation), (about, its)) = (identity(from).ok_or("no node")?, identity(about).ok_or("no node")?);
     for _ in 0..arguments.number("times", 1)? {
         let message = HeartbeatMessage::Report { about, incarnation: its, why: Silence::Unreachable };
         world.tell(commander, Mail::Heartbeat(heartbeat::Input::Peer { from, incarnation, message }));
@@ -496,15 +496,15 @@ fn clients(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn E
     Ok(())
 }
 
-/// Writes so many keys of 100 bytes at a node, one after the other, and counts the answers by their first words.
-fn fill(world: &mut World, arguments: &mut Arguments) -> Answer {
-    let host = place(world, &arguments.word().ok_or("expected a node")?)?;
+/// Writes 100-byte values through a node, one at a time, and counts the replies by their first word.
+fn fill(world: &mut World, arguments: &mut Arguments) -> CommandResult {
+    let host = find_host(world, &arguments.word().ok_or("expected a node")?)?;
     let (count, from): (usize, usize) = (arguments.number("keys", 100)?, arguments.number("from", 0)?);
     let mut answers: BTreeMap<String, usize> = BTreeMap::new();
     for number in (from..).take(count) {
-        let words = vec!["SET".into(), format!("fill{number}").into(), "v".repeat(100).into()];
-        let ask = world.ask(host, words, Asker::Story, PATIENCE);
-        let answer = told(world, ask);
+        let arguments = vec!["SET".into(), format!("fill{number}").into(), "v".repeat(100).into()];
+        let request = world.ask(host, arguments, Asker::Story, DEFAULT_TIMEOUT);
+        let answer = await_outcome(world, request);
         *answers
             .entry(answer.split([' ', '(', '\n']).find(|word| !word.is_empty()).unwrap_or_default().to_owned())
             .or_default() += 1;
@@ -514,49 +514,49 @@ fn fill(world: &mut World, arguments: &mut Arguments) -> Answer {
 }
 
 fn node(world: &World, name: &str) -> Result<NodeId, Box<dyn Error>> {
-    let host = place(world, name)?;
+    let host = find_host(world, name)?;
     let identity = world.places[host.0].disk.identity();
     identity.map(|identity| identity.node).ok_or_else(|| format!("{name} was never started").into())
 }
 
-fn order(world: &mut World, order: Order, arguments: &mut Arguments) -> Answer {
+fn order(world: &mut World, order: Order, arguments: &mut Arguments) -> CommandResult {
     let at = match arguments.key("at") {
-        Some(name) => place(world, &name)?,
+        Some(name) => find_host(world, &name)?,
         None => world.commander().ok_or("there is no commander: specify at=")?.host,
     };
-    let ask = world.order(at, order, PATIENCE);
-    Ok(told(world, ask))
+    let request = world.order(at, order, DEFAULT_TIMEOUT);
+    Ok(await_outcome(world, request))
 }
 
-/// An order about the node that is named next.
-fn order_about(world: &mut World, arguments: &mut Arguments, wanted: impl FnOnce(NodeId) -> Order) -> Answer {
+/// Sends an operator command about the node that the next argument names.
+fn order_about(world: &mut World, arguments: &mut Arguments, wanted: impl FnOnce(NodeId) -> Order) -> CommandResult {
     let node = node(world, &arguments.word().ok_or("whom?")?)?;
     order(world, wanted(node), arguments)
 }
 
-/// Asks a node how copies compare: the commander, unless another is named.
-fn verify(world: &mut World, arguments: &mut Arguments) -> Answer {
+/// Asks the commander, or the node in `at=`, to compare the replicas.
+fn verify(world: &mut World, arguments: &mut Arguments) -> CommandResult {
     let at = match arguments.key("at") {
-        Some(name) => place(world, &name)?,
+        Some(name) => find_host(world, &name)?,
         None => world.commander().ok_or("there is no commander: specify at=")?.host,
     };
     let range = arguments.word().map(|key| world.key_map().range_of(key.as_bytes()));
-    let ask = world.verify(at, range, PATIENCE);
-    Ok(told(world, ask))
+    let request = world.verify(at, range, DEFAULT_TIMEOUT);
+    Ok(await_outcome(world, request))
 }
 
-fn told(world: &mut World, ask: u64) -> String {
-    let mut told = None;
-    world.until(PATIENCE * 2, |world| {
-        told = told.take().or_else(|| world.told(ask));
-        told.is_some()
+fn await_outcome(world: &mut World, request: u64) -> String {
+    let mut outcome = None;
+    world.until(DEFAULT_TIMEOUT * 2, |world| {
+        outcome = outcome.take().or_else(|| world.told(request));
+        outcome.is_some()
     });
-    let words = told.map_or("no answer".into(), |(_, told)| super::told_words(&told));
-    world.named(&words) + "\n"
+    let arguments = outcome.map_or("no answer".into(), |(_, outcome)| super::describe_outcome(&outcome));
+    world.named(&arguments) + "\n"
 }
 
 fn tamper(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
-    let host = place(world, &arguments.word().ok_or("tamper needs a node")?)?;
+    let host = find_host(world, &arguments.word().ok_or("tamper needs a node")?)?;
     let key = Bytes::from(arguments.word().ok_or("expected a key")?);
     let range = world.key_map().range_of(&key);
     let change = match arguments.word() {

@@ -1,5 +1,5 @@
-//! Terms, versions and epochs never fall at a node. Within a life none of them does; and a term that a node has told anybody
-//! is one that its next life still knows.
+//! Terms, dictionary versions and epochs never decrease within one incarnation of a node. A node that was commander in a term still
+//! knows that term after a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use keyval_machines::dictionary::{Dictionary, is_leap};
 use keyval_machines::election::Published;
 use keyval_types::{Incarnation, NodeId, Term};
 
-/// Terms, versions and epochs never fall at a node.
+/// Checks that terms, versions and epochs never decrease on a node.
 #[derive(Debug, Default)]
 pub struct NeverBack {
     last: BTreeMap<NodeId, (Incarnation, Arc<Published>)>,
-    commanded: BTreeMap<NodeId, Term>,
+    commander_terms: BTreeMap<NodeId, Term>,
 }
 
 impl Checker for NeverBack {
@@ -24,7 +24,7 @@ impl Checker for NeverBack {
 
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
         match fact {
-            Fact::Started { node, term, .. } => match self.commanded.get(node) {
+            Fact::Started { node, term, .. } => match self.commander_terms.get(node) {
                 Some(commanded) if term < commanded => {
                     Err(format!("{node:?} starts in term {term}, but was the commander in {commanded}"))
                 }
@@ -39,24 +39,24 @@ impl Checker for NeverBack {
 impl NeverBack {
     fn on_published(&mut self, node: NodeId, life: Incarnation, new: &Arc<Published>) -> Result<(), String> {
         if new.commanding {
-            self.commanded.insert(node, new.term);
+            self.commander_terms.insert(node, new.term);
         }
-        let Some((last_life, old)) = self.last.insert(node, (life, new.clone())) else { return Ok(()) };
-        if life < last_life {
-            return Err(format!("{node:?} runs as incarnation {life} after incarnation {last_life}"));
+        let Some((last_incarnation, old)) = self.last.insert(node, (life, new.clone())) else { return Ok(()) };
+        if life < last_incarnation {
+            return Err(format!("{node:?} runs as incarnation {life} after incarnation {last_incarnation}"));
         }
-        // A new life begins with what its disk knows, which may be less than was known to be committed.
-        if life > last_life {
+        // A restarted node starts from its disk, which may lag behind what the node knew to be committed.
+        if life > last_incarnation {
             return Ok(());
         }
         if new.term < old.term {
             return Err(format!("{node:?} goes back from term {} to {}", old.term, new.term));
         }
-        fallen(&old.dictionary, &new.dictionary).map_or(Ok(()), |what| Err(format!("{node:?}: {what}")))
+        find_regression(&old.dictionary, &new.dictionary).map_or(Ok(()), |what| Err(format!("{node:?}: {what}")))
     }
 }
 
-fn fallen(old: &Arc<Dictionary>, new: &Arc<Dictionary>) -> Option<String> {
+fn find_regression(old: &Arc<Dictionary>, new: &Arc<Dictionary>) -> Option<String> {
     if Arc::ptr_eq(old, new) {
         return None;
     }
@@ -82,27 +82,27 @@ mod tests {
     use super::*;
     use keyval_types::{Epoch, Version};
 
-    fn tell(checker: &mut NeverBack, life: u64, published: &Arc<Published>) -> Result<(), String> {
+    fn publish(checker: &mut NeverBack, life: u64, published: &Arc<Published>) -> Result<(), String> {
         checker.observe(Time(0), &Fact::Published { node: NodeId(1), life: Incarnation(life), published })
     }
 
     #[test]
-    fn a_term_or_version_that_falls_is_found() {
+    fn a_decreasing_term_or_version_is_found() {
         let of = |term, version| {
             published(1, |published| {
                 published.term = Term(term);
                 Arc::make_mut(&mut published.dictionary).version = Version(version);
             })
         };
-        for (term, version, lawful) in [(5, 9, true), (6, 10, true), (4, 9, false), (5, 8, false)] {
+        for (term, version, is_valid) in [(5, 9, true), (6, 10, true), (4, 9, false), (5, 8, false)] {
             let mut checker = NeverBack::default();
-            tell(&mut checker, 1, &of(5, 9)).unwrap();
-            assert_eq!(tell(&mut checker, 1, &of(term, version)).is_ok(), lawful, "term {term} version {version}");
+            publish(&mut checker, 1, &of(5, 9)).unwrap();
+            assert_eq!(publish(&mut checker, 1, &of(term, version)).is_ok(), is_valid, "term {term} version {version}");
         }
     }
 
     #[test]
-    fn an_epoch_that_falls_is_found() {
+    fn a_decreasing_epoch_is_found() {
         let of = |version, epoch| {
             published(1, |published| {
                 let dictionary = Arc::make_mut(&mut published.dictionary);
@@ -111,18 +111,18 @@ mod tests {
             })
         };
         let mut checker = NeverBack::default();
-        tell(&mut checker, 1, &of(2, 7)).unwrap();
-        assert!(tell(&mut checker, 1, &of(3, 6)).unwrap_err().contains("range 0"));
+        publish(&mut checker, 1, &of(2, 7)).unwrap();
+        assert!(publish(&mut checker, 1, &of(3, 6)).unwrap_err().contains("range 0"));
     }
 
     #[test]
-    fn a_life_that_forgot_a_term_it_commanded_in_is_found() {
+    fn a_commander_that_forgets_its_term_in_a_restart_is_found() {
         let mut checker = NeverBack::default();
         let commanding = published(1, |published| {
             published.term = Term(5);
             published.commanding = true;
         });
-        tell(&mut checker, 1, &commanding).unwrap();
+        publish(&mut checker, 1, &commanding).unwrap();
         let start = |term| Fact::Started { node: NodeId(1), life: Incarnation(2), term: Term(term) };
         assert!(checker.observe(Time(1), &start(5)).is_ok());
         assert!(checker.observe(Time(1), &start(4)).is_err());

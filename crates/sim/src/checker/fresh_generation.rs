@@ -1,5 +1,5 @@
-//! A range that is begun anew with nothing begins with nothing (G23): whoever kept a copy of an older generation has dropped
-//! it, or somebody would read what is agreed to be lost.
+//! A range that restarts empty really is empty (G23). Every node must drop its replica of an older generation, or clients could
+//! read data that the mesh has declared lost.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Epoch, Generation, RangeId, Stamp};
 
-/// In a generation that was begun with nothing no copy ends with a write of an older one.
+/// Checks that no replica in a generation that started empty ends with a write from an older generation.
 #[derive(Debug, Default)]
 pub struct Anew {
     last: BTreeMap<RangeId, (Generation, Epoch)>,
-    /// Of ranges that were begun with nothing: the generation, and the last epoch before it.
-    begun: BTreeMap<RangeId, (Generation, Epoch)>,
+    /// For each range whose generation started empty: that generation, and the last epoch before it.
+    started_empty: BTreeMap<RangeId, (Generation, Epoch)>,
 }
 
 impl Checker for Anew {
@@ -26,7 +26,7 @@ impl Checker for Anew {
         match fact {
             Fact::Agreed { range, dictionary, .. } => self.on_agreed(*range, dictionary),
             Fact::Answered { range, copies, .. } => {
-                return copies.iter().try_for_each(|copied| self.is_lawful(*range, copied));
+                return copies.iter().try_for_each(|copied| self.check_replica(*range, copied));
             }
             _ => {}
         }
@@ -39,15 +39,17 @@ impl Anew {
         let Chain { generation, epoch, revived, .. } = &**dictionary.chain(range);
         let Some((known, before)) = self.last.insert(range, (*generation, *epoch)) else { return };
         if *generation == known.next() && revived.is_none() {
-            self.begun.insert(range, (*generation, before));
+            self.started_empty.insert(range, (*generation, before));
         } else if *generation > known {
-            // What was begun in between nobody has seen.
-            self.begun.remove(&range);
+            // The checker has missed a generation, or this one did not start empty.
+            self.started_empty.remove(&range);
         }
     }
 
-    fn is_lawful(&self, range: RangeId, copied: &Copied) -> Result<(), String> {
-        let (Some(copy), Some((generation, before))) = (copied.progress, self.begun.get(&range)) else { return Ok(()) };
+    fn check_replica(&self, range: RangeId, copied: &Copied) -> Result<(), String> {
+        let (Some(copy), Some((generation, before))) = (copied.progress, self.started_empty.get(&range)) else {
+            return Ok(());
+        };
         if copy.generation != *generation || copy.applied == Stamp::default() || copy.applied.epoch > *before {
             return Ok(());
         }
@@ -65,12 +67,12 @@ mod tests {
 
     use super::super::same_dictionary::tests::dictionary;
     use super::*;
-    use keyval_machines::chain::Progress;
+    use keyval_machines::store::Progress;
     use keyval_types::{Incarnation, NodeId, Sequence};
 
     #[test]
-    fn a_copy_of_before_is_found_and_that_of_the_one_it_was_begun_with_is_lawful() {
-        let play = |revived: Option<NodeId>, applied: (u64, u64)| {
+    fn an_old_replica_is_a_violation_unless_the_generation_was_recovered_from_it() {
+        let run = |revived: Option<NodeId>, applied: (u64, u64)| {
             let (mut checker, mut agreed, range) = (Anew::default(), dictionary(2), RangeId(0));
             let see = |checker: &mut Anew, agreed: &Dictionary| {
                 checker.observe(Time(1), &Fact::Agreed { range, dictionary: agreed, copies: &[] }).unwrap();
@@ -89,8 +91,8 @@ mod tests {
             let fact = Fact::Answered { node, life, range, chain, newest: chain, copies: &copies, others: vec![] };
             checker.observe(Time(2), &fact)
         };
-        assert!(play(None, (0, 7)).unwrap_err().contains("begun with nothing"));
-        assert_eq!(play(None, (1, 7)), Ok(()));
-        assert_eq!(play(Some(NodeId(1)), (0, 7)), Ok(()));
+        assert!(run(None, (0, 7)).unwrap_err().contains("begun with nothing"));
+        assert_eq!(run(None, (1, 7)), Ok(()));
+        assert_eq!(run(Some(NodeId(1)), (0, 7)), Ok(()));
     }
 }

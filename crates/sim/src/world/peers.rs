@@ -1,5 +1,7 @@
-//! What processes say to each other: encoded as in production, carried by the network, heard after a handshake. One of some
-//! sixty frames is decoded, and must say what was sent; the others are handed over as they were, which saves a world a quarter of its time and more.
+//! Carries messages between simulated processes, and runs their handshakes and join requests.
+//!
+//! About one message in sixty goes through the production codec and must decode to the original. The others are passed as values,
+//! which saves at least a quarter of the run time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +10,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use rand::Rng;
 
-use super::hosts::INTRODUCTION;
+use super::hosts::MEMBERSHIP_CHECK_INTERVAL;
 use super::{Deed, Event, Joiner, World};
 use crate::checker::Fact;
 use crate::network::{self, Greeting, Host, Kind, News, Parcel, Side};
@@ -24,16 +26,16 @@ use keyval_types::{Incarnation, NodeId, Version};
 use keyval_wire::frame;
 use keyval_wire::handshake::{Called, Caller, Known, TIME_LIMIT};
 
-/// Few frames are longer.
-const USUAL_FRAME: usize = 256;
+/// The initial capacity of a frame's buffer, which fits most frames.
+const TYPICAL_FRAME_BYTES: usize = 256;
 
-/// One of so many messages travels as bytes, and is read from them. A prime, so that all kinds have their turn.
-const WRITTEN: u64 = 61;
+/// Every nth message is encoded and decoded. It is a prime, so that periodic traffic cannot hide a kind of message.
+const ENCODE_PERIOD: u64 = 61;
 
 impl World {
     pub(super) fn send(&mut self, from: Host, to: NodeId, message: PeerMessage) {
         if let PeerMessage::Election(message) = &message {
-            self.on_said(from, message);
+            self.on_election_message(from, message);
         }
         self.watch_message(Deed::Says, (from, to), &message);
         let lane = message.lane();
@@ -57,7 +59,7 @@ impl World {
         }
     }
 
-    fn on_said(&mut self, from: Host, message: &ElectionMessage) {
+    fn on_election_message(&mut self, from: Host, message: &ElectionMessage) {
         let place = &self.places[from.0];
         let Some(node) = &place.node else { return };
         let alone = node
@@ -70,10 +72,10 @@ impl World {
     }
 
     fn parcel(&mut self, message: PeerMessage) -> Parcel {
-        self.said += 1;
+        self.messages_sent += 1;
         let mut bytes = BytesMut::new();
-        if self.said.is_multiple_of(WRITTEN) {
-            bytes.reserve(USUAL_FRAME);
+        if self.messages_sent.is_multiple_of(ENCODE_PERIOD) {
+            bytes.reserve(TYPICAL_FRAME_BYTES);
             frame::push_message(&message, &mut bytes).expect("no message is longer than its lane allows");
         }
         Parcel { bytes, said: Some(Box::new(message)) }
@@ -84,26 +86,26 @@ impl World {
         self.on_network_change(|network, context| network.send_back(connection, parcel, context));
     }
 
-    /// Where a node is, by the roster that the speaker knows.
-    fn host_of(&self, speaker: Host, node: NodeId) -> Option<Host> {
-        let published = self.places[speaker.0].node.as_ref()?.published.as_ref()?;
+    /// The host of a node, according to the sender's roster.
+    fn host_of(&self, sender: Host, node: NodeId) -> Option<Host> {
+        let published = self.places[sender.0].node.as_ref()?.published.as_ref()?;
         let member = published.dictionary.roster.get(&node)?;
         self.host(host_name(&member.node.addresses.peer))
     }
 
     pub(super) fn on_network(&mut self, event: network::Event) {
         if !matches!(event, network::Event::Dialled { .. }) {
-            let nobody = |_, _, _| Greeting::Silent;
-            return self.on_network_change(|network, context| network.on_event(event, nobody, context));
+            let no_handshake = |_, _, _| Greeting::Silent;
+            return self.on_network_change(|network, context| network.on_event(event, no_handshake, context));
         }
-        // A handshake looks at both nodes, and draws: the network is taken out of the world meanwhile.
+        // A handshake needs the whole world mutably, so the network is moved out for its duration.
         let mut network = std::mem::take(&mut self.network);
         let (mut later, mut news) = (Vec::new(), Vec::new());
         let mut random = self.random.clone();
         {
             let now = self.queue.now();
             let context = &mut network::Context { now, later: &mut later, news: &mut news, random: &mut random };
-            network.on_event(event, |from, to, lane| self.greet(from, to, lane), context);
+            network.on_event(event, |from, to, lane| self.on_dial(from, to, lane), context);
         }
         self.network = network;
         self.random = random;
@@ -145,14 +147,14 @@ impl World {
     fn on_one_news(&mut self, host: Host, news: News) {
         let at = self.queue.now();
         let now = self.read(host);
-        let mut out = std::mem::take(&mut self.spare);
+        let mut out = std::mem::take(&mut self.out_buffer);
         let place = &mut self.places[host.0];
         let Some(node) = &mut place.node else { return };
         match news {
             News::Frame { from, connection, lane, parcel, .. } => {
                 let print = fingerprint(&parcel.bytes);
                 self.trace.fold(at, b'F', (from.host.0 as u64) << 32 | host.0 as u64, print);
-                let message = unpacked(parcel, lane);
+                let message = unpack(parcel, lane);
                 if self.trace.keeps_all() {
                     let name = |node| self.names.get(&node).map_or("?", String::as_str);
                     self.trace.heard(at, name(from.node), name(node.me().0), &message);
@@ -212,24 +214,24 @@ impl World {
                 }
             }
         }
-        self.carry_out(host, out);
-        self.wind(host);
+        self.apply_effects(host, out);
+        self.arm_timer(host);
     }
 
-    /// Plays a handshake between two places.
-    fn greet(&mut self, from: Host, (to, node): (Host, NodeId), lane: Lane) -> Greeting {
+    /// Decides the result of a dial by running the handshake between two hosts.
+    fn on_dial(&mut self, from: Host, (to, node): (Host, NodeId), lane: Lane) -> Greeting {
         if self.places[to.0].is_paused() {
             return Greeting::Silent;
         }
         let Some(called) = self.known(to) else { return Greeting::Refused(None) };
         let Some(caller) = self.known(from) else { return Greeting::Refused(None) };
-        match self.shake(&caller, &called, Some(node), lane) {
+        match self.handshake(&caller, &called, Some(node), lane) {
             Ok(()) => Greeting::Welcome(side(from, &caller), side(to, &called)),
             Err(refusal) => Greeting::Refused(Some(refusal)),
         }
     }
 
-    fn shake(&mut self, caller: &Known, called: &Known, to: Option<NodeId>, lane: Lane) -> Result<(), PeerRefusal> {
+    fn handshake(&mut self, caller: &Known, called: &Known, to: Option<NodeId>, lane: Lane) -> Result<(), PeerRefusal> {
         let (mut there, mut back) = (BytesMut::new(), BytesMut::new());
         let mut calling = Caller::new(caller, to, lane, self.random.r#gen(), &mut there);
         let mut listening = Called::new(self.random.r#gen());
@@ -269,7 +271,7 @@ impl World {
         })
     }
 
-    /// The roster has changed for a node: its links follow.
+    /// Opens and closes a node's links to match its roster.
     pub(super) fn on_roster(&mut self, host: Host, dictionary: &Arc<Dictionary>) {
         let place = &mut self.places[host.0];
         let Some((me, _)) = place.node.as_ref().map(Node::me) else { return };
@@ -297,83 +299,84 @@ impl World {
         });
     }
 
-    /// A process asks at an address whether it may join. A name of several places stands for all of them.
+    /// Sends a join request to an address. The name `all` resolves to all other hosts, like a DNS name with several records.
     pub(super) fn on_ask_to_join(&mut self, host: Host, address: String) {
         let process = self.places[host.0].process;
         let name = host_name(&address).to_string();
-        let asked: Vec<Host> = match name.as_str() {
+        let contact: Vec<Host> = match name.as_str() {
             "all" => self.hosts().filter(|other| *other != host).collect(),
             name => self.host(name).into_iter().collect(),
         };
         let trip = 4 * self.network.weather.draw(&mut self.random);
-        if asked.is_empty() {
+        if contact.is_empty() {
             let answer = Err(format!("nobody is called {name}"));
-            self.later(trip, Event::JoinTold(host, process, address.clone(), answer));
+            self.later(trip, Event::JoinAnswered(host, process, address.clone(), answer));
         }
-        for asked in asked {
-            let address = self.places[asked.0].peer_address();
-            if self.network.is_cut(host, asked) || self.network.is_cut(asked, host) {
+        for contact in contact {
+            let address = self.places[contact.0].peer_address();
+            if self.network.is_cut(host, contact) || self.network.is_cut(contact, host) {
                 let answer = Err("timed out".to_string());
-                self.later(TIME_LIMIT, Event::JoinTold(host, process, address, answer));
+                self.later(TIME_LIMIT, Event::JoinAnswered(host, process, address, answer));
             } else {
-                self.later(trip, Event::JoinAsked(host, process, address, asked));
+                self.later(trip, Event::JoinRequested(host, process, address, contact));
             }
         }
     }
 
-    pub(super) fn on_join_asked(&mut self, host: Host, process: u64, address: String, asked: Host) {
+    pub(super) fn on_join_requested(&mut self, host: Host, process: u64, address: String, contact: Host) {
         let Some(caller) = self.known(host).filter(|_| self.places[host.0].process == process) else { return };
-        let answer = match self.known(asked) {
+        let answer = match self.known(contact) {
             None => Err("connection refused".to_string()),
-            Some(called) => match self.shake(&caller, &called, None, Lane::Control) {
+            Some(called) => match self.handshake(&caller, &called, None, Lane::Control) {
                 Err(refusal) if refusal.removed_as_of().is_some() => {
                     Ok(JoinAnswer::Refused("removed from the mesh".into()))
                 }
                 Err(refusal @ PeerRefusal::BadVersion { .. }) => Ok(JoinAnswer::Refused(refusal.to_string())),
                 Err(refusal) => Err(refusal.to_string()),
-                Ok(()) if called.mesh.is_none() => Ok(self.without_mesh(asked)),
-                Ok(()) => return self.ask_owner(host, process, address, asked),
+                Ok(()) if called.mesh.is_none() => Ok(self.without_mesh(contact)),
+                Ok(()) => return self.forward_join_request(host, process, address, contact),
             },
         };
-        self.tell_joiner((host, process), asked, address, answer);
+        self.answer_joiner((host, process), contact, address, answer);
     }
 
-    fn without_mesh(&self, asked: Host) -> JoinAnswer {
-        let spec = &self.places[asked.0].spec;
-        let node = self.places[asked.0].node.as_ref().map(|node| node.me().0);
+    fn without_mesh(&self, contact: Host) -> JoinAnswer {
+        let spec = &self.places[contact.0].spec;
+        let node = self.places[contact.0].node.as_ref().map(|node| node.me().0);
         match node.filter(|_| spec.found || spec.join.is_empty()) {
             Some(node) => JoinAnswer::Founding { node },
             None => JoinAnswer::NoMesh,
         }
     }
 
-    fn ask_owner(&mut self, host: Host, process: u64, address: String, asked: Host) {
+    fn forward_join_request(&mut self, host: Host, process: u64, address: String, contact: Host) {
         let Some(candidate) = self.places[host.0].node.as_ref().map(|node| node.setup.candidate.clone()) else {
             return;
         };
-        let connection = self.next();
-        let joiner = Joiner { host, process, address, asked: (asked, self.places[asked.0].process) };
+        let connection = self.next_id();
+        let joiner = Joiner { host, process, address, contact: (contact, self.places[contact.0].process) };
         self.joiners.insert(connection, joiner);
         self.later(2 * TIME_LIMIT, Event::JoinUnanswered(connection));
-        self.tell(asked, Mail::Ownership(ownership::Input::Joining { connection, candidate }));
+        self.tell(contact, Mail::Ownership(ownership::Input::Joining { connection, candidate }));
     }
 
     pub(super) fn on_join_answer(&mut self, connection: u64, answer: JoinAnswer) {
-        let Some(Joiner { host, process, address, asked }) = self.joiners.remove(&connection) else { return };
-        self.tell_joiner((host, process), asked.0, address, Ok(answer));
+        let Some(Joiner { host, process, address, contact }) = self.joiners.remove(&connection) else { return };
+        self.answer_joiner((host, process), contact.0, address, Ok(answer));
     }
 
     pub(super) fn on_join_unanswered(&mut self, connection: u64) {
         let Some(Joiner { host, process, address, .. }) = self.joiners.remove(&connection) else { return };
-        self.later(Duration::ZERO, Event::JoinTold(host, process, address, Err("no answer".into())));
+        self.later(Duration::ZERO, Event::JoinAnswered(host, process, address, Err("no answer".into())));
     }
 
-    /// Who was removed, before the log reached it or while all whom it knew were replaced, is called by nobody: while it
-    /// knows of no commander it asks at the addresses it was started with, and learns so.
-    pub(super) fn on_introduce(&mut self, host: Host, process: u64, pause: Duration) {
+    /// No peer dials a removed node, so it may never learn of its removal from the log. While a node has no commander, it therefore
+    /// tries a handshake with its join addresses, and exits if one reports that it was removed.
+    pub(super) fn on_check_membership(&mut self, host: Host, process: u64, pause: Duration) {
         let Some(node) = self.process(host, process) else { return };
         if node.published.as_ref().is_some_and(|published| published.commander.is_some()) {
-            return self.later(INTRODUCTION, Event::Introduce(host, process, INTRODUCTION));
+            return self
+                .later(MEMBERSHIP_CHECK_INTERVAL, Event::CheckMembership(host, process, MEMBERSHIP_CHECK_INTERVAL));
         }
         for address in self.places[host.0].spec.join.clone() {
             let reached = |other: &Host| !self.network.is_cut(host, *other) && !self.network.is_cut(*other, host);
@@ -382,53 +385,55 @@ impl World {
             if self.places[other.0].is_paused() {
                 continue;
             }
-            if self.shake(&caller, &called, None, Lane::Control).is_err_and(|refusal| refusal.removed_as_of().is_some())
+            if self
+                .handshake(&caller, &called, None, Lane::Control)
+                .is_err_and(|refusal| refusal.removed_as_of().is_some())
             {
                 return self.on_end(host, "removed from the mesh".into());
             }
         }
-        self.later(pause, Event::Introduce(host, process, (pause * 2).min(Duration::from_secs(30))));
+        self.later(pause, Event::CheckMembership(host, process, (pause * 2).min(Duration::from_secs(30))));
     }
 
-    fn tell_joiner(
+    fn answer_joiner(
         &mut self,
         (host, process): (Host, u64),
-        asked: Host,
+        contact: Host,
         address: String,
         answer: Result<JoinAnswer, String>,
     ) {
-        let (span, answer) = match self.network.is_cut(asked, host) {
+        let (span, answer) = match self.network.is_cut(contact, host) {
             true => (TIME_LIMIT, Err("timed out".into())),
             false => (self.network.weather.draw(&mut self.random), answer),
         };
         let name = self.places[host.0].name.clone();
         self.trace.line(self.queue.now(), || format!("{name} asked at {address} to join: {answer:?}"));
-        self.later(span, Event::JoinTold(host, process, address, answer));
+        self.later(span, Event::JoinAnswered(host, process, address, answer));
     }
 
-    /// Cuts one direction between two places.
+    /// Cuts the traffic from one host to another.
     pub fn cut(&mut self, from: Host, to: Host) {
-        self.fold(b'X', from, to.0 as u64);
-        self.tell_of_two(from, to, "is cut off from");
+        self.record(b'X', from, to.0 as u64);
+        self.log_link(from, to, "is cut off from");
         self.on_network_change(|network, context| network.cut(from, to, context));
     }
 
-    /// Resets all connections between two places.
+    /// Resets all connections between two hosts, without a log entry.
     pub fn snap(&mut self, one: Host, other: Host) {
-        self.fold(b'B', one, other.0 as u64);
+        self.record(b'B', one, other.0 as u64);
         self.on_network_change(|network, context| network.reset(one, other, context));
     }
 
-    /// Heals one direction between two places.
+    /// Heals the cut from one host to another.
     pub fn heal(&mut self, from: Host, to: Host) {
-        self.fold(b'H', from, to.0 as u64);
-        self.tell_of_two(from, to, "reaches again");
+        self.record(b'H', from, to.0 as u64);
+        self.log_link(from, to, "reaches again");
         self.on_network_change(|network, context| network.heal(from, to, context));
     }
 
-    /// Heals all cuts.
+    /// Heals all cuts and releases all held lanes.
     pub fn heal_all(&mut self) {
-        self.fold(b'H', Host(0), u64::MAX);
+        self.record(b'H', Host(0), u64::MAX);
         self.trace.tell(self.queue.now(), None, || "all links are healed".into());
         self.on_network_change(|network, context| {
             network.heal_all(context);
@@ -436,41 +441,41 @@ impl World {
         });
     }
 
-    /// What a lane carries one way between two places waits, until it is let go.
+    /// Delays the frames on one lane from one host to another until they are released.
     pub fn hold(&mut self, from: Host, to: Host, lane: Lane) {
-        self.fold(b'L', from, (to.0 as u64) << 8 | lane as u64);
-        self.tell_of_two(from, to, "waits with what it says to");
+        self.record(b'L', from, (to.0 as u64) << 8 | lane as u64);
+        self.log_link(from, to, "waits with what it says to");
         self.network.hold(from, to, lane);
     }
 
-    /// What is held one way between two places goes on.
+    /// Releases the held frames from one host to another.
     pub fn let_go(&mut self, from: Host, to: Host) {
-        self.fold(b'G', from, to.0 as u64);
-        self.tell_of_two(from, to, "is heard again by");
+        self.record(b'G', from, to.0 as u64);
+        self.log_link(from, to, "is heard again by");
         self.on_network_change(|network, context| network.let_go(from, to, context));
     }
 
-    /// All connections between two places are reset.
+    /// Resets all connections between two hosts.
     pub fn reset(&mut self, one: Host, other: Host) {
-        self.fold(b'R', one, other.0 as u64);
-        self.tell_of_two(one, other, "loses its connections with");
+        self.record(b'R', one, other.0 as u64);
+        self.log_link(one, other, "loses its connections with");
         self.on_network_change(|network, context| network.reset(one, other, context));
     }
 
-    fn tell_of_two(&mut self, from: Host, to: Host, text: &str) {
+    fn log_link(&mut self, from: Host, to: Host, text: &str) {
         let (from, to) = (&self.places[from.0].name, &self.places[to.0].name);
         self.trace.tell(self.queue.now(), Some(from), || format!("{text} {to}"));
     }
 }
 
-/// What was said, by the bytes if there are any: they must say the same.
-fn unpacked(Parcel { mut bytes, said }: Parcel, lane: Lane) -> PeerMessage {
+/// Takes the message out of a parcel. If it was also encoded, asserts that the bytes decode to the same message.
+fn unpack(Parcel { mut bytes, said }: Parcel, lane: Lane) -> PeerMessage {
     let said = *said.expect("a message was sent");
     if !bytes.is_empty() {
         let frame =
             frame::Frames::of(lane).next(&mut bytes).expect("a frame is well formed").expect("a frame is whole");
         let heard = frame::message(&frame, lane).expect("what was encoded can be decoded");
-        assert_eq!(heard, said, "the bytes say something else");
+        assert_eq!(heard, said, "the decoded message differs from the original");
     }
     said
 }

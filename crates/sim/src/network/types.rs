@@ -1,0 +1,264 @@
+//! The types that the simulated network exchanges with the rest of the simulator.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
+
+use crate::clock::Time;
+use keyval_messages::peer::{Lane, PeerMessage, PeerRefusal};
+use keyval_types::{Incarnation, NodeId};
+
+/// The index of a simulated host, counted from 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Host(pub usize);
+
+/// One end of a connection: a process on a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Side {
+    /// The host of the process.
+    pub host: Host,
+    /// The node's id.
+    pub node: NodeId,
+    /// The node's incarnation.
+    pub life: Incarnation,
+}
+
+/// The delays and random failures of the network, apart from cuts.
+#[derive(Clone, Copy, Debug)]
+pub struct Weather {
+    /// The minimum and the usual maximum delay of a frame.
+    pub delay: (Duration, Duration),
+    /// How many frames in 10,000 get an extra delay.
+    pub late: u32,
+    /// The maximum extra delay.
+    pub late_by: Duration,
+    /// How many frames in a million break their connection.
+    pub breaks: u32,
+    /// The minimum and maximum time until a cut connection with frames in flight times out.
+    pub patience: (Duration, Duration),
+}
+
+impl Default for Weather {
+    fn default() -> Self {
+        Self {
+            delay: (Duration::from_micros(50), Duration::from_micros(300)),
+            late: 10,
+            late_by: Duration::from_millis(5),
+            breaks: 0,
+            patience: (Duration::from_millis(800), Duration::from_secs(3)),
+        }
+    }
+}
+
+/// A scheduled event of the network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// A frame reaches its receiver.
+    Arrive {
+        /// The receiver.
+        to: Host,
+        /// The id of the connection.
+        connection: u64,
+        /// The direction: [`THERE`] or [`BACK`].
+        way: usize,
+    },
+    /// One end notices that a connection has broken.
+    Notice {
+        /// The host that notices.
+        host: Host,
+        /// The id of the connection.
+        connection: u64,
+        /// The caller and the callee.
+        ends: [Side; 2],
+        /// The connection's lane.
+        lane: Lane,
+    },
+    /// A dial completes or times out.
+    Dialled {
+        /// The caller's host.
+        from: Host,
+        /// The peer and lane of the link.
+        link: (NodeId, Lane),
+        /// The number of the attempt.
+        attempt: u64,
+        /// Whether the attempt has timed out.
+        timed_out: bool,
+    },
+    /// The backoff after a failed dial has ended.
+    Redial {
+        /// The caller's host.
+        from: Host,
+        /// The peer and lane of the link.
+        link: (NodeId, Lane),
+        /// The number of the failed attempt.
+        attempt: u64,
+    },
+    /// A cut connection times out, if it has frames in flight.
+    Patience {
+        /// The id of the connection.
+        connection: u64,
+        /// The direction that is cut.
+        way: usize,
+        /// The id of the cut. The event is stale if that cut has healed.
+        cut: u64,
+    },
+}
+
+impl Event {
+    /// The host whose process handles this event, which waits while the process is paused. None if only the network is involved.
+    pub fn listener(&self) -> Option<Host> {
+        match *self {
+            Self::Arrive { to, .. } => Some(to),
+            Self::Notice { host, .. } => Some(host),
+            Self::Dialled { from, .. } | Self::Redial { from, .. } => Some(from),
+            Self::Patience { .. } => None,
+        }
+    }
+}
+
+/// The payload of a frame. Only a sample of the messages is also encoded, which tests the codec without dominating the run time.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Parcel {
+    /// The encoded frame, or empty if this message is not in the sample.
+    pub bytes: BytesMut,
+    /// The message itself.
+    pub said: Option<Box<PeerMessage>>,
+}
+
+/// A notification from the network to a process.
+#[derive(Clone, Debug, PartialEq)]
+pub enum News {
+    /// A frame has arrived.
+    Frame {
+        /// The receiver.
+        to: Host,
+        /// The sender.
+        from: Side,
+        /// The id of the connection, on which replies can be sent.
+        connection: u64,
+        /// The connection's lane.
+        lane: Lane,
+        /// The payload.
+        parcel: Parcel,
+    },
+    /// An outgoing link has connected.
+    Up {
+        /// The host that owns the link.
+        host: Host,
+        /// The node at the other end.
+        peer: NodeId,
+        /// The link's lane.
+        lane: Lane,
+    },
+    /// An outgoing link has broken.
+    Down {
+        /// The host that owns the link.
+        host: Host,
+        /// The node at the other end.
+        peer: NodeId,
+        /// The link's lane.
+        lane: Lane,
+    },
+    /// An incoming connection has passed its handshake.
+    Called {
+        /// The host that accepted the connection.
+        host: Host,
+        /// The process that dialled.
+        caller: Side,
+        /// The connection's lane.
+        lane: Lane,
+    },
+    /// The newest incoming connection from a peer has broken.
+    HungUp {
+        /// The host that had accepted the connection.
+        host: Host,
+        /// The process that had dialled.
+        caller: Side,
+        /// The connection's lane.
+        lane: Lane,
+    },
+    /// A dial has failed.
+    Unreached {
+        /// The caller's host.
+        host: Host,
+        /// The node that was dialled.
+        peer: NodeId,
+        /// The link's lane.
+        lane: Lane,
+        /// Whether this was the first attempt after a break.
+        after_break: bool,
+        /// Whether the connection was refused because no process listens.
+        port_closed: bool,
+        /// The peer's reason, if it rejected the handshake.
+        refusal: Option<PeerRefusal>,
+    },
+    /// Batches of forwarded client commands were dropped before any of their bytes were sent.
+    NotSent {
+        /// The sender's host.
+        host: Host,
+        /// The intended receiver.
+        peer: NodeId,
+        /// The ids of the batches.
+        carries: Vec<u64>,
+    },
+}
+
+/// The result of a dial.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Greeting {
+    /// The handshake succeeded between this caller and this callee.
+    Welcome(Side, Side),
+    /// One side rejected the handshake for this reason. None if no process listens.
+    Refused(Option<PeerRefusal>),
+    /// There was no response, because the process is paused or unreachable.
+    Silent,
+}
+
+/// How the network treats a frame that it cannot send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A control message, which may be dropped.
+    Word,
+    /// A batch of client commands, with its id. The sender is notified if the batch was never sent.
+    Carry(u64),
+    /// A frame that is lost only together with its connection, and is never queued for a later one.
+    InOrder,
+}
+
+/// The time, output buffers and randomness for one operation on the network.
+#[derive(Debug)]
+pub struct Context<'a> {
+    /// The true time.
+    pub now: Time,
+    /// Collects the events to schedule.
+    pub later: &'a mut Vec<(Time, Event)>,
+    /// Collects the notifications to deliver now, in order.
+    pub news: &'a mut Vec<News>,
+    /// The run's random generator.
+    pub random: &'a mut ChaCha8Rng,
+}
+
+/// The direction from the caller to the callee.
+pub const THERE: usize = 0;
+
+/// The direction from the callee to the caller.
+pub const BACK: usize = 1;
+
+impl Weather {
+    /// Draws the delay of a frame.
+    pub fn draw(&self, random: &mut ChaCha8Rng) -> Duration {
+        let usual = between(random, self.delay);
+        match self.late > 0 && random.gen_range(0..10_000) < self.late {
+            true => usual + between(random, (Duration::ZERO, self.late_by)),
+            false => usual,
+        }
+    }
+}
+
+/// A random duration within inclusive bounds.
+pub fn between(random: &mut ChaCha8Rng, bounds: (Duration, Duration)) -> Duration {
+    let (low, high) = (bounds.0.as_nanos() as u64, bounds.1.as_nanos() as u64);
+    Duration::from_nanos(random.gen_range(low..=high.max(low)))
+}

@@ -1,0 +1,166 @@
+//! Runs a scenario interactively, one line at a time, so that the next line can depend on the last result.
+
+use goldenscript::{Command, Context, Runner};
+
+use super::{CommandResult, Story, with_separator};
+use crate::trace::{Happening, Keep};
+
+/// A scenario that is run interactively.
+#[derive(Debug, Default)]
+pub struct ByHand {
+    scenario: Story,
+}
+
+/// The result of one line.
+#[derive(Debug)]
+pub struct Said {
+    /// The trace events that occurred while the line ran.
+    pub happenings: Vec<Happening>,
+    /// The line's output, or the reason why it failed.
+    pub output: Result<String, String>,
+}
+
+impl ByHand {
+    /// Starts an empty scenario whose trace has the given level of detail.
+    pub fn new(keep: Keep) -> Self {
+        Self { scenario: Story { keep, ..Story::default() } }
+    }
+
+    /// Runs one line, or several that belong together.
+    pub fn say(&mut self, line: &str) -> Said {
+        let output = goldenscript::generate(&mut OpenEnded(&mut self.scenario), &with_separator(line));
+        let output = match output {
+            Ok(text) => Ok(text.split_once("---\n").map_or(text.as_str(), |(_, output)| output).trim_end().to_owned()),
+            // Strip the line number, which is meaningless for interactive input.
+            Err(error) => Err(error.to_string().split_once("failed at line ").map_or_else(
+                || error.to_string(),
+                |(_, rest)| rest.split_once(": ").map_or(rest, |(_, why)| why).to_owned(),
+            )),
+        };
+        Said { happenings: self.happenings(), output }
+    }
+
+    /// Runs a whole scenario and ignores its recorded output.
+    ///
+    /// # Errors
+    /// Fails if a line is invalid, an expectation fails, or an invariant is violated.
+    pub fn tell(&mut self, text: &str) -> Result<Vec<Happening>, String> {
+        goldenscript::generate(&mut self.scenario, &with_separator(text)).map_err(|error| error.to_string())?;
+        Ok(self.happenings())
+    }
+
+    fn happenings(&mut self) -> Vec<Happening> {
+        self.scenario.world.as_mut().map(|world| world.trace.take()).unwrap_or_default()
+    }
+}
+
+/// Runs commands on a scenario without triggering its end-of-run checks, so that more lines can follow.
+struct OpenEnded<'a>(&'a mut Story);
+
+impl Runner for OpenEnded<'_> {
+    type Command = Command;
+
+    fn run(&mut self, command: &Command, context: &Context) -> CommandResult {
+        self.0.run(command, context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trace::What;
+    use keyval_messages::heartbeat::HeartbeatMessage;
+    use keyval_messages::peer::PeerMessage;
+    use keyval_types::NodeId;
+
+    #[test]
+    fn lines_run_one_at_a_time_and_an_invalid_one_changes_nothing() {
+        let mut scenario = ByHand::new(Keep::Told);
+        assert!(scenario.say("advance 1s").output.is_err_and(|why| why.contains("begins with `mesh`")));
+        let mesh = scenario.say("mesh nodes=3 copies=2");
+        assert!(mesh.output.is_ok_and(|text| text.contains("served: 16 of 16 ranges")));
+        assert!(mesh.happenings.iter().any(|happening| happening.to_string().contains("CommanderElected")));
+        assert_eq!(scenario.say("n2: set color blue").output, Ok("n2: OK".into()));
+        assert!(scenario.say("bake a cake").output.is_err());
+        assert!(scenario.say("help cut").output.is_ok_and(|text| text.contains("cut n1 n2")));
+        assert_eq!(scenario.say("n3: get color").output, Ok("n3: blue".into()));
+        assert!(scenario.say("kill n1").happenings.iter().any(|happening| happening.to_string().ends_with("n1 ends")));
+    }
+
+    #[test]
+    fn until_stops_right_at_the_awaited_event() {
+        let mut scenario = ByHand::default();
+        let mut run = |line: &str| scenario.say(line).output;
+        assert!(run("mesh nodes=3 copies=2").is_ok_and(|text| text.contains("served: 16 of 16 ranges")));
+        assert_eq!(run("expect n3 knows paint \"n1 - n2\""), Ok("ok".into()));
+        assert!(run("expect chain paint \"n2 - n1\"").is_err());
+        run("hold n2 n1").unwrap();
+        run("n1: set paint blue [later]").unwrap();
+        assert_eq!(run("until n2 says ack to n1 of paint within=50ms"), Ok("ok".into()));
+        assert!(run("until n1 hears ack from n2 within=50ms").is_err());
+        assert!(run("answers").is_ok_and(|text| text.contains("no answer yet")));
+        run("release n2 n1").unwrap();
+        assert_eq!(run("until n1 hears ack from n2 of paint within=50ms"), Ok("ok".into()));
+        run("advance 1ms").unwrap();
+        assert!(run("answers").is_ok_and(|text| text.contains("-> OK")));
+        assert!(run("expect n1 hears ack").is_err_and(|why| why.contains("not be seen afterwards")));
+        assert_eq!(run("kill n2 power=off").map(|_| ()), Ok(()));
+        assert_eq!(run("until n1 proposes lost of paint within=2s").map(|_| ()), Ok(()));
+        assert_eq!(run("expect chain paint \"n1 - n2\""), Ok("ok".into()), "the proposal is not committed yet");
+    }
+
+    #[test]
+    fn a_new_commander_is_announced_in_few_messages() {
+        let mut scenario = ByHand::new(Keep::All);
+        scenario.say("mesh nodes=5").output.unwrap();
+        scenario.say("cut n4 n5").output.unwrap();
+        let mut happenings = scenario.say("stepdown n4").happenings;
+        let learns = scenario.say("until n5 follows n4 within=1s");
+        assert_eq!(learns.output.map(|_| ()), Ok(()));
+        happenings.extend(learns.happenings);
+        let names_commander = |happening: &Happening| match &happening.what {
+            What::Heard { message, .. } => match &**message {
+                PeerMessage::Heartbeat(HeartbeatMessage::Beacon(beacon)) => beacon.commander == Some(NodeId(4)),
+                _ => false,
+            },
+            _ => false,
+        };
+        let count = happenings.iter().filter(|happening| names_commander(happening)).count();
+        assert!((1..=5 * 5).contains(&count), "{count} heartbeats among five nodes");
+    }
+
+    #[test]
+    fn cast_names_nodes_by_their_position_in_the_chain() {
+        let mut scenario = ByHand::default();
+        let mut run = |line: &str| scenario.say(line).output;
+        assert!(run("cast paint").is_err_and(|why| why.contains("begins with `mesh`")));
+        assert!(run("mesh nodes=5 copies=2 commander=bare").is_ok_and(|text| text.contains("served: 16 of 16 ranges")));
+        assert!(run("kill A").is_err_and(|why| why.contains("no node has that letter")));
+        let cast = run("cast paint").unwrap();
+        let names: Vec<&str> = cast.split(", ").map(|part| part.split_once(": ").unwrap().1).collect();
+        assert_eq!(names.len(), 5, "{cast}");
+        assert!(names[2] < names[3], "nodes outside the chain are in numerical order: {cast}");
+        assert_eq!(names[4], "n5", "the commander holds no range: {cast}");
+        assert_eq!(run("expect E empty").and(run("expect commander E")), Ok("ok".into()));
+        assert_eq!(run("expect chain paint \"A - B\"").and(run("expect C knows paint \"A - B\"")), Ok("ok".into()));
+        assert_eq!(run("A: set paint A"), Ok("A: OK".into()));
+        assert_eq!(run("C: get paint"), Ok("C: A".into()), "letters in client commands are not replaced");
+        run("C: [later] get paint").and(run("advance 1s")).unwrap();
+        assert_eq!(run("answers"), Ok(format!("{}: get paint -> A", names[2])));
+        run("hold all A").unwrap();
+        run("C: [later] get paint").and(run("advance 100ms")).unwrap();
+        assert_eq!(run("answers"), Ok(format!("{}: get paint -> no answer yet", names[2])));
+        run("release all A").and(run("advance 100ms")).unwrap();
+        assert_eq!(run("answers"), Ok(format!("{}: get paint -> A", names[2])));
+        run("restart A disk=lost").unwrap();
+        assert!(run("until Ab up").is_ok_and(|text| text.contains(&format!("{}b: on the roster", names[0]))));
+        run("until whole").and(run("kill C")).unwrap();
+        assert_eq!(run("verify paint at=B").map(|text| text.contains("the same")), Ok(true));
+        assert_eq!(
+            run("cast paint").unwrap().split(", ").count(),
+            4,
+            "a stopped node outside the chain gets no letter"
+        );
+        assert!(run("expect E silent").is_err_and(|why| why.contains("no node has that letter")));
+    }
+}

@@ -1,0 +1,407 @@
+//! The requests of clients and operators, and their outcomes: a reply, a broken connection or a timeout.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::Rng;
+
+use super::{Event, World};
+use crate::checker::Fact;
+use crate::client::{Client, Habits, Learnt, chance};
+use crate::clock::Time;
+use crate::network::{Host, between};
+use crate::node::Mail;
+use keyval_commands::view::{ConnectionState, Door, Identity, View};
+use keyval_commands::{self as commands, Layout, Merge, Plan, Reach};
+use keyval_machines::{door, ownership};
+use keyval_messages::client::{Reply, Request};
+use keyval_messages::ownership::Order;
+use keyval_messages::status::Verification;
+use keyval_types::{Eviction, RangeId};
+
+/// The outcome of a request.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Told {
+    /// The reply to a client's command.
+    Reply(Reply),
+    /// The output of an operator command, or why it was refused.
+    Ordered(Result<Vec<String>, String>),
+    /// The comparison of replicas, or why it was refused.
+    Verified(Result<Verification, String>),
+    /// The connection broke before the reply arrived.
+    Lost,
+    /// The request timed out.
+    Nothing,
+}
+
+/// The sender of a request, which receives its outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Asker {
+    /// A scenario or the nemesis, which polls for the outcome with [`World::told`].
+    Story,
+    /// The background client with this index.
+    Client(usize),
+    /// A client that makes transfers.
+    Teller(usize),
+    /// The producer of the job queue.
+    Producer,
+    /// A consumer of the job queue.
+    Consumer(usize),
+    /// A client that ignores the reply.
+    Nobody,
+}
+
+/// The content of a request.
+#[derive(Clone, Debug)]
+pub(super) enum Payload {
+    Commands(Vec<Vec<Bytes>>, Door),
+    /// Requests that the sender has planned itself. The replies to several become one array.
+    Requests(Vec<Request>),
+    /// One such request in the router session that the request names.
+    InSession(Request),
+    Order(Order),
+    Verify(Option<RangeId>),
+}
+
+/// A request that has no complete outcome yet. The commands of a pipeline have consecutive ids.
+#[derive(Debug)]
+pub(super) struct PendingRequest {
+    asker: Asker,
+    host: Host,
+    process: u64,
+    payload: Payload,
+    commands: Vec<PendingCommand>,
+}
+
+/// One command of a pending request.
+#[derive(Debug, Default)]
+struct PendingCommand {
+    /// Whether the sender has received the command's outcome.
+    is_settled: bool,
+    /// The index of the command's first part in the batch that was submitted to the router.
+    from: usize,
+    /// The replies so far, one for each range that the command involves. `merge` combines them.
+    parts: Vec<Option<Reply>>,
+    merge: Option<Merge>,
+}
+
+impl World {
+    /// Sends a command to a host's client port. Returns the id of the request.
+    pub fn ask(&mut self, host: Host, arguments: Vec<Bytes>, asker: Asker, timeout: Duration) -> u64 {
+        self.submit(host, Payload::Commands(vec![arguments], Door::Plain), asker, timeout)
+    }
+
+    /// Sends an operator command to a host. Returns the id of the request.
+    pub fn order(&mut self, host: Host, order: Order, timeout: Duration) -> u64 {
+        self.submit(host, Payload::Order(order), Asker::Story, timeout)
+    }
+
+    /// Asks a host to compare the replicas of one range, or of all. Returns the id of the request.
+    pub fn verify(&mut self, host: Host, range: Option<RangeId>, timeout: Duration) -> u64 {
+        self.submit(host, Payload::Verify(range), Asker::Story, timeout)
+    }
+
+    pub(super) fn submit(&mut self, host: Host, payload: Payload, asker: Asker, timeout: Duration) -> u64 {
+        let count = if let Payload::Commands(all, _) = &payload { all.len() } else { 1 };
+        let ids: Vec<u64> = (0..count).map(|_| self.next_id()).collect();
+        let (id, process) = (ids[0], self.places[host.0].process);
+        let commands = ids.into_iter().map(|_| PendingCommand::default()).collect();
+        self.requests.insert(id, PendingRequest { asker, host, process, payload, commands });
+        let latency = self.client_latency();
+        match self.places[host.0].node {
+            Some(_) => self.later(latency, Event::Submitted(host, process, id)),
+            None => self.later(latency, Event::Outcome(id, Told::Lost)),
+        }
+        self.later(timeout, Event::TimedOut(id));
+        id
+    }
+
+    /// Takes the outcome of an [`Asker::Story`] request and the time of its arrival, if it has arrived.
+    pub fn told(&mut self, id: u64) -> Option<(Time, Told)> {
+        self.told.remove(&id)
+    }
+
+    pub(super) fn on_submitted(&mut self, host: Host, process: u64, id: u64) {
+        self.record(b'C', host, id);
+        if self.places[host.0].process != process {
+            return;
+        }
+        let Some(pending) = self.requests.get(&id) else { return };
+        match pending.payload.clone() {
+            Payload::Order(order) => {
+                self.deliver_to(host, process, Mail::Ownership(ownership::Input::Order { id, order }));
+            }
+            Payload::Verify(range) => {
+                self.deliver_to(host, process, Mail::Ownership(ownership::Input::Verify { id, range }));
+            }
+            Payload::Requests(requests) => {
+                let requests = requests.into_iter().map(|request| Request { session: id, ..request }).collect();
+                self.on_requests(host, process, id, requests, true);
+            }
+            Payload::InSession(request) => self.on_requests(host, process, id, vec![request], false),
+            Payload::Commands(all, door) => self.on_batch(host, process, id, all, door),
+        }
+    }
+
+    fn on_requests(&mut self, host: Host, process: u64, ticket: u64, requests: Vec<Request>, reads_here: bool) {
+        self.requests.get_mut(&ticket).expect("the request is pending").commands[0].parts = vec![None; requests.len()];
+        let session = requests[0].session;
+        let input = door::Input::Submit { ticket, session, requests, passes_on: true, reads_here };
+        self.deliver_to(host, process, Mail::Door(input));
+    }
+
+    /// Plans a pipeline of commands and submits it to the router, as `actors::session` does.
+    fn on_batch(&mut self, host: Host, process: u64, id: u64, all: Vec<Vec<Bytes>>, door: Door) {
+        let mut requests = Vec::new();
+        for (position, arguments) in all.into_iter().enumerate() {
+            match self.plan_command(host, id, arguments) {
+                Ok((parts, merge)) => {
+                    let pending = self.requests.get_mut(&id).expect("the request is pending");
+                    let (is_settled, from) = (false, requests.len());
+                    pending.commands[position] =
+                        PendingCommand { is_settled, from, parts: vec![None; parts.len()], merge };
+                    requests.extend(parts);
+                }
+                Err(reply) => self.reply(id + position as u64, reply),
+            }
+        }
+        if !requests.is_empty() {
+            let passes_on = door == Door::Plain;
+            let input = door::Input::Submit { ticket: id, session: id, requests, passes_on, reads_here: passes_on };
+            self.deliver_to(host, process, Mail::Door(input));
+        }
+    }
+
+    /// Plans a command as requests to ranges. Returns the reply as `Err` if the command needs no range.
+    fn plan_command(&self, host: Host, id: u64, arguments: Vec<Bytes>) -> Result<(Vec<Request>, Option<Merge>), Reply> {
+        let view = self.view_of(host).expect("only a process reads commands");
+        let mut state = ConnectionState::new(id, false);
+        let spec = commands::admit(&state, &arguments)?;
+        let assumed = Layout::assumed(self.settings.ranges.into(), false, self.database);
+        let layout = view.published.as_ref().map_or(assumed, |known| Layout::of(&known.dictionary, self.database));
+        let (requests, merge) = match commands::plan_in(spec, arguments[..].into(), layout, Reach::Mesh)? {
+            Plan::Connection => {
+                let ran = commands::connection::run(&mut state, &view, spec, &arguments);
+                return Err(ran.reply);
+            }
+            Plan::Mesh => return Err(Reply::error("ERR no operator's command is rendered here")),
+            Plan::Walk(_) => return Err(Reply::error("ERR the simulator does not run KEYS and RANDOMKEY")),
+            Plan::One(request) => (vec![request], None),
+            Plan::Many(requests, merge) => (requests, Some(merge)),
+        };
+        if let (true, Some(merge)) = (requests.is_empty(), merge.clone()) {
+            return Err(merge.finish(Vec::new()));
+        }
+        Ok((requests, merge))
+    }
+
+    fn view_of(&self, host: Host) -> Option<View> {
+        let node = self.places[host.0].node.as_ref()?;
+        let candidate = &node.setup.candidate;
+        let me = Identity {
+            node: candidate.id,
+            incarnation: candidate.incarnation,
+            name: candidate.name.clone(),
+            role: candidate.role,
+            addresses: candidate.addresses.clone(),
+            process: 0,
+            max_memory: 0,
+            eviction: Eviction::No,
+            password: None,
+            settings: BTreeMap::new(),
+        };
+        let (me, published, now) = (Arc::new(me), node.known().cloned(), self.read(host));
+        Some(View { me, published, door: Door::Plain, now, clients: Vec::new(), facts: None })
+    }
+
+    fn reply(&mut self, id: u64, reply: Reply) {
+        let latency = self.client_latency();
+        self.later(latency, Event::Outcome(id, Told::Reply(reply)));
+    }
+
+    pub(super) fn on_answer(&mut self, host: Host, ticket: u64, position: u32, reply: Reply) {
+        self.record(b'R', host, ticket);
+        // The client may have stopped waiting.
+        let Some(pending) = self.requests.get_mut(&ticket) else { return };
+        let position = position as usize;
+        let index = pending
+            .commands
+            .iter()
+            .position(|command| (command.from..command.from + command.parts.len()).contains(&position));
+        let index = index.expect("every reply belongs to a command");
+        let command = &mut pending.commands[index];
+        let part = &mut command.parts[position - command.from];
+        assert!(part.is_none(), "one command was answered twice: {part:?}, then {reply:?}");
+        *part = Some(reply);
+        if command.parts.iter().any(Option::is_none) {
+            return;
+        }
+        let mut replies: Vec<Reply> = command.parts.iter_mut().filter_map(Option::take).collect();
+        let reply = match command.merge.take() {
+            Some(merge) => merge.finish(replies),
+            None if replies.len() > 1 => Reply::Array(replies),
+            None => replies.remove(0),
+        };
+        self.reply(ticket + index as u64, reply);
+    }
+
+    pub(super) fn on_ordered(&mut self, host: Host, id: u64, result: Result<Vec<String>, String>) {
+        self.record(b'O', host, id);
+        let latency = self.client_latency();
+        self.later(latency, Event::Outcome(id, Told::Ordered(result)));
+    }
+
+    pub(super) fn on_verified(&mut self, host: Host, id: u64, result: Result<Verification, String>) {
+        self.record(b'Y', host, id);
+        let latency = self.client_latency();
+        self.later(latency, Event::Outcome(id, Told::Verified(result)));
+    }
+
+    pub(super) fn on_outcome(&mut self, id: u64, outcome: Told) {
+        let found = self.requests.range_mut(..=id).next_back();
+        let Some((first, pending)) = found.filter(|(first, pending)| id - **first < pending.commands.len() as u64)
+        else {
+            return;
+        };
+        // A broken connection or a timeout ends all commands of the pipeline.
+        let all = matches!(outcome, Told::Lost | Told::Nothing);
+        let (first, asker) = (*first, pending.asker);
+        let places = if all { 0..pending.commands.len() } else { (id - first) as usize..(id - first) as usize + 1 };
+        let news: Vec<usize> =
+            places.filter(|position| !std::mem::replace(&mut pending.commands[*position].is_settled, true)).collect();
+        if pending.commands.iter().all(|command| command.is_settled) {
+            self.requests.remove(&first);
+        }
+        match asker {
+            Asker::Story => drop(self.told.insert(first, (self.queue.now(), outcome))),
+            Asker::Teller(teller) => self.on_teller_outcome(teller, &outcome),
+            Asker::Nobody => {}
+            Asker::Producer => self.on_producer_outcome(&outcome),
+            Asker::Consumer(consumer) => self.on_consumer_outcome(consumer, first, outcome),
+            Asker::Client(client) => {
+                news.into_iter().for_each(|position| self.on_client_outcome(client, position, &outcome))
+            }
+        }
+    }
+
+    /// Fails the pending requests to a process that has exited.
+    pub(super) fn fail_requests(&mut self, host: Host) {
+        let process = self.places[host.0].process;
+        let lost: Vec<u64> = self
+            .requests
+            .iter()
+            .filter(|(_, pending)| pending.host == host && pending.process != process)
+            .map(|(id, _)| *id)
+            .collect();
+        for id in lost {
+            let latency = self.client_latency();
+            self.later(latency, Event::Outcome(id, Told::Lost));
+        }
+    }
+
+    /// Starts a background client that is connected to `at`.
+    pub fn add_client(&mut self, habits: Habits, at: Host) {
+        let index = self.clients.len();
+        self.clients.push(Client::new(index as u64 + 1, at, habits));
+        self.clients[index].database = self.database;
+        self.wake_client(index, Duration::ZERO);
+    }
+
+    /// Makes all idle clients send their next request now.
+    pub fn hurry_clients(&mut self) {
+        for index in 0..self.clients.len() {
+            if !self.clients[index].is_busy() {
+                self.wake_client(index, Duration::ZERO);
+            }
+        }
+    }
+
+    /// Whether any client has ever used this range.
+    pub fn is_asked_for(&self, range: RangeId) -> bool {
+        self.used_ranges.contains(&range)
+    }
+
+    fn wake_client(&mut self, index: usize, pause: Duration) {
+        self.clients[index].due = self.now() + pause;
+        self.later(pause, Event::Client(index));
+    }
+
+    /// Stops all clients and tellers after their current operations.
+    pub fn rest_clients(&mut self) {
+        self.clients.iter_mut().for_each(|client| client.works = false);
+        self.tellers.iter_mut().for_each(|teller| teller.works = false);
+    }
+
+    pub(super) fn on_client(&mut self, index: usize) {
+        let client = &self.clients[index];
+        // The event is stale if the client was woken early.
+        if !client.works || client.is_busy() || client.due != self.now() {
+            return;
+        }
+        let mut client = self.clients[index].clone();
+        // A client switches nodes occasionally, and whenever its node is down.
+        let gone = self.places[client.at.0].node.is_none();
+        if gone || self.random.gen_ratio(1, 20) {
+            client.at = Host(self.random.gen_range(0..self.places.len()));
+        }
+        let (now, ranges) = (self.now(), usize::from(self.settings.ranges));
+        let (mut random, mut eras) = (self.random.clone(), std::mem::take(&mut self.eras));
+        let all = client.act(now, ranges, |range| self.generation(range), &mut eras, &mut random);
+        (self.random, self.eras) = (random, eras);
+        let straight = chance(client.habits.straight, &mut self.random);
+        let head = client.waits_for(0).filter(|_| straight).and_then(|range| self.head_known_at(client.at, range));
+        let (at, door) = head.map_or((client.at, Door::Plain), |head| (head, Door::Cluster));
+        let timeout = client.habits.patience;
+        self.used_ranges.extend(client.ranges());
+        self.clients[index] = client;
+        self.submit(at, Payload::Commands(all, door), Asker::Client(index), timeout);
+    }
+
+    /// The host of a range's head, according to the node on host `at`.
+    fn head_known_at(&self, at: Host, range: RangeId) -> Option<Host> {
+        let dictionary = &self.places[at.0].node.as_ref()?.known()?.dictionary;
+        let head = dictionary.roster.get(&dictionary.chains.get(usize::from(range.0))?.head()?.node)?;
+        self.host(&head.node.name)
+    }
+
+    fn on_client_outcome(&mut self, index: usize, position: usize, outcome: &Told) {
+        let mut client = self.clients[index].clone();
+        let Some(range) = client.waits_for(position) else { return };
+        let now = (self.now(), self.generation(range));
+        let fact = client.hear(now, position, outcome, &mut self.eras);
+        match &fact {
+            Some(Learnt::Operation(operation)) => self.checkers.observe(now.0, &Fact::Operation(operation)),
+            Some(Learnt::Counted(counted)) => self.checkers.observe(now.0, &Fact::Counted(counted)),
+            Some(Learnt::Called(call)) => self.checkers.observe(now.0, &Fact::Called(call)),
+            Some(Learnt::CollectionCall(call)) => self.checkers.observe(now.0, &Fact::CollectionCall(call)),
+            None => {}
+        }
+        if let Some(host) = self.moved(outcome) {
+            client.at = host;
+        }
+        let again = client.tries_again(&mut self.random);
+        if again || *outcome == Told::Lost {
+            client.at = Host(self.random.gen_range(0..self.places.len()));
+        }
+        if client.is_busy() {
+            self.clients[index] = client;
+            return;
+        }
+        let pause = client.think(&mut self.random);
+        self.clients[index] = client;
+        self.wake_client(index, pause);
+    }
+
+    /// The host to which a `MOVED` reply redirects.
+    fn moved(&self, outcome: &Told) -> Option<Host> {
+        let Told::Reply(Reply::Error(error)) = outcome else { return None };
+        let (_, address) = error.strip_prefix("MOVED ")?.split_once(' ')?;
+        self.host(address.split_once(':')?.0)
+    }
+
+    fn client_latency(&mut self) -> Duration {
+        between(&mut self.random, (Duration::from_micros(20), Duration::from_micros(200)))
+    }
+}
