@@ -25,6 +25,7 @@ use keyval_machines::store::RECEIPT_LIFETIME;
 use keyval_messages::client::{Reply, Request, Words};
 use keyval_types::{Instant, Now, RangeId};
 
+pub use super::action::Interruption;
 use super::errors;
 
 /// How long after an attempt its result is asked for. A head keeps the receipt longer, whatever the drift of the clocks.
@@ -39,17 +40,6 @@ const MIN_HOLD: Duration = Duration::from_millis(500);
 
 /// A longer timeout counts as none, so that deadlines cannot overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 86_400);
-
-/// Why a command ends without a result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Interruption {
-    /// Its timeout has passed, or `CLIENT UNBLOCK` has ended it like that.
-    Timeout,
-    /// `CLIENT UNBLOCK ... ERROR`.
-    Error,
-    /// The connection is closing. The client gets no reply.
-    Close,
-}
 
 /// What a command starts with.
 #[derive(Clone, Debug)]

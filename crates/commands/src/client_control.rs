@@ -6,73 +6,19 @@ use bytes::Bytes;
 use keyval_engine::resp;
 use keyval_messages::client::Reply;
 
-use super::blocking::Interruption;
+pub use super::action::Action;
+use super::action::{Interruption, Ran, ran};
 use super::client_filter::ClientFilter;
-use super::connection::{Ran, ran};
 use super::errors;
-use super::server::ServerAction;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
+pub use super::state::{PauseMode, ReplyMode};
 use super::view::{ConnectionState, View};
-
-/// What a command asks of the node or of its other connections.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Closes the connections with these ids.
-    Kill(Vec<u64>),
-    /// Holds commands for this long.
-    Pause(Duration, PauseMode),
-    /// Ends a pause.
-    Unpause,
-    /// Acts on the users.
-    Acl(super::acl::AclAction),
-    /// Ends the blocking command of the connection with this id.
-    Unblock(u64, Interruption),
-    /// Acts on the node or the mesh.
-    Server(ServerAction),
-}
-
-/// Which commands a pause holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PauseMode {
-    /// Those that may write.
-    Write,
-    /// All but those that an operator needs.
-    All,
-}
 
 impl PauseMode {
     /// Whether a command is held. `writes` says whether it may change a key.
     pub fn holds(self, spec: &Spec, writes: bool) -> bool {
         let is_exempt = matches!(spec.work, Work::Mesh) || matches!(spec.name, "client|unpause" | "auth" | "hello");
         writes || self == Self::All && !is_exempt
-    }
-}
-
-/// Whether a connection gets replies.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReplyMode {
-    /// It does.
-    #[default]
-    On,
-    /// It does not.
-    Off,
-    /// Not to the next command.
-    SkipNext,
-    /// Not to the running command.
-    Skipping,
-}
-
-impl ReplyMode {
-    /// Advances to the next command. Returns whether the one that has just started gets its reply.
-    #[inline]
-    pub fn advance(&mut self) -> bool {
-        let current = *self;
-        match current {
-            Self::SkipNext => *self = Self::Skipping,
-            Self::Skipping => *self = Self::On,
-            Self::On | Self::Off => {}
-        }
-        current == Self::On
     }
 }
 

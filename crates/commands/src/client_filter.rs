@@ -8,9 +8,9 @@ use keyval_messages::client::Reply;
 use keyval_types::Database;
 
 use super::cluster::host_and_port;
-use super::connection::flags;
 use super::errors;
-use super::view::{ClientInfo, View};
+use super::state::Mode;
+use super::view::{ClientInfo, ConnectionState, View};
 
 /// The letters that Valkey knows in the `flags` field.
 const FLAG_LETTERS: &[u8] = b"AbBcdeEiIMNOPrRStTuUx";
@@ -159,10 +159,28 @@ fn yes_or_no(value: &[u8]) -> Result<bool, Reply> {
     }
 }
 
+/// The `flags` field of `CLIENT LIST`.
+pub(super) fn flags(state: &ConnectionState) -> String {
+    let tracking = state.tracking.as_deref();
+    let all = [
+        (state.is_monitor, 'O'),
+        (state.subscriptions.any(), 'P'),
+        (state.queued_commands.is_some(), 'x'),
+        (state.is_blocked, 'b'),
+        (tracking.is_some(), 't'),
+        (tracking.is_some_and(|it| it.is_redirect_broken), 'R'),
+        (tracking.is_some_and(|it| it.mode == Mode::Broadcast), 'B'),
+        (state.readonly, 'r'),
+        (state.no_evict, 'e'),
+        (state.no_touch, 'T'),
+    ];
+    let letters: String = all.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect();
+    if letters.is_empty() { "N".into() } else { letters }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::ConnectionState;
 
     #[test]
     fn a_client_is_selected_if_it_meets_every_condition() {

@@ -1,17 +1,19 @@
-//! `CLUSTER`: the dictionary, as clients that know slots read it.
+//! `CLUSTER`: presents the dictionary to Redis Cluster clients.
 //!
-//! Each slot is told with its head and nobody else, because these clients give a node one role, and a drone of ours heads some
-//! ranges and follows in others. Only `CLUSTER SLOTS` names the other holders too, where they are read, and to who has said
-//! READONLY. Neighbouring ranges of one head are one run. Addresses are those of the cluster doors,
-//! whichever door was asked, and spelled as in `MOVED`; what has no address is left out rather than told without one.
-//! A reply depends on the dictionary and the asked node alone, so it may be kept, encoded, until either changes.
+//! A slot is reported with its head only, because cluster clients give each node one role, whereas a drone heads some ranges
+//! and follows in others. The exception is `CLUSTER SLOTS` after `READONLY`, which adds the other replicas if they serve reads.
+//! Adjacent ranges with the same head form one run. Addresses are those of the cluster ports, whichever port was asked, and are
+//! spelled as in `MOVED`. A node without an address is left out.
+//!
+//! A reply depends only on the dictionary and the asked node, so it may be cached until either changes.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::connection::{Ran, ran};
+use super::action::{Ran, ran};
 use super::errors;
+use super::help::help;
 use super::spec::{DEFAULTS, Flags, Spec, Work, data_subcommand};
 use super::view::View;
 use keyval_machines::availability::Availability;
@@ -32,7 +34,7 @@ const NOT_OURS: Spec = Spec {
     arity: -2,
     flags: Flags::STALE.and(Flags::ADMIN).and(Flags::NO_ASYNC_LOADING),
     summary: "Not needed in Keyval. The error reply names the alternative.",
-    work: Work::Connection(|_, _, words| not_ours(words)),
+    work: Work::Connection(|_, _, arguments| refuse_administration(arguments)),
     ..CLUSTER
 };
 const REPLICAS: Spec = Spec {
@@ -95,7 +97,7 @@ const SUBCOMMANDS: &[Spec] = &[
         arity: 3,
         summary: "Returns the hash slot of a key.",
         complexity: "O(N) in the length of the key",
-        work: Work::Connection(|_, _, words| Reply::Integer(Slot::of_key(&words[2]).0.into()).into()),
+        work: Work::Connection(|_, _, arguments| Reply::Integer(Slot::of_key(&arguments[2]).0.into()).into()),
         ..CLUSTER
     },
     data_subcommand("cluster|countkeysinslot"),
@@ -153,7 +155,7 @@ const SUBCOMMANDS: &[Spec] = &[
         flags: Flags::LOADING.and(Flags::STALE),
         since: "5.0.0",
         summary: "Lists the subcommands.",
-        work: Work::Connection(super::introspection::help),
+        work: Work::Connection(|_, _, _| help(SUBCOMMANDS)),
         ..CLUSTER
     },
 ];
@@ -173,7 +175,7 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     Some((host, port.parse().ok()?)).filter(|(host, _)| !host.is_empty())
 }
 
-/// Where `MOVED` sends a client for this slot: the cluster door of its head, if it has one with an address.
+/// The target of `MOVED` for a slot: the cluster port of its head, if there is a head with an address.
 pub fn head_address(published: &Published, slot: Slot) -> Option<&str> {
     let dictionary = &published.dictionary;
     let head = dictionary.chain(slot.range(dictionary.sharded_ranges())).head()?;
@@ -181,8 +183,7 @@ pub fn head_address(published: &Published, slot: Slot) -> Option<&str> {
     host_and_port(address).map(|_| address)
 }
 
-/// What the dictionary says, turned round: runs of slots with their head, and behind it, if asked for, the others that can be read.
-/// In the order of slots.
+/// The runs of slots in order, each with its head and, if `with_others`, the other replicas that serve reads.
 fn runs(published: &Published, with_others: bool) -> Vec<(Run, Vec<&Member>)> {
     let dictionary = &published.dictionary;
     let ranges = dictionary.sharded_ranges();
@@ -244,17 +245,17 @@ fn slots(view: &View, readonly: bool) -> Result<Reply, Reply> {
             Reply::Map(Vec::new()),
         ]))
     };
-    let told = runs(published, readonly && published.dictionary.settings.read_any.is_some());
-    let told = told.into_iter().map(|((first, last), members)| {
+    let descriptions = runs(published, readonly && published.dictionary.settings.read_any.is_some());
+    let descriptions = descriptions.into_iter().map(|((first, last), members)| {
         let slots = [Reply::Integer(first.into()), Reply::Integer(last.into())];
         Reply::Array(slots.into_iter().chain(members.into_iter().filter_map(node)).collect())
     });
-    Ok(Reply::Array(told.collect()))
+    Ok(Reply::Array(descriptions.collect()))
 }
 
 fn shards(view: &View) -> Result<Reply, Reply> {
     let published = published(view)?;
-    let told = runs_by_node(published).into_iter().filter_map(|(node, runs)| {
+    let descriptions = runs_by_node(published).into_iter().filter_map(|(node, runs)| {
         let member = published.dictionary.roster.get(&node)?;
         let slots = runs.into_iter().flat_map(|(first, last)| [first, last]);
         let slots = slots.map(|slot| Reply::Integer(slot.into())).collect();
@@ -263,7 +264,7 @@ fn shards(view: &View) -> Result<Reply, Reply> {
             (Reply::text("nodes"), Reply::Array(vec![described(published, member)?])),
         ]))
     });
-    Ok(Reply::Array(told.collect()))
+    Ok(Reply::Array(descriptions.collect()))
 }
 
 fn described(published: &Published, member: &Member) -> Option<Reply> {
@@ -281,7 +282,7 @@ fn described(published: &Published, member: &Member) -> Option<Reply> {
     Some(Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect()))
 }
 
-/// Drones, with slots or without, and the asked node whatever it is.
+/// `CLUSTER NODES`: every drone, with or without slots, and the asked node even if it is a witness.
 fn nodes(view: &View) -> Result<Reply, Reply> {
     let published = published(view)?;
     let by_node = runs_by_node(published);
@@ -319,7 +320,7 @@ fn node_line(published: &Published, member: &Member, is_me: bool, runs: &[Run]) 
     Some(line)
 }
 
-/// What stands for the epoch of a node's claim to its slots: the last version that changed what it heads.
+/// The node's `config-epoch`: the last dictionary version that changed a range that it heads.
 fn config_epoch(published: &Published, node: NodeId) -> u64 {
     let headed = published.dictionary.sharded().filter(|(_, chain)| chain.head().is_some_and(|head| head.node == node));
     headed.map(|(_, chain)| chain.changed.0).max().unwrap_or(0)
@@ -357,9 +358,9 @@ fn info_lines(state: &str, ok: usize, suspect: usize, fail: usize, nodes: usize,
     )
 }
 
-/// What Redis Cluster has its operators do, and who does it here.
-fn not_ours(words: &[Bytes]) -> Ran {
-    let name = String::from_utf8_lossy(&words[1]).to_ascii_uppercase();
+/// Refuses a subcommand that administers a Redis Cluster, and says how a mesh does that job.
+fn refuse_administration(arguments: &[Bytes]) -> Ran {
+    let name = String::from_utf8_lossy(&arguments[1]).to_ascii_uppercase();
     let instead = match name.as_str() {
         "MEET" => "nodes join automatically (mesh.join); `keyval ctl nodes` lists them",
         "REPLICATE" => "replicas are created according to replication.factor; `keyval ctl map` shows them",

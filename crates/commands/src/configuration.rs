@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::config::ConfigChange;
+use keyval_messages::statistics::Config;
 use keyval_types::FeatureLevel;
 
-use super::connection::Ran;
-use super::server::{ServerAction, require_feature_level};
+use super::action::{Ran, ServerAction};
+use super::help::{HELP, help};
+use super::server::require_feature_level;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
-use super::statistics::Config;
 use super::view::{ConnectionState, View};
 use super::{errors, glob};
 use parameters::{PARAMETERS, Parameter};
@@ -35,41 +36,43 @@ pub(super) const COMMANDS: &[Spec] = &[Spec {
     arity: -2,
     summary: "A container for configuration commands.",
     complexity: "See the subcommands",
-    subcommands: &[
-        Spec {
-            name: "config|get",
-            arity: -3,
-            tips: &[],
-            summary: "Returns the settings whose names match one of the patterns.",
-            complexity: "O(N) in the number of settings",
-            work: Work::Connection(get),
-            ..ADMIN
-        },
-        Spec {
-            name: "config|set",
-            arity: -4,
-            summary: "Sets parameters for the whole mesh, all of them or none.",
-            complexity: "O(N) in the number of parameters",
-            work: Work::Connection(|_, view, args| set(view, &args[2..]).unwrap_or_else(Ran::from)),
-            ..ADMIN
-        },
-        Spec {
-            name: "config|resetstat",
-            summary: "Resets the counters in this node's INFO.",
-            work: Work::Connection(|_, _, _| ServerAction::ResetStats.then(Reply::ok())),
-            ..ADMIN
-        },
-        Spec {
-            name: "config|rewrite",
-            since: "2.8.0",
-            summary: "Has no effect: CONFIG SET is already durable.",
-            work: Work::Connection(|_, _, _| Reply::ok().into()),
-            ..ADMIN
-        },
-        Spec { name: "config|help", since: "5.0.0", ..super::introspection::HELP },
-    ],
+    subcommands: SUBCOMMANDS,
     ..CONFIG
 }];
+
+const SUBCOMMANDS: &[Spec] = &[
+    Spec {
+        name: "config|get",
+        arity: -3,
+        tips: &[],
+        summary: "Returns the settings whose names match one of the patterns.",
+        complexity: "O(N) in the number of settings",
+        work: Work::Connection(get),
+        ..ADMIN
+    },
+    Spec {
+        name: "config|set",
+        arity: -4,
+        summary: "Sets parameters for the whole mesh, all of them or none.",
+        complexity: "O(N) in the number of parameters",
+        work: Work::Connection(|_, view, args| set(view, &args[2..]).unwrap_or_else(Ran::from)),
+        ..ADMIN
+    },
+    Spec {
+        name: "config|resetstat",
+        summary: "Resets the counters in this node's INFO.",
+        work: Work::Connection(|_, _, _| ServerAction::ResetStats.then(Reply::ok())),
+        ..ADMIN
+    },
+    Spec {
+        name: "config|rewrite",
+        since: "2.8.0",
+        summary: "Has no effect: CONFIG SET is already durable.",
+        work: Work::Connection(|_, _, _| Reply::ok().into()),
+        ..ADMIN
+    },
+    Spec { name: "config|help", since: "5.0.0", work: Work::Connection(|_, _, _| help(SUBCOMMANDS)), ..HELP },
+];
 
 /// CONFIG GET pattern...
 fn get(_: &mut ConnectionState, view: &View, args: &[Bytes]) -> Ran {

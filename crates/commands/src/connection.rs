@@ -1,22 +1,25 @@
-//! Commands that concern the connection alone: who is it, what does it speak, is anyone there.
+//! The commands that concern only the connection: `HELLO`, `AUTH`, `PING`, `RESET`, `CLIENT` and the like.
 
 use bytes::Bytes;
 use keyval_acl::DEFAULT_USER;
 
-use super::acl::log_in;
-use super::client_control::{self, Action};
-use super::client_filter::ClientFilter;
+pub use super::action::Ran;
+use super::action::ran;
+use super::client_control;
+use super::client_filter::{ClientFilter, flags};
 use super::errors;
-use super::pubsub::tracking::{self, Mode};
+use super::help::help;
+use super::permissions::log_in;
+use super::pubsub::tracking;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::view::{ClientInfo, ConnectionState, Door, REDIS_VERSION, View};
 use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Role;
 
-const OPEN: Flags =
+const BEFORE_LOGIN: Flags =
     Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
-const EASY: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::FAST);
+const ALWAYS_AVAILABLE: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::FAST);
 const CLIENT: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
 const CONNECTION: Spec = Spec { group: "connection", categories: &["connection"], ..DEFAULTS };
 
@@ -25,7 +28,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "hello",
         arity: -1,
-        flags: OPEN,
+        flags: BEFORE_LOGIN,
         since: "6.0.0",
         summary: "Selects the protocol, optionally authenticates, and returns details of this node and the commander.",
         work: Work::Connection(hello),
@@ -34,7 +37,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "auth",
         arity: -2,
-        flags: OPEN,
+        flags: BEFORE_LOGIN,
         summary: "Authenticates the connection.",
         work: Work::Connection(auth),
         ..CONNECTION
@@ -51,15 +54,15 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "echo",
         arity: 2,
-        flags: EASY,
+        flags: ALWAYS_AVAILABLE,
         summary: "Returns the given string.",
-        work: Work::Connection(|_, _, words| Reply::Bulk(words[1].clone()).into()),
+        work: Work::Connection(|_, _, arguments| Reply::Bulk(arguments[1].clone()).into()),
         ..CONNECTION
     },
     Spec {
         name: "quit",
         arity: -1,
-        flags: OPEN,
+        flags: BEFORE_LOGIN,
         summary: "Closes the connection.",
         work: Work::Connection(|_, _, _| Ran { close: true, ..Reply::ok().into() }),
         ..CONNECTION
@@ -67,7 +70,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "reset",
         arity: 1,
-        flags: OPEN,
+        flags: BEFORE_LOGIN,
         since: "6.2.0",
         summary: "Resets the connection.",
         work: Work::Connection(reset),
@@ -76,7 +79,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "select",
         arity: 2,
-        flags: EASY.and(Flags::ALLOW_BUSY),
+        flags: ALWAYS_AVAILABLE.and(Flags::ALLOW_BUSY),
         summary: "Selects a database. Database 0 is sharded; 1 to 15 are pinned, so any keys work together.",
         work: Work::Connection(super::database::select),
         ..CONNECTION
@@ -94,21 +97,21 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "readonly",
         arity: 1,
-        flags: EASY,
+        flags: ALWAYS_AVAILABLE,
         group: "cluster",
         since: "3.0.0",
         summary: "Allows reads from any replica (replication.read_any). Reads stay linearizable.",
-        work: Work::Connection(|state, _, _| reads(state, true)),
+        work: Work::Connection(|state, _, _| set_readonly(state, true)),
         ..CONNECTION
     },
     Spec {
         name: "readwrite",
         arity: 1,
-        flags: EASY,
+        flags: ALWAYS_AVAILABLE,
         group: "cluster",
         since: "3.0.0",
         summary: "Reverts READONLY.",
-        work: Work::Connection(|state, _, _| reads(state, false)),
+        work: Work::Connection(|state, _, _| set_readonly(state, false)),
         ..CONNECTION
     },
     Spec {
@@ -152,7 +155,7 @@ const SUBCOMMANDS: &[Spec] = &[
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         since: "2.6.9",
         summary: "Sets the connection name.",
-        work: Work::Connection(|state, _, words| ran(set_name(state, &words[2]))),
+        work: Work::Connection(|state, _, arguments| ran(set_name(state, &arguments[2]))),
         ..CONNECTION
     },
     Spec {
@@ -171,7 +174,7 @@ const SUBCOMMANDS: &[Spec] = &[
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         since: "7.2.0",
         summary: "Sets the client's library name (LIB-NAME) or version (LIB-VER).",
-        work: Work::Connection(|state, _, words| ran(set_info(state, words))),
+        work: Work::Connection(|state, _, arguments| ran(set_info(state, arguments))),
         ..CONNECTION
     },
     Spec {
@@ -192,7 +195,7 @@ const SUBCOMMANDS: &[Spec] = &[
         since: "2.4.0",
         summary: "Lists the client connections of this node.",
         complexity: "O(N) in the number of connections",
-        work: Work::Connection(|state, view, words| ran(list(state, view, words))),
+        work: Work::Connection(|state, view, arguments| ran(list(state, view, arguments))),
         ..CONNECTION
     },
     client_control::KILL,
@@ -215,34 +218,17 @@ const SUBCOMMANDS: &[Spec] = &[
         flags: Flags::LOADING.and(Flags::STALE),
         since: "5.0.0",
         summary: "Lists the subcommands.",
-        work: Work::Connection(super::introspection::help),
+        work: Work::Connection(|_, _, _| help(SUBCOMMANDS)),
         ..CONNECTION
     },
 ];
 
-/// What a command that the session answers by itself came to.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Ran {
-    /// What the client is told, in the protocol that the connection speaks *after* the command.
-    pub reply: Reply,
-    /// Whether the connection ends when that is written.
-    pub close: bool,
-    /// What the session does to other connections.
-    pub action: Option<Action>,
-}
-
-impl From<Reply> for Ran {
-    fn from(reply: Reply) -> Self {
-        Self { reply, close: false, action: None }
-    }
-}
-
-/// What must be filled in in the view for a command.
+/// An optional part of the [`View`] that a command reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
     /// `View::clients`.
     Clients,
-    /// Of these only who asks.
+    /// `View::clients`, with only the calling client.
     Client,
     /// `View::facts`.
     Facts,
@@ -254,7 +240,7 @@ pub enum Need {
     Logs,
 }
 
-/// What must be filled in in the view for this command; for most, nothing.
+/// The optional part of the view that the caller must fill in for this command. Most commands need none.
 pub fn need(spec: &Spec) -> Option<Need> {
     match spec.name {
         "client|list" | "client|kill" | "client|unblock" => Some(Need::Clients),
@@ -275,22 +261,18 @@ pub fn awaits_earlier_commands(spec: &Spec) -> bool {
     matches!(spec.name, "wait" | "waitaof")
 }
 
-/// Carries out a command that the session answers by itself.
-pub fn run(state: &mut ConnectionState, view: &View, spec: &Spec, words: &[Bytes]) -> Ran {
+/// Runs a command that the session answers by itself.
+pub fn run(state: &mut ConnectionState, view: &View, spec: &Spec, arguments: &[Bytes]) -> Ran {
     match spec.work {
-        Work::Connection(run) => run(state, view, words),
+        Work::Connection(run) => run(state, view, arguments),
         _ => errors::wrong_number(spec.name).into(),
     }
 }
 
-pub(super) fn ran(result: Result<Reply, Reply>) -> Ran {
-    result.unwrap_or_else(|error| error).into()
-}
-
-fn ping(state: &mut ConnectionState, _: &View, words: &[Bytes]) -> Ran {
-    match &words[1..] {
+fn ping(state: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> Ran {
+    match &arguments[1..] {
         [] | [_] if state.only_listens() => {
-            Reply::Array(vec![Reply::text("pong"), Reply::Bulk(words.get(1).cloned().unwrap_or_default())]).into()
+            Reply::Array(vec![Reply::text("pong"), Reply::Bulk(arguments.get(1).cloned().unwrap_or_default())]).into()
         }
         [] => Reply::Simple("PONG".into()).into(),
         [text] => Reply::Bulk(text.clone()).into(),
@@ -305,13 +287,13 @@ fn reset(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
     Reply::Simple("RESET".into()).into()
 }
 
-fn reads(state: &mut ConnectionState, readonly: bool) -> Ran {
+fn set_readonly(state: &mut ConnectionState, readonly: bool) -> Ran {
     state.readonly = readonly;
     Reply::ok().into()
 }
 
-fn auth(state: &mut ConnectionState, view: &View, words: &[Bytes]) -> Ran {
-    ran(match &words[1..] {
+fn auth(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> Ran {
+    ran(match &arguments[1..] {
         [password] if view.user(DEFAULT_USER).is_some_and(|user| !user.is_nopass()) => {
             log_in(state, view, DEFAULT_USER, password)
         }
@@ -325,17 +307,17 @@ fn auth(state: &mut ConnectionState, view: &View, words: &[Bytes]) -> Ran {
     .map(|()| Reply::ok()))
 }
 
-fn hello(state: &mut ConnectionState, view: &View, words: &[Bytes]) -> Ran {
+fn hello(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> Ran {
     // All or nothing: a HELLO that is refused changes nothing.
     let mut next = state.clone();
-    ran(read_hello(&mut next, view, &words[1..]).map(|()| {
+    ran(read_hello(&mut next, view, &arguments[1..]).map(|()| {
         *state = next;
-        welcome(state, view)
+        hello_reply(state, view)
     }))
 }
 
-fn read_hello(state: &mut ConnectionState, view: &View, words: &[Bytes]) -> Result<(), Reply> {
-    let [version, options @ ..] = words else { return check_hello_login(state, view) };
+fn read_hello(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> Result<(), Reply> {
+    let [version, options @ ..] = arguments else { return check_hello_login(state, view) };
     let version =
         resp::integer(version).ok_or_else(|| Reply::error("ERR Protocol version is not an integer or out of range"))?;
     state.protocol = match version {
@@ -365,7 +347,7 @@ fn read_hello(state: &mut ConnectionState, view: &View, words: &[Bytes]) -> Resu
 
 /// Sentinel clients choose their protocol before they ask for a primary, so open discovery includes `HELLO`.
 fn check_hello_login(state: &ConnectionState, view: &View) -> Result<(), Reply> {
-    if state.authenticated || super::sentinel::is_open(view) { Ok(()) } else { Err(hello_needs_auth()) }
+    if state.authenticated || super::discovery::is_open(view) { Ok(()) } else { Err(hello_needs_auth()) }
 }
 
 fn hello_needs_auth() -> Reply {
@@ -376,7 +358,7 @@ fn hello_needs_auth() -> Reply {
 }
 
 /// The fields that Redis clients expect, and after a login keyval's own. A value that the node does not know yet is null or zero.
-fn welcome(state: &ConnectionState, view: &View) -> Reply {
+fn hello_reply(state: &ConnectionState, view: &View) -> Reply {
     let published = view.published.as_deref();
     let text = |text: &str| Reply::text(text);
     let count = |number: u64| Reply::Integer(number as i64);
@@ -413,24 +395,25 @@ fn get_name(state: &mut ConnectionState, _: &View, _: &[Bytes]) -> Ran {
     if state.name.is_empty() { Reply::Null.into() } else { Reply::text(state.name.as_str()).into() }
 }
 
-fn set_info(state: &mut ConnectionState, words: &[Bytes]) -> Result<Reply, Reply> {
-    let (place, name) = match &words[2].to_ascii_uppercase()[..] {
+fn set_info(state: &mut ConnectionState, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    let (place, name) = match &arguments[2].to_ascii_uppercase()[..] {
         b"LIB-NAME" => (&mut state.library, "lib-name"),
         b"LIB-VER" => (&mut state.library_version, "lib-ver"),
         _ => {
-            let name = String::from_utf8_lossy(&words[2]);
+            let name = String::from_utf8_lossy(&arguments[2]);
             return Err(Reply::error(format!("ERR Unrecognized option '{name}'")));
         }
     };
-    *place = printable(&words[3], name)?;
+    *place = printable(&arguments[3], name)?;
     Ok(Reply::ok())
 }
 
-/// The bytes as text that can stand in a line of `CLIENT LIST`, and is kept for as long as its connection. `what` names it in a refusal.
+/// Validates a client-supplied name: it must fit in a field of `CLIENT LIST`, and is bounded because the connection keeps it.
+/// `what` names it in the error.
 fn printable(bytes: &[u8], what: &str) -> Result<String, Reply> {
-    const LONGEST: usize = 1_024;
-    if bytes.len() > LONGEST {
-        return Err(Reply::error(format!("ERR {what} cannot be longer than {LONGEST} bytes.")));
+    const MAX_NAME_BYTES: usize = 1_024;
+    if bytes.len() > MAX_NAME_BYTES {
+        return Err(Reply::error(format!("ERR {what} cannot be longer than {MAX_NAME_BYTES} bytes.")));
     }
     if !bytes.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
         return Err(Reply::error(format!("ERR {what} cannot contain spaces, newlines or special characters.")));
@@ -448,7 +431,7 @@ fn list(state: &ConnectionState, view: &View, arguments: &[Bytes]) -> Result<Rep
     Ok(Reply::Verbatim(filter.select(view, state.id).map(|client| describe(client, view.now.wall_ms)).collect()))
 }
 
-/// A client in one line. Fields whose matter we do not have tell what a client at rest would.
+/// A line of `CLIENT LIST`. Fields that keyval does not track have the values of an idle client.
 pub fn describe(client: &ClientInfo, wall_ms: u64) -> String {
     let state = &client.state;
     let seconds = |since: u64| wall_ms.saturating_sub(since) / 1000;
@@ -479,23 +462,4 @@ pub fn describe(client: &ClientInfo, wall_ms: u64) -> String {
         state.library,
         state.library_version,
     )
-}
-
-/// The `flags` field of `CLIENT LIST`.
-pub(super) fn flags(state: &ConnectionState) -> String {
-    let tracking = state.tracking.as_deref();
-    let all = [
-        (state.is_monitor, 'O'),
-        (state.subscriptions.any(), 'P'),
-        (state.queued_commands.is_some(), 'x'),
-        (state.is_blocked, 'b'),
-        (tracking.is_some(), 't'),
-        (tracking.is_some_and(|it| it.is_redirect_broken), 'R'),
-        (tracking.is_some_and(|it| it.mode == Mode::Broadcast), 'B'),
-        (state.readonly, 'r'),
-        (state.no_evict, 'e'),
-        (state.no_touch, 'T'),
-    ];
-    let letters: String = all.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect();
-    if letters.is_empty() { "N".into() } else { letters }
 }

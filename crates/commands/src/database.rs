@@ -10,9 +10,10 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::{Reply, WordList};
 use keyval_types::{Database, FeatureLevel, RangeId};
 
-use super::connection::{Ran, ran};
+use super::action::{Ran, ran};
 use super::errors;
-use super::plan::{Plan, Reach, one, plan};
+use super::fan_out::Reach;
+use super::plan::{Plan, one, plan};
 use super::spec::{Route, Spec, Work};
 use super::view::{ConnectionState, View};
 

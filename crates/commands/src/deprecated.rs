@@ -7,7 +7,8 @@ use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
 use keyval_types::Now;
 
-use super::{Work, keys, resolve};
+use super::spec::{Work, keys};
+use super::table::resolve;
 
 /// What a data command reads and writes through.
 #[deprecated(note = "renamed to `keyval_engine::commands::Txn`")]

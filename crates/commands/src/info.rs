@@ -4,10 +4,10 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 
-use super::client_control::PauseMode;
-use super::connection::Ran;
+use super::action::Ran;
+use super::measurements::CommandStats;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
-use super::statistics::CommandStats;
+use super::state::PauseMode;
 use super::view::{ConnectionState, Door, Facts, KEYVAL_VERSION, REDIS_VERSION, View};
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
@@ -163,7 +163,7 @@ fn memory(view: &View, facts: &Facts, text: &mut String) {
         "maxmemory": view.max_memory(),
         "maxmemory_human": human(view.max_memory()),
         "maxmemory_policy": view.eviction().name(),
-        // Recent writes that are kept for other holders, and what is being freed.
+        // The replication backlog, and memory that is being freed.
         "mem_not_counted_for_evict": facts.used_bytes.saturating_sub(facts.held_bytes),
         "mem_clients_normal": facts.client_bytes,
         "mem_fragmentation_ratio": format_args!("{:.2}", facts.rss_bytes as f64 / facts.used_bytes.max(1) as f64),
@@ -182,7 +182,7 @@ pub(super) fn human(bytes: u64) -> String {
 
 fn persistence(view: &View, facts: &Facts, text: &mut String) {
     let status = if facts.archive_failing { "err" } else { "ok" };
-    // Some clients wait while this says 1: only while nobody is served here.
+    // Some clients wait while `loading` is 1, so it is set only while the node can serve nothing.
     lines!(text,
         "loading": u8::from(view.published.is_none()),
         "async_loading": 0,
@@ -230,7 +230,7 @@ fn stats(_: &View, facts: &Facts, text: &mut String) {
 }
 
 fn replication(view: &View, facts: &Facts, text: &mut String) {
-    // To a client of Redis every node is one that takes writes and has nobody behind it.
+    // To a Redis client, every node is a primary without replicas.
     lines!(text,
         "role": "master",
         "connected_slaves": 0,
@@ -239,13 +239,13 @@ fn replication(view: &View, facts: &Facts, text: &mut String) {
         "master_repl_offset": 0,
         "second_repl_offset": -1,
         "repl_backlog_active": 0,
-        // What this node has sent to others of its chains since it started.
+        // What this node has sent to other replicas since it started.
         "chain_entries_streamed": facts.entries_streamed,
         "chain_bytes_streamed": facts.bytes_streamed,
         "chain_writes_repaired": facts.writes_repaired,
         "chain_streamings": facts.streamings,
         "chain_commands_sent": facts.recipes_sent,
-        // Of what others sent here: its values were asked for instead.
+        // Replicated commands that this node could not reproduce, and for which it requested the values.
         "chain_commands_refused": facts.recipes_refused,
     );
 }

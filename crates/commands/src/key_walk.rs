@@ -5,9 +5,10 @@ use keyval_engine::keyspace::PLACE_BITS;
 use keyval_messages::client::{Reply, Request};
 use keyval_types::RangeId;
 
+use super::fan_out::{Reach, is_moved, take_step};
 use super::glob;
-use super::plan::{Reach, is_moved, take_step};
 use super::spec::{DEFAULTS, Flags, Spec, Work};
+pub use super::work::Goal;
 
 /// How many ranges one round scans.
 const RANGES_PER_ROUND: usize = 64;
@@ -42,15 +43,6 @@ pub(super) const COMMANDS: &[Spec] = &[
         ..WALK
     },
 ];
-
-/// What a walk looks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Goal {
-    /// Every key that matches a pattern.
-    Matching,
-    /// One key.
-    Random,
-}
 
 /// What the session does next.
 #[derive(Debug, PartialEq)]

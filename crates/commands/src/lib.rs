@@ -4,11 +4,15 @@
 //! For a data command, [`plan()`] yields one [`Request`](keyval_messages::client::Request) per range, and the head of each range runs
 //! the handler from [`keyval_engine::commands`].
 //!
+//! Imports point down the layers: plain data (`state`, `measurements`, `view`, `action`, `work`, `spec`), then the command families,
+//! then the `table` that lists them, then the modules that look commands up in it. src/tests/layers.rs has the order.
+//!
 //! Replies and error texts are those of Valkey 9.1 wherever a client could tell (tests/commands compares them).
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod acl;
+mod action;
 pub mod blocking;
 pub mod client_control;
 mod client_filter;
@@ -17,20 +21,25 @@ mod configuration;
 pub mod connection;
 mod database;
 mod deprecated;
+mod diagnostics;
+mod discovery;
+mod fan_out;
+mod help;
 mod info;
-mod introspection;
-mod key_specs;
 pub mod key_walk;
 #[doc(hidden)]
 pub mod keyspace_census;
+mod measurements;
 mod memory_doctor;
 pub mod mesh;
+mod permissions;
 mod plan;
 pub mod pubsub;
 pub mod scripting;
 pub mod sentinel;
 pub mod server;
 mod spec;
+mod state;
 #[doc(hidden)]
 pub mod statistics;
 mod streams;
@@ -40,6 +49,7 @@ pub mod transaction;
 mod usage;
 pub mod view;
 mod wait;
+mod work;
 
 #[cfg(test)]
 mod tests;
@@ -47,10 +57,11 @@ mod tests;
 pub use database::{Layout, plan_in};
 #[allow(deprecated)]
 pub use deprecated::{Scope, execute};
+pub use fan_out::Reach;
 #[allow(deprecated)]
 pub use keyval_engine::commands::deprecated::{Ask, Brief, Fact, brief, brief_at, brief_of};
 use keyval_engine::commands::glob;
 pub use keyval_engine::commands::{Executed, KeyMap, errors};
-pub use plan::{Merge, Plan, Reach, plan};
-pub use spec::{Flags, Join, KeyPlaces, Route, Spec, Work};
-pub use table::{TABLE, admit, keys, lookup, resolve};
+pub use plan::{Merge, Plan, plan};
+pub use spec::{Flags, Join, KeyPlaces, Route, Spec, Work, keys};
+pub use table::{TABLE, admit, lookup, resolve};

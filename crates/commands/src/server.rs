@@ -2,44 +2,15 @@
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_messages::config::ConfigChange;
 use keyval_messages::ownership::Member;
 use keyval_types::{FeatureLevel, NodeId};
 
-use super::client_control::Action;
-use super::connection::{Need, Ran, need};
+use super::action::Ran;
+pub use super::action::ServerAction;
+use super::connection::{Need, need};
 use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
-use super::statistics::{LatencyEvent, LogKind};
 use super::view::{Door, Facts, View};
-
-/// What a command asks of this node or of the mesh.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ServerAction {
-    /// Commits the changes. The reply waits until they are in effect.
-    Configure(Vec<ConfigChange>),
-    /// Restarts the counters of `INFO` from zero.
-    ResetStats,
-    /// Empties one of this node's command logs.
-    ResetCommandLog(LogKind),
-    /// Forgets this node's latency spikes of these events.
-    ResetLatency(Vec<LatencyEvent>),
-    /// Syncs the archives of these nodes. The reply waits for that.
-    Save(Vec<NodeId>),
-    /// The same, without waiting.
-    SaveInBackground(Vec<NodeId>),
-    /// Starts a full compaction of the archives of these nodes.
-    Compact(Vec<NodeId>),
-    /// Stops this node as SIGTERM does. There is no reply.
-    ShutDown,
-}
-
-impl ServerAction {
-    /// The outcome of a command that has this reply if the action succeeds.
-    pub(super) fn then(self, reply: Reply) -> Ran {
-        Ran { action: Some(Action::Server(self)), ..reply.into() }
-    }
-}
 
 const ADMIN: Flags = Flags::ADMIN.and(Flags::NOSCRIPT);
 const PERSISTENCE: Spec = Spec { flags: ADMIN.and(Flags::NO_ASYNC_LOADING), ..DEFAULTS };

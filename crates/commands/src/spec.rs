@@ -1,39 +1,13 @@
-//! An entry of the full command table, and who executes it.
+//! An entry of the full command table, and the helpers that build and read entries.
 
 use bytes::Bytes;
 use keyval_engine::commands::{CommandSpec, DataCommand, MovableKeys, SUBCOMMANDS};
 pub use keyval_engine::commands::{Flags, Join, KeyPlaces, Route};
 
-use super::connection::Ran;
-use super::key_walk::Goal;
-use super::transaction::Control;
-use super::view::{ConnectionState, View};
+pub use super::work::Work;
 
 /// A command or subcommand.
 pub type Spec = CommandSpec<Work>;
-
-/// Who executes a command.
-#[derive(Clone, Copy, Debug)]
-pub enum Work {
-    /// The client's session, without touching any data.
-    Connection(fn(&mut ConnectionState, &View, &[Bytes]) -> Ran),
-    /// The heads of ranges, by a handler of the data engine.
-    Data(Route, &'static DataCommand),
-    /// The heads of ranges, from their replication state (`machines::chain::follow`).
-    Head(Route),
-    /// The client's session, which scans the ranges in rounds.
-    Walk(Goal),
-    /// The node's handler of operator commands.
-    Mesh,
-    /// Nobody: the command has only subcommands.
-    Subcommands,
-    /// The connection's [`Transaction`](super::transaction::Transaction).
-    Transaction(Control),
-    /// The session, with the commander if the scripts change.
-    Scripting(super::scripting::Handler),
-    /// The session, with the node's broker.
-    PubSub(super::pubsub::Command),
-}
 
 /// The defaults of an entry.
 pub(super) const DEFAULTS: Spec = Spec::new(Work::Subcommands);
@@ -62,7 +36,7 @@ pub(super) const fn count_data_subcommands(parent: &str) -> usize {
     count
 }
 
-/// Those subcommands, followed by `help`. `N` counts them all.
+/// The data engine's subcommands of a parent, followed by `help`. `N` counts them all.
 pub(super) const fn data_subcommands<const N: usize>(parent: &str, help: Spec) -> [Spec; N] {
     let (mut entries, mut count, mut index) = ([help; N], 0, 0);
     while index < SUBCOMMANDS.len() {
@@ -87,4 +61,13 @@ pub(super) fn names_channels(spec: &Spec) -> bool {
 /// Where a command has keys besides those at fixed positions.
 pub(super) fn movable_keys(spec: &Spec) -> Option<MovableKeys> {
     if let Work::Data(_, command) = spec.work { command.work.movable_keys } else { None }
+}
+
+/// The keys among the arguments of a command.
+pub fn keys<'a>(spec: &Spec, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
+    let movable = movable_keys(spec).into_iter().flat_map(|keys| keys.places(arguments));
+    spec.keys
+        .places(if names_channels(spec) { 0 } else { arguments.len() })
+        .chain(movable)
+        .map(|place| &arguments[place])
 }

@@ -1,54 +1,19 @@
-//! The data behind `INFO commandstats`, `SLOWLOG`, `COMMANDLOG`, `LATENCY` and `MONITOR`, and the handlers of those commands.
+//! What a session needs to record commands for `INFO commandstats`, `SLOWLOG`, `COMMANDLOG`, `LATENCY` and `MONITOR`.
 //!
 //! The node measures and stores. A handler sees a copy in [`Facts`](crate::view::Facts).
 
 mod command_id;
-mod command_log;
 mod excerpt;
-mod histogram;
-mod latency;
 mod monitor;
 mod outcome;
 mod redaction;
-mod table;
 
 pub use command_id::{CommandId, max_cheap_arguments};
-pub use command_log::{CommandLog, LogEntry, LogKind};
 pub use excerpt::Excerpt;
-pub use histogram::{BUCKETS, Histogram};
 pub use keyval_messages::statistics::{Config, LogLimits, Percentiles};
-pub use latency::{LatencyEvent, LatencyEvents};
 pub use monitor::monitor_line;
 pub use outcome::{Outcome, ReplyKind, error_code, reply_bytes, request_bytes};
-pub(super) use table::COMMANDS;
 
-/// The statistics of one command or subcommand.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CommandStats {
-    /// The calls that ran, including the failed ones.
-    pub calls: u64,
-    /// Their total time in nanoseconds.
-    pub total_ns: u64,
-    /// The calls that were refused before they ran.
-    pub rejected: u64,
-    /// The calls that ran and replied with an error.
-    pub failed: u64,
-    /// The latency of the calls, except those that scripts made.
-    pub histogram: Histogram,
-}
-
-impl CommandStats {
-    /// Whether the command was neither called nor rejected.
-    pub fn is_empty(&self) -> bool {
-        self.calls == 0 && self.rejected == 0
-    }
-
-    /// Removes the calls that `earlier` includes.
-    pub fn subtract(&mut self, earlier: &Self) {
-        self.calls = self.calls.saturating_sub(earlier.calls);
-        self.total_ns = self.total_ns.saturating_sub(earlier.total_ns);
-        self.rejected = self.rejected.saturating_sub(earlier.rejected);
-        self.failed = self.failed.saturating_sub(earlier.failed);
-        self.histogram.subtract(&earlier.histogram);
-    }
-}
+pub use crate::measurements::{
+    BUCKETS, CommandLog, CommandStats, Histogram, LatencyEvent, LatencyEvents, LogEntry, LogKind,
+};

@@ -1,9 +1,9 @@
-//! What a session does with a command before and after the heads have carried it out. What each command does is told in
-//! tests/commands.
+//! Tests of admission, routing and merging, and of the connection commands. tests/commands covers each command's replies.
 
 // The deprecated `execute` takes a shared keyspace, which suits these tests and keeps it covered.
 #![allow(deprecated)]
 
+mod layers;
 mod scans;
 
 use std::collections::BTreeSet;
@@ -90,7 +90,7 @@ fn one_key_goes_to_its_range() {
 }
 
 #[test]
-fn keys_of_several_ranges_are_split_at_the_plain_door_alone() {
+fn keys_of_several_ranges_are_split_only_on_the_client_port() {
     let (requests, merge) = many("MGET a b a {a}c");
     assert_ne!(range_of("a"), range_of("b"));
     let replies = requests
@@ -112,7 +112,7 @@ fn values_stay_with_their_keys_when_split() {
 }
 
 #[test]
-fn what_was_partly_done_is_not_called_undone() {
+fn a_partly_applied_write_is_not_reported_as_not_applied() {
     let (_, merge) = many("DEL a b");
     assert_eq!(merge.clone().finish(vec![Reply::Integer(1), Reply::Integer(1)]), Reply::Integer(2));
     assert_eq!(merge.clone().finish(vec![errors::try_again(), errors::try_again()]), errors::try_again());
@@ -121,7 +121,7 @@ fn what_was_partly_done_is_not_called_undone() {
     };
     assert!(text.starts_with("UNCERTAIN "), "{text}");
     assert_eq!(merge.finish(vec![errors::try_again(), errors::uncertain()]), errors::uncertain());
-    // A read may be asked again, whatever came of its parts.
+    // A read is safe to retry, whatever happened to its parts.
     let (_, merge) = many("MGET a b");
     assert_eq!(merge.finish(vec![Reply::Array(vec![Reply::Null]), errors::try_again()]), errors::try_again());
 }
@@ -134,11 +134,11 @@ fn commands_without_keys_concern_all_ranges_or_those_of_the_node() {
     let own = [RangeId(3), RangeId(9)];
     let Ok(Plan::Many(requests, merge)) = planned("DBSIZE", Reach::Node(&own)) else { panic!("several ranges") };
     assert_eq!(requests.iter().map(|request| request.range).collect::<Vec<_>>(), own);
-    // One that has just moved is counted by whoever heads it now.
+    // A range that has just moved is counted by its new head.
     assert_eq!(merge.finish(vec![Reply::Integer(2), errors::moved(Slot(1), "a:1")]), Reply::Integer(2));
     let Ok(Plan::Many(requests, merge)) = planned("FLUSHALL", Reach::Node(&[])) else { panic!("several ranges") };
     assert_eq!((requests.len(), merge.finish(vec![])), (0, Reply::ok()));
-    // The next node may have been asked before, when it did not head it yet.
+    // The client may have sent the command to the new head before that node had the range.
     let Ok(Plan::Many(_, merge)) = planned("FLUSHALL", Reach::Node(&own)) else { panic!("several ranges") };
     let Reply::Error(text) = merge.finish(vec![Reply::ok(), errors::moved(Slot(1), "a:1")]) else { panic!("an error") };
     assert!(text.starts_with("UNCERTAIN "), "{text}");
@@ -147,7 +147,7 @@ fn commands_without_keys_concern_all_ranges_or_those_of_the_node() {
 
 proptest! {
     #[test]
-    fn no_words_are_too_strange(words in vec(vec(any::<u8>(), 0..12).prop_map(Bytes::from), 1..6), name in 0usize..TABLE.len()) {
+    fn random_arguments_never_panic(words in vec(vec(any::<u8>(), 0..12).prop_map(Bytes::from), 1..6), name in 0usize..TABLE.len()) {
         let mut words = words;
         words[0] = Bytes::from_static(TABLE[name].name.as_bytes());
         let (mut state, view) = (ConnectionState::new(1, false), view());
@@ -161,7 +161,7 @@ proptest! {
 }
 
 #[test]
-fn no_range_is_told_options_without_end() {
+fn the_arguments_sent_to_a_range_are_bounded() {
     for (command, option) in [("SET k v", " NX"), ("EXPIRE k 1", " GT"), ("GETEX k", " PERSIST")] {
         let with = |times| planned(&format!("{command}{}", option.repeat(times)), Reach::Mesh);
         assert!(matches!(with(60), Ok(Plan::One(_))), "{command}");
@@ -175,11 +175,11 @@ fn patterns_are_short() {
     assert!(planned(&format!("SCAN 0 MATCH {}", "?".repeat(1_024)), Reach::Mesh).is_ok());
     assert!(planned(&format!("SCAN 0 MATCH {}", "?".repeat(1_025)), Reach::Mesh).is_err_and(is_refused));
     let mut state = ConnectionState::new(1, false);
-    assert!(is_refused(said(&mut state, &view(), &format!("CONFIG GET{}", " ?".repeat(1_025)))));
+    assert!(is_refused(run_line(&mut state, &view(), &format!("CONFIG GET{}", " ?".repeat(1_025)))));
 }
 
 #[test]
-fn a_read_that_meets_a_key_whose_time_has_come_deletes_it() {
+fn a_read_of_an_expired_key_deletes_it() {
     let mut keyspace = Keyspace::new();
     let key = Bytes::from_static(b"k");
     keyspace.apply(&Change::Put(key.clone(), Value { data: Bytes::from_static(b"1"), expires_ms: Some(10) }));
@@ -198,14 +198,14 @@ fn a_read_that_meets_a_key_whose_time_has_come_deletes_it() {
 }
 
 #[test]
-fn nothing_is_appended_that_no_other_holder_could_be_told() {
+fn append_refuses_a_value_too_large_to_replicate() {
     let zeros = |mebibytes: usize| Bytes::from(vec![0; mebibytes << 20]);
     let done = execute(&Keyspace::new(), Now::default(), &["APPEND".into(), zeros(20), zeros(510)]);
     assert!(matches!(done.reply, Reply::Error(why) if why.contains("maximum allowed size")) && done.changes.is_empty());
 }
 
 #[test]
-fn what_changes_nothing_is_no_write() {
+fn a_command_that_changes_nothing_is_not_a_write() {
     let keyspace = Keyspace::new();
     for text in
         ["DEL a", "PERSIST a", "EXPIRE a 10", "SET a 1 XX", "GETDEL a", "GETEX a PERSIST", "FLUSHALL", "SET a 1 PXAT 1"]
@@ -215,7 +215,7 @@ fn what_changes_nothing_is_no_write() {
 }
 
 #[test]
-fn what_is_kept_does_not_hold_the_buffer_it_came_in() {
+fn stored_data_does_not_keep_the_input_buffer_alive() {
     let buffer = Bytes::from(vec![b'x'; 1 << 16]);
     let request = [Bytes::from_static(b"SET"), buffer.slice(0..1), buffer.slice(1..2)];
     let done = execute(&Keyspace::new(), Now::default(), &request);
@@ -281,7 +281,7 @@ fn with_password(password: &str) -> View {
     view
 }
 
-pub(crate) fn said(state: &mut ConnectionState, view: &View, text: &str) -> Reply {
+pub(crate) fn run_line(state: &mut ConnectionState, view: &View, text: &str) -> Reply {
     let words = words(text);
     match admit(state, &words) {
         Ok(spec) => run(state, view, spec, &words).reply,
@@ -296,13 +296,13 @@ fn field(reply: &Reply, name: &str) -> Reply {
 }
 
 #[test]
-fn strangers_may_say_who_they_are_and_little_else() {
+fn unauthenticated_clients_may_do_little_but_log_in() {
     let view = with_password("s3cret");
     let mut state = ConnectionState::new(1, true);
     for text in ["PING", "GET a", "CLIENT ID", "COMMAND", "MESH STATUS", "CLUSTER SLOTS"] {
-        assert_eq!(said(&mut state, &view, text), errors::no_auth(), "{text}");
+        assert_eq!(run_line(&mut state, &view, text), errors::no_auth(), "{text}");
     }
-    let Reply::Error(text) = said(&mut state, &view, "HELLO 3") else { panic!("an error") };
+    let Reply::Error(text) = run_line(&mut state, &view, "HELLO 3") else { panic!("an error") };
     assert!(text.starts_with("NOAUTH HELLO must be called"), "{text}");
     assert_eq!(state.protocol, Protocol::Resp2, "a HELLO that is refused changes nothing");
     for text in [
@@ -313,18 +313,18 @@ fn strangers_may_say_who_they_are_and_little_else() {
         "AUTH s3cre",
         "AUTH s3cret1",
     ] {
-        assert_eq!(said(&mut state, &view, text), errors::wrong_pass(), "{text}");
+        assert_eq!(run_line(&mut state, &view, text), errors::wrong_pass(), "{text}");
     }
     assert!(!state.authenticated);
-    assert_eq!(said(&mut state, &view, "AUTH s3cret"), Reply::ok());
-    assert_eq!(said(&mut state, &view, "PING"), Reply::Simple("PONG".into()));
-    assert_eq!(said(&mut state, &view, "RESET"), Reply::Simple("RESET".into()));
-    assert_eq!(said(&mut state, &view, "PING"), errors::no_auth());
-    let hello = said(&mut state, &view, "HELLO 3 AUTH default s3cret SETNAME me");
+    assert_eq!(run_line(&mut state, &view, "AUTH s3cret"), Reply::ok());
+    assert_eq!(run_line(&mut state, &view, "PING"), Reply::Simple("PONG".into()));
+    assert_eq!(run_line(&mut state, &view, "RESET"), Reply::Simple("RESET".into()));
+    assert_eq!(run_line(&mut state, &view, "PING"), errors::no_auth());
+    let hello = run_line(&mut state, &view, "HELLO 3 AUTH default s3cret SETNAME me");
     assert_eq!(field(&hello, "proto"), Reply::Integer(3));
     assert_eq!((state.name.as_str(), state.protocol, state.authenticated), ("me", Protocol::Resp3, true));
-    // Who was let in stays so when a later word is wrong.
-    assert_eq!(said(&mut state, &view, "AUTH wrong"), errors::wrong_pass());
+    // A failed AUTH does not log out an authenticated client.
+    assert_eq!(run_line(&mut state, &view, "AUTH wrong"), errors::wrong_pass());
     assert!(state.authenticated);
 }
 
@@ -341,7 +341,7 @@ fn quit_closes_and_nothing_else_does() {
 fn hello_answers_in_every_state() {
     let hello = |published| {
         let view = View { published, ..view() };
-        said(&mut ConnectionState::new(1, false), &view, "HELLO")
+        run_line(&mut ConnectionState::new(1, false), &view, "HELLO")
     };
     let reply = hello(None);
     assert_eq!(field(&reply, "state"), Reply::text("joining"));
@@ -373,7 +373,7 @@ fn hello_answers_in_every_state() {
 }
 
 #[test]
-fn map_replies_name_only_who_can_be_reached() {
+fn slot_maps_list_only_nodes_with_an_address() {
     let give = |dictionary: &mut Dictionary, place: usize, holders: Vec<Holder>| {
         let chain = Chain { holders, ..(*dictionary.chains[place]).clone() };
         dictionary.chains[place] = Arc::new(chain);
@@ -396,7 +396,7 @@ fn map_replies_name_only_who_can_be_reached() {
         ..view()
     };
     let mut state = ConnectionState::new(1, false);
-    let Reply::Array(runs) = said(&mut state, &view, "CLUSTER SLOTS") else { panic!("runs") };
+    let Reply::Array(runs) = run_line(&mut state, &view, "CLUSTER SLOTS") else { panic!("runs") };
     let run = |reply: &Reply| {
         let Reply::Array(run) = reply else { panic!("{reply:?}") };
         let Reply::Array(node) = &run[2] else { panic!("{run:?}") };
@@ -411,7 +411,7 @@ fn map_replies_name_only_who_can_be_reached() {
             (number(6144), number(16_383), Reply::text("::1"), number(7234)),
         ]
     );
-    let Reply::Verbatim(nodes) = said(&mut state, &view, "CLUSTER NODES") else { panic!("text") };
+    let Reply::Verbatim(nodes) = run_line(&mut state, &view, "CLUSTER NODES") else { panic!("text") };
     assert_eq!(
         nodes,
         format!(
@@ -421,7 +421,7 @@ fn map_replies_name_only_who_can_be_reached() {
             cluster::node_hex(MeshId(5), NodeId(3)),
         )
     );
-    let Reply::Verbatim(info) = said(&mut state, &view, "CLUSTER INFO") else { panic!("text") };
+    let Reply::Verbatim(info) = run_line(&mut state, &view, "CLUSTER INFO") else { panic!("text") };
     assert!(info.contains("cluster_state:fail\r\n"), "{info}");
     assert!(info.contains("cluster_slots_pfail:1024\r\ncluster_slots_fail:3072\r\n"), "{info}");
 
@@ -445,7 +445,7 @@ fn the_cluster_is_ok_while_every_slot_is_served_or_failing_over() {
         });
         let facts = Some(Arc::new(view::Facts { commander_lease_expired, ..Default::default() }));
         let view = View { published, facts, ..view() };
-        let Reply::Verbatim(text) = said(&mut ConnectionState::new(1, false), &view, "CLUSTER INFO") else {
+        let Reply::Verbatim(text) = run_line(&mut ConnectionState::new(1, false), &view, "CLUSTER INFO") else {
             panic!("text")
         };
         text.starts_with("cluster_state:ok")
@@ -460,19 +460,19 @@ fn the_cluster_is_ok_while_every_slot_is_served_or_failing_over() {
 }
 
 #[test]
-fn before_a_mesh_is_known_maps_say_so() {
+fn slot_maps_report_that_no_mesh_is_known_yet() {
     let mut state = ConnectionState::new(1, false);
     for text in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
-        assert_eq!(said(&mut state, &view(), text), errors::joining(), "{text}");
+        assert_eq!(run_line(&mut state, &view(), text), errors::joining(), "{text}");
     }
-    let Reply::Verbatim(info) = said(&mut state, &view(), "CLUSTER INFO") else { panic!("text") };
+    let Reply::Verbatim(info) = run_line(&mut state, &view(), "CLUSTER INFO") else { panic!("text") };
     assert!(info.starts_with("cluster_state:fail"), "{info}");
-    let Reply::Verbatim(info) = said(&mut state, &view(), "INFO persistence") else { panic!("text") };
+    let Reply::Verbatim(info) = run_line(&mut state, &view(), "INFO persistence") else { panic!("text") };
     assert!(info.contains("loading:1\r\n"), "{info}");
 }
 
 #[test]
-fn few_commands_need_more_than_is_at_hand() {
+fn few_commands_need_the_optional_parts_of_the_view() {
     let needing: Vec<&str> = TABLE
         .iter()
         .flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands))
@@ -517,9 +517,9 @@ fn few_commands_need_more_than_is_at_hand() {
 }
 
 proptest! {
-    /// Where a command lies in the input it is taken for the same as when its words were taken out, whatever follows it.
+    /// Reading a command in place gives the same result as parsing it first, whatever follows it in the input.
     #[test]
-    fn a_brief_command_is_the_same_where_it_lies(
+    fn a_fast_path_command_reads_the_same_in_place(
         name in "(?i-u)get|set|incr|decr|incrby|setex|del|gets|exists|ttl|expire",
         rest in vec("(?i-u)[a-z]{0,12}|-?[0-9]{1,3}|ex|px", 0..5),
         behind in vec(any::<u8>(), 0..8),

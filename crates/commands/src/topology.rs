@@ -16,8 +16,8 @@ use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, HolderState, Member};
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
+use super::action::ran;
 use super::cluster::host_and_port;
-use super::connection::ran;
 use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::view::ConnectionState;

@@ -19,8 +19,10 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::{Reply, Request, WordList};
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
 
+use super::database::Layout;
+use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
-use super::{Layout, errors};
+pub use super::work::Control;
 use exec::LocalCommands;
 use queue::Queue;
 pub(super) use table::COMMANDS;
@@ -31,21 +33,6 @@ static WITHDRAWN: Spec = Spec {
     work: Work::Connection(|_, _, arguments| Reply::error(String::from_utf8_lossy(&arguments[0]).into_owned()).into()),
     ..DEFAULTS
 };
-
-/// The commands that control a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Control {
-    /// `MULTI`.
-    Multi,
-    /// `EXEC`.
-    Exec,
-    /// `DISCARD`.
-    Discard,
-    /// `WATCH`.
-    Watch,
-    /// `UNWATCH`.
-    Unwatch,
-}
 
 /// What routes the commands of a connection.
 #[derive(Clone, Copy, Debug)]

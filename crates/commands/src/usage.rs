@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 
-use super::connection::Ran;
-use super::introspection::HELP;
+use super::action::Ran;
+use super::help::{HELP, help};
 use super::memory_doctor::doctor;
 use super::spec::{DEFAULTS, Spec, Work, data_subcommand};
 use super::view::{ConnectionState, Facts, View};
@@ -24,13 +24,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "2.2.3",
         summary: "A container for commands that inspect a key.",
         complexity: "See the subcommands",
-        subcommands: &[
-            data_subcommand("object|encoding"),
-            data_subcommand("object|freq"),
-            data_subcommand("object|idletime"),
-            data_subcommand("object|refcount"),
-            Spec { name: "object|help", categories: &["keyspace"], since: "6.2.0", ..HELP },
-        ],
+        subcommands: OBJECT,
         ..DEFAULTS
     },
     Spec {
@@ -39,26 +33,40 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "4.0.0",
         summary: "A container for memory diagnostics.",
         complexity: "See the subcommands",
-        subcommands: &[
-            data_subcommand("memory|usage"),
-            Spec {
-                name: "memory|stats",
-                summary: "Returns details of this node's memory usage.",
-                work: Work::Connection(stats),
-                ..REPORT
-            },
-            Spec {
-                name: "memory|doctor",
-                summary: "Reports this node's memory problems.",
-                work: Work::Connection(|_, view, _| {
-                    doctor(view, view.facts.as_deref().unwrap_or(&Facts::default())).into()
-                }),
-                ..REPORT
-            },
-            Spec { name: "memory|help", since: "4.0.0", ..HELP },
-        ],
+        subcommands: MEMORY,
         ..DEFAULTS
     },
+];
+
+const OBJECT: &[Spec] = &[
+    data_subcommand("object|encoding"),
+    data_subcommand("object|freq"),
+    data_subcommand("object|idletime"),
+    data_subcommand("object|refcount"),
+    Spec {
+        name: "object|help",
+        categories: &["keyspace"],
+        since: "6.2.0",
+        work: Work::Connection(|_, _, _| help(OBJECT)),
+        ..HELP
+    },
+];
+
+const MEMORY: &[Spec] = &[
+    data_subcommand("memory|usage"),
+    Spec {
+        name: "memory|stats",
+        summary: "Returns details of this node's memory usage.",
+        work: Work::Connection(stats),
+        ..REPORT
+    },
+    Spec {
+        name: "memory|doctor",
+        summary: "Reports this node's memory problems.",
+        work: Work::Connection(|_, view, _| doctor(view, view.facts.as_deref().unwrap_or(&Facts::default())).into()),
+        ..REPORT
+    },
+    Spec { name: "memory|help", since: "4.0.0", work: Work::Connection(|_, _, _| help(MEMORY)), ..HELP },
 ];
 
 fn stats(_: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {

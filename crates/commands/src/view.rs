@@ -1,4 +1,4 @@
-//! What a session knows when it answers a command by itself: plain data, handed in by whoever runs the session.
+//! The input of commands that a session answers by itself: plain data about the connection, the node and the mesh.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,51 +7,50 @@ use keyval_engine::resp::Protocol;
 use keyval_machines::election::Published;
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Addresses, Member, Role, Standing};
+use keyval_messages::statistics::Config;
 use keyval_types::{Database, Eviction, Incarnation, MeshId, NodeId, Now, RangeId};
 
-use super::client_control::{PauseMode, ReplyMode};
-use super::pubsub::Subscriptions;
-use super::pubsub::tracking::Tracking;
-use super::statistics::{CommandLog, CommandStats, Config, LatencyEvents};
+use super::measurements::{CommandLog, CommandStats, LatencyEvents};
+use super::state::{PauseMode, ReplyMode, Subscriptions, Tracking};
 
-/// The version of Redis that we say we are, because clients' libraries decide by it what they may use.
+/// The Redis version that keyval reports. Client libraries decide by it which commands they may use.
 pub const REDIS_VERSION: &str = "7.2.4";
-/// Our own.
+/// The version of keyval.
 pub const KEYVAL_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// By which listener a client came in.
+/// The port that a client connected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Door {
-    /// Any key to any node.
+    /// The client port, which accepts any key and forwards it.
     Plain,
-    /// For clients that know slots; what is misdirected is answered with `MOVED`.
+    /// The cluster port, which answers `MOVED` for the keys of other nodes.
     Cluster,
 }
 
-/// What a connection is, besides its socket. Changed by `HELLO`, `AUTH`, `CLIENT`, `RESET` and their like.
+/// The state of a connection, as changed by commands such as `HELLO`, `AUTH`, `CLIENT` and `RESET`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionState {
-    /// Its number, unique in this life of the node.
+    /// The client id, unique within this incarnation of the node.
     pub id: u64,
-    /// The protocol of its replies.
+    /// The protocol in which replies are encoded.
     pub protocol: Protocol,
-    /// Whether it may use commands: always, where no password is set.
+    /// Whether the client may run commands. Always true if no password is set.
     pub authenticated: bool,
-    /// The user that it has logged in as. None is the default user.
+    /// The user that the client has logged in as. None is the default user.
     pub user: Option<bytes::Bytes>,
-    /// The name it gave itself.
+    /// Set by `CLIENT SETNAME`.
     pub name: String,
-    /// The name of its library.
+    /// Set by `CLIENT SETINFO LIB-NAME`.
     pub library: String,
-    /// That library's version.
+    /// Set by `CLIENT SETINFO LIB-VER`.
     pub library_version: String,
-    /// Whether it said that it would read from any holder.
+    /// Set by `READONLY`: any replica may serve the client's reads.
     pub readonly: bool,
     /// The selected database.
     pub database: Database,
     /// The number of commands since `MULTI`, if a transaction is open.
     pub queued_commands: Option<usize>,
-    /// The number of keys that it watches.
+    /// The number of keys under `WATCH`.
     pub watched_keys: usize,
     /// Set by `CLIENT REPLY`.
     pub reply_mode: ReplyMode,
@@ -63,9 +62,9 @@ pub struct ConnectionState {
     pub wants_topology: bool,
     /// Set by `CLIENT CAPA redirect`.
     pub accepts_redirects: bool,
-    /// Whether it waits in a blocking command. Set only in a [`ClientInfo`].
+    /// Whether the client is waiting in a blocking command. Set only in a [`ClientInfo`].
     pub is_blocked: bool,
-    /// What it has subscribed to.
+    /// The numbers of the client's subscriptions.
     pub subscriptions: Subscriptions,
     /// Set by `MONITOR`.
     pub is_monitor: bool,
@@ -74,89 +73,89 @@ pub struct ConnectionState {
 }
 
 impl ConnectionState {
-    /// A new connection to a node that does, or does not, ask for a password.
+    /// The state of a new connection.
     pub fn new(id: u64, needs_password: bool) -> Self {
         Self { id, authenticated: !needs_password, ..Self::default() }
     }
 }
 
-/// What does not change while a node lives.
+/// The properties of a node that are fixed at its start.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// Its life.
+    /// Distinguishes this run of the node from earlier ones.
     pub incarnation: Incarnation,
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// Drone or witness.
     pub role: Role,
-    /// What it announces, each as `host:port`.
+    /// The addresses that the node announces, each as `host:port`.
     pub addresses: Addresses,
-    /// Its process id.
+    /// The process id.
     pub process: u32,
-    /// Bytes that keys and values may take; 0 where nothing bounds them.
+    /// The configured limit on keys and values, in bytes. Zero is no limit.
     pub max_memory: u64,
-    /// What gives way when they take more.
+    /// The configured eviction policy.
     pub eviction: Eviction,
-    /// What clients must say, if they must.
+    /// The password of the default user, if one is configured.
     pub password: Option<String>,
-    /// Its settings, by their keys in config/default.toml. Those that are secret are not told.
+    /// The node's settings, by their keys in config/default.toml. Secrets are hidden.
     pub settings: BTreeMap<String, String>,
 }
 
-/// What a session hands in with each command that it answers by itself.
+/// What a session passes to each command that it answers by itself.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// Who we are.
+    /// This node.
     pub me: Arc<Identity>,
     /// The committed state, corrected by what this node observes; none before a mesh is known.
     pub published: Option<Arc<Published>>,
-    /// By which listener this client came in.
+    /// The port that this client connected to.
     pub door: Door,
-    /// The time.
+    /// The current time.
     pub now: Now,
-    /// All clients of this node, where [`need`](super::connection::need) says so; else empty.
+    /// The clients of this node, if [`need`](super::connection::need) requests them. Otherwise empty.
     pub clients: Vec<ClientInfo>,
-    /// Counters and gauges of this process, where `need` says so; else none.
+    /// The counters and gauges of this process, if `need` requests them.
     pub facts: Option<Arc<Facts>>,
 }
 
-/// A client, as `CLIENT LIST` tells of it.
+/// A client, as `CLIENT LIST` reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientInfo {
-    /// What the connection is.
+    /// The state of the connection.
     pub state: ConnectionState,
-    /// Its own address, `host:port`.
+    /// The client's address, as `host:port`.
     pub address: String,
-    /// The address it came to.
+    /// The local address that the client connected to.
     pub door_address: String,
-    /// Since when it is connected, in milliseconds since 1970.
+    /// When the client connected, in Unix milliseconds.
     pub since_ms: u64,
-    /// When it last sent a command.
+    /// When the client last sent a command, in Unix milliseconds.
     pub active_ms: u64,
-    /// Its last command, as the table names it.
+    /// The table's name of the client's last command.
     pub command: String,
-    /// Bytes that it sent and that are not yet carried out.
+    /// Bytes received and not yet executed.
     pub input_bytes: usize,
-    /// Bytes that it has not yet read.
+    /// Bytes of replies not yet sent.
     pub output_bytes: usize,
 }
 
-/// What a process counts and measures, for `INFO`.
+/// The counters and gauges of a process, for `INFO`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Facts {
-    /// Seconds since it started.
+    /// Seconds since the process started.
     pub uptime_s: u64,
-    /// Bytes of memory that the operating system gave it.
+    /// The resident memory of the process.
     pub rss_bytes: u64,
-    /// Bytes that keys, values and recent writes take, about.
+    /// The approximate memory of keys, values and recent writes.
     pub used_bytes: u64,
-    /// Bytes that keys and values take, about.
+    /// The approximate memory of keys and values.
     pub dataset_bytes: u64,
-    /// Bytes that count toward the bound on memory.
+    /// Bytes that count toward the memory limit.
     pub held_bytes: u64,
-    /// Keys that take them: all that this node holds, whoever heads them.
+    /// The keys in all replicas on this node, whichever node is their head.
     pub held_keys: u64,
     /// Seconds of processor time in user mode.
     pub cpu_user_s: f64,
@@ -164,23 +163,23 @@ pub struct Facts {
     pub cpu_system_s: f64,
     /// Clients connected now.
     pub clients: u64,
-    /// Those that wait in a blocking command.
+    /// Clients that are waiting in a blocking command.
     pub blocked_clients: u64,
-    /// How many clients there may be.
+    /// The limit on connected clients.
     pub max_clients: u64,
-    /// How many the open file limit allows.
+    /// The number of clients that the open file limit allows.
     pub client_capacity: u64,
     /// After how many seconds an idle client is disconnected, rounded up. Zero for never.
     pub idle_timeout_s: u64,
-    /// Bytes of commands and replies that are held for them.
+    /// Bytes of commands and replies that are buffered for clients.
     pub client_bytes: u64,
-    /// Clients that were cut off because that was too much.
+    /// Clients that were disconnected to keep `client_bytes` within its limit.
     pub clients_evicted: u64,
     /// Subscriptions and tracked keys.
     pub pubsub: keyval_machines::broker::Stats,
     /// Clients that were disconnected because their unread pushes exceeded the output limit.
     pub push_overflows: u64,
-    /// Connections accepted since it started.
+    /// Connections accepted since the process started.
     pub connections: u64,
     /// Connections refused.
     pub connections_refused: u64,
@@ -192,19 +191,19 @@ pub struct Facts {
     pub bytes_in: u64,
     /// Bytes to clients.
     pub bytes_out: u64,
-    /// Keys whose time had come.
+    /// Keys deleted because they expired.
     pub expired: u64,
-    /// Keys that made room for others.
+    /// Keys evicted to stay within the memory limit.
     pub evicted: u64,
     /// Keys in the ranges that this node heads.
     pub keys: u64,
-    /// Those of them that have an end.
+    /// How many of `keys` have an expiry.
     pub expiring: u64,
     /// The part of `keys` and `expiring` that belongs to each database, by its number. Database 0 has the rest.
     pub by_database: [(u64, u64); Database::COUNT],
     /// Bytes of changes that the archive does not have yet.
     pub unarchived_bytes: u64,
-    /// The number of those changes.
+    /// The number of changes that the archive does not have yet.
     pub unarchived_changes: u64,
     /// Whether the archive is failing or stalled.
     pub archive_failing: bool,
@@ -218,17 +217,17 @@ pub struct Facts {
     pub is_compacting: bool,
     /// Whether the process is shutting down.
     pub is_stopping: bool,
-    /// Keys sent whole to joiners.
+    /// Keys sent to joining replicas in full copies.
     pub entries_streamed: u64,
-    /// Bytes of keys and values among them.
+    /// The bytes of keys and values in `entries_streamed`.
     pub bytes_streamed: u64,
-    /// Writes sent to members that had missed them.
+    /// Writes resent to replicas that had missed them.
     pub writes_repaired: u64,
-    /// Streamings of whole copies begun.
+    /// Full copies of a range that this node has started to send.
     pub streamings: u64,
     /// Writes sent as commands (`replication.mode = command`).
     pub recipes_sent: u64,
-    /// Commands of others that would have made something else here: another version runs there, or a copy is damaged.
+    /// Replicated commands that gave another result here than on the head, because versions differ or a replica is damaged.
     pub recipes_refused: u64,
     /// Whether the node holds no lease from a commander.
     pub commander_lease_expired: bool,
@@ -243,11 +242,11 @@ pub struct Facts {
     pub command_logs: [CommandLog; 3],
     /// Latency spikes. Filled in for `Need::Logs`.
     pub latency_events: LatencyEvents,
-    /// The parameters of those three.
+    /// The parameters of the command statistics, the command logs and the latency monitor.
     pub statistics: Config,
     /// Reads that this node ran, and that found their key.
     pub hits: u64,
-    /// Those that did not.
+    /// Reads that this node ran, and that did not find their key.
     pub misses: u64,
     /// Denied logins and commands, by the reason in `ACL LOG`.
     pub acl_denials: BTreeMap<&'static str, u64>,
@@ -319,19 +318,19 @@ impl View {
         self.published.as_ref().map(|published| published.dictionary.mesh)
     }
 
-    /// This node's place on the roster.
+    /// This node's entry in the roster.
     pub fn member(&self) -> Option<&Member> {
         self.published.as_ref()?.dictionary.roster.get(&self.me.node)
     }
 
-    /// The commander's plain door, if a commander and its address are known.
+    /// The address of the commander's client port, if it is known.
     pub fn commander(&self) -> Option<&str> {
         let published = self.published.as_ref()?;
         let member = published.dictionary.roster.get(&published.commander?)?;
         Some(&member.node.addresses.client).filter(|address| !address.is_empty()).map(String::as_str)
     }
 
-    /// How this node stands, in the words of `HELLO`.
+    /// The `state` field of `HELLO`.
     pub fn state(&self) -> &'static str {
         let Some(published) = &self.published else { return "joining" };
         let standing = self.member().map(|member| member.standing);
@@ -346,8 +345,10 @@ impl View {
     }
 }
 
-/// The ranges that a node heads, in order: what its cluster door speaks for. Those of a former life count as well, since clients ask this node
-/// for them: they wait for their new head with the command, where an empty list would say that there is no key.
+/// The ranges that a node heads, in order. Commands without keys cover these on its cluster port.
+///
+/// Ranges headed by an earlier incarnation are included, because clients still ask this node for them. Such a command waits
+/// for the new head, whereas leaving the ranges out would report them as empty.
 pub fn headed(published: &Published, node: NodeId) -> Vec<RangeId> {
     let ranges = published.dictionary.ranges();
     ranges.filter(|(_, chain)| chain.head().is_some_and(|head| head.node == node)).map(|(range, _)| range).collect()

@@ -11,7 +11,7 @@ use keyval_machines::availability::Availability;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, Holder};
 
-use super::connection::ran;
+use super::action::ran;
 use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::view::{Door, View};

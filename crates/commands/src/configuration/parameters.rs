@@ -1,9 +1,10 @@
 //! The parameters that `CONFIG` knows under Valkey's names.
 
 use keyval_messages::config::ConfigChange;
+use keyval_messages::statistics::{Config, Percentiles};
 
 use super::values;
-use crate::statistics::{Config, LogKind, Percentiles};
+use crate::measurements::LogKind;
 use crate::view::{Door, Facts, View};
 
 pub(super) const IMMUTABLE: &str = "can't set immutable config";

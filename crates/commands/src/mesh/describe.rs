@@ -1,4 +1,4 @@
-//! The roster and the chains in the words of `messages::status`.
+//! Converts the roster and the chains to the JSON types of `messages::status`.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use keyval_messages::status::{
 };
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId, Slot};
 
-/// Before a node knows a dictionary there is nothing to tell.
+/// The error of a node that has no dictionary yet.
 pub(super) const NO_MESH: &str = "NOMESH this node belongs to no mesh yet; MESH STATUS shows what it is waiting for";
 
 pub(super) fn availability<'a>(view: &View<'_>, agreed: &'a Published) -> Availability<'a> {
@@ -29,7 +29,7 @@ pub(super) fn me(view: &View<'_>) -> NodeName {
     NodeName { id: view.me.id.to_string(), name: name.clone() }
 }
 
-/// This node's state, in the words of docs/protocol.md.
+/// This node's state, as docs/protocol.md names it.
 pub(super) fn own_state(view: &View<'_>) -> &'static str {
     let Some(agreed) = view.published else { return "joining" };
     match agreed.dictionary.roster.get(&view.me.id) {
@@ -39,14 +39,14 @@ pub(super) fn own_state(view: &View<'_>) -> &'static str {
     }
 }
 
-/// Whether this is the asked node itself, as the mesh knew it before it was started again.
-pub(super) fn is_of_before(view: &View<'_>, member: &Member) -> bool {
+/// Whether a roster entry is an earlier incarnation of this node.
+pub(super) fn is_earlier_incarnation(view: &View<'_>, member: &Member) -> bool {
     member.node.id == view.me.id && member.node.incarnation != view.me.incarnation
 }
 
-/// The state of a member. In a life that is not admitted yet it joins.
+/// The state of a member. An incarnation that is not admitted yet is `joining`.
 fn state(view: &View<'_>, member: &Member) -> &'static str {
-    if is_of_before(view, member) { "joining" } else { standing(member.standing) }
+    if is_earlier_incarnation(view, member) { "joining" } else { standing(member.standing) }
 }
 
 pub(super) fn standing(standing: Standing) -> &'static str {
@@ -62,7 +62,7 @@ pub(super) fn node_name(dictionary: &Dictionary, node: NodeId) -> NodeName {
     NodeName { id: node.to_string(), name: dictionary.name_of(node) }
 }
 
-/// The commander with its door, while the roster lists it.
+/// The commander and its client address, if the roster lists it.
 pub(super) fn commander(agreed: &Published) -> Option<Commander> {
     let member = agreed.dictionary.roster.get(&agreed.commander?)?;
     Some(Commander {
@@ -76,7 +76,10 @@ pub(super) fn count_nodes(view: &View<'_>, agreed: &Published) -> NodeCounts {
     let roster = &agreed.dictionary.roster;
     NodeCounts {
         roster: roster.len(),
-        up: roster.values().filter(|member| member.standing == Standing::Up && !is_of_before(view, member)).count(),
+        up: roster
+            .values()
+            .filter(|member| member.standing == Standing::Up && !is_earlier_incarnation(view, member))
+            .count(),
         drones: roster.values().filter(|member| member.node.role == Role::Drone).count(),
         voters: agreed.seats.voters.len(),
         learners: agreed.seats.learners.len(),
@@ -130,7 +133,7 @@ pub(super) fn feature_level(dictionary: &Dictionary) -> FeatureLevelStatus {
     FeatureLevelStatus { committed: dictionary.feature_level().0, supported: FeatureLevel::HIGHEST.0, held_back_by }
 }
 
-/// Names with a number at the end in the order of the numbers.
+/// A sort key that orders names by their trailing number, so that `node-2` precedes `node-10`.
 fn natural(name: &str) -> (&str, u64) {
     let text = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
     (text, name[text.len()..].parse().unwrap_or_default())
@@ -288,7 +291,7 @@ pub(super) fn event(view: &View<'_>, recorded: &Recorded) -> EventStatus {
     }
 }
 
-/// Numbers of ranges, neighbours drawn together: "3, 7-9".
+/// Formats range numbers with consecutive ones merged, as in "3, 7-9".
 pub(super) fn runs(ranges: impl IntoIterator<Item = RangeId>) -> String {
     let mut runs: Vec<(u16, u16)> = Vec::new();
     for range in ranges {
@@ -301,7 +304,7 @@ pub(super) fn runs(ranges: impl IntoIterator<Item = RangeId>) -> String {
     runs.iter().map(shown).collect::<Vec<_>>().join(", ")
 }
 
-/// The node of a name or an id; an id may be shortened as long as it is clear.
+/// Finds a node by its name or id. An id may be shortened to any unambiguous prefix.
 pub(super) fn find_node(view: &View<'_>, text: &str) -> Result<NodeId, String> {
     let roster = &view.published.ok_or(NO_MESH)?.dictionary.roster;
     let named: Vec<NodeId> =

@@ -1,4 +1,4 @@
-//! `MESH EXPLAIN`: how a range or a node stands, and what led to it.
+//! `MESH EXPLAIN`: the state of a range or node, and the events that led to it.
 
 use std::collections::BTreeSet;
 
@@ -103,7 +103,7 @@ fn explain_range(view: &View<'_>, agreed: &Published, range: RangeId) -> Explana
         None => "not served; MESH STATUS shows what the mesh is doing about it".to_owned(),
     });
     now.push(format!("last change: {}", dictionary.words(&chain.cause)));
-    // Beside its own story: while nobody commands nobody repairs it, and who was missed may have been a member.
+    // Also show elections, since no repair happens without a commander, and failures of nodes that may have been replicas.
     let members: BTreeSet<NodeId> =
         chain.holders.iter().map(|holder| holder.node).chain(chain.former.iter().map(|former| former.node)).collect();
     let concerns = |event: &Event| match event.kind {
@@ -136,8 +136,8 @@ fn explain_node(view: &View<'_>, agreed: &Published, node: NodeId) -> Explanatio
             now.push(format!("incarnations up to {dead} are known to have exited"));
         }
     }
-    if let Some(ails) = view.ailing.get(&node).filter(|ails| !ails.is_empty()) {
-        now.push(format!("reports that it is unhealthy: {}", ails.join("; ")));
+    if let Some(faults) = view.ailing.get(&node).filter(|faults| !faults.is_empty()) {
+        now.push(format!("reports that it is unhealthy: {}", faults.join("; ")));
     }
     let events = newest_events(view, |event| event.node == Some(node));
     Explanation { what, now, events }

@@ -1,9 +1,9 @@
-//! `MESH ...`: what operators ask and order, at any node, by the door that clients use.
+//! `MESH`: the queries and orders of operators, which any node accepts on its client port.
 //!
-//! Questions are answered from what the asked node knows to be agreed, at once and without asking anybody: of two nodes that
-//! disagree the one with the higher version is right. Answers are JSON (`messages::status`). Orders go to the ownership
-//! machine, which brings them to the commander. Everything here is a pure function of a [`View`]; who keeps the parts of a view
-//! and who waits for a watcher's next event is the postman's affair.
+//! A node answers a query at once from the committed state that it knows, without contacting other nodes. If two nodes disagree,
+//! the one with the higher version is right. Replies are JSON (`messages::status`). Orders go to the ownership machine, which
+//! forwards them to the commander. Everything here is a pure function of a [`View`]. The calling actor assembles the view, and
+//! does the waiting for `MESH WATCH`.
 
 mod describe;
 mod explain;
@@ -37,26 +37,26 @@ pub use watch::{has_news, watched};
 /// How long a `MESH WATCH` may be held until something happens.
 pub const WATCH_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What a node knows, as far as operators ask about it.
+/// The state of a node from which it answers `MESH` commands.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    /// This instant.
+    /// The current time.
     pub now: Now,
-    /// This node as it presents itself.
+    /// This node, as it announces itself.
     pub me: &'a Candidate,
     /// The committed state, corrected by what this node observes; none before this node knows a dictionary.
     pub published: Option<&'a Published>,
-    /// The leases it holds, if it keeps them.
+    /// The leases that this node holds, if it tracks any.
     pub leases: Option<&'a Leases>,
-    /// What does not work, by node, as far as it has heard.
+    /// The faults that each node has reported, as far as this node knows.
     pub ailing: &'a BTreeMap<NodeId, Vec<String>>,
-    /// How far the moves of ranges have come, as far as it has heard.
+    /// The last reported progress of range moves.
     pub progress: Option<Progress>,
-    /// Who has no room for more, and how full each is, in thousandths, as far as it has heard.
+    /// The nodes that have reported reaching their memory limit, and their usage in thousandths.
     pub full: &'a Full,
-    /// Whether keys give way where memory is full.
+    /// Whether the eviction policy evicts keys at the memory limit.
     pub evicts: bool,
-    /// Where it asks to be admitted while it belongs to no mesh.
+    /// The peer addresses through which this node is trying to join, while it has no mesh.
     pub asking: &'a [String],
     /// Other meshes that have keys in the shared archive and are not writing to it.
     pub idle_meshes: &'a [MeshId],
@@ -66,27 +66,27 @@ pub struct View<'a> {
     pub tls: Option<&'a TlsStatus>,
     /// The nodes whose wall clocks are far from the commander's, and by how many milliseconds each is ahead.
     pub skewed_clocks: &'a BTreeMap<NodeId, i64>,
-    /// What has happened.
+    /// The event history.
     pub chronicle: &'a Chronicle,
 }
 
-/// What is to be done about a `MESH` command.
+/// What the caller must do for a `MESH` command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// Say this.
+    /// Send this reply.
     Reply(Reply),
-    /// Bring this to the ownership machine (`Input::Order`), and say [`ordered`] of its answer.
+    /// Pass this to the ownership machine (`Input::Order`), and reply with [`ordered`] of its result.
     Order(Order),
-    /// Ask the ownership machine (`Input::Verify`) how the copies of this range, or of all, compare, and say [`verified`] of
-    /// its answer.
+    /// Have the ownership machine (`Input::Verify`) compare the replicas of this range, or of all ranges, and reply with
+    /// [`verified`] of its result.
     Verify(Option<RangeId>),
-    /// Read the archive of this node through, and say [`checked`] of what was found.
+    /// Read this node's whole archive, and reply with [`checked`] of the result.
     Check,
     /// Collect this report from every node, and reply with [`reported`].
     Collect(ReportRequest),
-    /// Nothing has happened after this number: say [`watched`] once something has, or after [`WATCH_PATIENCE`].
+    /// Wait for an event or for [`WATCH_PATIENCE`], and then reply with [`watched`].
     Watch {
-        /// The number.
+        /// The client's cursor, after which there is no event yet.
         after: u64,
     },
 }
@@ -148,7 +148,7 @@ const HELP: &[&str] = &[
     "Specify a node by name or id. Replies are JSON.",
 ];
 
-/// Hears a command: `words` are all of it, MESH first.
+/// Handles a `MESH` command. The arguments start with `MESH` itself.
 pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
     let name = words.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let arguments = words.get(2..).unwrap_or_default();
@@ -215,7 +215,7 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
     }
 }
 
-/// How the mesh is, as this node sees it.
+/// The health of the mesh, as this node sees it.
 pub fn status(view: &View<'_>) -> Status {
     let problems = problems::problems(view);
     let (mesh, term, version) = match view.published {
@@ -239,7 +239,7 @@ pub fn status(view: &View<'_>) -> Status {
     }
 }
 
-/// What came of an order, as a reply.
+/// The reply for the result of an order.
 pub fn ordered(result: Result<Vec<String>, String>) -> Reply {
     match result {
         Ok(lines) => json_reply(&keyval_messages::status::OrderDone { lines }),
@@ -247,7 +247,7 @@ pub fn ordered(result: Result<Vec<String>, String>) -> Reply {
     }
 }
 
-/// How copies compare, as a reply.
+/// The reply for the result of `MESH VERIFY`.
 pub fn verified(result: Result<Verification, String>) -> Reply {
     match result {
         Ok(verification) => json_reply(&verification),
@@ -255,7 +255,7 @@ pub fn verified(result: Result<Verification, String>) -> Reply {
     }
 }
 
-/// What was found in the archive, as a reply.
+/// The reply for the result of `MESH CHECK`.
 pub fn checked(result: Result<ArchiveChecked, String>) -> Reply {
     match result {
         Ok(checked) => json_reply(&checked),
@@ -263,7 +263,7 @@ pub fn checked(result: Result<ArchiveChecked, String>) -> Reply {
     }
 }
 
-/// A weight as operators say it: none is a node's own.
+/// Parses a weight. None stands for `own`, the node's own setting.
 fn weight(said: &[u8]) -> Result<Option<u32>, String> {
     match text(said)? {
         said if said.eq_ignore_ascii_case("own") => Ok(None),
@@ -271,7 +271,7 @@ fn weight(said: &[u8]) -> Result<Option<u32>, String> {
     }
 }
 
-/// A zone as operators say it: none is a node's own, an empty one is none.
+/// Parses a zone. None stands for `own`, the node's own setting, and an empty string for `none`.
 fn zone(said: &str) -> Option<String> {
     match said {
         said if said.eq_ignore_ascii_case("own") => None,

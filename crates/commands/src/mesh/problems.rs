@@ -1,10 +1,10 @@
-//! What is wrong, and what the mesh does about it: in words that somebody woken at night can act upon.
+//! The problems in `MESH STATUS`: what is wrong and what the mesh is doing about it, worded so that an operator can act.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use super::View;
-use super::describe::{availability, has, is_of_before, runs};
+use super::describe::{availability, has, is_earlier_incarnation, runs};
 use keyval_machines::availability::Availability;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
@@ -14,10 +14,10 @@ use keyval_messages::ownership::{Chain, HolderState, Member, OnTotalLoss, Role, 
 use keyval_messages::status::Problem;
 use keyval_types::{MeshId, NodeId, RangeId};
 
-/// So many runs of ranges are named; the rest is counted.
-const NAMED: usize = 3;
+/// A message names this many runs of ranges, and only counts the rest.
+const MAX_NAMED_RUNS: usize = 3;
 
-/// All problems of a view; grave ones first.
+/// All problems, the serious ones first.
 pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     match view.published {
@@ -60,7 +60,7 @@ fn no_mesh(view: &View<'_>) -> Problem {
 
 fn started_again(view: &View<'_>, agreed: &Published) -> Option<Problem> {
     let member = agreed.dictionary.roster.get(&view.me.id)?;
-    is_of_before(view, member).then(|| {
+    is_earlier_incarnation(view, member).then(|| {
         let what = "this node has restarted and reports the state from before the restart".to_owned();
         problem(true, "started-again", what, "the commander admits it as soon as they are in contact")
     })
@@ -240,7 +240,7 @@ fn few_copies(agreed: &Published, availability: Availability<'_>, found: &mut Ve
     }
 }
 
-/// What is done about ranges with too few copies.
+/// Describes what the mesh is doing about under-replicated ranges.
 fn repair_of_few(dictionary: &Dictionary) -> String {
     let silent = |member: &&Member| member.node.role == Role::Drone && member.standing == Standing::Suspect;
     let silent: Vec<&str> = dictionary.roster.values().filter(silent).map(|member| &*member.node.name).collect();
@@ -339,7 +339,7 @@ fn addresses(view: &View<'_>, dictionary: &Dictionary, found: &mut Vec<Problem>)
 
 fn full(view: &View<'_>, found: &mut Vec<Problem>) {
     let Some(agreed) = view.published else { return };
-    // What a silent node said last may be long untrue, and its silence is told by itself.
+    // The last report of a silent node may be stale, and its silence is a separate problem.
     let is_heard = |node| agreed.dictionary.member(node).is_some_and(|member| member.standing != Standing::Suspect);
     for (node, levels) in view.full.iter().filter(|(node, _)| is_heard(**node)) {
         let (name, percent) = (agreed.dictionary.name_of(*node), levels.most() / 10);
@@ -358,12 +358,12 @@ fn full(view: &View<'_>, found: &mut Vec<Problem>) {
 }
 
 fn ailing(view: &View<'_>, found: &mut Vec<Problem>) {
-    for (node, ails) in view.ailing.iter().filter(|(_, ails)| !ails.is_empty()) {
+    for (node, faults) in view.ailing.iter().filter(|(_, faults)| !faults.is_empty()) {
         let name = match view.published {
             Some(agreed) => agreed.dictionary.name_of(*node),
             None => node.to_string(),
         };
-        found.push(problem(true, "node-ailing", format!("{name}: {}", ails.join("; ")), "see its log for details"));
+        found.push(problem(true, "node-ailing", format!("{name}: {}", faults.join("; ")), "see its log for details"));
     }
 }
 
@@ -379,9 +379,9 @@ fn idle_mesh(mesh: &MeshId) -> Problem {
 /// "12 ranges (3, 7-9, ...)".
 fn count(ranges: &[RangeId]) -> String {
     let text = runs(ranges.iter().copied());
-    let mut shown: Vec<&str> = text.split(", ").take(NAMED + 1).collect();
-    if shown.len() > NAMED {
-        shown[NAMED] = "...";
+    let mut shown: Vec<&str> = text.split(", ").take(MAX_NAMED_RUNS + 1).collect();
+    if shown.len() > MAX_NAMED_RUNS {
+        shown[MAX_NAMED_RUNS] = "...";
     }
     let noun = if ranges.len() == 1 { "range" } else { "ranges" };
     format!("{} {noun} ({})", ranges.len(), shown.join(", "))

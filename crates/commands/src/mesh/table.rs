@@ -1,9 +1,8 @@
-//! `MESH`: operators' commands. The table has them for access rules and for `COMMAND`; what they
-//! say is in the other files of this folder.
+//! The table entries of `MESH`, for ACL rules and `COMMAND`. The handlers are in the other files of this folder.
 
 use crate::spec::{DEFAULTS, Flags, Join, Route, Spec, Work};
 
-const TELL: Spec = Spec {
+const QUERY: Spec = Spec {
     arity: -2,
     flags: Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE),
     group: "mesh",
@@ -12,11 +11,11 @@ const TELL: Spec = Spec {
     work: Work::Mesh,
     ..DEFAULTS
 };
-/// Asked of the heads of ranges, like a read.
-const COPY: Spec = Spec { flags: Flags::READONLY.and(Flags::ADMIN).and(Flags::NOSCRIPT), ..TELL };
-const ORDER: Spec = Spec { flags: TELL.flags.and(Flags::ADMIN), complexity: "O(1)", ..TELL };
+/// The defaults of the subcommands that are routed to the heads of ranges, like reads.
+const COPY: Spec = Spec { flags: Flags::READONLY.and(Flags::ADMIN).and(Flags::NOSCRIPT), ..QUERY };
+const ORDER: Spec = Spec { flags: QUERY.flags.and(Flags::ADMIN), complexity: "O(1)", ..QUERY };
 /// Shows keys and values, whatever key patterns the user has.
-const REVEALING: Spec = Spec { flags: ORDER.flags, since: "0.2.0", ..TELL };
+const REVEALING: Spec = Spec { flags: ORDER.flags, since: "0.2.0", ..QUERY };
 
 /// This family's part of the table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec {
@@ -29,17 +28,17 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "mesh|status",
             summary: "Returns the health of the mesh, its problems and what it is doing about them.",
-            ..TELL
+            ..QUERY
         },
-        Spec { name: "mesh|nodes", summary: "Lists the roster.", ..TELL },
-        Spec { name: "mesh|map", summary: "Returns the replicas of each range.", ..TELL },
-        Spec { name: "mesh|locate", arity: -3, summary: "Returns the replicas of a key.", complexity: "O(1)", ..TELL },
-        Spec { name: "mesh|explain", arity: -3, summary: "Explains the state of a range, slot or node.", ..TELL },
+        Spec { name: "mesh|nodes", summary: "Lists the roster.", ..QUERY },
+        Spec { name: "mesh|map", summary: "Returns the replicas of each range.", ..QUERY },
+        Spec { name: "mesh|locate", arity: -3, summary: "Returns the replicas of a key.", complexity: "O(1)", ..QUERY },
+        Spec { name: "mesh|explain", arity: -3, summary: "Explains the state of a range, slot or node.", ..QUERY },
         Spec {
             name: "mesh|verify",
             summary: "Checks that all replicas have the same data.",
             complexity: "O(N) in the number of keys",
-            ..TELL
+            ..QUERY
         },
         Spec {
             name: "mesh|check",
@@ -48,8 +47,8 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
             complexity: "O(N) in the number of keys of the node",
             ..ORDER
         },
-        Spec { name: "mesh|watch", summary: "Returns new events.", ..TELL },
-        Spec { name: "mesh|top", arity: 2, since: "0.2.0", summary: "Returns the counters of every node.", ..TELL },
+        Spec { name: "mesh|watch", summary: "Returns new events.", ..QUERY },
+        Spec { name: "mesh|top", arity: 2, since: "0.2.0", summary: "Returns the counters of every node.", ..QUERY },
         Spec { name: "mesh|slowlog", summary: "Returns the slow log of every node.", ..REVEALING },
         Spec {
             name: "mesh|hotkeys",
@@ -95,7 +94,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
         },
         Spec { name: "mesh|pause", arity: -2, summary: "Pauses client writes. Reads continue.", ..ORDER },
         Spec { name: "mesh|resume", arity: -2, summary: "Resumes client writes.", ..ORDER },
-        Spec { name: "mesh|help", arity: 2, summary: "Lists the subcommands.", ..TELL },
+        Spec { name: "mesh|help", arity: 2, summary: "Lists the subcommands.", ..QUERY },
     ],
-    ..TELL
+    ..QUERY
 }];

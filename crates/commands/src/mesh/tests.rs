@@ -1,4 +1,4 @@
-//! A mesh of three in several states, and what an operator is told of each.
+//! Tests of the `MESH` replies, for a three-node mesh in various states.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ fn holder(number: u64, state: HolderState) -> Holder {
 }
 
 impl World {
-    /// Three nodes that are well; each heads a third, as one run.
+    /// Three healthy nodes, each of which heads a contiguous third of the ranges.
     fn well() -> Self {
         let member = |number: u64| Member::new(number as u16, candidate(number), Standing::Up);
         let chain = |range: u64| Chain {
@@ -103,7 +103,7 @@ impl World {
         Arc::make_mut(&mut self.dictionary().chains[range])
     }
 
-    /// Counts anew what a test has changed behind the dictionary's back.
+    /// Recomputes the derived counts after a test has edited the dictionary directly.
     fn recount(&mut self) {
         let Dictionary { mesh, version, settings, roster, chains, .. } = self.dictionary().clone();
         *self.dictionary() = Dictionary::assembled(mesh, version, settings, roster, chains);
@@ -151,7 +151,7 @@ impl World {
         }
     }
 
-    /// Codes of the problems, grave ones first, a bar between.
+    /// The codes of the serious problems, a bar, and the codes of the others.
     fn codes(&self) -> String {
         let status = status(&self.view());
         let of = |grave| {
@@ -168,7 +168,7 @@ impl World {
 }
 
 #[test]
-fn a_mesh_that_is_well_says_so() {
+fn a_healthy_mesh_has_no_problems() {
     let world = World::well();
     let status: Status = world.json("MESH STATUS");
     assert!(status.well && status.problems.is_empty(), "{status:?}");
@@ -193,16 +193,16 @@ fn a_node_without_a_mesh_says_what_it_waits_for() {
 }
 
 #[test]
-fn a_lost_drone_is_named_with_its_ranges_and_what_becomes_of_them() {
+fn a_lost_drone_is_reported_with_its_ranges_and_their_repair() {
     let mut world = World::well();
     world.stand(3, Standing::Suspect);
     assert_eq!(world.codes(), "node-suspect ranges-unserved | ");
     assert!(world.doing("ranges-unserved").contains("silent for 2s"), "{}", world.doing("ranges-unserved"));
     assert!(world.doing("node-suspect").contains("a learner replaces it as a voter after 5s"));
-    // With more copies nobody is given up for silence.
+    // With several replicas, a silent node is never given up.
     world.dictionary().settings.give_up = GiveUp::Never;
     assert!(world.doing("ranges-unserved").contains("keyval ctl drop"));
-    // No promise is made while nobody commands.
+    // Without a commander, the status promises no repair.
     world.agreed().commander = None;
     assert_eq!(world.codes(), "no-commander node-suspect ranges-unserved ranges-unserved ranges-unserved | ");
     assert_eq!(world.json::<Status>("MESH STATUS").ranges.served, 0, "sole replicas need a commander's lease");
@@ -211,7 +211,7 @@ fn a_lost_drone_is_named_with_its_ranges_and_what_becomes_of_them() {
 }
 
 #[test]
-fn a_range_whose_head_was_started_again_is_not_served() {
+fn a_range_whose_head_has_restarted_is_not_served() {
     let mut world = World::well();
     world.dictionary().roster.get_mut(&id(3)).unwrap().node.incarnation = Incarnation(6);
     let status: Status = world.json("MESH STATUS");
@@ -221,7 +221,7 @@ fn a_range_whose_head_was_started_again_is_not_served() {
 }
 
 #[test]
-fn a_node_that_knows_only_what_was_before_it_started_does_not_call_itself_up() {
+fn a_restarted_node_with_a_stale_dictionary_does_not_report_itself_up() {
     let mut world = World::well();
     world.me.incarnation = Incarnation(6);
     let status: Status = world.json("MESH STATUS");
@@ -231,7 +231,7 @@ fn a_node_that_knows_only_what_was_before_it_started_does_not_call_itself_up() {
 }
 
 #[test]
-fn what_is_under_way_is_told_and_is_not_grave() {
+fn changes_in_progress_are_reported_but_not_serious() {
     let mut world = World::well();
     world.chain(0).holders.push(holder(2, HolderState::Loading));
     world.chain(1).holders[0].state = HolderState::Leaving;
@@ -249,7 +249,7 @@ fn what_is_under_way_is_told_and_is_not_grave() {
 }
 
 #[test]
-fn moves_are_told_with_their_bytes_and_their_end() {
+fn moves_are_reported_with_their_bytes_and_remaining_time() {
     let mut world = World::well();
     world.progress = Some(Progress { done: 3, left: 9, bytes: 12_300_000, rate: 4_000_000, remaining_s: Some(31) });
     let status: Status = world.json("MESH STATUS");
@@ -271,7 +271,7 @@ fn the_replica_of_a_node_that_has_restarted_counts_as_missing() {
 }
 
 #[test]
-fn copies_majorities_and_ailments_are_watched() {
+fn missing_replicas_lost_majorities_and_node_faults_are_reported() {
     let mut world = World::well();
     world.dictionary().settings.factor = 2;
     assert_eq!(world.codes(), "few-copies | ");
@@ -288,7 +288,7 @@ fn copies_majorities_and_ailments_are_watched() {
 }
 
 #[test]
-fn the_roster_tells_seats_and_shares() {
+fn the_roster_shows_votes_and_shares() {
     let mut world = World::well();
     world.agreed().seats = Seats { voters: vec![id(1), id(2)], learners: vec![id(3)], ..Seats::default() };
     let nodes: Nodes = world.json("mesh nodes");
@@ -298,7 +298,7 @@ fn the_roster_tells_seats_and_shares() {
 }
 
 #[test]
-fn the_map_draws_neighbours_together() {
+fn the_map_merges_adjacent_ranges() {
     let map: Map = World::well().json("MESH MAP");
     let told: Vec<_> = map.runs.iter().map(|run| (run.slots, run.holders[0].name.as_str(), run.served)).collect();
     assert_eq!(
@@ -315,7 +315,7 @@ fn a_key_is_located() {
 }
 
 #[test]
-fn explain_tells_state_cause_and_events() {
+fn explain_shows_state_cause_and_events() {
     let mut world = World::well();
     let lost = Cause::Lost { node: id(2), evidence: "no beacon for 0.5s, probed in vain".into() };
     world.chain(12).cause = lost;
@@ -328,7 +328,7 @@ fn explain_tells_state_cause_and_events() {
         text: "node-3 takes over".into(),
     };
     world.chronicle.record(Now::default(), event.clone());
-    // Of another range; of a node that is no member; and what concerns all ranges.
+    // Events of another range, of a node that is not a replica, and of all ranges.
     let others = [
         Event { ranges: vec![RangeId(9)], ..event.clone() },
         Event { kind: EventKind::NodeSuspect, node: Some(id(77)), ranges: vec![], ..event.clone() },
@@ -412,7 +412,7 @@ fn orders_name_nodes_and_go_to_the_ownership_machine() {
 }
 
 #[test]
-fn watchers_are_told_what_they_missed_and_wait_for_the_rest() {
+fn watchers_get_missed_events_and_wait_for_new_ones() {
     let mut world = World::well();
     assert_eq!(world.ask("MESH WATCH"), Answer::Watch { after: 0 });
     let event = Event {
@@ -429,13 +429,13 @@ fn watchers_are_told_what_they_missed_and_wait_for_the_rest() {
     let watched: Watched = world.json("MESH WATCH 0");
     assert_eq!((watched.missed, watched.events.len(), watched.last), (2, 10, 12));
     assert_eq!(world.ask("MESH WATCH 12"), Answer::Watch { after: 12 });
-    // A number of an earlier life: from the beginning.
+    // A cursor from an earlier incarnation starts at the beginning.
     let watched: Watched = world.json("MESH WATCH 500");
     assert_eq!((watched.missed, watched.events[0].number), (2, 3));
 }
 
 #[test]
-fn other_words_are_answered_with_help() {
+fn unknown_subcommands_are_answered_with_help() {
     let world = World::well();
     assert!(matches!(world.ask("MESH HELP"), Answer::Reply(Reply::Array(_))));
     assert!(world.refusal("MESH CONQUER").starts_with("ERR "));
@@ -443,7 +443,7 @@ fn other_words_are_answered_with_help() {
 }
 
 #[test]
-fn a_full_node_is_named_and_grave_where_nothing_gives_way() {
+fn a_full_node_is_reported_and_is_serious_without_eviction() {
     let mut world = World::well();
     world.full = BTreeMap::from([(id(2), 1_013.into()), (NodeId(9), 1_200.into())]);
     assert_eq!(world.codes(), "memory-full | ");
@@ -456,9 +456,9 @@ fn a_full_node_is_named_and_grave_where_nothing_gives_way() {
     assert!(!world.codes().contains("memory-full"), "{}", world.codes());
 }
 
-/// A door admits only what the table has.
+/// A session admits only subcommands that are in the table.
 #[test]
-fn what_help_lists_is_in_the_table() {
+fn every_subcommand_in_the_help_is_in_the_table() {
     let listed =
         HELP[1..HELP.len() - 1].iter().filter_map(|line| line.split(' ').next().filter(|name| !name.is_empty()));
     let listed: std::collections::BTreeSet<String> =

@@ -44,7 +44,7 @@ pub fn has_news(view: &View<'_>, cursor: u64) -> bool {
     cursor != newest_cursor(view)
 }
 
-/// What has happened after a cursor, as a reply.
+/// The reply with the events after a cursor.
 pub fn watched(view: &View<'_>, after: u64) -> Reply {
     json_reply(&events_after(view, after))
 }

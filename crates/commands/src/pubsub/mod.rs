@@ -12,50 +12,21 @@ use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 
 use super::spec::{Flags, Spec, Work};
+pub use super::state::Subscriptions;
 use super::view::ConnectionState;
+pub use super::work::Command;
 pub use pushes::{encode_push, encode_redirect_broken};
 pub(super) use table::COMMANDS;
 
-/// What a session asks of the broker.
-#[derive(Clone, Copy, Debug)]
-pub enum Command {
-    /// `SUBSCRIBE`, `PSUBSCRIBE` or `SSUBSCRIBE`.
-    Subscribe(Topic),
-    /// Their opposites.
-    Unsubscribe(Topic),
-    /// `PUBLISH` or `SPUBLISH`.
-    Publish {
-        /// `SPUBLISH`.
-        is_sharded: bool,
-    },
-    /// A subcommand of `PUBSUB`.
-    Query(fn(&Broker, Scope, &[Bytes]) -> Reply),
-    /// `CLIENT TRACKING`.
-    Tracking,
-    /// `MONITOR`.
-    Monitor,
-}
-
-/// The numbers of a connection's subscriptions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Subscriptions {
-    /// Channels.
-    pub channels: u32,
-    /// Patterns.
-    pub patterns: u32,
-    /// Shard channels.
-    pub shard_channels: u32,
-}
-
 impl Subscriptions {
-    /// Those of a client.
+    /// Counts the subscriptions of a client.
     pub fn of(broker: &Broker, client: u64) -> Self {
         let [channels, patterns, shard_channels] =
             [Topic::Channel, Topic::Pattern, Topic::ShardChannel].map(|topic| broker.count_of(client, topic) as u32);
         Self { channels, patterns, shard_channels }
     }
 
-    /// Whether there are any.
+    /// Whether the connection has any subscription.
     #[inline]
     pub fn any(self) -> bool {
         self.channels | self.patterns | self.shard_channels != 0

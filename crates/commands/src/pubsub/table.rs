@@ -4,6 +4,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 
 use super::{Command, channels, subscribers};
+use crate::help::help;
 use crate::spec::{DEFAULTS, Flags, KeyPlaces, Spec, Work};
 
 const ALWAYS: Flags = Flags::LOADING.and(Flags::STALE);
@@ -130,7 +131,7 @@ const SUBCOMMANDS: &[Spec] = &[
         flags: ALWAYS,
         since: "6.2.0",
         summary: "Lists the subcommands.",
-        work: Work::Connection(crate::introspection::help),
+        work: Work::Connection(|_, _, _| help(SUBCOMMANDS)),
         ..QUERY
     },
 ];

@@ -7,44 +7,14 @@ use keyval_engine::resp;
 use keyval_messages::client::Reply;
 
 use super::Command;
-use crate::connection::ran;
-use crate::spec::{DEFAULTS, Flags, Spec, Work};
+use crate::action::ran;
+use crate::errors;
+use crate::spec::{DEFAULTS, Flags, Spec, Work, keys};
+pub use crate::state::{Mode, Tracking};
 use crate::view::ConnectionState;
-use crate::{errors, keys};
 
 /// The limit on the prefixes of one client, each of which is compared with all others.
 const MAX_PREFIXES: usize = 1_000;
-
-/// Which keys a client is told about.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
-    /// Those that it has read.
-    #[default]
-    Reads,
-    /// Those that it has read after `CLIENT CACHING YES`.
-    OptIn,
-    /// Those that it has read, except after `CLIENT CACHING NO`.
-    OptOut,
-    /// All with one of its prefixes.
-    Broadcast,
-}
-
-/// The tracking state of a connection.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Tracking {
-    /// Which keys.
-    pub mode: Mode,
-    /// Those of [`Mode::Broadcast`].
-    pub prefixes: BTreeSet<Bytes>,
-    /// The client's own writes invalidate nothing for it.
-    pub no_loop: bool,
-    /// The client of this node that receives the invalidations instead.
-    pub redirect: Option<u64>,
-    /// That client has gone.
-    pub is_redirect_broken: bool,
-    /// `CLIENT CACHING` has made an exception of the next command or transaction.
-    pub is_exception: bool,
-}
 
 impl Tracking {
     /// The keys to track for commands that run together. A script may read any key that it declares.

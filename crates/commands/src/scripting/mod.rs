@@ -11,40 +11,13 @@ mod table;
 use bytes::Bytes;
 pub use cache::EvalCache;
 use keyval_engine::commands::DataCommand;
-use keyval_engine::commands::scripting::{Clock, Error, ScriptKind, Sha, load_limits, with_revision, with_vm};
+use keyval_engine::commands::scripting::{Error, ScriptKind, Sha, load_limits, with_revision, with_vm};
 use keyval_messages::client::{Reply, Request, WordList};
-use keyval_messages::scripts::{ScriptChange, Scripts};
 use keyval_types::RangeId;
 pub(super) use table::COMMANDS;
 
 use super::plan::Merge;
-
-/// A subcommand of `SCRIPT` or `FUNCTION`.
-pub type Handler = fn(&Catalog<'_>, &[Bytes]) -> Result<Step, Reply>;
-
-/// What a node knows of scripts.
-#[derive(Clone, Copy)]
-pub struct Catalog<'a> {
-    /// The committed scripts and libraries.
-    pub scripts: &'a Scripts,
-    /// Finds a source in the node's [`EvalCache`].
-    pub cached: &'a dyn Fn(Sha) -> Option<Bytes>,
-    /// Bounds the time for checking a script or library.
-    pub clock: Clock,
-}
-
-/// What the session does for a subcommand.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Step {
-    /// Replies.
-    Reply(Reply),
-    /// Replies if the node has caught up with the commander since the command arrived. Otherwise it does so, and asks again.
-    ReplyIfCurrent(Reply),
-    /// Has the commander commit a change, and replies once this node knows it.
-    Change(ScriptChange, Reply),
-    /// Sends [`kill_requests`].
-    Kill,
-}
+pub use super::work::{Catalog, Handler, Step};
 
 /// What the session does before it sends a command that runs a script.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! The table entries of `SCRIPT` and `FUNCTION`. Those of `EVAL` and `FCALL` are in the data engine.
 
 use super::{Step, functions, scripts};
-use crate::introspection::HELP;
+use crate::help::{HELP, help};
 use crate::spec::{DEFAULTS, Flags, Spec, Work};
 
 const STALE: Flags = Flags::NOSCRIPT.and(Flags::STALE);
@@ -78,7 +78,7 @@ const SCRIPT_SUBCOMMANDS: &[Spec] = &[
         work: Work::Scripting(scripts::show),
         ..SCRIPT
     },
-    Spec { name: "script|help", ..SCRIPTING_HELP },
+    Spec { name: "script|help", work: Work::Connection(|_, _, _| help(SCRIPT_SUBCOMMANDS)), ..SCRIPTING_HELP },
 ];
 
 const FUNCTION_SUBCOMMANDS: &[Spec] = &[
@@ -151,7 +151,7 @@ const FUNCTION_SUBCOMMANDS: &[Spec] = &[
         work: Work::Scripting(functions::stats),
         ..FUNCTION
     },
-    Spec { name: "function|help", ..SCRIPTING_HELP },
+    Spec { name: "function|help", work: Work::Connection(|_, _, _| help(FUNCTION_SUBCOMMANDS)), ..SCRIPTING_HELP },
 ];
 
 pub(crate) const COMMANDS: &[Spec] = &[

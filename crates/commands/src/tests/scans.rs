@@ -58,7 +58,7 @@ proptest! {
 }
 
 #[test]
-fn a_step_of_a_scan_looks_at_few_keys_beside_those_that_it_tells() {
+fn a_scan_step_examines_few_keys_beyond_those_it_returns() {
     let ranges = filled(&(0..20_000).collect());
     let (requests, _) = many("SCAN 0 COUNT 300");
     let step = |request: &Request| execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply;
@@ -71,12 +71,12 @@ fn a_step_of_a_scan_looks_at_few_keys_beside_those_that_it_tells() {
 }
 
 #[test]
-fn ranges_are_not_told_all_that_a_client_says_of_a_scan() {
+fn scan_options_are_normalized_before_they_are_sent_to_ranges() {
     let (requests, _) = many(&format!("SCAN 0{} MATCH a* TYPE list", " COUNT 7".repeat(1_000)));
     assert!(requests.iter().all(|request| request.words[..] == words("SCAN 0 COUNT 7 MATCH a* TYPE list")));
 }
 
-/// Ranges of which the first holds these keys, whatever their slots.
+/// Ranges of which the first holds all these keys, whatever their slots.
 fn holding(keys: impl IntoIterator<Item = String>) -> Vec<Keyspace> {
     let mut ranges = vec![Keyspace::new(); RANGES];
     for key in keys {
@@ -86,7 +86,7 @@ fn holding(keys: impl IntoIterator<Item = String>) -> Vec<Keyspace> {
 }
 
 #[test]
-fn a_pattern_that_is_much_work_makes_steps_shorter_and_misses_no_key() {
+fn an_expensive_pattern_shortens_steps_and_misses_no_key() {
     let key = |number| format!("{}{number}", "a".repeat(500));
     let ranges = holding((0..300).map(key));
     let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
@@ -121,7 +121,7 @@ fn a_long_key_is_matched_unless_that_takes_many_times_its_length() {
 }
 
 #[test]
-fn a_scan_goes_on_where_a_range_could_not_answer() {
+fn a_scan_resumes_at_a_range_that_could_not_answer() {
     let ranges = filled(&(0..500).collect());
     let (requests, merge) = many("SCAN 0 COUNT 1000");
     let step = |request: &Request| execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply;

@@ -9,8 +9,8 @@ use keyval_types::RangeId;
 use super::queue::{Queue, is_local, selection};
 use super::watches::{Watches, releases};
 use super::{Continuation, Rest, Routing, Step};
-use crate::spec::{Spec, Work};
-use crate::{errors, keys};
+use crate::errors;
+use crate::spec::{Spec, Work, keys};
 
 /// Once the replies of a transaction's connection commands take this much memory, the remaining ones are refused.
 const MAX_LOCAL_REPLY_BYTES: usize = 64 << 20;

@@ -8,9 +8,9 @@ use keyval_messages::ownership::Standing;
 use keyval_types::{Database, RangeId, Slot};
 
 use super::Routing;
-use crate::pubsub::Command;
-use crate::spec::{Route, Spec, Work};
-use crate::{errors, keys};
+use crate::errors;
+use crate::spec::{Route, Spec, Work, keys};
+use crate::work::Command;
 
 /// A head runs all commands in one step, during which its worker serves nobody else.
 pub(super) const MAX_COMMANDS: usize = 100_000;
@@ -64,7 +64,9 @@ pub(super) fn is_local(spec: &Spec) -> bool {
 fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), Reply> {
     match spec.work {
         _ if spec.name == "select" => check_select(selection(spec, arguments), routing),
-        _ if crate::acl::is_refused_in_transaction(spec, arguments) => Err(errors::not_in_transaction(spec.name)),
+        _ if crate::permissions::is_refused_in_transaction(spec, arguments) => {
+            Err(errors::not_in_transaction(spec.name))
+        }
         // It spans all databases.
         _ if spec.name == "flushall" => Err(errors::not_in_transaction(spec.name)),
         // Its reply waits for the commander.

@@ -1,11 +1,15 @@
 //! The table entries of `ACL`.
 
+mod catalog;
+mod handlers;
+
 use bytes::Bytes;
+pub use catalog::find_name;
+pub use handlers::describe_log;
 use keyval_messages::client::Reply;
 
-use super::{AclAction, handlers};
-use crate::connection::{Ran, ran};
-use crate::introspection::HELP;
+use crate::action::{AclAction, Ran, ran};
+use crate::help::{HELP, help};
 use crate::spec::{DEFAULTS, Flags, Spec, Work};
 
 const ANYONE: Spec =
@@ -111,5 +115,5 @@ const SUBCOMMANDS: &[Spec] = &[
         work: Work::Connection(|_, view, _| handlers::save(view)),
         ..ADMIN
     },
-    Spec { name: "acl|help", since: "6.0.0", ..HELP },
+    Spec { name: "acl|help", since: "6.0.0", work: Work::Connection(|_, _, _| help(SUBCOMMANDS)), ..HELP },
 ];

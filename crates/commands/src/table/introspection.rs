@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 
-use super::connection::{Ran, ran};
-use super::spec::{DEFAULTS, Flags, KeyPlaces, Spec, Work, movable_keys};
-use super::table::{TABLE, lookup};
-use super::view::{ConnectionState, View};
-use super::{errors, glob, key_specs};
+use super::{TABLE, key_specs, lookup};
+use crate::action::{Ran, ran};
+use crate::help::help;
+use crate::spec::{DEFAULTS, Flags, KeyPlaces, Spec, Work, movable_keys};
+use crate::view::{ConnectionState, View};
+use crate::{errors, glob};
 use keyval_messages::client::Reply;
 
 const FLAGS: Flags = Flags::LOADING.and(Flags::STALE);
@@ -58,7 +59,7 @@ const SUBCOMMANDS: &[Spec] = &[
         since: "7.0.0",
         summary: "Lists the names of commands.",
         complexity: "O(N) in the number of commands",
-        work: Work::Connection(|_, _, words| ran(list(words))),
+        work: Work::Connection(|_, _, arguments| ran(list(arguments))),
         ..INFO
     },
     Spec {
@@ -66,7 +67,7 @@ const SUBCOMMANDS: &[Spec] = &[
         arity: -3,
         summary: "Extracts the key names from a command.",
         complexity: "O(N) in the number of arguments",
-        work: Work::Connection(|_, _, words| ran(key_specs::get_keys(&words[2..]))),
+        work: Work::Connection(|_, _, arguments| ran(key_specs::get_keys(&arguments[2..]))),
         ..INFO
     },
     Spec {
@@ -75,7 +76,7 @@ const SUBCOMMANDS: &[Spec] = &[
         since: "7.0.0",
         summary: "Extracts the key names from a command, and how it may access each.",
         complexity: "O(N) in the number of arguments",
-        work: Work::Connection(|_, _, words| ran(key_specs::get_keys_and_flags(&words[2..]))),
+        work: Work::Connection(|_, _, arguments| ran(key_specs::get_keys_and_flags(&arguments[2..]))),
         ..INFO
     },
     Spec {
@@ -83,31 +84,28 @@ const SUBCOMMANDS: &[Spec] = &[
         arity: 2,
         since: "5.0.0",
         summary: "Lists the subcommands.",
-        work: Work::Connection(help),
+        work: Work::Connection(|_, _, _| help(SUBCOMMANDS)),
         ..INFO
     },
 ];
 
-/// The `HELP` subcommand of a container. Each container sets its name.
-pub(super) const HELP: Spec =
-    Spec { arity: 2, flags: FLAGS, summary: "Lists the subcommands.", work: Work::Connection(help), ..DEFAULTS };
-
-/// What is told of a command takes kilobytes, and one command has room for a million names. No library asks for more than Redis has.
+/// Bounds the reply: a description takes kilobytes, and one request could name a million commands. The limit exceeds the number
+/// of commands in Redis, so no client library reaches it.
 fn too_many(names: &[Bytes]) -> Option<Reply> {
-    const MOST: usize = 1_024;
-    (names.len() > MOST).then(|| Reply::error(format!("ERR ask about at most {MOST} commands at a time")))
+    const MAX_NAMES: usize = 1_024;
+    (names.len() > MAX_NAMES).then(|| Reply::error(format!("ERR ask about at most {MAX_NAMES} commands at a time")))
 }
 
-fn infos(_: &mut ConnectionState, _: &View, words: &[Bytes]) -> Ran {
-    if let Some(refusal) = too_many(&words[2..]) {
+fn infos(_: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> Ran {
+    if let Some(refusal) = too_many(&arguments[2..]) {
         return refusal.into();
     }
-    let told = if words.len() == 2 {
+    let descriptions = if arguments.len() == 2 {
         TABLE.iter().map(|spec| info(spec)).collect()
     } else {
-        words[2..].iter().map(|name| find(name).map_or(Reply::Null, info)).collect()
+        arguments[2..].iter().map(|name| find(name).map_or(Reply::Null, info)).collect()
     };
-    Reply::Array(told).into()
+    Reply::Array(descriptions).into()
 }
 
 /// The command of that name; `parent|own` names a subcommand.
@@ -141,11 +139,11 @@ fn simple(text: &'static str) -> Reply {
     Reply::Simple(text.into())
 }
 
-fn all_docs(_: &mut ConnectionState, _: &View, words: &[Bytes]) -> Ran {
-    if let Some(refusal) = too_many(&words[2..]) {
+fn all_docs(_: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> Ran {
+    if let Some(refusal) = too_many(&arguments[2..]) {
         return refusal.into();
     }
-    let asked: Vec<&Spec> = match &words[2..] {
+    let asked: Vec<&Spec> = match &arguments[2..] {
         [] => TABLE.to_vec(),
         names => names.iter().filter_map(|name| find(name)).collect(),
     };
@@ -172,12 +170,12 @@ fn docs(spec: &Spec) -> Reply {
     Reply::Map(fields)
 }
 
-fn list(words: &[Bytes]) -> Result<Reply, Reply> {
+fn list(arguments: &[Bytes]) -> Result<Reply, Reply> {
     let names = |wanted: &dyn Fn(&Spec) -> bool| {
         let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
         Reply::Array(all.filter(|spec| wanted(spec)).map(|spec| Reply::text(spec.name)).collect())
     };
-    match &words[2..] {
+    match &arguments[2..] {
         [] => Ok(names(&|_| true)),
         [filter, by, value] if filter.eq_ignore_ascii_case(b"FILTERBY") => match &by.to_ascii_uppercase()[..] {
             // There are no modules.
@@ -193,16 +191,4 @@ fn list(words: &[Bytes]) -> Result<Reply, Reply> {
         },
         _ => Err(errors::syntax()),
     }
-}
-
-/// `HELP` of any command that has subcommands: its part of the table in prose.
-pub(super) fn help(_: &mut ConnectionState, _: &View, words: &[Bytes]) -> Ran {
-    let Some(parent) = lookup(&words[0]) else { return errors::unknown_command(words).into() };
-    let name = parent.name.to_ascii_uppercase();
-    let mut lines = vec![format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];
-    for sub in parent.subcommands {
-        lines.push(sub.own_name().to_ascii_uppercase());
-        lines.push(format!("    {}", sub.summary));
-    }
-    Reply::Array(lines.into_iter().map(|line| Reply::Simple(line.into())).collect()).into()
 }

@@ -1,10 +1,11 @@
 //! The table entries of `SLOWLOG`, `COMMANDLOG`, `LATENCY` and `MONITOR`.
 
-use super::{LogKind, command_log, latency};
-use crate::connection::{Ran, ran};
-use crate::introspection::HELP;
-use crate::pubsub::Command;
+use super::{command_log, latency};
+use crate::action::{Ran, ran};
+use crate::help::{HELP, help};
+use crate::measurements::LogKind;
 use crate::spec::{DEFAULTS, Flags, Spec, Work};
+use crate::work::Command;
 
 const ADMIN: Flags = Flags::ADMIN.and(Flags::LOADING).and(Flags::STALE);
 const CONTAINER: Spec = Spec { arity: -2, complexity: "See the subcommands", ..DEFAULTS };
@@ -79,7 +80,7 @@ const SLOWLOG: &[Spec] = &[
         work: Work::Connection(|_, _, _| command_log::reset(LogKind::Slow)),
         ..RESET
     },
-    Spec { name: "slowlog|help", since: "6.2.0", ..HELP },
+    Spec { name: "slowlog|help", since: "6.2.0", work: Work::Connection(|_, _, _| help(SLOWLOG)), ..HELP },
 ];
 
 const COMMANDLOG: &[Spec] = &[
@@ -109,7 +110,7 @@ const COMMANDLOG: &[Spec] = &[
         work: Work::Connection(|_, _, args| LogKind::parse(&args[2]).map_or_else(Ran::from, command_log::reset)),
         ..RESET
     },
-    Spec { name: "commandlog|help", since: "8.1.0", ..HELP },
+    Spec { name: "commandlog|help", since: "8.1.0", work: Work::Connection(|_, _, _| help(COMMANDLOG)), ..HELP },
 ];
 
 const LATENCY_SUBCOMMANDS: &[Spec] = &[
@@ -156,5 +157,5 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
         work: Work::Connection(|_, view, args| latency::reset(view, &args[2..])),
         ..LATENCY
     },
-    Spec { name: "latency|help", since: "2.8.13", ..HELP },
+    Spec { name: "latency|help", since: "2.8.13", work: Work::Connection(|_, _, _| help(LATENCY_SUBCOMMANDS)), ..HELP },
 ];

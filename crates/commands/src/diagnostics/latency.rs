@@ -1,34 +1,17 @@
-//! The history of latency spikes, and the subcommands of `LATENCY`.
+//! The subcommands of `LATENCY`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 
-use super::CommandStats;
-use crate::connection::Ran;
-use crate::server::ServerAction;
+use crate::action::{Ran, ServerAction};
+use crate::measurements::{CommandStats, LatencyEvent, Series};
 use crate::view::{Facts, View};
-
-/// An event keeps its worst spike of each of this many seconds.
-const MAX_SAMPLES: usize = 160;
 
 const GRAPH_COLUMNS: usize = 80;
 const GRAPH_ROWS: u64 = 4;
-
-/// Something that may take long.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LatencyEvent {
-    /// A command whose time depends on the data.
-    Command,
-    /// A command that takes constant time.
-    FastCommand,
-    /// A write to the archive, with its sync.
-    ArchiveSync,
-    /// A write to the Raft journal, with its sync.
-    JournalSync,
-}
 
 impl LatencyEvent {
     fn name(self) -> &'static str {
@@ -52,43 +35,8 @@ impl LatencyEvent {
     }
 }
 
-/// The spikes of one event. It has at least one sample.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Series {
-    /// Unix seconds and milliseconds, oldest first.
-    samples: VecDeque<(u64, u64)>,
-    /// Of all spikes since the last reset.
-    max_ms: u64,
-    sum_ms: u64,
-    count: u64,
-}
-
-/// A node's latency spikes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LatencyEvents(BTreeMap<LatencyEvent, Series>);
-
-impl LatencyEvents {
-    /// Records a spike of `ms` milliseconds that ended at a Unix time in seconds.
-    pub fn record(&mut self, event: LatencyEvent, at_s: u64, ms: u64) {
-        let series = self.0.entry(event).or_default();
-        (series.max_ms, series.sum_ms, series.count) = (series.max_ms.max(ms), series.sum_ms + ms, series.count + 1);
-        match series.samples.back_mut() {
-            Some((second, worst)) if *second == at_s => *worst = ms.max(*worst),
-            _ => series.samples.push_back((at_s, ms)),
-        }
-        if series.samples.len() > MAX_SAMPLES {
-            series.samples.pop_front();
-        }
-    }
-
-    /// Forgets the spikes of these events.
-    pub fn reset(&mut self, events: &[LatencyEvent]) {
-        self.0.retain(|event, _| !events.contains(event));
-    }
-}
-
 fn all_series(view: &View) -> impl Iterator<Item = (LatencyEvent, &Series)> {
-    view.facts.iter().flat_map(|facts| &facts.latency_events.0).map(|(event, series)| (*event, series))
+    view.facts.iter().flat_map(|facts| facts.latency_events.iter())
 }
 
 fn find<'a>(view: &'a View, name: &[u8]) -> Option<(LatencyEvent, &'a Series)> {

@@ -1,13 +1,20 @@
 //! The full command table: the families of this crate, then the data commands.
+//!
+//! `COMMAND` and `ACL` are both entries of the table and readers of it, so their handlers are part of this module.
+
+pub(crate) mod acl;
+mod introspection;
+mod key_specs;
 
 use bytes::Bytes;
 use keyval_engine::commands::{self, NameIndex, concat, count};
 use keyval_messages::client::Reply;
 
-use super::spec::{DEFAULTS, Flags, Spec, Work, data_command, movable_keys, names_channels};
-use super::view::ConnectionState;
-use super::{
-    cluster, configuration, connection, errors, info, introspection, key_walk, mesh, streams, transaction, usage, wait,
+use crate::spec::{DEFAULTS, Flags, Spec, Work, data_command};
+use crate::view::ConnectionState;
+use crate::{
+    cluster, configuration, connection, diagnostics, discovery, errors, info, key_walk, mesh, pubsub, scripting,
+    server, streams, transaction, usage, wait,
 };
 
 /// The families, in the order in which `COMMAND` lists them.
@@ -16,19 +23,19 @@ const FAMILIES: &[&[Spec]] = &[
     introspection::COMMANDS,
     configuration::COMMANDS,
     info::COMMANDS,
-    super::server::COMMANDS,
-    super::statistics::COMMANDS,
+    server::COMMANDS,
+    diagnostics::COMMANDS,
     cluster::COMMANDS,
-    super::sentinel::COMMANDS,
+    discovery::COMMANDS,
     mesh::COMMANDS,
     usage::COMMANDS,
     streams::COMMANDS,
     key_walk::COMMANDS,
     wait::COMMANDS,
     transaction::COMMANDS,
-    super::scripting::COMMANDS,
-    super::pubsub::COMMANDS,
-    super::acl::COMMANDS,
+    scripting::COMMANDS,
+    pubsub::COMMANDS,
+    acl::COMMANDS,
     DATA_COMMANDS,
 ];
 
@@ -71,16 +78,7 @@ pub fn resolve(arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
 /// The error reply, as for [`resolve`] or when the client has not authenticated or only listens.
 pub fn admit(state: &ConnectionState, arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
     let spec = resolve(arguments)?;
-    super::pubsub::check_subscriber(state, spec)?;
-    super::pubsub::check_monitor(state, spec)?;
+    pubsub::check_subscriber(state, spec)?;
+    pubsub::check_monitor(state, spec)?;
     if state.authenticated || spec.flags.has(Flags::NO_AUTH) { Ok(spec) } else { Err(errors::no_auth()) }
-}
-
-/// The keys among the arguments of a command.
-pub fn keys<'a>(spec: &Spec, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
-    let movable = movable_keys(spec).into_iter().flat_map(|keys| keys.places(arguments));
-    spec.keys
-        .places(if names_channels(spec) { 0 } else { arguments.len() })
-        .chain(movable)
-        .map(|place| &arguments[place])
 }

@@ -1,12 +1,15 @@
-//! What `sentinel.open_discovery` lets a client do without logging in. None of it reads data or the messages of applications.
+//! What a session needs to serve Sentinel clients: the roles that it reports, and the commands that need no login.
+//!
+//! None of the commands that `sentinel.open_discovery` allows reads data or the messages of applications.
 
 use bytes::Bytes;
 
-use super::{SWITCH_CHANNEL, is_discovery};
+use crate::discovery::SWITCH_CHANNEL;
+pub use crate::discovery::{Roles, basis, is_discovery, pending_record, switch_message};
 use crate::pubsub::check_subscriber;
 use crate::spec::Spec;
 use crate::table::resolve;
-use crate::view::{ConnectionState, View};
+use crate::view::ConnectionState;
 
 /// What clients send to set up a connection and to keep it alive. `HELLO` checks the setting itself.
 const CONNECTION_COMMANDS: [&str; 9] = [
@@ -38,11 +41,6 @@ const EVENTS: [&str; 14] = [
     "-odown",
     "[-+]odown",
 ];
-
-/// Whether `sentinel.open_discovery` is set.
-pub(crate) fn is_open(view: &View) -> bool {
-    view.me.settings.get("sentinel.open_discovery").is_some_and(|value| value == "true")
-}
 
 /// The command, if open discovery lets a connection run it without a login.
 pub fn admit_unauthenticated(state: &ConnectionState, arguments: &[Bytes]) -> Option<&'static Spec> {

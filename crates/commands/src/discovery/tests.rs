@@ -7,7 +7,7 @@ use keyval_messages::ownership::{Role, Standing};
 use keyval_types::NodeId;
 
 use super::*;
-use crate::tests::{candidate, published, said, view};
+use crate::tests::{candidate, published, run_line, view};
 use crate::view::{ConnectionState, Identity};
 
 /// The fields of `valkey-server --sentinel` 9.1, in order.
@@ -44,7 +44,7 @@ fn primary_of(state: &Published) -> Option<u64> {
 fn reply(published: Option<Arc<Published>>, command: &str) -> Reply {
     let settings = [("sentinel.names".into(), "a,b".into())].into();
     let me = Arc::new(Identity { settings, ..(*view().me).clone() });
-    said(&mut ConnectionState::new(1, false), &View { me, published, ..view() }, command)
+    run_line(&mut ConnectionState::new(1, false), &View { me, published, ..view() }, command)
 }
 
 #[test]

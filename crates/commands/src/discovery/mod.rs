@@ -3,7 +3,6 @@
 //! Every client port accepts every key, so any healthy drone can play the primary of any service. The other healthy drones are shown as
 //! its replicas, and as sentinels. The reply fields are those of `valkey-server --sentinel`.
 
-mod access;
 mod roles;
 mod table;
 #[cfg(test)]
@@ -18,8 +17,6 @@ use keyval_messages::ownership::Member;
 use keyval_messages::pubsub::Publication;
 use keyval_types::MeshId;
 
-pub use access::admit_unauthenticated;
-pub(super) use access::is_open;
 pub use roles::{Roles, basis, pending_record};
 pub(super) use table::COMMANDS;
 pub use table::is_discovery;
@@ -27,7 +24,12 @@ pub use table::is_discovery;
 use super::cluster::{host_and_port, node_hex};
 use super::view::View;
 
-const SWITCH_CHANNEL: &str = "+switch-master";
+pub(super) const SWITCH_CHANNEL: &str = "+switch-master";
+
+/// Whether `sentinel.open_discovery` is set.
+pub(crate) fn is_open(view: &View) -> bool {
+    view.me.settings.get("sentinel.open_discovery").is_some_and(|value| value == "true")
+}
 
 /// The names of `sentinel.names`.
 fn service_names(view: &View) -> impl Iterator<Item = &str> {

@@ -1,15 +1,10 @@
-//! The logs of slow commands, large requests and large replies, and `SLOWLOG` and `COMMANDLOG`, which read them.
+//! The logs of slow commands, large requests and large replies.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_engine::resp;
 use keyval_messages::client::Reply;
-
-use crate::connection::Ran;
-use crate::server::ServerAction;
-use crate::view::View;
 
 /// A log keeps at most this many entries, whatever its parameter says. An entry takes up to 7 KiB.
 const MAX_ENTRIES: u64 = 16_384;
@@ -29,7 +24,7 @@ impl LogKind {
     /// Each stands at the index `kind as usize`.
     pub const ALL: [Self; 3] = [Self::Slow, Self::LargeRequest, Self::LargeReply];
 
-    pub(super) fn parse(name: &[u8]) -> Result<Self, Reply> {
+    pub(crate) fn parse(name: &[u8]) -> Result<Self, Reply> {
         let index =
             ["slow", "large-request", "large-reply"].iter().position(|it| name.eq_ignore_ascii_case(it.as_bytes()));
         let unknown = || Reply::error("ERR type should be one of the following: slow, large-request, large-reply");
@@ -44,7 +39,7 @@ pub struct LogEntry {
     pub at_ms: u64,
     /// Its duration in microseconds, or the size of its request or reply in bytes.
     pub value: u64,
-    /// See [`Excerpt::to_logged`](super::Excerpt::to_logged).
+    /// See [`Excerpt::to_logged`](crate::statistics::Excerpt::to_logged).
     pub arguments: Vec<Bytes>,
     /// The client's address.
     pub client: String,
@@ -77,44 +72,4 @@ impl CommandLog {
     pub fn entries(&self) -> impl Iterator<Item = (u64, &LogEntry)> {
         (0..self.next_id).rev().zip(self.entries.iter().map(|entry| &**entry))
     }
-}
-
-fn entries(view: &View, kind: LogKind) -> impl Iterator<Item = (u64, &LogEntry)> {
-    view.facts.iter().flat_map(move |facts| facts.command_logs[kind as usize].entries())
-}
-
-/// `SLOWLOG GET [count]`
-pub(super) fn get_slow(view: &View, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    match &arguments[2..] {
-        [] => get(view, LogKind::Slow, b"10"),
-        [count] => get(view, LogKind::Slow, count),
-        _ => Err(Reply::error(format!(
-            "ERR unknown subcommand or wrong number of arguments for '{}'. Try SLOWLOG HELP.",
-            String::from_utf8_lossy(&arguments[1])
-        ))),
-    }
-}
-
-/// COMMANDLOG GET count type
-pub(super) fn get(view: &View, kind: LogKind, count: &[u8]) -> Result<Reply, Reply> {
-    let count = resp::integer(count).filter(|count| *count >= -1);
-    let count = count.ok_or_else(|| Reply::error("ERR count should be greater than or equal to -1"))?;
-    Ok(Reply::Array(entries(view, kind).take(count.try_into().unwrap_or(usize::MAX)).map(describe).collect()))
-}
-
-fn describe((id, entry): (u64, &LogEntry)) -> Reply {
-    let numbers = [id, entry.at_ms / 1000, entry.value].map(|number| Reply::Integer(number as i64));
-    let arguments = Reply::Array(entry.arguments.iter().cloned().map(Reply::Bulk).collect());
-    let client = [&entry.client, &entry.client_name].map(Reply::text);
-    Reply::Array(numbers.into_iter().chain([arguments]).chain(client).collect())
-}
-
-/// COMMANDLOG LEN type
-pub(super) fn len(view: &View, kind: LogKind) -> Reply {
-    Reply::Integer(entries(view, kind).count() as i64)
-}
-
-/// COMMANDLOG RESET type
-pub(super) fn reset(kind: LogKind) -> Ran {
-    ServerAction::ResetCommandLog(kind).then(Reply::ok())
 }

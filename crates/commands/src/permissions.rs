@@ -1,45 +1,20 @@
-//! `ACL`, logins, and the session's check of each command.
-//!
-//! The users are part of the dictionary. A handler computes a change from what its node knows, and the session has it committed.
+//! Logins, and the check of each command against its user's rules.
 
-mod catalog;
-mod handlers;
-mod table;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-pub use catalog::find_name;
-pub use handlers::describe_log;
-use keyval_acl::{DEFAULT_USER, PasswordHash, User, UserEdit, Users};
+use keyval_acl::{DEFAULT_USER, PasswordHash, User, Users};
 use keyval_engine::commands::permissions::{self, Denial, Request};
 use keyval_engine::commands::{Args, Call};
 use keyval_messages::client::Reply;
 use keyval_types::Database;
-pub(super) use table::COMMANDS;
 
 use super::errors;
 use super::spec::{Flags, Spec, Work, movable_keys};
 use super::view::{ConnectionState, View};
-
-/// The part of an `ACL` subcommand that needs the node or the commander. The last two replace the handler's reply.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AclAction {
-    /// Commits a change to the revision of the handler's view.
-    Edit(UserEdit),
-    /// Replaces the users with those of the ACL file.
-    Load,
-    /// Writes this text to the ACL file.
-    Save(Vec<u8>),
-    /// Empties the log.
-    ResetLog,
-    /// Replies with at most this many entries of the log.
-    ReadLog(usize),
-    /// Replies with this many random hexadecimal digits.
-    GeneratePassword(usize),
-}
 
 impl View {
     /// The users, as far as this node knows them.

@@ -3,6 +3,7 @@
 use keyval_messages::client::Reply;
 
 use super::{check_quorum, list, own_id, primaries, primary, primary_address};
+use crate::help::help;
 use crate::spec::{DEFAULTS, Flags, Spec, Work};
 
 const GROUP: &str = "sentinel";
@@ -122,7 +123,7 @@ const SUBCOMMANDS: &[Spec] = &[
         since: "6.2.0",
         summary: "Lists the subcommands.",
         complexity: "O(1)",
-        work: Work::Connection(crate::introspection::help),
+        work: Work::Connection(|_, _, _| help(SUBCOMMANDS)),
         ..DISCOVERY
     },
 ];

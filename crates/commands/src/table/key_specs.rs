@@ -4,8 +4,8 @@ use bytes::Bytes;
 use keyval_engine::commands::MovableKeys;
 use keyval_messages::client::Reply;
 
-use super::spec::{KeyPlaces, Spec, movable_keys, names_channels};
-use super::table::{keys, lookup};
+use super::lookup;
+use crate::spec::{KeyPlaces, Spec, keys, movable_keys, names_channels};
 
 type KeyFlags = &'static [&'static str];
 

@@ -4,6 +4,7 @@ use keyval_engine::commands::permissions::FastPermissions;
 use keyval_engine::commands::{Txn, category_names};
 
 use super::*;
+use crate::acl::find_name;
 use crate::table::{TABLE, resolve};
 
 fn user(rules: &str) -> Arc<User> {

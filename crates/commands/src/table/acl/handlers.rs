@@ -9,10 +9,10 @@ use keyval_engine::commands::{Args, arg_list, category_names};
 use keyval_engine::resp;
 use keyval_messages::client::Reply;
 
-use super::{AclAction, check, find_name};
-use crate::client_control::Action;
-use crate::connection::Ran;
+use super::find_name;
+use crate::action::{AclAction, Action, Ran};
 use crate::errors;
+use crate::permissions::check;
 use crate::table::{TABLE, lookup};
 use crate::view::{ConnectionState, View};
 

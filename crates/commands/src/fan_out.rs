@@ -1,0 +1,30 @@
+//! What commands that query many ranges share: which ranges they cover, and how they read each range's reply.
+
+use keyval_messages::client::Reply;
+use keyval_types::RangeId;
+
+/// The ranges that a command may cover, which depends on the client's port.
+#[derive(Clone, Copy, Debug)]
+pub enum Reach<'a> {
+    /// The client port: all ranges.
+    Mesh,
+    /// The cluster port: the ranges that this node heads, in order.
+    Node(&'a [RangeId]),
+}
+
+pub(super) fn is_moved(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with("MOVED "))
+}
+
+/// Moves the keys of one range's scan reply into `found`. Returns the range's next cursor, which is 0 at its end.
+pub(super) fn take_step(step: Vec<Reply>, found: &mut Vec<Reply>) -> u64 {
+    let mut step = step.into_iter();
+    let place = match step.next() {
+        Some(Reply::Bulk(text)) => std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()).unwrap_or(0),
+        _ => 0,
+    };
+    if let Some(Reply::Array(keys)) = step.next() {
+        found.extend(keys);
+    }
+    place
+}
