@@ -1,63 +1,64 @@
-//! When and how often a key was used, in four bytes: for who has to choose what to evict.
+//! The recency and frequency of a key's use, packed into four bytes, for LRU and LFU eviction.
 //!
-//! Three bytes are the clock of the last use, in seconds, which comes round after 194 days; one is a counter after Morris
-//! (1978), which counts on the less often the higher it is, and loses one for each minute without use: so it tells millions of
-//! uses apart, and forgets. Each member counts what it sees itself; it is neither replicated nor part of any digest.
+//! Three bytes hold the time of the last use in seconds, which wraps after 194 days. One byte is a logarithmic counter (Morris,
+//! 1978): the higher it is, the less likely a use increments it, and it decays by one for each minute without use. Each replica
+//! tracks only the uses that it sees. This data is not replicated and is in no digest.
 
-/// What a new key begins with, so that it is not the first to go.
-const BEGIN: u8 = 5;
-/// How much rarer the counter counts on with each step.
-const RARITY: u32 = 10;
-/// After so many seconds without use the counter has lost one.
+/// The counter of a new key. It is above zero so that new keys are not evicted first.
+const INITIAL_COUNT: u8 = 5;
+/// How fast increments become less likely as the counter grows, like Redis's `lfu-log-factor`.
+const LOG_FACTOR: u32 = 10;
+/// The counter decays by one in this many seconds without use.
 const DECAY_S: u32 = 60;
-/// Bits of the clock.
-const CLOCK: u32 = 0x00ff_ffff;
+const CLOCK_MASK: u32 = 0x00ff_ffff;
 
-/// When and how often.
+/// The counter in the top byte, and the time of the last use below it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Access(pub u32);
 
 impl Access {
-    /// Of a key that is new.
     pub fn new(clock: u32) -> Self {
-        Self::of(BEGIN, clock)
+        Self::pack(INITIAL_COUNT, clock)
     }
 
     /// Of a key whose past use was elsewhere. The idle time is capped at half of the clock's period, so that it does not wrap soon.
     pub fn restored(clock: u32, idle_seconds: u64, frequency: Option<u8>) -> Self {
-        Self::of(frequency.unwrap_or(BEGIN), clock.wrapping_sub(idle_seconds.min((CLOCK / 2).into()) as u32))
+        Self::pack(
+            frequency.unwrap_or(INITIAL_COUNT),
+            clock.wrapping_sub(idle_seconds.min((CLOCK_MASK / 2).into()) as u32),
+        )
     }
 
-    fn of(count: u8, clock: u32) -> Self {
-        Self((u32::from(count) << 24) | (clock & CLOCK))
+    fn pack(count: u8, clock: u32) -> Self {
+        Self((u32::from(count) << 24) | (clock & CLOCK_MASK))
     }
 
-    /// Used now. `chance` is any number: each value as likely as others.
-    pub fn used(self, clock: u32, chance: u64) -> Self {
+    /// Records and counts a use. `random` must be uniformly distributed.
+    pub fn used(self, clock: u32, random: u64) -> Self {
         let count = self.frequency(clock);
-        let above = u32::from(count.saturating_sub(BEGIN));
-        // Of 32 bits, for this is done at each read.
-        let counts = (chance as u32).is_multiple_of(above * RARITY + 1);
-        Self::of(count.saturating_add(counts.into()), clock)
+        let above = u32::from(count.saturating_sub(INITIAL_COUNT));
+        // A 32-bit division is cheaper, and this runs on every read.
+        let increments = (random as u32).is_multiple_of(above * LOG_FACTOR + 1);
+        Self::pack(count.saturating_add(increments.into()), clock)
     }
 
-    /// Used now, which is not counted.
+    /// Records the time of a use without counting it.
     pub fn seen(self, clock: u32) -> Self {
-        Self::of(self.frequency(clock), clock)
+        Self::pack(self.frequency(clock), clock)
     }
 
     /// Seconds since the last use.
     #[inline]
     pub fn idle(self, clock: u32) -> u32 {
-        clock.wrapping_sub(self.0) & CLOCK
+        clock.wrapping_sub(self.0) & CLOCK_MASK
     }
 
-    /// How often it was used, on a scale that grows ever more slowly.
+    /// The logarithmic counter, after decay.
     pub fn frequency(self, clock: u32) -> u8 {
-        // By marks that the clock passes, or what is used twice a minute would never lose any.
-        let passed = (clock & CLOCK) / DECAY_S;
-        let last = (self.0 & CLOCK) / DECAY_S;
-        let lost = if clock & CLOCK >= self.0 & CLOCK { passed - last } else { self.idle(clock) / DECAY_S };
+        // Decay counts the minute boundaries crossed. By idle time alone, a key used twice a minute would never decay.
+        let passed = (clock & CLOCK_MASK) / DECAY_S;
+        let last = (self.0 & CLOCK_MASK) / DECAY_S;
+        let lost = if clock & CLOCK_MASK >= self.0 & CLOCK_MASK { passed - last } else { self.idle(clock) / DECAY_S };
         ((self.0 >> 24) as u8).saturating_sub(lost.min(255) as u8)
     }
 }
@@ -67,18 +68,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_used_is_idle_and_forgotten() {
+    fn an_unused_key_grows_idle_and_its_counter_decays() {
         let access = Access::new(100);
-        assert_eq!((access.idle(100), access.frequency(100)), (0, BEGIN));
-        assert_eq!((access.idle(160), access.frequency(160)), (60, BEGIN - 1));
+        assert_eq!((access.idle(100), access.frequency(100)), (0, INITIAL_COUNT));
+        assert_eq!((access.idle(160), access.frequency(160)), (60, INITIAL_COUNT - 1));
         assert_eq!((access.idle(100 + 3_600), access.frequency(100 + 3_600)), (3_600, 0));
-        // The clock comes round.
-        let access = Access::new(CLOCK);
-        assert_eq!((access.idle(CLOCK + 61), access.frequency(CLOCK + 61)), (61, BEGIN - 1));
+        // The clock wraps.
+        let access = Access::new(CLOCK_MASK);
+        assert_eq!((access.idle(CLOCK_MASK + 61), access.frequency(CLOCK_MASK + 61)), (61, INITIAL_COUNT - 1));
     }
 
     #[test]
-    fn what_is_used_more_often_counts_more() {
+    fn the_counter_grows_logarithmically_with_use() {
         let used = |times: u64| {
             let mut random = 1u64;
             (0..times).fold(Access::new(0), |access, _| {
@@ -86,9 +87,9 @@ mod tests {
                 access.used(0, random >> 33)
             })
         };
-        let counts: Vec<u8> = [0, 100, 1_000, 10_000, 100_000].map(|times| used(times).frequency(0)).to_vec();
-        assert!(counts.is_sorted_by(|one, next| one < next), "{counts:?}");
-        assert!(counts[1] < 20 && counts[4] > 100, "{counts:?}");
+        let increments: Vec<u8> = [0, 100, 1_000, 10_000, 100_000].map(|times| used(times).frequency(0)).to_vec();
+        assert!(increments.is_sorted_by(|one, next| one < next), "{increments:?}");
+        assert!(increments[1] < 20 && increments[4] > 100, "{increments:?}");
         assert_eq!(used(10_000_000).frequency(0), 255);
     }
 }

@@ -1,204 +1,204 @@
-//! Some hundred pages that follow each other, and where each begins.
+//! The middle level of the keyspace's tree: up to a few hundred consecutive pages, and the lowest hash of each.
 //!
-//! A key belongs to the last page that begins at its hash or before. Where keys of one hash fill several pages, all of these
-//! begin at it, and their first keys tell. The first page takes what comes before it, too.
+//! A key belongs to the last page whose lower bound is at most the key's hash. If keys with one hash fill several pages, those
+//! pages have the same bound, and their first keys decide. The first page also takes hashes below its bound.
 
+use super::order::{Hash, partition_point};
 use super::page::Page;
-use super::place::{Hash, partition_point};
 use keyval_types::near;
 
-/// More pages than these, and a branch is split.
-const MOST: usize = 256;
-/// So few pages are brought near all at once.
-const FEW: usize = 4;
-/// So many places are allocated at a time.
-const STEP: usize = 16;
+/// A branch with more pages is split.
+const MAX_PAGES: usize = 256;
+/// A branch with at most this many pages has all their headers prefetched.
+const FEW_PAGES: usize = 4;
+/// The most by which the lists of a branch grow at a time.
+const MAX_GROWTH: usize = 16;
 
-/// Some hundred pages; never none, and none of them empty.
+/// Consecutive pages. A branch has at least one, and none is empty.
 #[derive(Clone, Debug)]
 pub(super) struct Branch {
+    /// The lower bound of each page's hashes.
     lows: Vec<u64>,
-    dues: Vec<u64>,
+    /// The earliest expiry in each page, or `u64::MAX` for none.
+    page_expiries: Vec<u64>,
     pub pages: Vec<Page>,
-    /// When the first of all entries ends; the end of time for never.
-    pub due: u64,
+    /// The minimum of `page_expiries`.
+    pub next_expiry: u64,
 }
 
 impl Branch {
     pub fn new(page: Page) -> Self {
-        let mut branch = Self { lows: Vec::new(), dues: Vec::new(), pages: Vec::new(), due: u64::MAX };
+        let mut branch = Self { lows: Vec::new(), page_expiries: Vec::new(), pages: Vec::new(), next_expiry: u64::MAX };
         branch.push(0, page);
         branch
     }
 
-    /// Puts a page behind all others, which begins at this hash.
+    /// Appends a page whose hashes start at `low`.
     pub fn push(&mut self, low: u64, page: Page) {
-        let due = page.due();
-        self.due = self.due.min(due);
-        self.insert(self.pages.len(), low, page, due);
+        let expiry = page.next_expiry();
+        self.next_expiry = self.next_expiry.min(expiry);
+        self.insert(self.pages.len(), low, page, expiry);
     }
 
-    /// What it has allocated, without what its pages have.
+    /// The bytes allocated for the lists, excluding the pages' buffers.
     pub fn memory(&self) -> usize {
-        let Self { lows, dues, pages, .. } = self;
-        (lows.capacity() + dues.capacity()) * size_of::<u64>() + pages.capacity() * size_of::<Page>()
+        let Self { lows, page_expiries, pages, .. } = self;
+        (lows.capacity() + page_expiries.capacity()) * size_of::<u64>() + pages.capacity() * size_of::<Page>()
     }
 
     /// The page of a key.
     pub fn locate(&self, hash: u64, key: &[u8], hash_of: Hash) -> usize {
-        // Needed next, and mostly near the one that will be found: read beside the hashes rather than after them.
+        // A page header is read next, and is usually close to the first one. Load it during the search of the bounds.
         near::all(&self.pages[0]);
-        last_by(&self.lows, hash, |page| self.pages[page].begins_by(hash, key, hash_of))
+        find_child(&self.lows, hash, |page| self.pages[page].starts_at_or_before(hash, key, hash_of))
     }
 
-    /// Brings near what a search for a page reads first: of a few, all.
+    /// Prefetches the bounds that a binary search reads first.
     #[inline]
-    pub fn approach(&self) {
+    pub fn prefetch_bounds(&self) {
         let quarter = self.lows.len() / 4;
         (1..4).for_each(|part| near::all(&self.lows[part * quarter]));
-        // Whichever it is, it comes meanwhile.
-        if self.pages.len() <= FEW {
-            near::front(&self.pages[0], FEW * size_of::<Page>());
+        // With so few pages, fetch every header instead of waiting to learn which one is needed.
+        if self.pages.len() <= FEW_PAGES {
+            near::front(&self.pages[0], FEW_PAGES * size_of::<Page>());
         }
     }
 
-    /// The page of a key with this hash, or one beside it.
+    /// The page of a key with this hash, or a neighbour of it. Reads no key.
     #[inline]
-    pub fn near(&self, hash: u64) -> usize {
+    pub fn probable_page(&self, hash: u64) -> usize {
         self.lows.partition_point(|low| *low <= hash).saturating_sub(1)
     }
 
-    /// Whether its first entry stands at this place or before it.
-    pub fn begins_by(&self, hash: u64, key: &[u8], hash_of: Hash) -> bool {
-        self.pages[0].begins_by(hash, key, hash_of)
+    /// Whether the branch's first entry sorts at or before this key.
+    pub fn starts_at_or_before(&self, hash: u64, key: &[u8], hash_of: Hash) -> bool {
+        self.pages[0].starts_at_or_before(hash, key, hash_of)
     }
 
-    /// The pages with an entry that ends by then.
-    pub fn due_by(&self, wall_ms: u64) -> impl Iterator<Item = (u64, usize)> {
-        self.dues.iter().copied().zip(0..).filter(move |(due, _)| *due <= wall_ms)
+    /// The earliest expiry and the index of each page in which an entry expires by `wall_ms`.
+    pub fn pages_expiring_by(&self, wall_ms: u64) -> impl Iterator<Item = (u64, usize)> {
+        self.page_expiries.iter().copied().zip(0..).filter(move |(expiry, _)| *expiry <= wall_ms)
     }
 
-    /// An entry of a page ends at another time now, or is gone, or is new.
-    pub fn end_changed(&mut self, page: usize, old: Option<u64>, new: Option<u64>) {
-        // Most never end, and nothing is looked at for them.
+    /// Updates the earliest expiries after an entry of a page was added, removed or given another expiry.
+    pub fn expiry_changed(&mut self, page: usize, old: Option<u64>, new: Option<u64>) {
+        // Most keys have no expiry, and should not cost a cache miss on `page_expiries`.
         if old.is_none() && new.is_none() {
             return;
         }
-        let before = self.dues[page];
+        let before = self.page_expiries[page];
         let new = new.unwrap_or(u64::MAX);
         if new <= before {
-            self.set_due(page, new);
+            self.set_page_expiry(page, new);
         } else if old == Some(before) {
-            self.set_due(page, self.pages[page].due());
+            self.set_page_expiry(page, self.pages[page].next_expiry());
         }
     }
 
-    fn set_due(&mut self, page: usize, due: u64) {
-        let before = std::mem::replace(&mut self.dues[page], due);
-        if due <= self.due {
-            self.due = due;
-        } else if before == self.due {
-            self.due = self.dues.iter().copied().min().unwrap_or(u64::MAX);
+    fn set_page_expiry(&mut self, page: usize, expiry: u64) {
+        let before = std::mem::replace(&mut self.page_expiries[page], expiry);
+        if expiry <= self.next_expiry {
+            self.next_expiry = expiry;
+        } else if before == self.next_expiry {
+            self.next_expiry = self.page_expiries.iter().copied().min().unwrap_or(u64::MAX);
         }
     }
 
-    /// Splits a page that is large.
     pub fn split_page(&mut self, page: usize, hash_of: Hash) {
         let right = self.pages[page].split();
         let low = hash_of(right.key(0));
-        let mut due = u64::MAX;
-        if self.dues[page] != u64::MAX {
-            due = right.due();
-            self.dues[page] = self.pages[page].due();
+        let mut expiry = u64::MAX;
+        if self.page_expiries[page] != u64::MAX {
+            expiry = right.next_expiry();
+            self.page_expiries[page] = self.pages[page].next_expiry();
         }
-        self.insert(page + 1, low, right, due);
+        self.insert(page + 1, low, right, expiry);
     }
 
-    /// Merges a page that is small with the one behind it, or before it, if both are not too much for one.
+    /// Merges a page with the next or else the previous one, if the two fit into one page.
     pub fn merge_page(&mut self, page: usize) {
-        let fits = |left: &usize| self.pages.get(left + 1).is_some_and(|right| self.pages[*left].fits(right));
+        let fits = |left: &usize| self.pages.get(left + 1).is_some_and(|right| self.pages[*left].can_merge(right));
         let left = [Some(page), page.checked_sub(1)].into_iter().flatten().find(fits);
         let Some(left) = left else { return };
         let right = self.pages.remove(left + 1);
-        let due = self.dues.remove(left + 1);
+        let expiry = self.page_expiries.remove(left + 1);
         self.lows.remove(left + 1);
         self.pages[left].append(&right);
-        self.dues[left] = self.dues[left].min(due);
+        self.page_expiries[left] = self.page_expiries[left].min(expiry);
         self.shrink();
     }
 
-    /// Takes out a page that is empty.
+    /// Removes an empty page.
     pub fn remove_page(&mut self, page: usize) {
-        self.set_due(page, u64::MAX);
-        // What comes after a first page begins where it began.
+        self.set_page_expiry(page, u64::MAX);
+        // A new first page inherits the lower bound of the old one.
         self.lows.remove(if page == 0 && self.pages.len() > 1 { 1 } else { page });
-        self.dues.remove(page);
+        self.page_expiries.remove(page);
         self.pages.remove(page);
         self.shrink();
     }
 
-    /// Whether it is to be split.
-    pub fn is_large(&self) -> bool {
-        self.pages.len() > MOST
+    pub fn is_overfull(&self) -> bool {
+        self.pages.len() > MAX_PAGES
     }
 
-    /// Whether it is to be merged with a neighbour.
-    pub fn is_small(&self) -> bool {
-        self.pages.len() < MOST / 4
+    pub fn is_underfull(&self) -> bool {
+        self.pages.len() < MAX_PAGES / 4
     }
 
-    /// Whether this and that make up a branch that is not to be split soon.
-    pub fn fits(&self, next: &Self) -> bool {
-        self.pages.len() + next.pages.len() <= MOST * 3 / 4
+    /// Whether the two branches make one that will not be split again soon.
+    pub fn can_merge(&self, next: &Self) -> bool {
+        self.pages.len() + next.pages.len() <= MAX_PAGES * 3 / 4
     }
 
-    /// Splits it; what is returned follows, from this hash on.
+    /// Splits off the upper half, and returns it with its lower bound.
     pub fn split(&mut self) -> (u64, Self) {
         let half = self.pages.len() / 2;
-        let right = (self.lows.split_off(half), self.dues.split_off(half), self.pages.split_off(half));
-        let mut right = Self { lows: right.0, dues: right.1, pages: right.2, due: u64::MAX };
+        let right = (self.lows.split_off(half), self.page_expiries.split_off(half), self.pages.split_off(half));
+        let mut right = Self { lows: right.0, page_expiries: right.1, pages: right.2, next_expiry: u64::MAX };
         for branch in [&mut *self, &mut right] {
             branch.shrink();
-            branch.due = branch.dues.iter().copied().min().unwrap_or(u64::MAX);
+            branch.next_expiry = branch.page_expiries.iter().copied().min().unwrap_or(u64::MAX);
         }
         (right.lows[0], right)
     }
 
-    /// Appends what follows, from this hash on.
+    /// Appends the following branch, whose lower bound is `low`.
     pub fn append(&mut self, low: u64, mut right: Self) {
         right.lows[0] = low;
         self.lows.append(&mut right.lows);
-        self.dues.append(&mut right.dues);
+        self.page_expiries.append(&mut right.page_expiries);
         self.pages.append(&mut right.pages);
-        self.due = self.due.min(right.due);
+        self.next_expiry = self.next_expiry.min(right.next_expiry);
         self.shrink();
     }
 
-    fn insert(&mut self, at: usize, low: u64, page: Page, due: u64) {
+    fn insert(&mut self, at: usize, low: u64, page: Page, expiry: u64) {
         if self.pages.len() == self.pages.capacity() {
-            let step = (self.pages.len() / 8).clamp(1, STEP);
+            let step = (self.pages.len() / 8).clamp(1, MAX_GROWTH);
             self.lows.reserve_exact(step);
-            self.dues.reserve_exact(step);
+            self.page_expiries.reserve_exact(step);
             self.pages.reserve_exact(step);
         }
         self.lows.insert(at, low);
-        self.dues.insert(at, due);
+        self.page_expiries.insert(at, expiry);
         self.pages.insert(at, page);
     }
 
     fn shrink(&mut self) {
-        let most = self.pages.len() + STEP;
-        if self.pages.capacity() > most + STEP {
-            self.lows.shrink_to(most);
-            self.dues.shrink_to(most);
-            self.pages.shrink_to(most);
+        let capacity = self.pages.len() + MAX_GROWTH;
+        if self.pages.capacity() > capacity + MAX_GROWTH {
+            self.lows.shrink_to(capacity);
+            self.page_expiries.shrink_to(capacity);
+            self.pages.shrink_to(capacity);
         }
     }
 }
 
-/// The last that begins by a hash; of those that begin at it, the last whose first key does, too. The first, if none does.
+/// The index of the last child whose lower bound is at most `hash`, or 0 if there is none. Among children whose bound equals
+/// `hash`, `starts_at_or_before` decides by their first keys.
 #[inline]
-pub(super) fn last_by(lows: &[u64], hash: u64, begins_by: impl Fn(usize) -> bool) -> usize {
+pub(super) fn find_child(lows: &[u64], hash: u64, starts_at_or_before: impl Fn(usize) -> bool) -> usize {
     if lows.len() < 2 {
         return 0;
     }
@@ -206,18 +206,18 @@ pub(super) fn last_by(lows: &[u64], hash: u64, begins_by: impl Fn(usize) -> bool
     let mut next = first;
     if lows.get(first) == Some(&hash) {
         let equal = lows[first..].partition_point(|low| *low == hash);
-        next = partition_point(first..first + equal, |at| at == 0 || begins_by(at));
+        next = partition_point(first..first + equal, |at| at == 0 || starts_at_or_before(at));
     }
     next.saturating_sub(1)
 }
 
 #[cfg(test)]
 impl Branch {
-    /// Panics unless all it keeps beside its pages is what follows from them. All of it stands from a hash on.
+    /// Asserts that the bounds and expiries agree with the pages, and that no bound is below `from`.
     pub fn check(&self, from: u64) {
         assert!(from <= self.lows[0] && self.lows.is_sorted(), "{from} {:?}", self.lows);
-        assert!(self.lows.len() == self.pages.len() && self.pages.len() <= MOST);
-        let dues: Vec<u64> = self.pages.iter().map(Page::due).collect();
-        assert_eq!((&self.dues, Some(&self.due)), (&dues, dues.iter().min()));
+        assert!(self.lows.len() == self.pages.len() && self.pages.len() <= MAX_PAGES);
+        let page_expiries: Vec<u64> = self.pages.iter().map(Page::next_expiry).collect();
+        assert_eq!((&self.page_expiries, Some(&self.next_expiry)), (&page_expiries, page_expiries.iter().min()));
     }
 }

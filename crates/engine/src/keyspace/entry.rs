@@ -1,16 +1,16 @@
-//! What is seen of a key: its bytes where they lie, for as long as the keyspace does not change.
+//! A borrowed view of a key and its value.
 
 use bytes::Bytes;
 
 use super::collection::{CollectionId, Kind, Stored};
 use keyval_messages::chain::{ChangeRef, DataRef, Value};
 
-/// A key, and what it holds.
+/// A key with its value and expiry.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Entry<'a> {
     pub(super) key: DataRef<'a>,
     pub(super) value: DataRef<'a>,
-    /// Milliseconds since 1970 at which it ends, if it does.
+    /// When the key expires, in Unix milliseconds.
     pub expires_ms: Option<u64>,
     pub(super) is_collection: bool,
 }
@@ -58,28 +58,28 @@ impl<'a> Entry<'a> {
         self.stored()?.id()
     }
 
-    /// The key to keep: a copy of a short one, a share in a long one.
+    /// The key as owned bytes. A short key is copied, and a long one shared.
     pub fn to_key(&self) -> Bytes {
         self.key.to_bytes()
     }
 
-    /// The bytes of what it holds, to keep: a copy of few, a share in many.
+    /// The value as owned bytes. A short value is copied, and a long one shared.
     pub fn to_data(&self) -> Bytes {
         self.value.to_bytes()
     }
 
-    /// What it holds, to keep.
+    /// The owned value, with its expiry.
     pub fn to_value(&self) -> Value {
         Value { data: self.to_data(), expires_ms: self.expires_ms }
     }
 
-    /// Whether its time has come.
+    /// Whether the key has expired.
     pub fn is_over(&self, wall_ms: u64) -> bool {
-        self.expires_ms.is_some_and(|end| end <= wall_ms)
+        self.expires_ms.is_some_and(|expiry| expiry <= wall_ms)
     }
 
-    /// Whether it still holds what [`Entry::to_data`] gave. Long values are told by where they lie, which cannot have been used
-    /// again while somebody has a share in them.
+    /// Whether the value is still the one that [`Entry::to_data`] returned. Long values are compared by address, which cannot
+    /// have been reused while `data` is alive.
     pub fn still_holds(&self, data: &Bytes) -> bool {
         is_same_value(self.value, data)
     }

@@ -37,7 +37,7 @@ impl Keyspace {
         records.map(|record| (record.subkey, record.value.slice()))
     }
 
-    /// Whether a table has a record.
+    /// Whether a table has any record.
     pub fn has_ledger(&self, table: Ledger) -> bool {
         self.large.get(table.id()).is_some()
     }

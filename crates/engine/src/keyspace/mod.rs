@@ -1,17 +1,17 @@
-//! What a drone remembers of one range: its keys, what they hold, and when they end.
+//! The data of one range on one replica: its keys, their values and their expiries.
 //!
-//! A keyspace is changed by [`Change`](keyval_messages::chain::Change)s alone, the same on every member of the chain; it decides nothing. A key whose time
-//! has come is *seen as gone* by [`Keyspace::get`] at once, but stays until the head has its deletion written
-//! (docs/protocol.md, G9), so that members whose clocks differ hold the same.
+//! A keyspace changes only by applying [`Change`](keyval_messages::chain::Change)s, which are the same on every replica.
+//! [`Keyspace::get`] hides an expired key at once, but the key stays until the head replicates its deletion (docs/protocol.md,
+//! G9). So replicas hold the same data even if their clocks differ.
 //!
-//! Keys stand in the order of a hash. So a place in that order is a number, and a scan that goes up by places returns every
-//! key that was there all the time, whatever else came and went, at whatever member of the chain it goes on.
+//! Keys are sorted by hash, so a scan cursor is a number: the upper bits of a hash. A scan returns every key that existed
+//! throughout, whatever else was written, and can continue on any replica.
 //!
-//! In memory it is a B+-tree (Bayer and McCreight; Comer 1979) of a fixed height, so that it grows and shrinks by one small
-//! page at a time: a list of branches, each a list of pages, each some tens of records in one piece of memory. Why this shape:
-//! docs/decisions/0007-keyspace-in-pages.md.
-//! The elements of large collections lie beside the keys, in `collection`.
-//! Not here: what a command does (`commands`), who may write (`machines::chain`), what is evicted.
+//! In memory it is a B+-tree (Bayer and McCreight; Comer 1979) of fixed height, which grows and shrinks one small page at a time:
+//! a list of branches, each a list of pages, each a few dozen records in one buffer. docs/decisions/0007-keyspace-in-pages.md has
+//! the reasons. The elements of large collections are stored apart from the keys, in `collection`.
+//!
+//! Executing commands (`commands`), ordering writes (`machines::chain`) and choosing keys to evict happen elsewhere.
 
 use std::fmt;
 
@@ -21,71 +21,75 @@ use twox_hash::XxHash3_64;
 use keyval_messages::chain::{ChangeRef, DataRef};
 
 mod access;
-mod append;
-mod approach;
 mod branch;
+mod bulk_load;
 pub(crate) mod collection;
-mod due;
+mod discarded;
 mod elements;
 mod entry;
+mod expiry;
+mod external;
 mod ledger;
-mod outside;
+mod order;
 mod page;
-mod place;
+mod prefetch;
 mod receipts;
 mod record;
 mod records;
-mod remains;
 mod scan;
 
 #[cfg(test)]
 mod tests;
 
 use access::Access;
-pub use approach::{Approach, Hint};
 use branch::Branch;
 use collection::LargeTable;
 pub use collection::{Collection, Element, ElementPrefetch, Elements, Kind};
+pub use discarded::{Amount, Remains};
 pub use entry::Entry;
 pub use ledger::Ledger;
+use order::Hash;
 use page::Page;
-use place::Hash;
+pub use prefetch::{Approach, Hint};
 pub use records::{RecordKey, Records};
-pub use remains::{Amount, Remains};
 pub use scan::{Portion, Sample, Scanned};
 
-/// How many bits a place of a scan has. Together with the number of a range it fits into the 53 bits that clients written in
-/// JavaScript can hold in a number.
+/// The width of a scan cursor within a range. Together with a range number it fits the 53 bits of a JavaScript integer.
 pub const PLACE_BITS: u32 = 38;
 
-/// A place is the upper bits of a hash.
-const PLACE_SHIFT: u32 = u64::BITS - PLACE_BITS;
+/// A cursor is the upper bits of a hash.
+const CURSOR_SHIFT: u32 = u64::BITS - PLACE_BITS;
 
 /// The keys of one range.
 #[derive(Clone)]
 pub struct Keyspace {
-    /// Where each branch begins, as in a branch each page.
+    /// The lower bound of each branch's hashes.
     lows: Vec<u64>,
-    /// Up to some thousand keys there is one, and it lies here: the way to a key is shorter by a step.
+    /// Up to a few thousand keys need only one branch. It is stored inline, which saves each lookup a cache miss.
     branches: SmallVec<[Branch; 1]>,
+    /// The number of keys, including expired ones that are not deleted yet.
     count: usize,
+    /// The number of keys with an expiry.
     expiring: usize,
+    /// The total length of keys and values, excluding the elements of large collections.
     data: usize,
-    /// What the pages have allocated.
+    /// The bytes that the pages have allocated.
     memory: usize,
-    /// What the lists of pages and branches have.
-    lists: usize,
-    /// Seconds, as last told.
+    /// The bytes that the lists of pages and branches have allocated.
+    list_memory: usize,
+    /// The current time in seconds, for access tracking.
     clock: u32,
-    /// Uses so far: what chance comes from, the same in every run.
+    /// The number of uses so far. It seeds the random numbers, so that they are the same in every run.
     uses: u64,
+    /// Orders the keys. Tests substitute weak hashes to force collisions.
     hash: Hash,
+    /// The elements of large collections.
     large: LargeTable,
 }
 
-/// Where an entry stands, or would.
+/// Where an entry is, or would be inserted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Spot {
+struct Location {
     branch: usize,
     page: usize,
     slot: usize,
@@ -97,7 +101,7 @@ impl Default for Keyspace {
     }
 }
 
-/// What it holds, however it came about and lies in memory.
+/// Shows only the contents, so that equal keyspaces print the same whatever their layout.
 impl fmt::Debug for Keyspace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.keys().map(|entry| (entry.to_key(), (entry.to_data(), entry.expires_ms)))).finish()
@@ -105,45 +109,57 @@ impl fmt::Debug for Keyspace {
 }
 
 impl Keyspace {
-    /// An empty one.
+    /// An empty keyspace.
     pub fn new() -> Self {
-        Self::with_hash(place::hash)
+        Self::with_hash(order::hash)
     }
 
     fn with_hash(hash: Hash) -> Self {
         let (lows, branches, large) = (Vec::new(), SmallVec::new(), LargeTable::default());
-        Self { lows, branches, count: 0, expiring: 0, data: 0, memory: 0, lists: 0, clock: 0, uses: 0, hash, large }
+        Self {
+            lows,
+            branches,
+            count: 0,
+            expiring: 0,
+            data: 0,
+            memory: 0,
+            list_memory: 0,
+            clock: 0,
+            uses: 0,
+            hash,
+            large,
+        }
     }
 
-    /// What a key holds at this wall clock time. A key whose time has come is gone.
+    /// The entry of a key, unless it has expired by `wall_ms`.
     pub fn get(&self, key: &[u8], wall_ms: u64) -> Option<Entry<'_>> {
         self.peek(key).filter(|entry| !entry.is_over(wall_ms))
     }
 
-    /// What a key holds, whether or not its time has come.
+    /// The entry of a key, even if it has expired.
     pub fn peek(&self, key: &[u8]) -> Option<Entry<'_>> {
         self.peek_at(self.hint(key), key)
     }
 
-    /// The same, for who has been near it.
+    /// Like [`Keyspace::peek`], but tries the hinted location first.
     #[inline]
     pub fn peek_at(&self, hint: Hint, key: &[u8]) -> Option<Entry<'_>> {
-        if let Some(spot) = self.hinted(hint) {
-            let entry = self.page(spot).entry(spot.slot);
+        if let Some(location) = self.hinted_location(hint) {
+            let entry = self.page(location).entry(location.slot);
             if entry.key() == key {
                 return Some(entry);
             }
         }
-        let spot = self.find(hint.hash, key).ok()?;
-        Some(self.page(spot).entry(spot.slot))
+        let location = self.find(hint.hash, key).ok()?;
+        Some(self.page(location).entry(location.slot))
     }
 
-    /// What can be known of where a key stands without a look at anything.
+    /// A hint with only the key's hash.
     pub fn hint(&self, key: &[u8]) -> Hint {
-        Hint::anywhere((self.hash)(key))
+        Hint::from_hash((self.hash)(key))
     }
 
-    /// How many keys there are, those whose time has come included.
+    /// The number of keys, including expired ones that are not deleted yet.
     pub fn len(&self) -> usize {
         self.count
     }
@@ -153,19 +169,19 @@ impl Keyspace {
         self.count == 0
     }
 
-    /// How many keys have an end.
+    /// The number of keys with an expiry.
     pub fn expiring(&self) -> usize {
         self.expiring
     }
 
     /// The memory allocated for keys and their values, including unused capacity and excluding [`Keyspace::orphan_bytes`].
     pub fn bytes(&self) -> usize {
-        self.memory + self.lists + self.large.live().memory
+        self.memory + self.list_memory + self.large.live().memory
     }
 
     fn list_bytes(&self) -> usize {
         let branches: usize = self.branches.iter().map(Branch::memory).sum();
-        // There is room for as many branches as for their beginnings.
+        // `branches` is reserved in step with `lows`, so they have the same capacity.
         branches + self.lows.capacity() * (size_of::<Branch>() + size_of::<u64>())
     }
 
@@ -178,16 +194,16 @@ impl Keyspace {
             + self.large.ledger().data_bytes
     }
 
-    /// How many keys are of a kind, those whose time has come included.
-    pub fn count(&self, is: impl Fn(&[u8]) -> bool) -> usize {
+    /// The number of keys that match a predicate, including expired ones.
+    pub fn count(&self, matches: impl Fn(&[u8]) -> bool) -> usize {
         let pages = self.branches.iter().flat_map(|branch| &branch.pages);
-        pages.map(|page| (0..page.count()).filter(|slot| is(page.key(*slot))).count()).sum()
+        pages.map(|page| (0..page.count()).filter(|slot| matches(page.key(*slot))).count()).sum()
     }
 
-    /// Makes a change. The same changes in the same order give the same keyspace everywhere.
+    /// Applies a change. The same changes in the same order give the same keyspace on every replica.
     pub fn apply<'a>(&mut self, change: impl Into<ChangeRef<'a>>) {
         match change.into() {
-            ChangeRef::Put(key, data, end) => self.set(self.hint(key), key, data, end),
+            ChangeRef::Put(key, data, expiry) => self.set(self.hint(key), key, data, expiry),
             ChangeRef::PutCollection(key, data, expires_ms) => {
                 self.set_collection(self.hint(key), key, data, expires_ms)
             }
@@ -200,8 +216,8 @@ impl Keyspace {
     }
 
     /// Applies a [`ChangeRef::Put`] to a key that was prefetched. A short value is copied into its page, and a long one may be shared.
-    pub fn set(&mut self, hint: Hint, key: &[u8], data: DataRef<'_>, end: Option<u64>) {
-        self.put(hint, Entry { key: DataRef::Among(key), value: data, expires_ms: end, is_collection: false });
+    pub fn set(&mut self, hint: Hint, key: &[u8], data: DataRef<'_>, expiry: Option<u64>) {
+        self.put(hint, Entry { key: DataRef::Among(key), value: data, expires_ms: expiry, is_collection: false });
     }
 
     /// Like [`Keyspace::set`], for a [`ChangeRef::PutCollection`].
@@ -211,35 +227,35 @@ impl Keyspace {
 
     #[inline(always)]
     fn put(&mut self, hint: Hint, entry: Entry<'_>) {
-        let (key, data, end) = (entry.key(), entry.value, entry.expires_ms);
-        let (clock, used) = (self.clock, self.using());
-        let found = self.look_at(hint, key);
+        let (key, data, expiry) = (entry.key(), entry.value, entry.expires_ms);
+        let (clock, used) = (self.clock, self.record_use());
+        let found = self.find_hinted(hint, key);
         if entry.is_collection || !self.large.is_empty() {
-            let old = found.ok().and_then(|spot| self.page(spot).entry(spot.slot).collection_id());
+            let old = found.ok().and_then(|location| self.page(location).entry(location.slot).collection_id());
             self.large.change_owner(key, old, entry.collection_id());
         }
-        if let Ok(Spot { branch, page, slot }) = found
+        if let Ok(Location { branch, page, slot }) = found
             && self.branches[branch].pages[page].overwrite(slot, entry, &used)
         {
             return;
         }
         if self.branches.is_empty() {
             self.insert_branch(0, 0, Branch::new(Page::default()));
-            self.lists = self.list_bytes();
+            self.list_memory = self.list_bytes();
         }
-        let (spot, old) = match found {
-            Ok(spot) => (spot, Some(self.page(spot).entry(spot.slot))),
-            Err(spot) => (spot, None),
+        let (location, old) = match found {
+            Ok(location) => (location, Some(self.page(location).entry(location.slot))),
+            Err(location) => (location, None),
         };
         let old = old.map(|entry| (entry.data().len(), entry.expires_ms));
-        let page = &mut self.branches[spot.branch].pages[spot.page];
+        let page = &mut self.branches[location.branch].pages[location.page];
         let before = page.memory();
         match old {
             Some(_) => {
-                let access = used(page.access(spot.slot));
-                page.replace(spot.slot, entry, access);
+                let access = used(page.access(location.slot));
+                page.replace(location.slot, entry, access);
             }
-            None => page.insert(spot.slot, hint.hash, entry, Access::new(clock)),
+            None => page.insert(location.slot, hint.hash, entry, Access::new(clock)),
         }
         self.memory = self.memory + page.memory() - before;
         match old {
@@ -247,8 +263,8 @@ impl Keyspace {
             None => (self.data, self.count) = (self.data + key.len(), self.count + 1),
         }
         self.data += data.slice().len();
-        self.end_changed(spot, old.and_then(|(_, end)| end), end);
-        self.rearrange(spot);
+        self.expiry_changed(location, old.and_then(|(_, expiry)| expiry), expiry);
+        self.rebalance(location);
     }
 
     /// Deletes every key.
@@ -261,29 +277,29 @@ impl Keyspace {
         std::mem::replace(self, Self { clock: self.clock, uses: self.uses, ..Self::with_hash(self.hash) })
     }
 
-    /// Says what time it is, in seconds from any beginning: for [`Keyspace::touch`], and for keys that are written.
+    /// Sets the time that later reads and writes record as a key's last use, in seconds from any origin.
     pub fn tick(&mut self, seconds: u32) {
         self.clock = seconds;
     }
 
-    /// A key was read. Members count for themselves: this is no change, and in no digest.
+    /// Records a read of a key. This is local to the replica, and affects no digest.
     pub fn touch(&mut self, key: &[u8]) {
-        if let Ok(spot) = self.find((self.hash)(key), key) {
-            self.touch_at(spot);
+        if let Ok(location) = self.find((self.hash)(key), key) {
+            self.touch_at(location);
         }
     }
 
-    /// What a key holds, whether or not its time has come, for who reads it at this second. Where it `counts` how often a key is used, this is the same as
-    /// [`Keyspace::peek`] and [`Keyspace::touch`]. Else the first read in a second notes the time, and all others write nothing.
+    /// Like [`Keyspace::peek`], and records a read at `seconds`. With `counts`, it also updates the frequency, like
+    /// [`Keyspace::touch`]. Without, only the first read in each second writes to the page.
     #[inline(always)]
     pub fn read(&mut self, hint: Hint, key: &[u8], seconds: u32, counts: bool) -> Option<Entry<'_>> {
-        let spot = self.look_at(hint, key).ok()?;
+        let location = self.find_hinted(hint, key).ok()?;
         if counts {
             self.clock = seconds;
-            self.touch_at(spot);
+            self.touch_at(location);
         }
-        let page = &mut self.branches[spot.branch].pages[spot.page];
-        Some(page.read(spot.slot, seconds))
+        let page = &mut self.branches[location.branch].pages[location.page];
+        Some(page.read(location.slot, seconds))
     }
 
     /// Like [`Keyspace::read`], and also returns the collection that the key holds.
@@ -295,12 +311,12 @@ impl Keyspace {
         seconds: u32,
         counts: bool,
     ) -> Option<(Entry<'_>, Option<Collection<'_>>)> {
-        let spot = self.look_at(hint, key).ok()?;
+        let location = self.find_hinted(hint, key).ok()?;
         if counts {
             self.clock = seconds;
-            self.touch_at(spot);
+            self.touch_at(location);
         }
-        let entry = self.branches[spot.branch].pages[spot.page].read(spot.slot, seconds);
+        let entry = self.branches[location.branch].pages[location.page].read(location.slot, seconds);
         Some((entry, entry.stored().map(|stored| Collection::new(stored, &self.large))))
     }
 
@@ -312,130 +328,133 @@ impl Keyspace {
 
     /// Overwrites the idle time and access frequency of a key.
     pub(crate) fn set_usage(&mut self, key: &[u8], idle_seconds: u64, frequency: Option<u8>) {
-        if let Ok(spot) = self.find((self.hash)(key), key) {
+        if let Ok(location) = self.find((self.hash)(key), key) {
             let access = Access::restored(self.clock, idle_seconds, frequency);
-            self.branches[spot.branch].pages[spot.page].touch(spot.slot, |_| access);
+            self.branches[location.branch].pages[location.page].touch(location.slot, |_| access);
         }
     }
 
-    fn touch_at(&mut self, spot: Spot) {
-        let used = self.using();
-        self.branches[spot.branch].pages[spot.page].touch(spot.slot, used);
+    fn touch_at(&mut self, location: Location) {
+        let used = self.record_use();
+        self.branches[location.branch].pages[location.page].touch(location.slot, used);
     }
 
-    /// What a use makes of an access.
-    fn using(&mut self) -> impl Fn(Access) -> Access + use<> {
+    /// A function that records one use at the current time.
+    fn record_use(&mut self) -> impl Fn(Access) -> Access + use<> {
         self.uses += 1;
-        let chance = XxHash3_64::oneshot_with_seed(self.uses, &[]);
+        let random = XxHash3_64::oneshot_with_seed(self.uses, &[]);
         let clock = self.clock;
-        move |access| access.used(clock, chance)
+        move |access| access.used(clock, random)
     }
 
     fn delete(&mut self, key: &[u8]) {
-        if let Ok(spot) = self.find((self.hash)(key), key) {
-            self.remove(spot);
+        if let Ok(location) = self.find((self.hash)(key), key) {
+            self.remove(location);
         }
     }
 
-    fn remove(&mut self, spot: Spot) {
-        let page = &mut self.branches[spot.branch].pages[spot.page];
+    fn remove(&mut self, location: Location) {
+        let page = &mut self.branches[location.branch].pages[location.page];
         let before = page.memory();
-        let entry = page.entry(spot.slot);
-        let (end, data) = (entry.expires_ms, entry.key().len() + entry.data().len());
+        let entry = page.entry(location.slot);
+        let (expiry, data) = (entry.expires_ms, entry.key().len() + entry.data().len());
         self.large.change_owner(entry.key(), entry.collection_id(), None);
-        page.remove(spot.slot);
+        page.remove(location.slot);
         self.memory = self.memory + page.memory() - before;
         self.data -= data;
         self.count -= 1;
-        self.end_changed(spot, end, None);
-        self.rearrange(spot);
+        self.expiry_changed(location, expiry, None);
+        self.rebalance(location);
     }
 
     fn expire(&mut self, key: &[u8], expires_ms: Option<u64>) {
-        let Ok(spot) = self.find((self.hash)(key), key) else { return };
-        let page = &mut self.branches[spot.branch].pages[spot.page];
-        let (old, before) = (page.entry(spot.slot).expires_ms, page.memory());
-        page.expire(spot.slot, expires_ms);
+        let Ok(location) = self.find((self.hash)(key), key) else { return };
+        let page = &mut self.branches[location.branch].pages[location.page];
+        let (old, before) = (page.entry(location.slot).expires_ms, page.memory());
+        page.expire(location.slot, expires_ms);
         self.memory = self.memory + page.memory() - before;
-        self.touch_at(spot);
-        self.end_changed(spot, old, expires_ms);
-        self.rearrange(spot);
+        self.touch_at(location);
+        self.expiry_changed(location, old, expires_ms);
+        self.rebalance(location);
     }
 
-    fn end_changed(&mut self, spot: Spot, old: Option<u64>, new: Option<u64>) {
+    fn expiry_changed(&mut self, location: Location, old: Option<u64>, new: Option<u64>) {
         self.expiring = self.expiring + usize::from(new.is_some()) - usize::from(old.is_some());
-        self.branches[spot.branch].end_changed(spot.page, old, new);
+        self.branches[location.branch].expiry_changed(location.page, old, new);
     }
 
     #[inline(always)]
-    fn page(&self, spot: Spot) -> &Page {
-        &self.branches[spot.branch].pages[spot.page]
+    fn page(&self, location: Location) -> &Page {
+        &self.branches[location.branch].pages[location.page]
     }
 
-    /// Where a key stands, or would. Nothing else has the same key, so it is where it is found.
+    /// Like `find`, but tries the hinted location first. Keys are unique, so a match there is the entry.
     #[inline(always)]
-    fn look_at(&self, hint: Hint, key: &[u8]) -> Result<Spot, Spot> {
-        match self.hinted(hint) {
-            Some(spot) if self.page(spot).key(spot.slot) == key => Ok(spot),
+    fn find_hinted(&self, hint: Hint, key: &[u8]) -> Result<Location, Location> {
+        match self.hinted_location(hint) {
+            Some(location) if self.page(location).key(location.slot) == key => Ok(location),
             _ => self.find(hint.hash, key),
         }
     }
 
-    /// The spot of a hint, if any key stands there.
+    /// The hinted location, if it holds any entry.
     #[inline(always)]
-    fn hinted(&self, hint: Hint) -> Option<Spot> {
-        let spot = hint.spot();
-        (spot.slot < self.branches.get(spot.branch)?.pages.get(spot.page)?.count()).then_some(spot)
+    fn hinted_location(&self, hint: Hint) -> Option<Location> {
+        let location = hint.location();
+        (location.slot < self.branches.get(location.branch)?.pages.get(location.page)?.count()).then_some(location)
     }
 
-    /// The same, by its hash alone.
-    fn find(&self, hash: u64, key: &[u8]) -> Result<Spot, Spot> {
+    /// The location of a key, or as the error the location at which it would be inserted.
+    fn find(&self, hash: u64, key: &[u8]) -> Result<Location, Location> {
         if self.branches.is_empty() {
-            return Err(Spot::default());
+            return Err(Location::default());
         }
-        let branch = branch::last_by(&self.lows, hash, |branch| self.branches[branch].begins_by(hash, key, self.hash));
+        let branch = branch::find_child(&self.lows, hash, |branch| {
+            self.branches[branch].starts_at_or_before(hash, key, self.hash)
+        });
         let page = self.branches[branch].locate(hash, key, self.hash);
         let slot = self.branches[branch].pages[page].find(hash, key, self.hash);
-        slot.map(|slot| Spot { branch, page, slot }).map_err(|slot| Spot { branch, page, slot })
+        slot.map(|slot| Location { branch, page, slot }).map_err(|slot| Location { branch, page, slot })
     }
 
-    /// Splits, merges and takes out what has become too large, too small or empty by a change.
-    fn rearrange(&mut self, spot: Spot) {
-        let branch = &mut self.branches[spot.branch];
-        let page = &branch.pages[spot.page];
-        let (large, small, empty) = (page.is_large(), page.is_small(), page.count() == 0);
+    /// Splits, merges or removes a changed page if it is overfull, underfull or empty, and then likewise its branch.
+    fn rebalance(&mut self, location: Location) {
+        let branch = &mut self.branches[location.branch];
+        let page = &branch.pages[location.page];
+        let (large, small, empty) = (page.is_overfull(), page.is_underfull(), page.count() == 0);
         if !(large || small && branch.pages.len() > 1 || empty) {
             return;
         }
-        let around = spot.page.saturating_sub(1)..spot.page + 2;
+        let around = location.page.saturating_sub(1)..location.page + 2;
         let memory = |branch: &Branch, around: std::ops::Range<usize>| -> usize {
             branch.pages.iter().take(around.end).skip(around.start).map(Page::memory).sum()
         };
         let (pages, before) = (branch.pages.len(), memory(branch, around.clone()));
         if large {
-            branch.split_page(spot.page, self.hash);
+            branch.split_page(location.page, self.hash);
         } else if empty {
-            branch.remove_page(spot.page);
+            branch.remove_page(location.page);
         } else {
-            branch.merge_page(spot.page);
+            branch.merge_page(location.page);
         }
         let around = around.start..(around.end + branch.pages.len()).saturating_sub(pages);
         self.memory = self.memory + memory(branch, around) - before;
-        self.rearrange_branches(spot.branch);
-        self.lists = self.list_bytes();
+        self.rebalance_branches(location.branch);
+        self.list_memory = self.list_bytes();
     }
 
-    fn rearrange_branches(&mut self, at: usize) {
+    fn rebalance_branches(&mut self, at: usize) {
         let branch = &mut self.branches[at];
         if branch.pages.is_empty() {
-            // What comes after a first branch begins where it began.
+            // A new first branch inherits the lower bound of the old one.
             self.lows.remove(if at == 0 && self.branches.len() > 1 { 1 } else { at });
             self.branches.remove(at);
-        } else if branch.is_large() {
+        } else if branch.is_overfull() {
             let (low, right) = branch.split();
             self.insert_branch(at + 1, low, right);
-        } else if branch.is_small() {
-            let fits = |left: &usize| self.branches.get(left + 1).is_some_and(|right| self.branches[*left].fits(right));
+        } else if branch.is_underfull() {
+            let fits =
+                |left: &usize| self.branches.get(left + 1).is_some_and(|right| self.branches[*left].can_merge(right));
             let left = [Some(at), at.checked_sub(1)].into_iter().flatten().find(fits);
             if let Some(left) = left {
                 let (low, right) = (self.lows.remove(left + 1), self.branches.remove(left + 1));

@@ -1,33 +1,33 @@
-//! One entry as a page holds it: flags, access, the lengths of key and value, its end if it has one, key, value.
+//! The layout of one entry in a page: flags, access data, the lengths of key and value, the expiry if any, the key, the value.
 //!
-//! Long keys and values lie outside; a record then has their number in place of their length, and no bytes of them. An end
-//! takes six bytes, or eight if somebody chose one after the year 10889.
+//! A long key or value is stored externally. The record then has its index in place of its length, and none of its bytes. An
+//! expiry takes six bytes, or eight if it is after the year 10889.
 
 use super::access::Access;
 use keyval_messages::chain::COPIED;
 
-/// What is longer lies outside of a page.
-pub(super) const LONG: usize = COPIED;
+/// A longer key or value is stored outside its page.
+pub(super) const MAX_INLINE_BYTES: usize = COPIED;
 
-/// What a record takes beside key and value, at most.
-pub(super) const AROUND: usize = ACCESS.end + 2 + 2 + 8;
+/// The most bytes that a record takes besides its key and value.
+pub(super) const MAX_OVERHEAD_BYTES: usize = ACCESS.end + 2 + 2 + 8;
 
-const ENDS: u8 = 1;
-const ENDS_LATE: u8 = 2;
-const KEY_OUTSIDE: u8 = 4;
-const VALUE_OUTSIDE: u8 = 8;
+const SHORT_EXPIRY: u8 = 1;
+const LONG_EXPIRY: u8 = 2;
+const KEY_EXTERNAL: u8 = 4;
+const VALUE_EXTERNAL: u8 = 8;
 const COLLECTION: u8 = 16;
-/// Where the access stands in a record.
+/// The position of the access data in a record.
 const ACCESS: std::ops::Range<usize> = 1..5;
 
-/// Bytes in the record, or the number under which they lie outside.
+/// A key or value: its bytes if it is inline, or else its index among the page's external items.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Part<'a> {
-    Inside(&'a [u8]),
-    Outside(u16),
+    Inline(&'a [u8]),
+    External(u16),
 }
 
-/// A record, taken apart.
+/// A decoded record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record<'a> {
     pub access: Access,
@@ -39,41 +39,40 @@ pub(super) struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Reads the record that begins here.
+    /// Decodes the record at the start of `bytes`.
     #[inline(always)]
     pub fn read(bytes: &'a [u8]) -> Self {
         let flags = bytes[0];
         let access = access(bytes);
         let (key, at) = number(bytes, ACCESS.end);
         let (value, at) = number(bytes, at);
-        let (expires_ms, at) = end(flags, bytes, at);
-        let (key, at) = part(bytes, at, key, flags & KEY_OUTSIDE != 0);
-        let (value, _) = part(bytes, at, value, flags & VALUE_OUTSIDE != 0);
+        let (expires_ms, at) = expiry(flags, bytes, at);
+        let (key, at) = part(bytes, at, key, flags & KEY_EXTERNAL != 0);
+        let (value, _) = part(bytes, at, value, flags & VALUE_EXTERNAL != 0);
         Self { access, key, value, expires_ms, is_collection: flags & COLLECTION != 0 }
     }
 
-    /// How many bytes it takes.
+    /// The encoded length.
     pub fn len(&self) -> usize {
-        let end = end_bytes(self.expires_ms);
-        ACCESS.end + self.key.len() + self.value.len() + end
+        ACCESS.end + self.key.len() + self.value.len() + expiry_bytes(self.expires_ms)
     }
 
-    /// Writes it into so many bytes.
+    /// Encodes the record into a buffer of its encoded length.
     pub fn write(&self, to: &mut [u8]) {
         let flag = |is: bool, flag: u8| if is { flag } else { 0 };
-        let end = end_bytes(self.expires_ms);
-        to[0] = flag(end == 6, ENDS)
-            | flag(end == 8, ENDS_LATE)
-            | flag(self.key.is_outside(), KEY_OUTSIDE)
-            | flag(self.value.is_outside(), VALUE_OUTSIDE)
+        let expiry_len = expiry_bytes(self.expires_ms);
+        to[0] = flag(expiry_len == 6, SHORT_EXPIRY)
+            | flag(expiry_len == 8, LONG_EXPIRY)
+            | flag(self.key.is_external(), KEY_EXTERNAL)
+            | flag(self.value.is_external(), VALUE_EXTERNAL)
             | flag(self.is_collection, COLLECTION);
         to[ACCESS].copy_from_slice(&self.access.0.to_le_bytes());
         let mut at = put_number(to, ACCESS.end, self.key.number());
         at = put_number(to, at, self.value.number());
-        to[at..at + end].copy_from_slice(&self.expires_ms.unwrap_or(0).to_le_bytes()[..end]);
-        at += end;
+        to[at..at + expiry_len].copy_from_slice(&self.expires_ms.unwrap_or(0).to_le_bytes()[..expiry_len]);
+        at += expiry_len;
         for part in [self.key, self.value] {
-            if let Part::Inside(bytes) = part {
+            if let Part::Inline(bytes) = part {
                 to[at..at + bytes.len()].copy_from_slice(bytes);
                 at += bytes.len();
             }
@@ -82,87 +81,87 @@ impl<'a> Record<'a> {
 }
 
 impl Part<'_> {
-    fn is_outside(&self) -> bool {
-        matches!(self, Part::Outside(_))
+    fn is_external(&self) -> bool {
+        matches!(self, Part::External(_))
     }
 
     fn number(&self) -> u16 {
         match self {
-            Part::Inside(bytes) => bytes.len() as u16,
-            Part::Outside(number) => *number,
+            Part::Inline(bytes) => bytes.len() as u16,
+            Part::External(number) => *number,
         }
     }
 
     fn len(&self) -> usize {
         let number = if self.number() < 128 { 1 } else { 2 };
         match self {
-            Part::Inside(bytes) => number + bytes.len(),
-            Part::Outside(_) => number,
+            Part::Inline(bytes) => number + bytes.len(),
+            Part::External(_) => number,
         }
     }
 }
 
-/// The key of the record that begins here, without a look at the rest.
+/// Decodes only the key of the record at the start of `bytes`.
 #[inline(always)]
 pub(super) fn key(bytes: &[u8]) -> Part<'_> {
     let flags = bytes[0];
     let (key, at) = number(bytes, ACCESS.end);
     let (_, at) = number(bytes, at);
-    let at = at + [0, 6, 8][usize::from(flags & (ENDS | ENDS_LATE))];
-    part(bytes, at, key, flags & KEY_OUTSIDE != 0).0
+    let at = at + [0, 6, 8][usize::from(flags & (SHORT_EXPIRY | LONG_EXPIRY))];
+    part(bytes, at, key, flags & KEY_EXTERNAL != 0).0
 }
 
-/// When the record that begins here ends.
+/// Decodes only the expiry of the record at the start of `bytes`.
 pub(super) fn expires_ms(bytes: &[u8]) -> Option<u64> {
-    if bytes[0] & (ENDS | ENDS_LATE) == 0 {
+    if bytes[0] & (SHORT_EXPIRY | LONG_EXPIRY) == 0 {
         return None;
     }
     let (_, at) = number(bytes, ACCESS.end);
     let (_, at) = number(bytes, at);
-    end(bytes[0], bytes, at).0
+    expiry(bytes[0], bytes, at).0
 }
 
-/// The access of the record that begins here.
+/// Decodes only the access data of the record at the start of `bytes`.
 #[inline]
 pub(super) fn access(bytes: &[u8]) -> Access {
     Access(u32::from_le_bytes(bytes[ACCESS].try_into().expect("four bytes")))
 }
 
-/// Sets the access of the record that begins here.
+/// Overwrites the access data of the record at the start of `bytes`.
 pub(super) fn set_access(bytes: &mut [u8], access: Access) {
     bytes[ACCESS].copy_from_slice(&access.0.to_le_bytes());
 }
 
-fn end_bytes(expires_ms: Option<u64>) -> usize {
+fn expiry_bytes(expires_ms: Option<u64>) -> usize {
     match expires_ms {
         None => 0,
-        Some(end) if end < 1 << 48 => 6,
+        Some(expiry) if expiry < 1 << 48 => 6,
         Some(_) => 8,
     }
 }
 
 #[inline]
-fn end(flags: u8, bytes: &[u8], at: usize) -> (Option<u64>, usize) {
-    let long = match flags & (ENDS | ENDS_LATE) {
+fn expiry(flags: u8, bytes: &[u8], at: usize) -> (Option<u64>, usize) {
+    let width = match flags & (SHORT_EXPIRY | LONG_EXPIRY) {
         0 => return (None, at),
-        ENDS => 6,
+        SHORT_EXPIRY => 6,
         _ => 8,
     };
-    let mut end = [0; 8];
-    end[..long].copy_from_slice(&bytes[at..at + long]);
-    (Some(u64::from_le_bytes(end)), at + long)
+    let mut expiry = [0; 8];
+    expiry[..width].copy_from_slice(&bytes[at..at + width]);
+    (Some(u64::from_le_bytes(expiry)), at + width)
 }
 
 #[inline]
-fn part(bytes: &[u8], at: usize, number: u16, outside: bool) -> (Part<'_>, usize) {
-    if outside {
-        return (Part::Outside(number), at);
+fn part(bytes: &[u8], at: usize, number: u16, external: bool) -> (Part<'_>, usize) {
+    if external {
+        return (Part::External(number), at);
     }
     let until = at + usize::from(number);
-    (Part::Inside(&bytes[at..until]), until)
+    (Part::Inline(&bytes[at..until]), until)
 }
 
-/// A number below 2^14, in one byte if it is below 2^7.
+/// Reads a number below 2^14, which takes one byte if it is below 2^7. Returns it with the next offset.
 #[inline]
 fn number(bytes: &[u8], at: usize) -> (u16, usize) {
     let low = bytes[at];

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use keyval_messages::chain::{Change, ChangeRef, DataRef, RecordKind, Value};
 
 use super::Keyspace;
-use super::scan::{take_entries, together};
+use super::scan::{take_entries, to_owned_entries};
 
 /// Where a copy continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +44,8 @@ impl Keyspace {
         }
         let kinds =
             entries.iter().map(|entry| if entry.is_collection { RecordKind::Collection } else { RecordKind::String });
-        let changes = kinds.zip(together(&entries)).map(|(kind, (key, value))| Change::put(kind, key, value)).collect();
+        let changes =
+            kinds.zip(to_owned_entries(&entries)).map(|(kind, (key, value))| Change::put(kind, key, value)).collect();
         Records { changes, is_last: is_last_key && self.element_count() == 0 }
     }
 

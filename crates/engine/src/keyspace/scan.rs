@@ -1,63 +1,65 @@
-//! Looking at many keys: in the order of their places, from one of them on.
+//! Iteration over keys in hash order: scans, digests, copies, and samples for eviction.
 
 use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
-use super::{Collection, Entry, Keyspace, PLACE_BITS, PLACE_SHIFT, Spot, approach, place};
+use super::{CURSOR_SHIFT, Collection, Entry, Keyspace, Location, PLACE_BITS, order, prefetch};
 use keyval_messages::chain::{ChangeRef, Contents, DataRef, Value};
 
 /// A step of a scan.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Scanned<'a> {
-    /// What stands at the places that were looked at.
+    /// The entries of this step, including expired ones.
     pub entries: Vec<Entry<'a>>,
-    /// Where to go on; none at the end.
+    /// The cursor of the next step. None at the end.
     pub next: Option<u64>,
 }
 
-/// Some keys in a row.
+/// Consecutive keys, as [`Keyspace::chunk`] returns them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Portion {
-    /// Keys, and what they hold.
+    /// The keys and their values.
     pub entries: Vec<(Bytes, Value)>,
-    /// Whether none follows.
+    /// Whether no key follows.
     pub last: bool,
 }
 
 /// A key that could be evicted.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Sample<'a> {
-    /// The key, what it holds, and when it ends.
+    /// The key with its value and expiry.
     pub entry: Entry<'a>,
-    /// Seconds since it was used.
+    /// Seconds since the key was last used.
     pub idle: u32,
-    /// How often it was used lately, on a scale that grows ever more slowly: after Morris, see `access`.
+    /// A logarithmic counter of recent uses, as in `OBJECT FREQ`.
     pub frequency: u8,
-    /// What it takes of memory.
+    /// The memory of the key and its value.
     pub bytes: usize,
 }
 
 impl Keyspace {
-    /// A digest of all keys, their values and ends. Equal keyspaces have equal ones, however they came about.
+    /// A digest of all keys, values and expiries. It depends only on the contents, not on the order of the writes.
     pub fn digest(&self) -> u64 {
         self.contents(0, None).digest
     }
 
-    /// What stands from one place on up to before another, or to the end.
+    /// The count and digest of the keys from cursor `from` up to, and excluding, cursor `to` or the end.
     pub fn contents(&self, from: u64, to: Option<u64>) -> Contents {
         let mut contents = Contents::default();
-        for (_, entry) in self.from(from).take_while(|(hash, _)| to.is_none_or(|to| place::at(*hash) < to)) {
+        for (_, entry) in
+            self.hashed_entries_from(from).take_while(|(hash, _)| to.is_none_or(|to| order::cursor(*hash) < to))
+        {
             contents.add(Contents { keys: 1, digest: self.digest_of(entry) });
         }
         contents
     }
 
-    /// What stands from a place on, about so many keys and bytes of it, and the place where that ends; none at the end of the
-    /// keyspace. Keys of one place come together, so it may be more.
+    /// Like [`Keyspace::contents`], but stops after about `keys` keys or `bytes` bytes. Also returns the next cursor, which is
+    /// None at the end. Keys with the same cursor stay together, so the limits may be exceeded.
     pub fn some_contents(&self, from: u64, keys: usize, bytes: usize) -> (Contents, Option<u64>) {
         let (mut contents, mut size, mut last) = (Contents::default(), 0, None);
-        for (hash, entry) in self.from(from) {
-            let here = place::at(hash);
+        for (hash, entry) in self.hashed_entries_from(from) {
+            let here = order::cursor(hash);
             let full = contents.keys >= keys.max(1) as u64 || size >= bytes.max(1);
             if full && last != Some(here) {
                 return (contents, Some(here));
@@ -78,12 +80,12 @@ impl Keyspace {
         }
     }
 
-    /// Looks at about `count` keys from `cursor` on; 0 begins. Keys of one place come together, so a step may have more.
+    /// About `count` keys from `cursor` on. A scan starts at 0. Keys with the same cursor stay together, so there may be more.
     pub fn scan(&self, cursor: u64, count: usize) -> Scanned<'_> {
         let mut entries = Vec::new();
         let mut last = None;
-        for (hash, entry) in self.from(cursor) {
-            let here = place::at(hash);
+        for (hash, entry) in self.hashed_entries_from(cursor) {
+            let here = order::cursor(hash);
             if entries.len() >= count.max(1) && last != Some(here) {
                 return Scanned { entries, next: Some(here) };
             }
@@ -97,111 +99,122 @@ impl Keyspace {
     pub fn chunk(&self, after: Option<&Bytes>, limit_bytes: usize) -> Portion {
         let strings = self.keys_after(after.map(|key| &key[..])).filter(|entry| !entry.is_collection);
         let (taken, last) = take_entries(strings, limit_bytes);
-        Portion { entries: together(&taken), last }
+        Portion { entries: to_owned_entries(&taken), last }
     }
 
     /// The entries that follow a key, which need not exist.
     pub(super) fn keys_after(&self, key: Option<&[u8]>) -> impl Iterator<Item = Entry<'_>> + use<'_> {
-        self.entries_from(key.map_or(Spot::default(), |key| match self.find((self.hash)(key), key) {
-            Ok(spot) => Spot { slot: spot.slot + 1, ..spot },
-            Err(spot) => spot,
+        self.entries_from(key.map_or(Location::default(), |key| match self.find((self.hash)(key), key) {
+            Ok(location) => Location { slot: location.slot + 1, ..location },
+            Err(location) => location,
         }))
     }
 
-    /// Some keys from a place on, and from the first on after the last; each at most once. Who takes a place by chance has keys
-    /// by chance.
+    /// Up to `count` distinct keys from cursor `from` on, wrapping at the end. Keys are in hash order, so a random cursor gives
+    /// a random sample.
     pub fn sample(&self, from: u64, count: usize) -> Vec<Sample<'_>> {
-        let mut spot = self.spot_of(from).unwrap_or_default();
+        let mut location = self.location_of(from).unwrap_or_default();
         let mut sample = Vec::new();
         while sample.len() < count.min(self.len()) {
-            match self.settle(spot) {
+            match self.next_occupied(location) {
                 Some(found) => {
-                    sample.push(self.sampled(found));
-                    spot = Spot { slot: found.slot + 1, ..found };
+                    sample.push(self.sample_at(found));
+                    location = Location { slot: found.slot + 1, ..found };
                 }
-                None => spot = Spot::default(),
+                None => location = Location::default(),
             }
         }
         sample
     }
 
-    /// The same of the keys that have an end. Pages without any are passed by.
+    /// Like [`Keyspace::sample`], among the keys with an expiry. Skips pages that have none.
     pub fn sample_ending(&self, from: u64, count: usize) -> Vec<Sample<'_>> {
-        let first = self.spot_of(from).unwrap_or_default();
-        let round = self.ending(first).chain(self.ending(Spot::default()));
-        round.take(count.min(self.expiring())).map(|spot| self.sampled(spot)).collect()
+        let first = self.location_of(from).unwrap_or_default();
+        let round = self.expiring_from(first).chain(self.expiring_from(Location::default()));
+        round.take(count.min(self.expiring())).map(|location| self.sample_at(location)).collect()
     }
 
-    /// Where keys that have an end stand, from a spot on.
-    fn ending(&self, from: Spot) -> impl Iterator<Item = Spot> {
+    /// The locations of the keys with an expiry, from a location on.
+    fn expiring_from(&self, from: Location) -> impl Iterator<Item = Location> {
         let pages = self.branches.iter().zip(0..).skip(from.branch).flat_map(move |(all, branch)| {
             let first = if branch == from.branch { from.page } else { 0 };
-            all.due_by(u64::MAX - 1).filter(move |(_, page)| *page >= first).map(move |(_, page)| (branch, page))
+            all.pages_expiring_by(u64::MAX - 1)
+                .filter(move |(_, page)| *page >= first)
+                .map(move |(_, page)| (branch, page))
         });
         pages.flat_map(move |(branch, page)| {
             let all = &self.branches[branch].pages[page];
             let first = if (branch, page) == (from.branch, from.page) { from.slot } else { 0 };
-            (first..all.count()).filter(|slot| all.end(*slot).is_some()).map(move |slot| Spot { branch, page, slot })
+            (first..all.count()).filter(|slot| all.expires_ms(*slot).is_some()).map(move |slot| Location {
+                branch,
+                page,
+                slot,
+            })
         })
     }
 
-    /// What is known of the use of a key, whether or not its time has come, and what it takes.
+    /// The access data and memory of a key, even if it has expired.
     pub fn usage(&self, key: &[u8]) -> Option<Sample<'_>> {
-        self.find((self.hash)(key), key).ok().map(|spot| self.sampled(spot))
+        self.find((self.hash)(key), key).ok().map(|location| self.sample_at(location))
     }
 
-    fn sampled(&self, spot: Spot) -> Sample<'_> {
-        let page = self.page(spot);
-        let access = page.access(spot.slot);
+    fn sample_at(&self, location: Location) -> Sample<'_> {
+        let page = self.page(location);
+        let access = page.access(location.slot);
         let (idle, frequency) = (access.idle(self.clock), access.frequency(self.clock));
-        let entry = page.entry(spot.slot);
+        let entry = page.entry(location.slot);
         let elements = self.collection(entry).map_or(0, Collection::memory);
-        Sample { entry, idle, frequency, bytes: page.bytes_of(spot.slot) + elements }
+        Sample { entry, idle, frequency, bytes: page.memory_of(location.slot) + elements }
     }
 
     /// One put for each key. [`Keyspace::for_each_record`] also covers the elements of large collections.
     pub fn as_changes(&self) -> impl Iterator<Item = ChangeRef<'_>> {
-        let pages = self.branches.iter().flat_map(|branch| &branch.pages).inspect(|page| page.approach_all());
+        let pages = self.branches.iter().flat_map(|branch| &branch.pages).inspect(|page| page.prefetch_all());
         let entries = pages.flat_map(|page| (0..page.count()).map(|slot| page.entry(slot)));
         entries.map(|entry| entry.as_change())
     }
 
     /// All keys, including those that have expired and are not deleted yet.
     pub fn keys(&self) -> impl Iterator<Item = Entry<'_>> {
-        self.entries_from(Spot::default())
+        self.entries_from(Location::default())
     }
 
-    fn entries_from(&self, spot: Spot) -> impl Iterator<Item = Entry<'_>> {
-        let spots = std::iter::successors(self.settle(spot), |spot| self.settle(Spot { slot: spot.slot + 1, ..*spot }));
-        spots.map(|spot| {
-            let pages = &self.branches[spot.branch].pages[spot.page..];
-            // Pages that follow each other lie anywhere, so no processor foresees the next.
-            if let (0, [_, next, ..]) = (spot.slot, pages) {
-                next.approach_all();
+    fn entries_from(&self, location: Location) -> impl Iterator<Item = Entry<'_>> {
+        let locations = std::iter::successors(self.next_occupied(location), |location| {
+            self.next_occupied(Location { slot: location.slot + 1, ..*location })
+        });
+        locations.map(|location| {
+            let pages = &self.branches[location.branch].pages[location.page..];
+            // Consecutive pages are separate allocations, so the hardware prefetcher cannot predict the next.
+            if let (0, [_, next, ..]) = (location.slot, pages) {
+                next.prefetch_all();
             }
-            pages[0].entry(spot.slot)
+            pages[0].entry(location.slot)
         })
     }
 
-    fn from(&self, place: u64) -> impl Iterator<Item = (u64, Entry<'_>)> {
-        let spot = self.spot_of(place);
-        spot.into_iter().flat_map(|spot| self.entries_from(spot)).map(|entry| ((self.hash)(entry.key()), entry))
+    fn hashed_entries_from(&self, cursor: u64) -> impl Iterator<Item = (u64, Entry<'_>)> {
+        let location = self.location_of(cursor);
+        location
+            .into_iter()
+            .flat_map(|location| self.entries_from(location))
+            .map(|entry| ((self.hash)(entry.key()), entry))
     }
 
-    /// Where the first key stands that has this place or a later one.
-    fn spot_of(&self, place: u64) -> Option<Spot> {
-        let first = (place >> PLACE_BITS == 0).then_some(place << PLACE_SHIFT)?;
-        Some(self.find(first, b"").unwrap_or_else(|spot| spot))
+    /// The location of the first key at or after a cursor. None if the cursor is out of range.
+    fn location_of(&self, cursor: u64) -> Option<Location> {
+        let first = (cursor >> PLACE_BITS == 0).then_some(cursor << CURSOR_SHIFT)?;
+        Some(self.find(first, b"").unwrap_or_else(|location| location))
     }
 
-    /// The spot itself, or the next behind the end of a page; none at the end of all.
-    fn settle(&self, mut spot: Spot) -> Option<Spot> {
+    /// The first location at or after this one that holds an entry.
+    fn next_occupied(&self, mut location: Location) -> Option<Location> {
         loop {
-            let branch = self.branches.get(spot.branch)?;
-            match branch.pages.get(spot.page) {
-                Some(page) if spot.slot < page.count() => return Some(spot),
-                Some(_) => spot = Spot { page: spot.page + 1, slot: 0, ..spot },
-                None => spot = Spot { branch: spot.branch + 1, ..Spot::default() },
+            let branch = self.branches.get(location.branch)?;
+            match branch.pages.get(location.page) {
+                Some(page) if location.slot < page.count() => return Some(location),
+                Some(_) => location = Location { page: location.page + 1, slot: 0, ..location },
+                None => location = Location { branch: location.branch + 1, ..Location::default() },
             }
         }
     }
@@ -217,26 +230,26 @@ pub(super) fn take_entries<'a>(entries: impl Iterator<Item = Entry<'a>>, limit_b
         size += entry.key().len() + entry.data().len();
         // The value is about to be sent, and is probably not in the cache.
         if let DataRef::Alone(value) = entry.value {
-            approach::first_bytes(value);
+            prefetch::prefetch_value(value);
         }
         taken.push(entry);
     }
     (taken, true)
 }
 
-/// Entries to keep, for a moment: all that is copied shares one piece of memory.
-pub(super) fn together(entries: &[Entry<'_>]) -> Vec<(Bytes, Value)> {
-    let among = |data| if let DataRef::Among(slice) = data { Some(slice) } else { None };
-    let copied = || entries.iter().flat_map(|entry| [entry.key, entry.value]).filter_map(among);
+/// Owned copies of entries, for short-lived use: all short keys and values share one allocation.
+pub(super) fn to_owned_entries(entries: &[Entry<'_>]) -> Vec<(Bytes, Value)> {
+    let inline = |data| if let DataRef::Among(slice) = data { Some(slice) } else { None };
+    let copied = || entries.iter().flat_map(|entry| [entry.key, entry.value]).filter_map(inline);
     let mut text = Vec::with_capacity(copied().map(<[u8]>::len).sum());
     copied().for_each(|slice| text.extend_from_slice(slice));
     let mut text = Bytes::from(text);
-    let mut kept = |data| match data {
+    let mut to_owned = |data| match data {
         DataRef::Among(slice) => text.split_to(slice.len()),
         DataRef::Alone(bytes) => bytes.clone(),
     };
     entries
         .iter()
-        .map(|entry| (kept(entry.key), Value { data: kept(entry.value), expires_ms: entry.expires_ms }))
+        .map(|entry| (to_owned(entry.key), Value { data: to_owned(entry.value), expires_ms: entry.expires_ms }))
         .collect()
 }

@@ -1,4 +1,4 @@
-//! Bytes to replies: for `keyval ctl`, which is a client, and for tests.
+//! Decodes replies, for keyval's own clients and for tests.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -6,16 +6,16 @@ use super::parser::integer;
 use super::{Limits, ProtocolError};
 use keyval_messages::client::Reply;
 
-/// How deep replies may be nested.
-const DEPTH: usize = 32;
+/// The deepest nesting of a reply.
+const MAX_DEPTH: usize = 32;
 
 /// Takes one reply, in either protocol, out of `input`. None while it is not complete.
 ///
 /// # Errors
-/// When this is no reply, or one that is larger than [`Limits::CLIENT`] allows.
+/// If the input is not a valid reply, or is larger than [`Limits::CLIENT`] allows.
 pub fn decode(input: &mut BytesMut) -> Result<Option<Reply>, ProtocolError> {
     let mut reader = Reader { input, at: 0 };
-    let Some(reply) = reader.reply(DEPTH)? else { return Ok(None) };
+    let Some(reply) = reader.reply(MAX_DEPTH)? else { return Ok(None) };
     let used = reader.at;
     input.advance(used);
     Ok(Some(reply))
@@ -48,12 +48,12 @@ impl Reader<'_> {
                 Some(bytes) => Reply::Verbatim(text(bytes.get(4..).ok_or(ProtocolError::Reply)?)),
                 None => return Ok(None),
             },
-            b'*' | b'~' | b'>' => match self.all(number(&line)?, depth - 1)? {
+            b'*' | b'~' | b'>' => match self.replies(number(&line)?, depth - 1)? {
                 Some(items) if kind == b'~' => Reply::Set(items),
                 Some(items) => Reply::Array(items),
                 None => return Ok(None),
             },
-            b'%' => match self.all(number(&line)?.saturating_mul(2), depth - 1)? {
+            b'%' => match self.replies(number(&line)?.saturating_mul(2), depth - 1)? {
                 Some(items) => Reply::Map(pairs(items)),
                 None => return Ok(None),
             },
@@ -61,7 +61,7 @@ impl Reader<'_> {
         }))
     }
 
-    fn all(&mut self, count: i64, depth: usize) -> Result<Option<Vec<Reply>>, ProtocolError> {
+    fn replies(&mut self, count: i64, depth: usize) -> Result<Option<Vec<Reply>>, ProtocolError> {
         let count = usize::try_from(count).map_err(|_| ProtocolError::Reply)?;
         let mut items = Vec::new();
         for _ in 0..count {

@@ -1,20 +1,20 @@
-//! Replies to bytes.
+//! Encodes replies in RESP2 or RESP3.
 
 use bytes::{BufMut, BytesMut};
 
 use super::{Protocol, format_double};
 use keyval_messages::client::Reply;
 
-/// So much of a value is copied at a time. For more glibc takes `rep movsb`, which is several times slower on AMD's processors where the target
-/// lies a few bytes further into its page than the source: as a large value does behind the length that begins its reply.
-const PIECE: usize = 2 << 10;
+/// Values are copied in chunks of this size. For larger copies glibc uses `rep movsb`, which is several times slower on AMD
+/// processors if the target's page offset is slightly above the source's, as it is after a bulk string's header.
+const COPY_CHUNK_BYTES: usize = 2 << 10;
 
-/// Appends a reply as the client's protocol writes it.
+/// Appends a reply in the client's protocol.
 pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
     match (reply, protocol) {
         (Reply::Simple(text), _) => line(b'+', text, out),
         (Reply::Error(text), _) => line(b'-', text, out),
-        (Reply::Integer(number), _) => head(b':', *number, out),
+        (Reply::Integer(number), _) => header(b':', *number, out),
         (Reply::Bulk(bytes), _) => bulk(b'$', bytes, out),
         (Reply::Null, Protocol::Resp2) => out.put_slice(b"$-1\r\n"),
         (Reply::NullArray, Protocol::Resp2) => out.put_slice(b"*-1\r\n"),
@@ -27,7 +27,7 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
             let is_nested = encode_aggregate_header(reply, protocol, out);
             for (first, second) in pairs {
                 if is_nested {
-                    head(b'*', 2, out);
+                    header(b'*', 2, out);
                 }
                 encode(first, protocol, out);
                 encode(second, protocol, out);
@@ -36,11 +36,11 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
         (Reply::Decimal(text), Protocol::Resp2) => bulk(b'$', text.as_bytes(), out),
         (Reply::Decimal(text), Protocol::Resp3) => line(b',', text, out),
         (Reply::Double(number), _) => encode_double(format_double(*number).as_bytes(), protocol, out),
-        (Reply::Boolean(truth), Protocol::Resp2) => head(b':', i64::from(*truth), out),
-        (Reply::Boolean(truth), Protocol::Resp3) => out.put_slice(if *truth { b"#t\r\n" } else { b"#f\r\n" }),
+        (Reply::Boolean(value), Protocol::Resp2) => header(b':', i64::from(*value), out),
+        (Reply::Boolean(value), Protocol::Resp3) => out.put_slice(if *value { b"#t\r\n" } else { b"#f\r\n" }),
         (Reply::Verbatim(text), Protocol::Resp2) => bulk(b'$', text.as_bytes(), out),
         (Reply::Verbatim(text), Protocol::Resp3) => {
-            head(b'=', text.len() as i64 + 4, out);
+            header(b'=', text.len() as i64 + 4, out);
             out.put_slice(b"txt:");
             out.put_slice(text.as_bytes());
             out.put_slice(b"\r\n");
@@ -48,7 +48,7 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
     }
 }
 
-/// Appends bytes, or nothing, as [`Reply::Bulk`] and [`Reply::Null`] are written, from where they lie.
+/// Appends a [`Reply::Bulk`] or [`Reply::Null`] from borrowed bytes.
 #[inline]
 pub fn encode_bytes(bytes: Option<&[u8]>, protocol: Protocol, out: &mut BytesMut) {
     match bytes {
@@ -57,26 +57,26 @@ pub fn encode_bytes(bytes: Option<&[u8]>, protocol: Protocol, out: &mut BytesMut
     }
 }
 
-/// Appends the beginning of a [`Reply::Array`]: so many replies follow.
+/// Appends the header of a [`Reply::Array`] with `count` elements.
 pub fn encode_array(count: usize, out: &mut BytesMut) {
-    head(b'*', count as i64, out);
+    header(b'*', count as i64, out);
 }
 
-/// Appends the beginning of a [`Reply::Bulk`]: so many bytes follow, by [`encode_piece`].
+/// Appends the header of a [`Reply::Bulk`]. Its `length` bytes must follow through [`encode_piece`].
 pub fn encode_length(length: usize, out: &mut BytesMut) {
-    head(b'$', length as i64, out);
+    header(b'$', length as i64, out);
 }
 
-/// Appends some of these bytes.
+/// Appends a part of a bulk string, and after the last part the closing CRLF.
 pub fn encode_piece(bytes: &[u8], is_last: bool, out: &mut BytesMut) {
     out.reserve(bytes.len() + 2);
-    bytes.chunks(PIECE).for_each(|piece| out.extend_from_slice(piece));
+    bytes.chunks(COPY_CHUNK_BYTES).for_each(|piece| out.extend_from_slice(piece));
     if is_last {
         out.extend_from_slice(b"\r\n");
     }
 }
 
-/// The bytes of one reply, for those that are kept encoded.
+/// Encodes one reply into a new buffer.
 pub fn encode_flat(reply: &Reply, protocol: Protocol) -> bytes::Bytes {
     let mut out = BytesMut::new();
     encode(reply, protocol, &mut out);
@@ -95,7 +95,7 @@ pub fn encode_aggregate_header(reply: &Reply, protocol: Protocol, out: &mut Byte
         }
         _ => return false,
     };
-    head(kind, length as i64, out);
+    header(kind, length as i64, out);
     is_nested
 }
 
@@ -106,17 +106,17 @@ fn bulk(kind: u8, bytes: &[u8], out: &mut BytesMut) {
         length @ 10..100 => {
             out.extend_from_slice(&[kind, b'0' + length as u8 / 10, b'0' + length as u8 % 10, b'\r', b'\n'])
         }
-        length => head(kind, length as i64, out),
+        length => header(kind, length as i64, out),
     }
-    if bytes.len() <= PIECE {
+    if bytes.len() <= COPY_CHUNK_BYTES {
         out.extend_from_slice(bytes);
     } else {
-        bytes.chunks(PIECE).for_each(|piece| out.extend_from_slice(piece));
+        bytes.chunks(COPY_CHUNK_BYTES).for_each(|piece| out.extend_from_slice(piece));
     }
     out.extend_from_slice(b"\r\n");
 }
 
-/// One line of text. A line break in it would be taken for its end, so it becomes a blank.
+/// Appends a line of text. Line breaks in the text would end it early, so they become spaces.
 fn line(kind: u8, text: &str, out: &mut BytesMut) {
     out.reserve(text.len() + 3);
     out.put_u8(kind);
@@ -128,7 +128,7 @@ fn line(kind: u8, text: &str, out: &mut BytesMut) {
     out.put_slice(b"\r\n");
 }
 
-fn head(kind: u8, number: i64, out: &mut BytesMut) {
+fn header(kind: u8, number: i64, out: &mut BytesMut) {
     out.reserve(24);
     out.put_u8(kind);
     out.put_slice(format_integer(number, &mut [0; 20]));
@@ -140,7 +140,7 @@ fn head(kind: u8, number: i64, out: &mut BytesMut) {
 pub(crate) fn encode_integer(number: i64, out: &mut BytesMut) {
     match number {
         0..10 => out.extend_from_slice(&[b':', b'0' + number as u8, b'\r', b'\n']),
-        _ => head(b':', number, out),
+        _ => header(b':', number, out),
     }
 }
 
@@ -177,5 +177,5 @@ pub(crate) fn encode_double(text: &[u8], protocol: Protocol, out: &mut BytesMut)
 
 /// Appends the header of an aggregate whose type byte is `kind`.
 pub(crate) fn encode_header(kind: u8, length: usize, out: &mut BytesMut) {
-    head(kind, length as i64, out);
+    header(kind, length as i64, out);
 }

@@ -1,15 +1,16 @@
-//! What clients speak, RESP2 and RESP3: their bytes to commands, replies to bytes. Pure.
+//! RESP2 and RESP3: parses commands and encodes replies, without any I/O.
 //!
-//! After the protocol's description at redis.io/docs/latest/develop/reference/protocol-spec. Input comes in pieces of any
-//! size, cut anywhere; the same bytes give the same commands and the same error however they were cut. A word of a command is
-//! a slice of the buffer it arrived in. Nothing is allocated in a size that a number from the wire asks for, only in the size
-//! of what has arrived, and the limits are stricter while the client has not said who it is.
-//! Not here: what the words mean (`commands`), when input is read and output written (`actors::session`).
+//! It follows the specification at redis.io/docs/latest/develop/reference/protocol-spec.
+//!
+//! - The same bytes give the same commands and the same error, however they are split into reads.
+//! - A command's arguments are slices of the buffer that they arrived in.
+//! - Memory is allocated for bytes that have arrived, never for a length that a client announces.
+//! - Stricter limits apply until the client has authenticated.
 
 mod decode;
 mod double;
 mod encode;
-mod glance;
+mod in_place;
 mod inline;
 mod parser;
 
@@ -22,7 +23,7 @@ pub use encode::{
     encode, encode_aggregate_header, encode_array, encode_bytes, encode_flat, encode_length, encode_piece,
 };
 pub(crate) use encode::{encode_double, encode_header, encode_integer, format_integer};
-pub use glance::{Glance, borrow_arguments, glance, glance_along, glance_for};
+pub use in_place::{Glance, borrow_arguments, glance, glance_along, glance_for};
 pub use parser::Parser;
 pub use parser::integer;
 
@@ -31,15 +32,15 @@ use keyval_messages::client::Reply;
 /// The version of the protocol in which a connection is answered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
-    /// What a connection begins with.
+    /// The protocol of a new connection.
     #[default]
     Resp2,
-    /// Asked for by `HELLO 3`.
+    /// Selected by `HELLO 3`.
     Resp3,
 }
 
 impl Protocol {
-    /// As `HELLO` counts.
+    /// The version number, as in `HELLO`.
     pub fn number(self) -> i64 {
         match self {
             Self::Resp2 => 2,
@@ -48,87 +49,87 @@ impl Protocol {
     }
 }
 
-/// How much a client may ask us to hold for it.
+/// Limits on the size of a client's commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Words of one command.
+    /// The most arguments that a command may announce. More is a protocol error.
     pub words: usize,
-    /// Of these so many are of use. A command with more is passed over: see [`ProtocolError::Words`].
+    /// The most arguments that are kept. A command with more is read and discarded: see [`ProtocolError::Words`].
     pub kept: usize,
-    /// Bytes of one word.
+    /// The most bytes in one argument.
     pub word: usize,
-    /// Bytes of one inline command.
+    /// The most bytes in one inline command.
     pub inline: usize,
-    /// Bytes of one whole command.
+    /// The most bytes in one whole command.
     pub command: usize,
 }
 
 impl Limits {
-    /// Before the client has said who it is.
+    /// The limits before a client has authenticated.
     pub const STRANGER: Self = Self { words: 10, kept: 10, word: 16 << 10, inline: 16 << 10, command: 1 << 20 };
-    /// Afterwards. A command is no longer than what one node can pass on to another.
+    /// The limits after authentication. They ensure that a command can be forwarded to another node.
     pub const CLIENT: Self =
         Self { words: 1 << 20, kept: 200_001, word: 512 << 20, inline: 64 << 10, command: 520 << 20 };
 }
 
-/// Why a connection's input is no command. Told to the client; then the connection is closed, where nobody knows where the next
-/// command begins ([`ProtocolError::is_final`]).
+/// Why input is not valid RESP. The client gets it as an error reply. The connection is then closed if the start of the next
+/// command cannot be found ([`ProtocolError::is_final`]).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// An inline command without an end.
+    /// An inline command exceeds its limit.
     #[error("too big inline request")]
     InlineTooBig,
     /// A quote that is not closed.
     #[error("unbalanced quotes in request")]
     Quotes,
-    /// A browser that was tricked into talking to us.
+    /// An HTTP request, as from a browser in a cross-protocol attack.
     #[error("this is not HTTP")]
     Http,
-    /// A count of words without an end.
+    /// The line with the argument count is too long.
     #[error("too big mbulk count string")]
     CountTooBig,
-    /// A count of words that is no number or too large.
+    /// The argument count is not a number, or is too large.
     #[error("invalid multibulk length")]
     Count,
-    /// More words than so many, which is all that the command can have use for. The next one can be read.
+    /// The command has more than this many arguments, counting its name. The next command can still be read.
     #[error("too many arguments: more than {}; nothing was applied, send fewer at a time", .0 - 1)]
     Words(usize),
-    /// More words than a stranger may send.
+    /// More arguments than an unauthenticated client may send.
     #[error("unauthenticated multibulk length")]
     StrangerCount,
-    /// A length of a word without an end.
+    /// The line with an argument's length is too long.
     #[error("too big bulk count string")]
     LengthTooBig,
-    /// Something else where a word should begin.
+    /// An argument starts with this character instead of `$`.
     #[error("expected '$', got '{0}'")]
     Expected(char),
-    /// A length of a word that is no number or too large.
+    /// An argument's length is not a number, or is too large.
     #[error("invalid bulk length")]
     Length,
-    /// A longer word than a stranger may send.
+    /// A longer argument than an unauthenticated client may send.
     #[error("unauthenticated bulk length")]
     StrangerLength,
-    /// A word that does not end where its length says.
+    /// An argument is not followed by CRLF.
     #[error("expected CRLF after a bulk string")]
     End,
-    /// A command that is larger than all a client may have us hold.
+    /// The command exceeds [`Limits::command`].
     #[error("too big request")]
     CommandTooBig,
-    /// A reply of an unknown kind, or one that contradicts itself.
+    /// A reply is malformed, or of an unknown type.
     #[error("invalid reply")]
     Reply,
-    /// A reply that is nested deeper than any of ours.
+    /// A reply is nested more deeply than any that keyval sends.
     #[error("too deeply nested reply")]
     Depth,
 }
 
 impl ProtocolError {
-    /// What the client is told.
+    /// The error reply for the client.
     pub fn reply(&self) -> Reply {
         Reply::error(if self.is_final() { format!("ERR Protocol error: {self}") } else { format!("ERR {self}") })
     }
 
-    /// Whether nothing behind it can be understood.
+    /// Whether the rest of the input cannot be parsed, so that the connection must close.
     pub fn is_final(&self) -> bool {
         !matches!(self, Self::Words(_))
     }

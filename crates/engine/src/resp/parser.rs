@@ -1,4 +1,4 @@
-//! Bytes to commands, one at a time, from input that comes in pieces.
+//! An incremental parser of commands, for input that may be split anywhere.
 
 use std::ops::Range;
 
@@ -7,64 +7,66 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::{Limits, ProtocolError, inline};
 use keyval_messages::client::WordList;
 
-/// How long the line that tells a count or a length may be.
-const LINE: usize = 64 << 10;
+/// The longest line with an argument count or a length.
+const MAX_HEADER_BYTES: usize = 64 << 10;
 
-/// Of a command of very many short words, so many are set aside at a time while it comes: all at its end would hold up other clients.
-const MANY: usize = 1024;
+/// The arguments of a huge command are sliced in batches of this many as they arrive. Slicing them all at the end would stall
+/// other clients.
+const BATCH_ARGUMENTS: usize = 1024;
 
-/// They are short if they take no more bytes of the input than these together. From the first that are not, all stay where they lie.
-const SHORT: usize = 128 * MANY;
+/// A batch is copied out only if it spans at most this many bytes. From the first larger one on, arguments stay in the input.
+const MAX_BATCH_BYTES: usize = 128 * BATCH_ARGUMENTS;
 
-/// Reads the commands of one connection. It remembers how far it has come in a command that is not complete, so that a
-/// command that arrives in many pieces is looked at once.
+/// Reads the commands of one connection. It keeps its position in an incomplete command, so that no byte is parsed twice.
 #[derive(Clone, Debug)]
 pub struct Parser {
     limits: Limits,
+    /// A final error, which every later call returns again.
     failed: Option<ProtocolError>,
-    /// Where in the input the next thing to be read begins.
-    at: usize,
+    /// The offset in the input of the next header or argument.
+    offset: usize,
     /// How far the input was searched for the end of a line.
     searched: usize,
-    /// Words that are still to come in the command that is being read.
+    /// The number of arguments still to come in the current command.
     missing: usize,
-    /// It has more than are of use: none is kept.
-    passes_over: bool,
-    /// Length of the word that is being read.
+    /// Whether the current command exceeds `Limits::kept`, so that its arguments are dropped.
+    is_discarding: bool,
+    /// The length of the current argument, once its header is read.
     length: Option<usize>,
-    /// The first words of the command, if some were set aside.
-    aside: Vec<Bytes>,
-    /// Where the words read since lie in the input.
-    words: Vec<Range<usize>>,
+    /// The first arguments of a huge command, already copied out of the input.
+    copied: Vec<Bytes>,
+    /// The positions in the input of the arguments that follow `copied`.
+    arguments: Vec<Range<usize>>,
 }
 
 impl Parser {
-    /// One for a new connection.
+    /// A parser for a new connection.
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
             failed: None,
-            at: 0,
+            offset: 0,
             searched: 0,
             missing: 0,
-            passes_over: false,
+            is_discarding: false,
             length: None,
-            aside: Vec::new(),
-            words: Vec::new(),
+            copied: Vec::new(),
+            arguments: Vec::new(),
         }
     }
 
-    /// From the next command on, these limits hold.
+    /// Changes the limits, from the next command on.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
 
-    /// Takes the next command out of `input`: its words, of which there is at least one. None while it is not complete; call
-    /// again when more has been appended to `input`, and do nothing else to it. While the client has not said who it is, carry
-    /// each command out before the next is taken: it may change the limits.
+    /// Removes the next command from `input`, and returns its arguments, of which there is at least one.
+    ///
+    /// Returns None while the command is incomplete. The caller may then only append to `input`. Until the client has
+    /// authenticated, run each command before parsing the next, because it may change the limits.
     ///
     /// # Errors
-    /// When the input breaks the protocol or a limit; then for ever, if the error [is final](ProtocolError::is_final).
+    /// If the input violates the protocol or a limit. A [final](ProtocolError::is_final) error is returned by all later calls too.
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<WordList>, ProtocolError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -74,22 +76,22 @@ impl Parser {
         result
     }
 
-    /// How many more bytes must come, at least, before there is a command: for sizing the next read. Never more than what
-    /// has been promised within the limits, so reserve it in bounded steps.
+    /// The least number of bytes that the current command still needs, for sizing the next read. It comes from a length that the
+    /// client announced, so reserve it in bounded steps.
     pub fn wanting(&self, input: &BytesMut) -> usize {
-        let end = self.at + self.length.map_or(0, |length| length + 2);
+        let end = self.offset + self.length.map_or(0, |length| length + 2);
         end.saturating_sub(input.len()).max(1)
     }
 
-    /// Whether very many words are still to come in the command that is being read. Their bytes are far more work than those of one long word.
+    /// Whether very many arguments are still to come. They cost far more to parse than one long argument of the same size.
     pub fn expects_many(&self) -> bool {
-        self.missing > MANY
+        self.missing > BATCH_ARGUMENTS
     }
 
-    /// About how many bytes it keeps of a command that is not complete, beside the input.
+    /// The approximate memory that the parser holds for an incomplete command, besides the input.
     pub fn held(&self) -> usize {
-        let copied = if self.aside.is_empty() { 0 } else { self.at };
-        size_of_val(&self.aside[..]) + size_of_val(&self.words[..]) + copied
+        let copied = if self.copied.is_empty() { 0 } else { self.offset };
+        size_of_val(&self.copied[..]) + size_of_val(&self.arguments[..]) + copied
     }
 
     fn read(&mut self, input: &mut BytesMut) -> Result<Option<WordList>, ProtocolError> {
@@ -100,21 +102,21 @@ impl Parser {
                     Some(b'*') => match self.read_count(input)? {
                         None => return Ok(None),
                         Some(0) => continue,
-                        Some(count) => (self.missing, self.passes_over) = (count, count > self.limits.kept),
+                        Some(count) => (self.missing, self.is_discarding) = (count, count > self.limits.kept),
                     },
                     Some(_) => match self.read_inline(input)? {
-                        Some(words) if words.is_empty() => continue,
+                        Some(arguments) if arguments.is_empty() => continue,
                         result => return Ok(result),
                     },
                 }
             }
             while self.missing > 0 {
-                if !self.read_word(input)? {
+                if !self.read_argument(input)? {
                     return Ok(None);
                 }
             }
-            if self.passes_over {
-                input.advance(self.at);
+            if self.is_discarding {
+                input.advance(self.offset);
                 self.reset();
                 return Err(ProtocolError::Words(self.limits.kept));
             }
@@ -124,19 +126,19 @@ impl Parser {
 
     fn read_inline(&mut self, input: &mut BytesMut) -> Result<Option<WordList>, ProtocolError> {
         let limit = self.limits.inline;
-        let end = input[self.searched..].iter().position(|byte| *byte == b'\n').map(|place| self.searched + place);
+        let end = input[self.searched..].iter().position(|byte| *byte == b'\n').map(|index| self.searched + index);
         match end {
             Some(end) if end <= limit => {
                 let line = input.split_to(end + 1);
                 self.searched = 0;
-                let words = inline::split(&line[..end])?;
-                if words.len() > self.limits.words {
-                    return Err(self.too_many_words());
+                let arguments = inline::split(&line[..end])?;
+                if arguments.len() > self.limits.words {
+                    return Err(self.too_many_arguments());
                 }
-                if words.first().is_some_and(is_http) {
+                if arguments.first().is_some_and(is_http) {
                     return Err(ProtocolError::Http);
                 }
-                Ok(Some(words.into()))
+                Ok(Some(arguments.into()))
             }
             None if input.len() <= limit => {
                 self.searched = input.len();
@@ -146,24 +148,24 @@ impl Parser {
         }
     }
 
-    /// Reads `*count`. A count below one is a command of no words, to be passed over.
+    /// Reads `*count`. A count below one is an empty command, which is skipped.
     fn read_count(&mut self, input: &mut BytesMut) -> Result<Option<usize>, ProtocolError> {
         let Some(line) = self.line(input, ProtocolError::CountTooBig, ProtocolError::Count)? else { return Ok(None) };
         let count = integer(&input[1..line.end]).ok_or(ProtocolError::Count)?;
         if count <= 0 {
-            input.advance(self.at);
+            input.advance(self.offset);
             self.reset();
             return Ok(Some(0));
         }
         match usize::try_from(count) {
             Ok(count) if count <= self.limits.words => Ok(Some(count)),
-            Ok(count) if count <= Limits::CLIENT.words => Err(self.too_many_words()),
+            Ok(count) if count <= Limits::CLIENT.words => Err(self.too_many_arguments()),
             _ => Err(ProtocolError::Count),
         }
     }
 
-    /// Reads `$length` and the word itself. False: it is not complete.
-    fn read_word(&mut self, input: &BytesMut) -> Result<bool, ProtocolError> {
+    /// Reads `$length` and the argument. Returns false if they are incomplete.
+    fn read_argument(&mut self, input: &BytesMut) -> Result<bool, ProtocolError> {
         let length = match self.length {
             Some(length) => length,
             None => match self.read_length(input)? {
@@ -171,38 +173,39 @@ impl Parser {
                 None => return Ok(false),
             },
         };
-        let end = self.at + length;
+        let end = self.offset + length;
         if end + 2 > self.limits.command {
             return Err(ProtocolError::CommandTooBig);
         }
-        // Looked at as soon as it is there, so that the same bytes fail at the same place however they come.
+        // Check each byte as soon as it arrives, so that the error does not depend on how the input is split.
         match (input.get(end), input.get(end + 1)) {
             (Some(b'\r'), Some(b'\n')) => {}
             (Some(b'\r') | None, None) => return Ok(false),
             _ => return Err(ProtocolError::End),
         }
-        if !self.passes_over {
-            self.words.push(self.at..end);
+        if !self.is_discarding {
+            self.arguments.push(self.offset..end);
         }
-        self.at = end + 2;
-        self.searched = self.at;
+        self.offset = end + 2;
+        self.searched = self.offset;
         self.length = None;
         self.missing -= 1;
-        if self.words.len() == MANY && end - self.words[0].start <= SHORT {
-            self.set_aside(&input[..end]);
+        if self.arguments.len() == BATCH_ARGUMENTS && end - self.arguments[0].start <= MAX_BATCH_BYTES {
+            self.copy_batch(&input[..end]);
         }
         Ok(true)
     }
 
-    /// They are copied: the input has to begin with its command until that is whole.
-    fn set_aside(&mut self, input: &[u8]) {
-        let start = self.words[0].start;
+    /// Copies the batch instead of splitting it off, because the input must start with the current command until that is complete.
+    fn copy_batch(&mut self, input: &[u8]) {
+        let start = self.arguments[0].start;
         let copy = Bytes::copy_from_slice(&input[start..]);
-        self.aside.extend(self.words.drain(..).map(|word| copy.slice(word.start - start..word.end - start)));
+        self.copied
+            .extend(self.arguments.drain(..).map(|argument| copy.slice(argument.start - start..argument.end - start)));
     }
 
     fn read_length(&mut self, input: &BytesMut) -> Result<Option<usize>, ProtocolError> {
-        match input.get(self.at) {
+        match input.get(self.offset) {
             None => return Ok(None),
             Some(b'$') => {}
             Some(other) => return Err(ProtocolError::Expected(char::from(*other))),
@@ -219,28 +222,28 @@ impl Parser {
         Ok(Some(length))
     }
 
-    /// Finds the line that begins where we are, and goes behind its end.
+    /// The line at the current offset, without its CRLF. Advances past it.
     fn line(
         &mut self,
         input: &BytesMut,
         too_big: ProtocolError,
         invalid: ProtocolError,
     ) -> Result<Option<Range<usize>>, ProtocolError> {
-        let start = self.at;
+        let start = self.offset;
         let from = self.searched.max(start);
-        let Some(end) = input[from..].iter().position(|byte| *byte == b'\r').map(|place| from + place) else {
+        let Some(end) = input[from..].iter().position(|byte| *byte == b'\r').map(|index| from + index) else {
             self.searched = input.len();
-            return if input.len() - start > LINE { Err(too_big) } else { Ok(None) };
+            return if input.len() - start > MAX_HEADER_BYTES { Err(too_big) } else { Ok(None) };
         };
-        if end - start > LINE {
+        if end - start > MAX_HEADER_BYTES {
             return Err(too_big);
         }
         self.searched = end;
         match input.get(end + 1) {
             None => Ok(None),
             Some(b'\n') => {
-                self.at = end + 2;
-                self.searched = self.at;
+                self.offset = end + 2;
+                self.searched = self.offset;
                 Ok(Some(start..end))
             }
             Some(_) => Err(invalid),
@@ -248,37 +251,37 @@ impl Parser {
     }
 
     fn take(&mut self, input: &mut BytesMut) -> WordList {
-        let whole = input.split_to(self.at).freeze();
-        let mut words = WordList::from(std::mem::take(&mut self.aside));
-        words.extend(self.words.drain(..).map(|word| whole.slice(word)));
+        let whole = input.split_to(self.offset).freeze();
+        let mut arguments = WordList::from(std::mem::take(&mut self.copied));
+        arguments.extend(self.arguments.drain(..).map(|argument| whole.slice(argument)));
         self.reset();
-        words
+        arguments
     }
 
-    /// The command that was being read was taken out of the input by somebody else: the next one begins where the input does.
+    /// Forgets the incomplete command, after the caller has removed it from the input itself.
     pub fn begin_anew(&mut self) {
-        self.aside.clear();
-        self.words.clear();
+        self.copied.clear();
+        self.arguments.clear();
         self.reset();
     }
 
     fn reset(&mut self) {
-        self.at = 0;
+        self.offset = 0;
         self.searched = 0;
         self.missing = 0;
         self.length = None;
-        // A command of very many words is rare: its list of places is not kept for the next.
-        if self.words.capacity() > MANY {
-            self.words = Vec::new();
+        // Huge commands are rare, so their list of positions is not kept.
+        if self.arguments.capacity() > BATCH_ARGUMENTS {
+            self.arguments = Vec::new();
         }
     }
 
-    fn too_many_words(&self) -> ProtocolError {
+    fn too_many_arguments(&self) -> ProtocolError {
         if self.limits.words < Limits::CLIENT.words { ProtocolError::StrangerCount } else { ProtocolError::Count }
     }
 }
 
-/// A whole number as the protocol writes it: digits, with a sign at most before them. No blanks, no leading zeros.
+/// Parses a decimal integer strictly: an optional minus and digits, without spaces or leading zeros.
 pub fn integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -296,6 +299,6 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     })
 }
 
-fn is_http(word: &Bytes) -> bool {
-    word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:")
+fn is_http(argument: &Bytes) -> bool {
+    argument.eq_ignore_ascii_case(b"post") || argument.eq_ignore_ascii_case(b"host:")
 }

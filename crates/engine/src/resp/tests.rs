@@ -1,4 +1,4 @@
-//! What the protocol promises: facts first, then claims checked with random input.
+//! Tests of the RESP codec: examples first, then properties.
 
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
@@ -16,7 +16,7 @@ fn read_all(parser: &mut Parser, input: &mut BytesMut, commands: &mut Vec<Vec<By
     Ok(())
 }
 
-/// What comes of bytes that arrive in pieces of these sizes, over and over.
+/// Parses bytes that arrive in pieces of these sizes, repeated in a cycle.
 fn parse_in(bytes: &[u8], pieces: &[usize], limits: Limits) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
     let (mut parser, mut input, mut commands) = (Parser::new(limits), BytesMut::new(), Vec::new());
     let mut sizes = pieces.iter().cycle();
@@ -39,7 +39,7 @@ fn parse(bytes: &[u8]) -> Commands {
     }
 }
 
-fn stranger(bytes: &[u8]) -> Commands {
+fn parse_unauthenticated(bytes: &[u8]) -> Commands {
     match parse_in(bytes, &[usize::MAX], Limits::STRANGER) {
         (commands, None) => Ok(commands),
         (_, Some(error)) => Err(error),
@@ -50,14 +50,14 @@ fn words(words: &[&str]) -> Vec<Bytes> {
     words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
-fn written(words: &[Bytes]) -> Vec<u8> {
+fn encode_command(words: &[Bytes]) -> Vec<u8> {
     let mut out = BytesMut::new();
     encode(&Reply::Array(words.iter().cloned().map(Reply::Bulk).collect()), Protocol::Resp2, &mut out);
     out.to_vec()
 }
 
 #[test]
-fn thousands_of_words_keep_their_order_with_a_long_one_among_them_or_none() {
+fn thousands_of_arguments_keep_their_order_with_or_without_a_long_one() {
     for (count, long) in [(1_024, None), (3_500, None), (3_500, Some(1_500))] {
         let word = |at: usize| at.to_string().repeat(if long == Some(at) { 50_000 } else { 1 });
         let words: Vec<Bytes> = (0..count).map(|at| word(at).into()).collect();
@@ -77,7 +77,7 @@ fn commands_are_arrays_of_bulk_strings() {
 }
 
 #[test]
-fn commands_are_lines() {
+fn inline_commands_are_split_like_shell_words() {
     assert_eq!(parse(b"PING\r\nSET a  b\n\r\n\n"), Ok(vec![words(&["PING"]), words(&["SET", "a", "b"])]));
     assert_eq!(parse(b"SET \"a b\\n\\x41\\\"\" 'c\\'d\\n'\r\n"), Ok(vec![words(&["SET", "a b\nA\"", "c'd\\n"])]));
     assert_eq!(parse(b"SET a \"\"\r\n"), Ok(vec![words(&["SET", "a", ""])]));
@@ -92,7 +92,7 @@ fn commands_are_lines() {
 }
 
 #[test]
-fn errors_are_those_that_clients_know() {
+fn protocol_errors_have_the_texts_of_redis() {
     let long = "1".repeat(70_000);
     let cases = [
         ("*x\r\n", "invalid multibulk length"),
@@ -122,18 +122,18 @@ fn errors_are_those_that_clients_know() {
 }
 
 #[test]
-fn strangers_may_send_little() {
-    assert_eq!(stranger(b"*11\r\n"), Err(ProtocolError::StrangerCount));
-    assert_eq!(stranger(b"*2000000\r\n"), Err(ProtocolError::Count));
-    assert_eq!(stranger(b"*2\r\n$16385\r\n"), Err(ProtocolError::StrangerLength));
-    assert_eq!(stranger(b"a b c d e f g h i j k\r\n"), Err(ProtocolError::StrangerCount));
-    assert_eq!(stranger(&[b'a'; 17_000]), Err(ProtocolError::InlineTooBig));
+fn unauthenticated_clients_have_stricter_limits() {
+    assert_eq!(parse_unauthenticated(b"*11\r\n"), Err(ProtocolError::StrangerCount));
+    assert_eq!(parse_unauthenticated(b"*2000000\r\n"), Err(ProtocolError::Count));
+    assert_eq!(parse_unauthenticated(b"*2\r\n$16385\r\n"), Err(ProtocolError::StrangerLength));
+    assert_eq!(parse_unauthenticated(b"a b c d e f g h i j k\r\n"), Err(ProtocolError::StrangerCount));
+    assert_eq!(parse_unauthenticated(&[b'a'; 17_000]), Err(ProtocolError::InlineTooBig));
     let most: Vec<Bytes> = vec![Bytes::from(vec![b'x'; 16 << 10]); 10];
-    assert_eq!(stranger(&written(&most)), Ok(vec![most]));
+    assert_eq!(parse_unauthenticated(&encode_command(&most)), Ok(vec![most]));
 }
 
 #[test]
-fn a_command_has_a_limit_of_its_own() {
+fn the_total_size_of_a_command_is_limited() {
     let limits = Limits { words: 8, kept: 8, word: 8, inline: 8, command: 32 };
     assert_eq!(parse_in(b"*3\r\n$8\r\naaaaaaaa\r\n$8\r\n", &[100], limits), (vec![], None));
     assert_eq!(
@@ -143,7 +143,7 @@ fn a_command_has_a_limit_of_its_own() {
 }
 
 #[test]
-fn a_claim_of_much_allocates_nothing() {
+fn an_announced_length_allocates_nothing() {
     let mut parser = Parser::new(Limits::CLIENT);
     let mut input = BytesMut::from(&b"*1048576\r\n$536870912\r\nabc"[..]);
     let capacity = input.capacity();
@@ -153,14 +153,14 @@ fn a_claim_of_much_allocates_nothing() {
 }
 
 #[test]
-fn a_reply_that_is_too_deep_is_none() {
+fn a_reply_nested_too_deeply_is_an_error() {
     let nested = |times| decode(&mut BytesMut::from(("*1\r\n".repeat(times) + ":1\r\n").as_bytes()));
     assert!(matches!(nested(3), Ok(Some(Reply::Array(_)))));
     assert_eq!(nested(100_000), Err(ProtocolError::Depth));
 }
 
 #[test]
-fn a_parser_that_failed_stays_so() {
+fn a_final_error_is_returned_again() {
     let mut parser = Parser::new(Limits::CLIENT);
     let mut input = BytesMut::from(&b"*x\r\n"[..]);
     assert_eq!(parser.next(&mut input), Err(ProtocolError::Count));
@@ -193,7 +193,7 @@ fn replies_are_written_in_both_protocols() {
 
 fn any_command() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
-        vec(vec(any::<u8>(), 0..20).prop_map(Bytes::from), 1..6).prop_map(|words| written(&words)),
+        vec(vec(any::<u8>(), 0..20).prop_map(Bytes::from), 1..6).prop_map(|words| encode_command(&words)),
         "[a-z\"' \\\\]{0,20}\r?\n".prop_map(String::into_bytes),
         "\\*-?[0-9]{1,3}\r\n".prop_map(String::into_bytes),
         "[*$+a-z0-9\r\n-]{0,12}".prop_map(String::into_bytes),
@@ -220,7 +220,7 @@ fn any_reply() -> impl Strategy<Value = Reply> {
     })
 }
 
-/// The same reply as one who speaks RESP2 reads it.
+/// A reply as a RESP2 client decodes it.
 fn as_resp2(reply: Reply) -> Reply {
     match reply {
         Reply::Array(items) | Reply::Set(items) => Reply::Array(items.into_iter().map(as_resp2).collect()),
@@ -236,12 +236,12 @@ fn as_resp2(reply: Reply) -> Reply {
 
 proptest! {
     #[test]
-    fn any_split_gives_the_same(
+    fn parsing_does_not_depend_on_how_input_is_split(
         commands in vec(any_command(), 1..8),
         pieces in vec(1usize..20, 1..6),
-        is_stranger in any::<bool>(),
+        is_unauthenticated in any::<bool>(),
     ) {
-        let limits = if is_stranger { Limits::STRANGER } else { Limits { words: 50, kept: 50, word: 100, inline: 15, command: 60 } };
+        let limits = if is_unauthenticated { Limits::STRANGER } else { Limits { words: 50, kept: 50, word: 100, inline: 15, command: 60 } };
         let bytes = commands.concat();
         let whole = parse_in(&bytes, &[usize::MAX], limits);
         prop_assert_eq!(parse_in(&bytes, &pieces, limits), whole.clone());
@@ -249,21 +249,21 @@ proptest! {
     }
 
     #[test]
-    fn what_was_written_is_read(commands in vec(vec(vec(any::<u8>(), 0..50).prop_map(Bytes::from), 1..6), 1..6)) {
-        let bytes: Vec<u8> = commands.iter().flat_map(|words| written(words)).collect();
+    fn commands_round_trip(commands in vec(vec(vec(any::<u8>(), 0..50).prop_map(Bytes::from), 1..6), 1..6)) {
+        let bytes: Vec<u8> = commands.iter().flat_map(|words| encode_command(words)).collect();
         prop_assert_eq!(parse(&bytes), Ok(commands));
     }
 
     #[test]
     fn a_prefix_is_never_complete(words in vec(vec(any::<u8>(), 0..20).prop_map(Bytes::from), 1..5)) {
-        let bytes = written(&words);
+        let bytes = encode_command(&words);
         for cut in 0..bytes.len() {
             prop_assert_eq!(parse(&bytes[..cut]), Ok(vec![]));
         }
     }
 
     #[test]
-    fn replies_come_back(reply in any_reply()) {
+    fn replies_round_trip(reply in any_reply()) {
         let mut three = BytesMut::from(&encode_flat(&reply, Protocol::Resp3)[..]);
         for cut in 0..three.len() {
             prop_assert_eq!(decode(&mut BytesMut::from(&three[..cut])), Ok(None));
@@ -275,30 +275,30 @@ proptest! {
     }
 
     #[test]
-    fn noise_panics_nowhere(bytes in vec(any::<u8>(), 0..200)) {
+    fn random_input_never_panics(bytes in vec(any::<u8>(), 0..200)) {
         let _ = parse(&bytes);
         let _ = decode(&mut BytesMut::from(&bytes[..]));
     }
 }
 
 proptest! {
-    /// What is seen at a glance is what the parser takes, whoever the client is.
+    /// The in-place readers agree with the parser, under either set of limits.
     #[test]
-    fn a_glance_sees_what_is_read(
+    fn in_place_reading_agrees_with_the_parser(
         words in vec(vec(any::<u8>(), 0..20), 1..8),
-        behind in vec(any::<u8>(), 0..20),
-        harm in proptest::option::of((any::<prop::sample::Index>(), any::<u8>())),
+        trailing in vec(any::<u8>(), 0..20),
+        corruption in proptest::option::of((any::<prop::sample::Index>(), any::<u8>())),
         cut in any::<prop::sample::Index>(),
     ) {
         let words: Vec<Bytes> = words.into_iter().map(Bytes::from).collect();
-        let mut input = written(&words);
+        let mut input = encode_command(&words);
         let whole = Some(input.len());
-        input.extend(behind);
-        if let Some((place, byte)) = harm {
+        input.extend(trailing);
+        if let Some((place, byte)) = corruption {
             let place = place.index(input.len());
             input[place] = byte;
         }
-        if harm.is_none() {
+        if corruption.is_none() {
             prop_assert_eq!(glance(&input).map(|seen| seen.length), whole.filter(|_| words.len() <= 5));
         }
         let name = String::from_utf8(words[0].to_vec()).unwrap_or_default();
@@ -323,17 +323,17 @@ proptest! {
 }
 
 proptest! {
-    /// The look for one command sees that command where the look for any does, and no other.
+    /// `glance_for` accepts exactly the commands with that name and arity that `glance` accepts.
     #[test]
-    fn a_glance_for_a_name_sees_the_same(
+    fn in_place_reading_by_name_agrees_with_the_general_form(
         name in "[sS][eE][tT]|[a-zA-Z]{2,4}",
         rest in vec(vec(any::<u8>(), 0..20), 1..4),
-        harm in proptest::option::of((any::<prop::sample::Index>(), any::<u8>())),
+        corruption in proptest::option::of((any::<prop::sample::Index>(), any::<u8>())),
         cut in any::<prop::sample::Index>(),
     ) {
         let words: Vec<Bytes> = std::iter::once(name.into_bytes()).chain(rest).map(Bytes::from).collect();
-        let mut input = written(&words);
-        if let Some((place, byte)) = harm {
+        let mut input = encode_command(&words);
+        if let Some((place, byte)) = corruption {
             let place = place.index(input.len());
             input[place] = byte;
         }
@@ -348,7 +348,7 @@ proptest! {
 }
 
 #[test]
-fn more_words_than_are_of_use_take_no_memory_and_the_next_command_is_read() {
+fn excess_arguments_take_no_memory_and_the_next_command_is_read() {
     let command = |count: usize| format!("*{count}\r\n{}", "$1\r\na\r\n".repeat(count));
     let most = Limits::CLIENT.kept;
     let (mut parser, mut input) = (Parser::new(Limits::CLIENT), BytesMut::new());

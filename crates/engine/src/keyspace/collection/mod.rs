@@ -174,7 +174,7 @@ impl<'a> Collection<'a> {
         self.large().map_or(0, |large| large.expired_len(wall_ms))
     }
 
-    /// Those fields, earliest first.
+    /// The hash fields that have expired and are not deleted yet, earliest first.
     pub(crate) fn expired(self, wall_ms: u64) -> impl Iterator<Item = &'a [u8]> {
         self.large().into_iter().flat_map(move |large| large.expired(wall_ms))
     }

@@ -28,7 +28,7 @@ pub(in crate::keyspace) struct LargeTable {
     orphaned: Usage,
     /// The receipts have no key and are no orphans.
     receipts: Usage,
-    /// Likewise the tables of the ledger.
+    /// The ledger's tables, which also have no key and are not orphans.
     ledger: Usage,
 }
 

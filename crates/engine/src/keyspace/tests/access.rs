@@ -1,4 +1,4 @@
-//! What is known of the use of keys, and keys by chance.
+//! Tests of access tracking and sampling.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn of<'a>(keyspace: &'a Keyspace, key: &str) -> Sample<'a> {
 }
 
 #[test]
-fn a_key_that_is_read_or_written_is_used() {
+fn reads_and_writes_update_the_access_data() {
     let mut keyspace = with_keys(200);
     keyspace.tick(1_130);
     let digest = keyspace.digest();
@@ -27,12 +27,12 @@ fn a_key_that_is_read_or_written_is_used() {
         keyspace.touch(b"k7");
     }
     keyspace.touch(b"nobody");
-    assert_eq!(keyspace.digest(), digest, "a use is no change");
+    assert_eq!(keyspace.digest(), digest, "a read does not change the digest");
     keyspace.apply(&Change::Put(Bytes::from("k8"), Value { data: Bytes::from_static(b"other"), expires_ms: None }));
     keyspace.apply(&Change::Expire(Bytes::from("k9"), Some(3)));
     assert_eq!(["k7", "k8", "k9", "k10"].map(|key| of(&keyspace, key).idle), [0, 0, 0, 130]);
     assert!(of(&keyspace, "k7").frequency > 8 && of(&keyspace, "k10").frequency < 5);
-    // Pages that split or grow keep it.
+    // Access data survives when pages split or grow.
     for number in 200..2_000 {
         keyspace.apply(&Change::Put(Bytes::from(format!("k{number}")), Value { data: Bytes::new(), expires_ms: None }));
     }
@@ -41,7 +41,7 @@ fn a_key_that_is_read_or_written_is_used() {
 }
 
 #[test]
-fn uses_are_counted_alike_in_every_run() {
+fn access_counters_are_deterministic() {
     let counts = || {
         let mut keyspace = with_keys(50);
         for number in 0..5_000u64 {
@@ -53,7 +53,7 @@ fn uses_are_counted_alike_in_every_run() {
 }
 
 #[test]
-fn samples_go_round_and_take_nobody_twice() {
+fn samples_wrap_around_without_repeating_a_key() {
     let keyspace = with_keys(300);
     let last = (1 << PLACE_BITS) - 1;
     for (from, count) in [(0, 5), (last / 2, 16), (last, 16), (u64::MAX, 3), (last / 3, 1_000)] {
@@ -69,7 +69,7 @@ fn samples_go_round_and_take_nobody_twice() {
 }
 
 #[test]
-fn samples_of_keys_with_an_end_have_no_others() {
+fn samples_of_expiring_keys_include_no_other_keys() {
     let keyspace = with_keys(2_000);
     let last = (1 << PLACE_BITS) - 1;
     for (from, count) in [(0, 5), (last / 2, 16), (last, 16), (last / 3, 3_000)] {
@@ -84,7 +84,7 @@ fn samples_of_keys_with_an_end_have_no_others() {
 }
 
 #[test]
-fn who_reads_a_key_uses_it() {
+fn read_resets_the_idle_time() {
     let mut keyspace = with_keys(200);
     assert_eq!(
         keyspace.read(keyspace.hint(b"k7"), b"k7", 1_200, true).map(|entry| entry.to_data()),

@@ -1,4 +1,4 @@
-//! The keyspace against a model that is obviously right: an ordered map from key to value.
+//! Compares the keyspace with a model: an ordered map from key to value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ mod pages;
 
 type Model = BTreeMap<Bytes, Value>;
 
-/// A hash under which many keys stand in one place, as hostile keys might.
+/// A hash with many collisions, as hostile keys might cause.
 fn weak_hash(key: &[u8]) -> u64 {
     u64::from(key.first().copied().unwrap_or(0) % 3) << 62
 }
@@ -24,9 +24,9 @@ fn change(model: &mut Model, change: &Change) {
         Change::Put(key, value) => drop(model.insert(key.clone(), value.clone())),
         Change::Delete(key) => drop(model.remove(key)),
         Change::PutCollection(..) | Change::PutElement(..) | Change::DeleteElement(_) => panic!("only strings"),
-        Change::Expire(key, end) => {
+        Change::Expire(key, expiry) => {
             if let Some(value) = model.get_mut(key) {
-                value.expires_ms = *end;
+                value.expires_ms = *expiry;
             }
         }
         Change::Clear => model.clear(),
@@ -37,30 +37,33 @@ fn any_key() -> impl Strategy<Value = Bytes> {
     (0u8..30).prop_map(|number| Bytes::from(vec![number]))
 }
 
-fn any_end() -> impl Strategy<Value = Option<u64>> {
+fn any_expiry() -> impl Strategy<Value = Option<u64>> {
     prop_oneof![Just(None), (0u64..100).prop_map(Some)]
 }
 
 fn any_change() -> impl Strategy<Value = Change> {
-    let value = (vec(any::<u8>(), 0..8), any_end());
+    let value = (vec(any::<u8>(), 0..8), any_expiry());
     prop_oneof![
         6 => (any_key(), value)
             .prop_map(|(key, (data, expires_ms))| Change::Put(key, Value { data: data.into(), expires_ms })),
         3 => any_key().prop_map(Change::Delete),
-        2 => (any_key(), any_end()).prop_map(|(key, end)| Change::Expire(key, end)),
+        2 => (any_key(), any_expiry()).prop_map(|(key, expiry)| Change::Expire(key, expiry)),
         1 => Just(Change::Clear),
     ]
 }
 
-/// So many of the keys whose time has come, those first that end first.
+/// Checks that `expired` returns the `limit` earliest expired keys, each once.
 fn check_expired(keyspace: &Keyspace, model: &Model, now: u64, limit: usize) -> Result<(), TestCaseError> {
     let expired = keyspace.expired(now, limit);
-    let ends = expired.iter().map(|key| model.get(key).and_then(|value| value.expires_ms));
-    let mut over: Vec<_> =
-        model.values().map(|value| value.expires_ms).filter(|end| end.is_some_and(|end| end <= now)).collect();
+    let expiries = expired.iter().map(|key| model.get(key).and_then(|value| value.expires_ms));
+    let mut over: Vec<_> = model
+        .values()
+        .map(|value| value.expires_ms)
+        .filter(|expiry| expiry.is_some_and(|expiry| expiry <= now))
+        .collect();
     over.sort_unstable();
     over.truncate(limit);
-    prop_assert_eq!(ends.collect::<Vec<_>>(), over);
+    prop_assert_eq!(expiries.collect::<Vec<_>>(), over);
     prop_assert_eq!(expired.iter().collect::<BTreeSet<_>>().len(), expired.len());
     Ok(())
 }
@@ -74,7 +77,7 @@ fn built(hash: fn(&[u8]) -> u64, changes: &[Change]) -> (Keyspace, Model) {
     (keyspace, model)
 }
 
-/// All keys as a stream of chunks gives them.
+/// All entries, read chunk by chunk.
 fn streamed(keyspace: &Keyspace, limit: usize) -> Vec<(Bytes, Value)> {
     let mut all: Vec<(Bytes, Value)> = Vec::new();
     loop {
@@ -87,7 +90,7 @@ fn streamed(keyspace: &Keyspace, limit: usize) -> Vec<(Bytes, Value)> {
 }
 
 #[test]
-fn a_value_larger_than_a_portion_stands_alone() {
+fn a_value_above_the_limit_gets_its_own_chunk() {
     let mut keyspace = Keyspace::with_hash(|key| u64::from(key[0]));
     for (key, size) in [("a", 3), ("b", 3), ("c", 50), ("d", 3)] {
         let value = Value { data: Bytes::from(vec![b'x'; size]), expires_ms: None };
@@ -104,7 +107,7 @@ fn a_value_larger_than_a_portion_stands_alone() {
 }
 
 #[test]
-fn a_key_whose_time_has_come_is_gone() {
+fn an_expired_key_is_hidden_until_it_is_deleted() {
     let mut keyspace = Keyspace::new();
     let key = Bytes::from_static(b"k");
     keyspace.apply(&Change::Put(key.clone(), Value { data: Bytes::from_static(b"v"), expires_ms: Some(10) }));
@@ -117,30 +120,30 @@ fn a_key_whose_time_has_come_is_gone() {
 }
 
 #[test]
-fn places_are_the_same_on_every_node() {
-    // Recorded once: a cursor must mean the same after an upgrade, too.
-    assert_eq!(place::hash(b""), 0x2d06_8005_38d3_94c2);
-    assert_eq!(place::hash(b"a"), 0xe6c6_32b6_1e96_4e1f);
+fn the_key_hash_never_changes() {
+    // These values must not change: a cursor has to stay valid across an upgrade.
+    assert_eq!(order::hash(b""), 0x2d06_8005_38d3_94c2);
+    assert_eq!(order::hash(b"a"), 0xe6c6_32b6_1e96_4e1f);
 }
 
 #[test]
-fn a_cursor_from_nowhere_finds_nothing() {
+fn a_cursor_out_of_range_finds_nothing() {
     let (keyspace, _) =
-        built(place::hash, &[Change::Put(Bytes::from_static(b"a"), Value { data: Bytes::new(), expires_ms: None })]);
+        built(order::hash, &[Change::Put(Bytes::from_static(b"a"), Value { data: Bytes::new(), expires_ms: None })]);
     assert_eq!(keyspace.scan(u64::MAX, 10), Scanned { entries: vec![], next: None });
 }
 
 proptest! {
     #[test]
-    fn it_is_an_ordered_map(changes in vec(any_change(), 0..120), weak in any::<bool>(), now in 0u64..120) {
-        let (keyspace, model) = built(if weak { weak_hash } else { place::hash }, &changes);
+    fn the_keyspace_behaves_like_a_map(changes in vec(any_change(), 0..120), weak in any::<bool>(), now in 0u64..120) {
+        let (keyspace, model) = built(if weak { weak_hash } else { order::hash }, &changes);
         prop_assert_eq!(keyspace.len(), model.len());
         prop_assert_eq!(keyspace.is_empty(), model.is_empty());
         for number in 0..31 {
             let key = [number];
             let held = model.get(&key[..]);
             prop_assert_eq!(keyspace.peek(&key).map(|entry| entry.to_value()), held.cloned());
-            let held = held.filter(|value| value.expires_ms.is_none_or(|end| end > now));
+            let held = held.filter(|value| value.expires_ms.is_none_or(|expiry| expiry > now));
             prop_assert_eq!(keyspace.get(&key, now).map(|entry| entry.to_value()), held.cloned());
         }
         let data: usize = model.iter().map(|(key, value)| key.len() + value.data.len()).sum();
@@ -152,12 +155,12 @@ proptest! {
     }
 
     #[test]
-    fn chunks_give_all_and_build_the_same(changes in vec(any_change(), 0..120), limit in 0usize..40) {
-        let (keyspace, model) = built(place::hash, &changes);
+    fn chunks_cover_all_keys_and_rebuild_an_equal_keyspace(changes in vec(any_change(), 0..120), limit in 0usize..40) {
+        let (keyspace, model) = built(order::hash, &changes);
         let all = streamed(&keyspace, limit);
         prop_assert_eq!(all.iter().cloned().collect::<Model>(), model.clone());
         prop_assert_eq!(all.len(), model.len());
-        // In another order, and after other values, it is the same keyspace.
+        // The digest does not depend on the order of the writes, or on overwritten values.
         let mut copy = Keyspace::new();
         for (key, value) in all.into_iter().rev() {
             copy.apply(&Change::Put(key.clone(), Value { data: Bytes::from_static(b"old"), expires_ms: Some(1) }));
@@ -172,8 +175,8 @@ proptest! {
     }
 
     #[test]
-    fn intervals_make_up_the_whole(changes in vec(any_change(), 0..120), keys in 0usize..8, weak in any::<bool>()) {
-        let (keyspace, model) = built(if weak { weak_hash } else { place::hash }, &changes);
+    fn interval_digests_add_up_to_the_whole_digest(changes in vec(any_change(), 0..120), keys in 0usize..8, weak in any::<bool>()) {
+        let (keyspace, model) = built(if weak { weak_hash } else { order::hash }, &changes);
         let (mut from, mut all) = (0, Contents::default());
         loop {
             let (contents, to) = keyspace.some_contents(from, keys, 40);
@@ -188,13 +191,13 @@ proptest! {
     }
 
     #[test]
-    fn a_scan_finds_what_was_there_all_the_time(
+    fn a_scan_finds_every_key_that_exists_throughout(
         first in vec(any_change(), 0..120),
         meanwhile in vec(vec(any_change(), 0..4), 1..20),
         count in 1usize..8,
         weak in any::<bool>(),
     ) {
-        let (mut keyspace, mut model) = built(if weak { weak_hash } else { place::hash }, &first);
+        let (mut keyspace, mut model) = built(if weak { weak_hash } else { order::hash }, &first);
         let mut stayed: Vec<Bytes> = model.keys().cloned().collect();
         let mut found: Vec<Bytes> = Vec::new();
         let mut cursor = 0;
@@ -213,11 +216,11 @@ proptest! {
             }
         }
         for key in &stayed {
-            prop_assert!(found.contains(key), "{:?} was there all the time", key);
+            prop_assert!(found.contains(key), "{:?} existed throughout", key);
         }
         let mut once = found.clone();
         once.sort();
         once.dedup();
-        prop_assert_eq!(once.len(), found.len(), "a place is passed once, so no key comes twice");
+        prop_assert_eq!(once.len(), found.len(), "no key is returned twice");
     }
 }

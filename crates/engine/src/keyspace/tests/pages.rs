@@ -1,20 +1,20 @@
-//! Many entries of many sizes, so that pages and branches come, split, merge and go; and what they say of themselves.
+//! Tests with enough entries, of enough sizes, that pages and branches split, merge and disappear.
 
 use super::*;
 
-/// Hashes of which the upper halves are often equal, and sometimes all.
+/// A hash whose upper half collides often, and which sometimes collides entirely.
 fn close_hash(key: &[u8]) -> u64 {
-    ((place::hash(key) >> 32) % 700) | (u64::from(key[0] % 5) << 32)
+    ((order::hash(key) >> 32) % 700) | (u64::from(key[0] % 5) << 32)
 }
 
 fn one_hash(_: &[u8]) -> u64 {
     7 << 40
 }
 
-const HASHES: [Hash; 4] = [place::hash, weak_hash, close_hash, one_hash];
+const HASHES: [Hash; 4] = [order::hash, weak_hash, close_hash, one_hash];
 
 impl Keyspace {
-    /// Panics unless all it keeps beside the entries is what follows from them.
+    /// Asserts that the order, the counters and the bounds agree with the entries.
     fn check(&self) {
         assert_eq!(self.lows.len(), self.branches.len());
         let (mut memory, mut count, mut last) = (0, 0, None);
@@ -28,8 +28,8 @@ impl Keyspace {
             (last, count) = (Some(here), count + 1);
         }
         assert_eq!((self.memory, self.count), (memory, count));
-        // The lists of a clone have no more room than they need.
-        assert!(self.lists >= self.list_bytes(), "{} for {}", self.lists, self.list_bytes());
+        // A clone's lists have no spare capacity, so the recorded size may be larger.
+        assert!(self.list_memory >= self.list_bytes(), "{} for {}", self.list_memory, self.list_bytes());
         assert_eq!(self.expiring, self.keys().filter(|entry| entry.expires_ms.is_some()).count());
         assert_eq!(self.next_expiry(), self.keys().filter_map(|entry| entry.expires_ms).min());
         assert_eq!(self.data, self.keys().map(|entry| entry.key().len() + entry.data().len()).sum::<usize>());
@@ -37,9 +37,9 @@ impl Keyspace {
 }
 
 fn key(number: u16) -> Bytes {
-    // Some are long.
+    // Some keys are around the inline limit.
     let length = if number.is_multiple_of(97) {
-        record::LONG - 4 + usize::from(number % 10)
+        record::MAX_INLINE_BYTES - 4 + usize::from(number % 10)
     } else {
         2 + usize::from(number % 40)
     };
@@ -55,12 +55,13 @@ fn any_change() -> impl Strategy<Value = Change> {
         1 => (1_000usize..3_000).boxed(),
     ];
     let data = (data, any::<u8>()).prop_map(|(length, byte)| Bytes::from(vec![byte; length]));
-    let end = prop_oneof![2 => Just(None), 2 => (0u64..100).prop_map(Some), 1 => (1u64 << 47..1 << 50).prop_map(Some)];
+    let expiry =
+        prop_oneof![2 => Just(None), 2 => (0u64..100).prop_map(Some), 1 => (1u64 << 47..1 << 50).prop_map(Some)];
     let key = || (0u16..400).prop_map(key);
     prop_oneof![
-        12 => (key(), data, end.clone()).prop_map(|(key, data, expires_ms)| Change::Put(key, Value { data, expires_ms })),
+        12 => (key(), data, expiry.clone()).prop_map(|(key, data, expires_ms)| Change::Put(key, Value { data, expires_ms })),
         4 => key().prop_map(Change::Delete),
-        3 => (key(), end).prop_map(|(key, end)| Change::Expire(key, end)),
+        3 => (key(), expiry).prop_map(|(key, expiry)| Change::Expire(key, expiry)),
     ]
 }
 
@@ -68,7 +69,7 @@ fn all(keyspace: &Keyspace) -> Vec<(Bytes, Value)> {
     keyspace.keys().map(|entry| (entry.to_key(), entry.to_value())).collect()
 }
 
-/// The same of what a keyspace should hold.
+/// The model's entries in keyspace order.
 fn in_order(model: &Model, hash: Hash) -> Vec<(Bytes, Value)> {
     let mut all: Vec<(Bytes, Value)> = model.clone().into_iter().collect();
     all.sort_by_key(|(key, _)| (hash(key), key.clone()));
@@ -79,7 +80,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn pages_hold_what_a_map_holds(changes in vec(any_change(), 0..900), hash in 0usize..4, gone in any::<u16>()) {
+    fn many_pages_behave_like_a_map(changes in vec(any_change(), 0..900), hash in 0usize..4, gone in any::<u16>()) {
         let hash = HASHES[hash];
         let (keyspace, model) = built(hash, &changes);
         keyspace.check();
@@ -92,7 +93,7 @@ proptest! {
         check_expired(&keyspace, &model, 70, 10)?;
         check_expired(&keyspace, &model, 70, 1_000)?;
 
-        // A clone is on its own, and as many keys are freed as was asked for.
+        // A clone is independent, and `free` frees exactly as many keys as requested.
         let before = keyspace.clone();
         let gone = usize::from(gone) % (model.len() + 2);
         let mut remains = Remains::from(keyspace);
@@ -103,23 +104,23 @@ proptest! {
     }
 
     #[test]
-    fn what_comes_in_order_is_as_if_it_were_put(
+    fn bulk_loading_equals_putting_one_by_one(
         first in vec(any_change(), 0..60),
         copied in vec(any_change(), 0..900),
-        a_time in 1usize..300,
+        chunk_size in 1usize..300,
         hash in 0usize..4,
     ) {
         let (mut keyspace, mut model) = built(HASHES[hash], &first);
-        let (copied, told) = built(HASHES[hash], &copied);
-        for entries in all(&copied).chunks(a_time) {
+        let (copied, copied_model) = built(HASHES[hash], &copied);
+        for entries in all(&copied).chunks(chunk_size) {
             keyspace.put_all(entries.to_vec());
             keyspace.check();
         }
-        model.extend(told);
+        model.extend(copied_model);
         keyspace.check();
         let wanted = in_order(&model, HASHES[hash]);
         prop_assert_eq!(all(&keyspace), wanted.clone());
-        // Such pages are as good as others.
+        // Bulk-loaded pages take later writes like any others.
         for (at, (key, _)) in wanted.iter().enumerate() {
             if at % 3 == 0 { keyspace.apply(&Change::Delete(key.clone())) } else { keyspace.set(keyspace.hint(key), key, DataRef::Among(&[1; 70]), None) }
         }
@@ -128,7 +129,7 @@ proptest! {
     }
 
     #[test]
-    fn who_was_near_a_key_finds_it_wherever_it_has_gone(
+    fn a_stale_hint_still_finds_its_key(
         first in vec(any_change(), 200..600),
         meanwhile in vec(any_change(), 0..200),
         hash in 0usize..4,
@@ -142,9 +143,9 @@ proptest! {
         };
         let keys: Vec<Bytes> = (0..400).map(key).collect();
         let hints: Vec<Hint> = keys.iter().map(near).collect();
-        // Near is mostly there. A key that once was the first of its page may stand at the end of the one before.
+        // Most hints are exact. A key that was once the first of its page may be at the end of the previous one.
         let held: Vec<(&Hint, &Bytes)> = hints.iter().zip(&keys).filter(|(_, key)| model.contains_key(*key)).collect();
-        let there = held.iter().filter(|(hint, key)| keyspace.find(hint.hash, key) == Ok(hint.spot())).count();
+        let there = held.iter().filter(|(hint, key)| keyspace.find(hint.hash, key) == Ok(hint.location())).count();
         prop_assert!(hash > 0 || there * 10 >= held.len() * 9, "{there} of {}", held.len());
         for one in &meanwhile {
             keyspace.apply(one);
@@ -161,7 +162,7 @@ proptest! {
     }
 
     #[test]
-    fn looks_go_on_across_pages(
+    fn scans_and_digests_continue_across_pages(
         first in vec(any_change(), 200..600),
         meanwhile in vec(any_change(), 1..300),
         hash in 0usize..4,
@@ -179,12 +180,12 @@ proptest! {
         prop_assert_eq!(sum, keyspace.contents(0, None));
         prop_assert_eq!(sum.keys, model.len() as u64);
 
-        // What is there all the time is found once, however pages split and merge meanwhile.
+        // A key that exists throughout is found once, however pages split and merge during the scan.
         let mut stayed: Vec<Bytes> = model.keys().cloned().collect();
         let (mut found, mut cursor) = (Vec::new(), Some(0));
         let mut changes = meanwhile.chunks(5).cycle();
-        while let Some(place) = cursor {
-            let step = keyspace.scan(place, count);
+        while let Some(from) = cursor {
+            let step = keyspace.scan(from, count);
             found.extend(step.entries.iter().map(|entry| entry.to_key()));
             cursor = step.next;
             for one in changes.next().expect("at least one") {
@@ -201,8 +202,8 @@ proptest! {
 }
 
 #[test]
-fn it_grows_and_shrinks_a_page_at_a_time() {
-    for hash in [place::hash, close_hash] {
+fn memory_follows_the_number_of_keys() {
+    for hash in [order::hash, close_hash] {
         let mut keyspace = Keyspace::with_hash(hash);
         let key = |number: u32| Bytes::from(format!("{number:08}"));
         let value = |number: u32| Value {
@@ -214,7 +215,7 @@ fn it_grows_and_shrinks_a_page_at_a_time() {
         }
         keyspace.check();
         assert!(keyspace.branches.len() > 2, "{} branches", keyspace.branches.len());
-        assert_eq!(keyspace.lists, keyspace.list_bytes());
+        assert_eq!(keyspace.list_memory, keyspace.list_bytes());
         let full = keyspace.bytes();
         let data = keyspace.data_bytes();
         assert!(full < data + 40_000 * 40, "{full} for {data}");
@@ -231,7 +232,7 @@ fn it_grows_and_shrinks_a_page_at_a_time() {
             keyspace.apply(&Change::Delete(key(number)));
         }
         keyspace.check();
-        assert_eq!(keyspace.lists, keyspace.list_bytes());
+        assert_eq!(keyspace.list_memory, keyspace.list_bytes());
         assert!(keyspace.bytes() < 4_096, "{} for nothing", keyspace.bytes());
     }
 }
@@ -239,7 +240,7 @@ fn it_grows_and_shrinks_a_page_at_a_time() {
 #[test]
 fn a_long_value_is_shared_and_a_short_one_copied() {
     let mut keyspace = Keyspace::new();
-    let (long, short) = (Bytes::from(vec![b'x'; 5_000]), Bytes::from(vec![b'x'; record::LONG]));
+    let (long, short) = (Bytes::from(vec![b'x'; 5_000]), Bytes::from(vec![b'x'; record::MAX_INLINE_BYTES]));
     for (key, data) in [("long", &long), ("short", &short)] {
         keyspace.apply(&Change::Put(Bytes::from(key), Value { data: data.clone(), expires_ms: None }));
     }
@@ -253,13 +254,13 @@ fn a_long_value_is_shared_and_a_short_one_copied() {
 }
 
 #[test]
-fn a_long_value_is_written_over_unless_somebody_has_a_share_in_it() {
+fn a_long_value_is_overwritten_in_place_unless_it_is_shared() {
     let mut keyspace = Keyspace::new();
-    let mut put = |byte, length, end| {
-        keyspace.apply(ChangeRef::Put(b"k", DataRef::Among(&vec![byte; length]), end));
+    let mut put = |byte, length, expiry| {
+        keyspace.apply(ChangeRef::Put(b"k", DataRef::Among(&vec![byte; length]), expiry));
         keyspace.check();
         let entry = keyspace.peek(b"k").expect("it was put");
-        assert_eq!((entry.data(), entry.expires_ms), (&vec![byte; length][..], end));
+        assert_eq!((entry.data(), entry.expires_ms), (&vec![byte; length][..], expiry));
         entry.to_data()
     };
     let first = put(1, 2_000, None).as_ptr();
@@ -273,7 +274,7 @@ fn a_long_value_is_written_over_unless_somebody_has_a_share_in_it() {
 }
 
 #[test]
-fn values_of_a_kilobyte_take_little_over_their_bytes() {
+fn kilobyte_values_have_little_overhead() {
     for length in [1_000, 1_024] {
         let (mut keyspace, data) = (Keyspace::new(), vec![7; length]);
         (0..2_000)
@@ -284,14 +285,14 @@ fn values_of_a_kilobyte_take_little_over_their_bytes() {
 }
 
 #[test]
-fn a_copy_has_full_pages_and_the_very_memory_of_its_long_values() {
+fn bulk_loading_fills_pages_and_does_not_copy_long_values() {
     let (mut source, mut copy) = (Keyspace::new(), Keyspace::new());
     let length = |number: u16| if number.is_multiple_of(50) { 2_000 } else { 9 };
     (0..640)
         .for_each(|n: u16| source.apply(ChangeRef::Put(&n.to_be_bytes(), DataRef::Among(&vec![7; length(n)]), None)));
     let mut entries = all(&source);
     entries.iter_mut().for_each(|(_, value)| value.data = Bytes::copy_from_slice(&value.data));
-    let long = |data: &[u8]| (data.len() > record::LONG).then_some(data.as_ptr());
+    let long = |data: &[u8]| (data.len() > record::MAX_INLINE_BYTES).then_some(data.as_ptr());
     let places: Vec<_> = entries.iter().map(|(_, value)| long(&value.data)).collect();
     let later = entries.split_off(320);
     [entries, later].into_iter().for_each(|chunk| copy.put_all(chunk));
@@ -300,7 +301,7 @@ fn a_copy_has_full_pages_and_the_very_memory_of_its_long_values() {
 }
 
 #[test]
-fn what_is_held_is_told_and_how_it_lies_is_not() {
+fn debug_output_and_digest_depend_only_on_the_contents() {
     let (mut one, mut other) = (Keyspace::new(), Keyspace::new());
     let put = |number: u16| Change::Put(key(number), Value { data: key(number + 1), expires_ms: None });
     (0..300).for_each(|number| one.apply(&put(number)));
@@ -313,7 +314,7 @@ fn what_is_held_is_told_and_how_it_lies_is_not() {
 }
 
 #[test]
-fn large_values_that_were_given_up_are_freed_a_few_at_a_time() {
+fn discarded_large_values_are_freed_a_few_at_a_time() {
     let (mut keyspace, large) = (Keyspace::new(), Bytes::from(vec![7; 1 << 20]));
     (1..=20).for_each(|number| keyspace.apply(ChangeRef::Put(&key(number), DataRef::Alone(&large), None)));
     let mut remains = Remains::from(keyspace);
@@ -325,11 +326,11 @@ fn large_values_that_were_given_up_are_freed_a_few_at_a_time() {
 }
 
 #[test]
-fn keys_that_come_and_go_leave_those_that_stay_about_the_memory_that_they_had() {
+fn short_lived_keys_leave_little_unused_memory() {
     let mut keyspace = Keyspace::new();
     let key = |name: &str, number: usize| Bytes::from(format!("{name}{number}"));
     let put = |key, length| Change::Put(key, Value { data: vec![7; length].into(), expires_ms: None });
-    (0..1_000).for_each(|number| keyspace.apply(&put(key("k", number), record::LONG)));
+    (0..1_000).for_each(|number| keyspace.apply(&put(key("k", number), record::MAX_INLINE_BYTES)));
     let before = keyspace.bytes();
     for number in 0..10_100 {
         if number < 10_000 {

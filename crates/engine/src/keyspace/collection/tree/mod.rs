@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use keyval_messages::chain::DataRef;
 
-use crate::keyspace::place::partition_point;
+use crate::keyspace::order::partition_point;
 
 mod inner;
 mod leaf;

@@ -5,38 +5,38 @@ use smallvec::{Array, SmallVec};
 use super::Limits;
 use super::parser::integer;
 
-/// So many words at most.
-const WORDS: usize = 5;
+/// The most arguments of a [`Glance`], including the command name.
+const MAX_ARGUMENTS: usize = 5;
 
-/// The words of a short command, in the buffer they arrived in.
+/// The arguments of a short command, borrowed from the input buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Glance<'a> {
-    words: [&'a [u8]; WORDS],
+    arguments: [&'a [u8]; MAX_ARGUMENTS],
     count: usize,
-    /// How many bytes of the input it takes.
+    /// The command's length in the input, in bytes.
     pub length: usize,
 }
 
 impl<'a> Glance<'a> {
-    /// The words, name first.
+    /// The arguments, starting with the command name.
     pub fn words(&self) -> &[&'a [u8]] {
-        &self.words[..self.count]
+        &self.arguments[..self.count]
     }
 }
 
-/// The command that the input begins with, if it is whole, short, and written as clients' libraries write it. None says
-/// nothing about the input: that is for the [`Parser`](super::Parser), which takes the same command to be the same.
+/// The command at the start of `input`, if it is a complete RESP array of a few short arguments. The
+/// [`Parser`](super::Parser) would read the same command. None is not an error: the parser must then read the input.
 #[inline]
 pub fn glance(input: &[u8]) -> Option<Glance<'_>> {
     let (count, mut at) = number(input, 0, b'*')?;
-    if !(1..=WORDS).contains(&count) {
+    if !(1..=MAX_ARGUMENTS).contains(&count) {
         return None;
     }
-    let mut words = [&[][..]; WORDS];
-    for place in &mut words[..count] {
-        (*place, at) = word(input, at)?;
+    let mut arguments = [&[][..]; MAX_ARGUMENTS];
+    for argument in &mut arguments[..count] {
+        (*argument, at) = bulk_string(input, at)?;
     }
-    Some(Glance { words, count, length: at })
+    Some(Glance { arguments, count, length: at })
 }
 
 /// Appends the arguments of the command at the start of `input` to `list`, and returns the command's length in bytes.
@@ -50,49 +50,49 @@ where
 {
     let (count, mut position) = number(input, 0, b'*').filter(|(count, _)| (1..=max_arguments).contains(count))?;
     for _ in 0..count {
-        let (argument, next) = word(input, position)?;
+        let (argument, next) = bulk_string(input, position)?;
         list.push(argument);
         position = next;
     }
     Some(position)
 }
 
-/// Like [`glance`] for one command alone, whose name has these three small letters, and which has so many words behind that: up to its first word it is known
-/// byte by byte. Gives those words, and how many bytes of the input it takes.
+/// Like [`glance`], for one command with a three-letter lowercase `name` and `N` further arguments, whose prefix is therefore
+/// fixed. Returns those arguments and the command's length in bytes.
 #[inline(always)]
 pub fn glance_for<'a, const N: usize>(input: &'a [u8], name: &[u8; 3]) -> Option<([&'a [u8]; N], usize)> {
-    const SMALL: u8 = b'a' - b'A';
+    const LOWERCASE_BIT: u8 = b'a' - b'A';
     let (front, [first, second, third, b'\r', b'\n', ..]) = input.split_first_chunk::<8>()? else { return None };
-    let is_named = [first | SMALL, second | SMALL, third | SMALL] == *name;
+    let is_named = [first | LOWERCASE_BIT, second | LOWERCASE_BIT, third | LOWERCASE_BIT] == *name;
     if *front != [b'*', b'1' + N as u8, b'\r', b'\n', b'$', b'3', b'\r', b'\n'] || !is_named {
         return None;
     }
-    let (mut words, mut at) = ([&[][..]; N], front.len() + name.len() + 2);
-    for place in &mut words {
-        (*place, at) = word(input, at)?;
+    let (mut arguments, mut at) = ([&[][..]; N], front.len() + name.len() + 2);
+    for argument in &mut arguments {
+        (*argument, at) = bulk_string(input, at)?;
     }
-    Some((words, at))
+    Some((arguments, at))
 }
 
-/// The same for one command alone, which may have so many words behind its name. Gives those, and how many bytes of the input it takes.
-pub fn glance_along<'a>(input: &'a [u8], name: &str, most: usize) -> Option<(Vec<&'a [u8]>, usize)> {
+/// Like [`glance_for`], for a command with any name and from 1 to `max_arguments` further arguments.
+pub fn glance_along<'a>(input: &'a [u8], name: &str, max_arguments: usize) -> Option<(Vec<&'a [u8]>, usize)> {
     let (count, at) = number(input, 0, b'*')?;
-    let (first, mut at) = word(input, at)?;
-    if !(2..=most + 1).contains(&count) || !first.eq_ignore_ascii_case(name.as_bytes()) {
+    let (first, mut at) = bulk_string(input, at)?;
+    if !(2..=max_arguments + 1).contains(&count) || !first.eq_ignore_ascii_case(name.as_bytes()) {
         return None;
     }
-    let mut words = Vec::with_capacity(count - 1);
+    let mut arguments = Vec::with_capacity(count - 1);
     for _ in 1..count {
-        let (next, behind) = word(input, at)?;
-        words.push(next);
-        at = behind;
+        let (next, end) = bulk_string(input, at)?;
+        arguments.push(next);
+        at = end;
     }
-    Some((words, at))
+    Some((arguments, at))
 }
 
-/// The word that begins here, and where the next one does.
+/// The bulk string at offset `at`, and the offset after it.
 #[inline(always)]
-fn word(input: &[u8], at: usize) -> Option<(&[u8], usize)> {
+fn bulk_string(input: &[u8], at: usize) -> Option<(&[u8], usize)> {
     let (length, start) = number(input, at, b'$')?;
     let end = start + length;
     if length > Limits::STRANGER.word || input.get(end..end + 2)? != b"\r\n" {
@@ -101,7 +101,7 @@ fn word(input: &[u8], at: usize) -> Option<(&[u8], usize)> {
     Some((&input[start..end], end + 2))
 }
 
-/// The number in the line that begins here with this sign, and where the next line begins. Five digits are enough.
+/// The number in the header line at offset `at`, which must start with `sign`, and the offset of the next line.
 #[inline(always)]
 fn number(input: &[u8], at: usize, sign: u8) -> Option<(usize, usize)> {
     match *input.get(at..)? {
@@ -114,7 +114,7 @@ fn number(input: &[u8], at: usize, sign: u8) -> Option<(usize, usize)> {
     }
 }
 
-/// The same behind the right sign, for any number of digits.
+/// The slow path of `number`, for up to five digits. The sign is already checked.
 fn long_number(input: &[u8], at: usize) -> Option<(usize, usize)> {
     let line = &input[at..];
     let digits = line.get(1..)?.iter().take(6).position(|byte| *byte == b'\r')?;
