@@ -6,33 +6,33 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use super::contest::{Entry, case, contest};
-use super::load::order::Order;
-use super::load::protocol::{Dialect, KEY, Verb};
-use super::load::{Aim, Load};
+use super::load::protocol::{Codec, KEY, Verb};
+use super::load::sequence::Sequence;
+use super::load::{Load, Target};
 use super::machine::{self, Cores};
 use super::memory::settled;
 use super::results::{Case, Idle, Results};
 use super::servers::{self, Folder, Peer};
 use super::stage::Stage;
 
-/// Keys of every peer; all are there before anything is measured.
+/// The number of keys, which are all written before the measurement.
 pub(super) const KEYS: u32 = 100_000;
 
 /// Pipeline, connections, bytes of a value.
 pub(super) type Shape = (usize, usize, usize);
 
-/// The usual connections and value.
+/// The connection count and value size of the base case.
 const CONNECTIONS: usize = 50;
 const VALUE: usize = 64;
 
-/// Connections that say nothing.
+/// The number of idle connections.
 const IDLE: usize = 10_000;
 
-/// What is done in a case.
+/// The workload of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Work {
     Only(Verb),
-    /// Nine reads for a write, some keys far more often.
+    /// Nine reads for each write, on Zipf-distributed keys.
     Mixed,
 }
 
@@ -46,15 +46,15 @@ impl Work {
         ("90/10 Zipf", Self::Mixed),
     ];
 
-    fn order(self) -> Order {
+    fn sequence(self) -> Sequence {
         match self {
-            Self::Only(verb) => Order::even(verb, KEYS),
-            Self::Mixed => Order::mixed(KEYS),
+            Self::Only(verb) => Sequence::even(verb, KEYS),
+            Self::Mixed => Sequence::mixed(KEYS),
         }
     }
 }
 
-/// The table.
+/// The cases.
 fn shapes(quick: bool) -> Vec<(&'static str, Work, Shape)> {
     let mut shapes = Vec::new();
     for (name, work) in Work::ALL {
@@ -66,7 +66,7 @@ fn shapes(quick: bool) -> Vec<(&'static str, Work, Shape)> {
     }
     for (name, work) in &Work::ALL[..2] {
         let pipelines: &[usize] = if quick { &[16] } else { &[1, 16] };
-        // All keys are written anew for each size, which takes long with the largest.
+        // All keys are rewritten for each size, which is slow for the largest.
         let values: &[usize] = if quick { &[1_024] } else { &[16, 1_024, 16_384] };
         for (pipeline, value) in pipelines.iter().flat_map(|pipeline| values.iter().map(|value| (*pipeline, *value))) {
             shapes.push((name, *work, (pipeline, CONNECTIONS, value)));
@@ -76,7 +76,7 @@ fn shapes(quick: bool) -> Vec<(&'static str, Work, Shape)> {
             shapes.push((name, *work, (pipeline, connections, VALUE)));
         }
     }
-    // Values of one size lie together, so that all keys are written anew only when it changes.
+    // Group the cases by value size, so that the keys are rewritten only when it changes.
     shapes.sort_by_key(|(_, _, (_, _, value))| (*value != VALUE, *value));
     shapes
 }
@@ -99,7 +99,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     }
     drop(peers);
     if stage.wants("idle") {
-        // New ones, whose allocators keep nothing yet.
+        // Fresh servers, whose allocators retain nothing yet.
         let (peers, twins) = (start(&folder, 1, &cores, results)?, start(&folder, 1, &cores, results)?);
         for (peer, twin) in peers.iter().zip(&twins) {
             results.idle.push(idle(stage, peer, twin, &cores)?);
@@ -108,7 +108,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     more_workers(stage, &folder, results)
 }
 
-/// Workers beyond one, where there are cores for them and for the client.
+/// Measures several workers, if there are enough cores for them and the client.
 fn more_workers(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(), String> {
     for workers in 2..=machine::allowed()?.len() / 2 {
         let cores = Cores::split(workers)?;
@@ -126,8 +126,8 @@ fn more_workers(stage: &Stage, folder: &Folder, results: &mut Results) -> Result
 }
 
 fn round(stage: &Stage, peers: &[Peer], case: Case, work: Work, cores: &Cores) -> Result<Case, String> {
-    let order = work.order();
-    let entry = |peer| Entry::of(peer, load(peer, order.clone(), (case.pipeline, case.connections, case.value)));
+    let sequence = work.sequence();
+    let entry = |peer| Entry::of(peer, load(peer, sequence.clone(), (case.pipeline, case.connections, case.value)));
     let entries: Vec<Entry<'_>> = peers.iter().map(entry).collect();
     contest(stage, &entries, case, cores)
 }
@@ -150,28 +150,28 @@ pub(super) fn start(
     Ok(peers)
 }
 
-pub(super) fn load(peer: &Peer, order: Order, (pipeline, connections, value): Shape) -> Load {
-    Load::at(peer, order, Dialect::resp(value, KEYS), pipeline, connections)
+pub(super) fn load(peer: &Peer, sequence: Sequence, (pipeline, connections, value): Shape) -> Load {
+    Load::at(peer, sequence, Codec::resp(value, KEYS), pipeline, connections)
 }
 
-/// All keys, with values of this size.
+/// Writes every key with a value of this size.
 pub(super) fn fill(stage: &Stage, peer: &Peer, value: usize, cores: &Cores) -> Result<(), String> {
     stage.progress(format_args!("{}: loading {KEYS} keys of {value} bytes", peer.name))?;
-    let order = Order::Each { verb: Verb::Set, first: 0, count: KEYS, step: 1 };
-    load(peer, order, (16, 8, value)).run_through(&peer.cpu, cores).map(drop)
+    let sequence = Sequence::Each { verb: Verb::Set, first: 0, count: KEYS, step: 1 };
+    load(peer, sequence, (16, 8, value)).run_through(&peer.cpu, cores).map(drop)
 }
 
-/// What connections cost that say nothing. A twin of the peer has none, so that rounds with and without them alternate.
+/// Measures the cost of idle connections. A second server has none, so that rounds with and without them can alternate.
 fn idle(stage: &Stage, peer: &Peer, twin: &Peer, cores: &Cores) -> Result<Idle, String> {
     [peer, twin].into_iter().try_for_each(|peer| fill(stage, peer, VALUE, cores))?;
     let before = settled(&peer.cpu)?;
     let files = keyval_os::limits::raise_open_file_limit();
     let count = IDLE.min(files.saturating_sub(500) as usize);
     stage.progress(format_args!("{}: {count} idle connections", peer.name))?;
-    let idle = (0..count).map(|_| say_once(&peer.doors[0])).collect::<Result<Vec<_>, _>>()?;
+    let idle = (0..count).map(|_| connect_and_use(&peer.addresses[0])).collect::<Result<Vec<_>, _>>()?;
     let grown = settled(&peer.cpu)?.saturating_sub(before);
     let shape = (1, CONNECTIONS, VALUE);
-    let entry = |name, peer| Entry { name, peer, load: load(peer, Order::even(Verb::Get, KEYS), shape) };
+    let entry = |name, peer| Entry { name, peer, load: load(peer, Sequence::even(Verb::Get, KEYS), shape) };
     let busy = case("compare", &format!("{}, {count} idle, GET", peer.name), shape);
     let busy = contest(stage, &[entry("with", peer), entry("without", twin)], busy, cores)?;
     drop(idle);
@@ -189,16 +189,16 @@ fn idle(stage: &Stage, peer: &Peer, twin: &Peer, cores: &Cores) -> Result<Idle, 
     })
 }
 
-/// A connection that has been served once, as every connection of a pool has.
-fn say_once(door: &str) -> Result<TcpStream, String> {
-    let failed = |error| format!("{door}: {error}");
-    let mut stream = TcpStream::connect(door).map_err(failed)?;
+/// Opens a connection and uses it once, like a connection in a pool.
+fn connect_and_use(address: &str) -> Result<TcpStream, String> {
+    let failed = |error| format!("{address}: {error}");
+    let mut stream = TcpStream::connect(address).map_err(failed)?;
     let mut pong = [0; 7];
     stream.write_all(b"*1\r\n$4\r\nPING\r\n").and_then(|()| stream.read_exact(&mut pong)).map_err(failed)?;
-    if &pong == b"+PONG\r\n" { Ok(stream) } else { Err(format!("{door}: no PONG")) }
+    if &pong == b"+PONG\r\n" { Ok(stream) } else { Err(format!("{address}: no PONG")) }
 }
 
-/// The limit: a server on the same runtime that looks at nothing.
+/// Measures the upper bound: a server on the same runtime that parses nothing.
 pub(super) fn echo(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let cores = results.cores.clone();
     let folder = Folder::new()?;
@@ -214,7 +214,7 @@ pub(super) fn echo(stage: &Stage, results: &mut Results) -> Result<(), String> {
                 continue;
             }
             let shape = (pipeline, CONNECTIONS, VALUE);
-            let ours = load(&keyval, Order::even(verb, KEYS), shape);
+            let ours = load(&keyval, Sequence::even(verb, KEYS), shape);
             let bare = of_echo(&echo, verb, shape);
             let entries =
                 [Entry { name: "keyval", peer: &keyval, load: ours }, Entry { name: "echo", peer: &echo, load: bare }];
@@ -224,14 +224,18 @@ pub(super) fn echo(stage: &Stage, results: &mut Results) -> Result<(), String> {
     Ok(())
 }
 
-/// A load for echoes of as many bytes as such commands and their replies have.
+/// A load for an echo server, with requests and replies as long as those of `verb`.
 pub(super) fn of_echo(echo: &Peer, verb: Verb, (pipeline, connections, _): Shape) -> Load {
     let (request, reply) = lengths(verb);
-    let aims = echo.doors.iter().map(|door| Aim { door: door.clone(), order: Order::even(verb, KEYS) }).collect();
-    Load { aims, dialect: Dialect::Fixed { request: vec![b'.'; request], reply }, connections, pipeline, probe: None }
+    let targets = echo
+        .addresses
+        .iter()
+        .map(|address| Target { address: address.clone(), sequence: Sequence::even(verb, KEYS) })
+        .collect();
+    Load { targets, codec: Codec::Fixed { request: vec![b'.'; request], reply }, connections, pipeline, probe: None }
 }
 
-/// Of a command with the usual value, and of its reply.
+/// The lengths of a command with the default value size, and of its reply.
 pub(super) fn lengths(verb: Verb) -> (usize, usize) {
     let bulk = |length: usize| format!("${length}\r\n").len() + length + 2;
     let word = "$3\r\nGET\r\n".len();

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::load::{Load, Seen, Span};
+use super::load::{Load, Measurement, Span};
 use super::machine::Cores;
 use super::results::{Case, Figures, Ratios, Spread};
 use super::servers::Peer;
 use super::stage::Stage;
 
-/// A peer and what it is to bear.
+/// A server and the load to apply to it.
 pub(super) struct Entry<'a> {
     pub(super) name: &'a str,
     pub(super) peer: &'a Peer,
@@ -40,10 +40,10 @@ pub(super) fn contest_by(
     names: &[&str],
     rounds: usize,
     mut case: Case,
-    measure: impl Fn(usize, usize) -> Result<Seen, String>,
+    measure: impl Fn(usize, usize) -> Result<Measurement, String>,
 ) -> Result<Case, String> {
     let title = format!("{}: {}", case.part, case.title());
-    let mut seen: Vec<Vec<Seen>> = vec![Vec::new(); names.len()];
+    let mut seen: Vec<Vec<Measurement>> = vec![Vec::new(); names.len()];
     for round in 0..rounds {
         for (index, name) in names.iter().enumerate() {
             stage.progress(format_args!("{title}, round {} of {rounds}, {name}", round + 1))?;
@@ -64,7 +64,7 @@ pub(super) fn contest_by(
     Ok(case)
 }
 
-impl Seen {
+impl Measurement {
     pub(super) fn rate(&self) -> f64 {
         self.commands as f64 / self.elapsed.as_secs_f64()
     }
@@ -78,16 +78,16 @@ impl Seen {
     }
 }
 
-/// A figure over all rounds.
-fn over(rounds: &[Seen], figure: impl Fn(&Seen) -> f64) -> Spread {
+/// The median and range of one figure across the rounds.
+fn over(rounds: &[Measurement], figure: impl Fn(&Measurement) -> f64) -> Spread {
     Spread::of(rounds.iter().map(figure).collect())
 }
 
-fn figures(rounds: &[Seen]) -> Figures {
+fn figures(rounds: &[Measurement]) -> Figures {
     let part = |part: Duration, whole: Duration| part.as_secs_f64() / whole.as_secs_f64();
     Figures {
-        cpu_ns: over(rounds, Seen::cpu_ns),
-        rate: over(rounds, Seen::rate),
+        cpu_ns: over(rounds, Measurement::cpu_ns),
+        rate: over(rounds, Measurement::rate),
         p50_us: over(rounds, |seen| seen.percentile_us(50.0)),
         p99_us: over(rounds, |seen| seen.percentile_us(99.0)),
         p999_us: over(rounds, |seen| seen.percentile_us(99.9)),
@@ -96,19 +96,19 @@ fn figures(rounds: &[Seen]) -> Figures {
     }
 }
 
-fn ratios(ours: &[Seen], theirs: &[Seen]) -> Ratios {
-    let ratio = |figure: &dyn Fn(&Seen) -> f64| {
+fn ratios(ours: &[Measurement], theirs: &[Measurement]) -> Ratios {
+    let ratio = |figure: &dyn Fn(&Measurement) -> f64| {
         Spread::of(ours.iter().zip(theirs).map(|(our, their)| figure(our) / figure(their)).collect())
     };
     Ratios {
-        cpu: ratio(&Seen::cpu_ns),
-        rate: ratio(&Seen::rate),
+        cpu: ratio(&Measurement::cpu_ns),
+        rate: ratio(&Measurement::rate),
         p50: ratio(&|seen| seen.percentile_us(50.0)),
         p99: ratio(&|seen| seen.percentile_us(99.0)),
     }
 }
 
-/// A case as it is printed when it is over.
+/// The line that is printed when a case finishes.
 fn line(case: &Case) -> String {
     let mut text = case.title();
     for (name, Figures { cpu_ns, rate, p50_us, p99_us, busy, .. }) in &case.peers {
@@ -131,7 +131,7 @@ fn line(case: &Case) -> String {
     text
 }
 
-/// A case of which nothing is known yet.
+/// A case without results.
 pub(super) fn case(part: &str, what: &str, (pipeline, connections, value): (usize, usize, usize)) -> Case {
     Case {
         part: part.to_owned(),

@@ -7,10 +7,10 @@ use rand_chacha::ChaCha8Rng;
 
 use super::compare;
 use super::contest::{case, contest_by};
-use super::load::order::Order;
-use super::load::protocol::{Dialect, Op, Verb};
+use super::load::protocol::{Codec, Op, Verb};
+use super::load::sequence::Sequence;
 use super::load::template::{Step, Template};
-use super::load::{Load, Seen};
+use super::load::{Load, Measurement};
 use super::machine::Cores;
 use super::results::{Case, Results};
 use super::servers::{self, Folder, Peer};
@@ -108,7 +108,7 @@ impl Bench<'_> {
     fn load_script(&self) -> Result<String, String> {
         let mut sha = String::new();
         for peer in &self.peers {
-            sha = servers::text(servers::ask(&peer.doors[0], &["SCRIPT", "LOAD", SCRIPT_SOURCE])?);
+            sha = servers::text(servers::ask(&peer.addresses[0], &["SCRIPT", "LOAD", SCRIPT_SOURCE])?);
         }
         Ok(sha)
     }
@@ -130,17 +130,17 @@ impl Bench<'_> {
             Setup::PerKey(step) => (vec![step], self.keys),
             Setup::PerCommand(step) => (vec![step], self.commands_per_round * self.stage.rounds as u32),
         };
-        let order = Order::Each { verb: Verb::Set, first: 0, count, step: 1 };
-        self.peers.iter().try_for_each(|peer| self.send(peer, &steps, order.clone()).map(drop))
+        let sequence = Sequence::Each { verb: Verb::Set, first: 0, count, step: 1 };
+        self.peers.iter().try_for_each(|peer| self.send(peer, &steps, sequence.clone()).map(drop))
     }
 
-    fn random_order(&self, round: usize) -> Order {
+    fn random_order(&self, round: usize) -> Sequence {
         let mut random = ChaCha8Rng::seed_from_u64(round as u64);
-        Order::Listed((0..self.commands_per_round).map(|_| Op { verb: Verb::Set, key: random.r#gen() }).collect())
+        Sequence::Listed((0..self.commands_per_round).map(|_| Op { verb: Verb::Set, key: random.r#gen() }).collect())
     }
 
-    fn send(&self, peer: &Peer, steps: &[Step<'_>], order: Order) -> Result<Seen, String> {
-        let dialect = Dialect::Template(Template::new(steps, self.keys));
-        Load::at(peer, order, dialect, SHAPE.0, SHAPE.1).run_through(&peer.cpu, &self.cores)
+    fn send(&self, peer: &Peer, steps: &[Step<'_>], sequence: Sequence) -> Result<Measurement, String> {
+        let codec = Codec::Template(Template::new(steps, self.keys));
+        Load::at(peer, sequence, codec, SHAPE.0, SHAPE.1).run_through(&peer.cpu, &self.cores)
     }
 }

@@ -9,10 +9,10 @@ use clap::Args;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-/// So many bytes are read at a time.
+/// The size of the read buffer.
 pub(super) const READ: usize = 64 << 10;
 
-/// Where, and how long requests and replies are.
+/// The listening address, and the lengths of requests and replies.
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(super) struct Arguments {
@@ -31,7 +31,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
         let listener = TcpListener::bind(&arguments.at).await.map_err(|error| format!("{}: {error}", arguments.at))?;
         loop {
             let (stream, _) = listener.accept().await.map_err(|error| format!("{}: {error}", arguments.at))?;
-            // A client that breaks off has broken off.
+            // An error only means that the client has disconnected.
             actix_rt::spawn(async move { drop(serve(stream, request, reply).await) });
         }
     })

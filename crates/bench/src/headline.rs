@@ -9,10 +9,10 @@ use rand_chacha::ChaCha8Rng;
 
 use super::compare::{KEYS, fill, load};
 use super::contest::{Entry, case, contest, contest_by};
-use super::load::order::Order;
-use super::load::protocol::{Dialect, KEY, Op, Verb, key_name};
+use super::load::protocol::{Codec, KEY, Op, Verb, key_name};
+use super::load::sequence::Sequence;
 use super::load::template::Template;
-use super::load::{Load, Seen};
+use super::load::{Load, Measurement};
 use super::machine::Cores;
 use super::results::{Case, Results};
 use super::servers::{self, Cpu, Folder, Mesh, Peer};
@@ -59,7 +59,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
         let case = case(PART, what, shape);
         if stage.wants(&case.title()) {
             wait_until_idle(&peers)?;
-            let entry = |peer| Entry::of(peer, load(peer, Order::even(verb, KEYS), shape));
+            let entry = |peer| Entry::of(peer, load(peer, Sequence::even(verb, KEYS), shape));
             results.cases.push(contest(stage, &peers.iter().map(entry).collect::<Vec<_>>(), case, &cores)?);
         }
     }
@@ -90,10 +90,10 @@ fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(Vec<P
 fn with_replica(name: &str, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
     let options = ["--appendonly", "yes", "--repl-diskless-sync-delay", "0"];
     let Some(primary) = servers::redis(name, folder, &options, cores)? else { return Ok(None) };
-    let (host, port) = primary.doors[0].rsplit_once(':').expect("an address has a port");
+    let (host, port) = primary.addresses[0].rsplit_once(':').expect("an address has a port");
     let options = [&options[..], &["--replicaof", host, port]].concat();
     let Some(replica) = servers::redis(name, folder, &options, cores)? else { return Ok(None) };
-    let mut client = Client::connect(&primary.doors[0], None, TIMEOUT).map_err(|error| error.to_string())?;
+    let mut client = Client::connect(&primary.addresses[0], None, TIMEOUT).map_err(|error| error.to_string())?;
     servers::until(TIMEOUT, || match client.call(&["FLUSHALL"]).and_then(|_| client.call(&["WAIT", "1", "1000"])) {
         Ok(Reply::Integer(1)) => Ok(()),
         other => Err(format!("the replica of {name} does not acknowledge writes: {other:?}")),
@@ -125,8 +125,8 @@ fn transaction_latency(
             case.refused.insert(peer.name.clone(), error);
             continue;
         }
-        let (order, dialect) = (Order::Drawn(pairs.clone()), Dialect::Template(template.clone()));
-        entries.push(Entry::of(peer, Load::at(peer, order, dialect, 1, 1)));
+        let (sequence, codec) = (Sequence::Random(pairs.clone()), Codec::Template(template.clone()));
+        entries.push(Entry::of(peer, Load::at(peer, sequence, codec, 1, 1)));
     }
     contest(stage, &entries, case, cores).map(Some)
 }
@@ -147,7 +147,7 @@ fn pairs_on_different_nodes(cluster_ports: Vec<String>) -> Result<Vec<Op>, Strin
 
 /// Sends `request` once, and returns the first error among its replies.
 fn first_error(peer: &Peer, request: &[u8], replies: usize) -> Result<Option<String>, ClientError> {
-    let mut client = Client::connect(&peer.doors[0], None, TIMEOUT)?;
+    let mut client = Client::connect(&peer.addresses[0], None, TIMEOUT)?;
     client.send(request)?;
     for _ in 0..replies {
         if let Reply::Error(error) = client.receive()? {
@@ -169,11 +169,11 @@ fn loading(stage: &Stage, peers: &[Peer], cores: &Cores) -> Result<Option<Case>,
     let names: Vec<&str> = peers.iter().map(|peer| peer.name.as_str()).collect();
     let measure = |index: usize, round: usize| {
         let peer = &peers[index];
-        let order = Order::Each { verb: Verb::Set, first: KEYS + round as u32 * count, count, step: 1 };
+        let sequence = Sequence::Each { verb: Verb::Set, first: KEYS + round as u32 * count, count, step: 1 };
         let before = peer.cpu.spent()?;
-        let seen = load(peer, order, shape).run_through(&peer.cpu, cores)?;
+        let seen = load(peer, sequence, shape).run_through(&peer.cpu, cores)?;
         wait_until_idle(std::slice::from_ref(peer))?;
-        Ok(Seen { server_cpu: peer.cpu.spent()?.saturating_sub(before), ..seen })
+        Ok(Measurement { server_cpu: peer.cpu.spent()?.saturating_sub(before), ..seen })
     };
     contest_by(stage, &names, stage.rounds.min(LOADING_ROUNDS), case, measure).map(Some)
 }

@@ -145,7 +145,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// Becomes another program. The tie outlasts that.
+/// Executes another program, which inherits the parent-death signal.
 fn tie(tied: &Tied) -> Result<(), String> {
     parent::end_with(tied.parent)?;
     let error = Command::new(&tied.line[0]).args(&tied.line[1..]).exec();
@@ -169,7 +169,7 @@ fn measure(arguments: &RunArguments) -> Result<(), String> {
         if let Err(why) = done {
             results.failures.push(format!("{part:?}: {why}"));
         }
-        // What was measured is not lost with what comes after it.
+        // Save after each part, so that a later failure loses no results.
         results.write(&path)?;
         if stage.is_over() {
             break;
@@ -224,12 +224,12 @@ impl Results {
         })
     }
 
-    /// A peer took part.
+    /// Records the version of a server that took part.
     fn met(&mut self, peer: &Peer) {
         self.versions.insert(peer.name.clone(), peer.version.clone());
     }
 
-    /// A program is not installed.
+    /// Records that a program is not installed.
     fn lacks(&mut self, name: &str) {
         if !self.missing.iter().any(|missing| missing == name) {
             self.missing.push(name.to_owned());
@@ -251,7 +251,7 @@ impl Results {
     }
 }
 
-/// Which source this folder holds; the program itself does not know its own.
+/// The commit of the current directory, because the binary does not record its own.
 fn commit() -> String {
     let said = Command::new("git").args(["describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]).output();
     let name = said

@@ -8,17 +8,17 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-/// Who runs where.
+/// The cores of the servers and of the load generator.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Cores {
-    /// Of all servers.
+    /// The cores that all servers share.
     pub(super) server: Vec<usize>,
-    /// Of the load's threads, one each.
+    /// One core for each thread of the load generator.
     pub(super) client: Vec<usize>,
 }
 
 impl Cores {
-    /// So many for the servers, the last ones; the others for the client, four at most. On one core both share it.
+    /// Gives the servers the last `server` cores, and the client up to four others. With one core, they share it.
     pub(super) fn split(server: usize) -> Result<Self, String> {
         let all = allowed()?;
         if all.len() < 2 {
@@ -35,14 +35,14 @@ pub(super) fn allowed() -> Result<Vec<usize>, String> {
     Ok((0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect())
 }
 
-/// From now on this thread runs on these cores alone, and so does what it starts.
+/// Pins this thread, and the threads and processes that it later starts, to these cores.
 pub(super) fn pin(cores: &[usize]) -> Result<(), String> {
     let mut set = CpuSet::new();
     cores.iter().for_each(|core| set.set(*core));
     sched_setaffinity(None, &set).map_err(|error| format!("cannot pin to cores {cores:?}: {error}"))
 }
 
-/// What this process has spent.
+/// The CPU time of this process.
 pub(super) fn own_cpu() -> Duration {
     let spent = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(spent.tv_sec.unsigned_abs(), spent.tv_nsec as u32)
@@ -72,7 +72,7 @@ fn cpu_of_threads(pid: u32) -> Result<Duration, String> {
     let failed = |error| format!("{tasks}: {error}");
     let mut sum = Duration::ZERO;
     for task in fs::read_dir(&tasks).map_err(failed)? {
-        // One that ends meanwhile takes what it has spent with it; servers keep theirs.
+        // The time of a thread that has just exited is lost. The servers' threads are long-lived.
         let Ok(text) = fs::read_to_string(task.map_err(failed)?.path().join("schedstat")) else { continue };
         let spent = text.split(' ').next().and_then(|word| word.parse().ok());
         sum += Duration::from_nanos(spent.ok_or_else(|| format!("{tasks}: cannot parse schedstat {text:?}"))?);
@@ -89,14 +89,14 @@ pub(super) fn memory_of(pid: u32) -> Result<u64, String> {
     kib.map(|kib| kib << 10).ok_or_else(|| format!("{path}: no VmRSS"))
 }
 
-/// What it was measured on.
+/// The hardware and kernel of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Machine {
     pub(super) cpu: String,
     pub(super) cores: usize,
     pub(super) memory_gib: f64,
     pub(super) kernel: String,
-    /// Of the minute before: what else ran.
+    /// The one-minute load average before the run.
     pub(super) load: String,
 }
 
@@ -119,7 +119,7 @@ impl Machine {
     }
 }
 
-/// Where a program is, if it is installed.
+/// The path of a program, if it is installed.
 pub(super) fn find(program: &str) -> Option<std::path::PathBuf> {
     let paths = std::env::var_os("PATH")?;
     std::env::split_paths(&paths).map(|folder| folder.join(program)).find(|path| Path::is_file(path))
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_process_has_used_is_known() {
+    fn cpu_time_and_memory_of_a_process_are_readable() {
         let me = std::process::id();
         assert!(cpu_of(me).unwrap() > Duration::ZERO);
         assert!(memory_of(me).unwrap() > 1 << 20);

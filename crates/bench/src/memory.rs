@@ -5,18 +5,18 @@
 use std::thread;
 use std::time::Duration;
 
-use super::load::order::Order;
-use super::load::protocol::{Dialect, KEY, Verb};
-use super::load::{Aim, Load, Probe};
+use super::load::protocol::{Codec, KEY, Verb};
+use super::load::sequence::Sequence;
+use super::load::{Load, Probe, Target};
 use super::machine::Cores;
 use super::results::{Memory, Results, Stall};
 use super::servers::{self, Cpu, Folder, Peer};
 use super::stage::Stage;
 
-/// Values that others are overwritten with.
-const OTHER: usize = 40;
+/// The size of the values that overwrite the first ones.
+const OVERWRITE_BYTES: usize = 40;
 
-/// Which values and whether they expire.
+/// The value size of each case, and whether its keys have an expiry.
 const KINDS: [(usize, bool); 4] = [(16, false), (64, false), (16, true), (64, true)];
 
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
@@ -46,7 +46,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     Ok(())
 }
 
-/// Starts each anew, alone, and does something with it.
+/// Starts each server in turn, fresh and alone, and calls `act` on it.
 fn each_peer(results: &mut Results, act: impl Fn(&Peer, &mut Results) -> Result<(), String>) -> Result<(), String> {
     let cores = results.cores.clone();
     for name in ["keyval", "redis", "valkey"] {
@@ -66,19 +66,19 @@ fn each_peer(results: &mut Results, act: impl Fn(&Peer, &mut Results) -> Result<
     Ok(())
 }
 
-/// One server that is filled.
+/// A server that is being filled with keys.
 struct Filling<'a> {
     stage: &'a Stage,
     peer: &'a Peer,
     cores: Cores,
     value: usize,
     expiry: bool,
-    /// Its memory before.
+    /// The server's memory while it was empty.
     empty: u64,
 }
 
 impl Filling<'_> {
-    /// What the server takes for itself, once it has been used a little.
+    /// Measures the baseline memory, after a little use.
     fn empty(&mut self) -> Result<(), String> {
         let verb = if self.expiry { Verb::SetEx } else { Verb::Set };
         self.each(verb, self.value, (0, 1_000, 1))?;
@@ -95,19 +95,19 @@ impl Filling<'_> {
             there = *count;
             memory.push(self.look("filled", there, self.value)?);
         }
-        self.each(verb, OTHER, (0, there, 1))?;
-        memory.push(self.look("overwritten with 40 bytes", there, OTHER)?);
-        (1..10).try_for_each(|first| self.each(Verb::Del, OTHER, (first, there / 10, 10)))?;
-        memory.push(self.look("nine of ten deleted", there / 10, OTHER)?);
+        self.each(verb, OVERWRITE_BYTES, (0, there, 1))?;
+        memory.push(self.look("overwritten with 40 bytes", there, OVERWRITE_BYTES)?);
+        (1..10).try_for_each(|first| self.each(Verb::Del, OVERWRITE_BYTES, (first, there / 10, 10)))?;
+        memory.push(self.look("nine of ten deleted", there / 10, OVERWRITE_BYTES)?);
         Ok(())
     }
 
-    /// Does something with so many keys: the first, how many, how far apart.
+    /// Runs one command on each of `count` keys, `step` apart.
     fn each(&self, verb: Verb, value: usize, (first, count, step): (u32, u32, u32)) -> Result<(), String> {
         self.stage.progress(format_args!("{}: {verb:?} of {count} keys, {value} bytes", self.peer.name))?;
-        let order = Order::Each { verb, first, count, step };
-        let aims = vec![Aim { door: self.peer.doors[0].clone(), order }];
-        let load = Load { aims, dialect: Dialect::resp(value, u32::MAX), connections: 8, pipeline: 64, probe: None };
+        let sequence = Sequence::Each { verb, first, count, step };
+        let targets = vec![Target { address: self.peer.addresses[0].clone(), sequence }];
+        let load = Load { targets, codec: Codec::resp(value, u32::MAX), connections: 8, pipeline: 64, probe: None };
         load.run_through(&self.peer.cpu, &self.cores).map(drop)
     }
 
@@ -127,19 +127,22 @@ impl Filling<'_> {
     }
 }
 
-/// How long GETs take while so many keys are written, by two connections with batches of 16. `before`: what this peer had in the last round.
+/// Measures GET latency while two connections write `keys` keys at pipeline 16. `before` is this server's previous round.
 fn stall(stage: &Stage, peer: &Peer, keys: u32, before: Option<&Stall>, cores: &Cores) -> Result<Stall, String> {
     stage.progress(format_args!("{}: measuring stalls while writing {keys} keys", peer.name))?;
-    let (door, dialect) = (peer.doors[0].clone(), Dialect::resp(64, u32::MAX));
+    let (address, codec) = (peer.addresses[0].clone(), Codec::resp(64, u32::MAX));
     let write = |count, connections, probe| Load {
-        aims: vec![Aim { door: door.clone(), order: Order::Each { verb: Verb::Set, first: 0, count, step: 1 } }],
-        dialect: dialect.clone(),
+        targets: vec![Target {
+            address: address.clone(),
+            sequence: Sequence::Each { verb: Verb::Set, first: 0, count, step: 1 },
+        }],
+        codec: codec.clone(),
         connections,
         pipeline: 16,
         probe,
     };
     write(1, 1, None).run_through(&peer.cpu, cores)?;
-    let probe = Probe { door: door.clone(), dialect: dialect.clone(), order: Order::one(Verb::Get, 0) };
+    let probe = Probe { address: address.clone(), codec: codec.clone(), sequence: Sequence::one(Verb::Get, 0) };
     let seen = write(keys, 2, Some(probe)).run_through(&peer.cpu, cores)?;
     let us = |percentile| seen.probe.value_at_percentile(percentile) as f64 / 1e3;
     let mut recurring = seen.longest.clone();
@@ -163,7 +166,7 @@ fn stall(stage: &Stage, peer: &Peer, keys: u32, before: Option<&Stall>, cores: &
     Ok(stall)
 }
 
-/// Memory, once it no longer changes.
+/// The resident memory, once it has stopped changing.
 pub(super) fn settled(cpu: &Cpu) -> Result<u64, String> {
     let mut last = cpu.memory()?;
     for _ in 0..50 {

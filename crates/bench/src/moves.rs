@@ -6,9 +6,9 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::load::order::Order;
-use super::load::protocol::{Dialect, Verb, key_name};
-use super::load::{Aim, Load, Probe, Seen, Span};
+use super::load::protocol::{Codec, Verb, key_name};
+use super::load::sequence::Sequence;
+use super::load::{Load, Measurement, Probe, Span, Target};
 use super::machine::{self, Cores};
 use super::results::{Move, Results};
 use super::servers::{self, Cpu, Folder, Mesh};
@@ -19,13 +19,13 @@ use keyval_messages::status::Nodes;
 
 const VALUE: usize = 1_024;
 
-/// Between two looks at how much was sent.
-const LOOK: Duration = Duration::from_millis(50);
+/// The interval at which the bytes sent are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The same where a budget spares clients. A look takes the nodes half a millisecond: twenty a second would make the p99 that is measured.
-const RARE_LOOK: Duration = Duration::from_millis(500);
+/// The interval for throttled moves. A poll takes the nodes half a millisecond, so twenty a second would set the measured p99.
+const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The budget that is none.
+/// The `placement.budget` that means no limit.
 pub(super) const UNTHROTTLED: &str = "0B";
 
 /// Longer than any move should take.
@@ -51,16 +51,19 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     Ok(())
 }
 
-/// Two nodes hold so many keys, and adding a third node.
+/// Measures a third node joining two that hold `keys` keys.
 fn join(stage: &Stage, budget: &str, keys: u32, folder: &Folder, cores: &Cores) -> Result<Move, String> {
     stage.progress(format_args!("loading {keys} keys of 1 KiB into two nodes, budget {budget}"))?;
     let settings = [("node.workers", "1"), ("placement.budget", budget)];
     let mut mesh = Mesh::start(folder, (3, 2), 1, &settings, cores)?;
-    let doors: Vec<String> = mesh.described.iter().map(|node| node.client.clone()).collect();
-    fill(&doors[..1], keys, &mesh.cpu(), cores)?;
-    let asking =
-        Probe { door: doors[0].clone(), dialect: Dialect::resp(VALUE, keys), order: Order::even(Verb::Get, keys) };
-    let asking = Load { probe: Some(asking), ..load(&doors, Order::even(Verb::Get, keys), (0, 1), keys) };
+    let addresses: Vec<String> = mesh.described.iter().map(|node| node.client.clone()).collect();
+    fill(&addresses[..1], keys, &mesh.cpu(), cores)?;
+    let asking = Probe {
+        address: addresses[0].clone(),
+        codec: Codec::resp(VALUE, keys),
+        sequence: Sequence::even(Verb::Get, keys),
+    };
+    let asking = Load { probe: Some(asking), ..load(&addresses, Sequence::even(Verb::Get, keys), (0, 1), keys) };
     let span = Span { warm_up: stage.warm_up(), measured: stage.measured * 2 };
     let before = asking.run(span, &mesh.cpu(), cores)?;
 
@@ -68,14 +71,15 @@ fn join(stage: &Stage, budget: &str, keys: u32, folder: &Folder, cores: &Cores) 
     let (going, cpu) = (AtomicBool::new(true), mesh.cpu());
     let (seen, sent) = std::thread::scope(|scope| {
         let clients = scope.spawn(|| asking.run_while(&going, &cpu, cores));
-        let sent = third(&mut mesh, &doors, if budget == UNTHROTTLED { LOOK } else { RARE_LOOK }, cores);
+        let sent =
+            third(&mut mesh, &addresses, if budget == UNTHROTTLED { POLL_INTERVAL } else { SLOW_POLL_INTERVAL }, cores);
         going.store(false, Ordering::Relaxed);
         let seen = clients.join().map_err(|_| "a load thread panicked".to_owned());
         (seen.and_then(|seen| seen), sent)
     });
     let (seen, sent) = (seen?, sent?);
     let (bytes, span) = sent.span;
-    // While the nodes keep their memory: what has just been given back is cheaper to have.
+    // Run this while the nodes still hold their memory, because recently freed pages are cheaper to fault in.
     let bare_mb_s = (budget == UNTHROTTLED).then(|| to_a_sink(sent.bytes, folder, cores)).transpose()?;
     Ok(Move {
         budget: budget.to_owned(),
@@ -90,13 +94,13 @@ fn join(stage: &Stage, budget: &str, keys: u32, folder: &Folder, cores: &Cores) 
     })
 }
 
-/// The rate at which so many bytes go to a sink, with both ends on the servers' cores.
+/// The rate of sending `bytes` to a sink, with both ends on the servers' cores.
 fn to_a_sink(bytes: u64, folder: &Folder, cores: &Cores) -> Result<f64, String> {
     let sink = servers::sink(bytes as usize, folder, cores)?;
-    Ok(mb_s(bytes, servers::on(&cores.server, || sink::fill(&sink.doors[0], bytes as usize))?))
+    Ok(mb_s(bytes, servers::on(&cores.server, || sink::fill(&sink.addresses[0], bytes as usize))?))
 }
 
-/// The rate at which Redis Cluster gives a new node a third of so many keys; none where it is not installed.
+/// The rate at which Redis Cluster moves a third of `keys` keys to a new node. None if it is not installed.
 fn reshard(
     stage: &Stage,
     keys: u32,
@@ -110,15 +114,15 @@ fn reshard(
         return Ok(None);
     };
     results.met(&nodes);
-    fill(&nodes.doors[..1], keys, &nodes.cpu, cores)?;
+    fill(&nodes.addresses[..1], keys, &nodes.cpu, cores)?;
     let began = Instant::now();
     let moved = servers::on(&cores.client, || cluster::reshard(&nodes, folder))?;
     Ok(Some(mb_s(moved * (key_name(0).len() + VALUE) as u64, began.elapsed())))
 }
 
-fn fill(doors: &[String], keys: u32, servers: &Cpu, cores: &Cores) -> Result<(), String> {
-    let each = Order::Each { verb: Verb::Set, first: 0, count: keys, step: 1 };
-    load(doors, each, (2, 16), keys).run_through(servers, cores).map(drop)
+fn fill(addresses: &[String], keys: u32, servers: &Cpu, cores: &Cores) -> Result<(), String> {
+    let each = Sequence::Each { verb: Verb::Set, first: 0, count: keys, step: 1 };
+    load(addresses, each, (2, 16), keys).run_through(servers, cores).map(drop)
 }
 
 fn mb_s(bytes: u64, span: Duration) -> f64 {
@@ -139,57 +143,58 @@ impl fmt::Display for Move {
 /// What was sent for the third node.
 struct Sent {
     bytes: u64,
-    /// Between the first look that found more and the last: how much, and how long.
+    /// The bytes sent and the time taken between the first and the last poll that saw progress.
     span: (u64, Duration),
     _joiner: Running,
 }
 
-/// Starts the third node, which runs on, and waits until all has moved.
-fn third(mesh: &mut Mesh, doors: &[String], look: Duration, cores: &Cores) -> Result<Sent, String> {
-    let before = streamed(doors)?;
+/// Starts the third node, and waits until all moves have finished.
+fn third(mesh: &mut Mesh, addresses: &[String], look: Duration, cores: &Cores) -> Result<Sent, String> {
+    let before = streamed(addresses)?;
     let joiner = servers::on(&cores.server, || nodes::start(&mesh.nodes[2..], Some(1)))?;
     mesh.described.extend(joiner.described());
     let name = &mesh.nodes[2].name;
     let mut first = None;
     let mut last = (before, Instant::now());
     servers::until_every(look, LIMIT, || {
-        let now = (streamed(doors)?, Instant::now());
+        let now = (streamed(addresses)?, Instant::now());
         if now.0 > last.0 {
             last = now;
             first.get_or_insert(now);
         }
-        if last.1.elapsed() <= servers::STILL {
+        if last.1.elapsed() <= servers::QUIET_PERIOD {
             return Err("the move has only just finished".to_owned());
         }
-        is_done(doors, name)
+        is_done(addresses, name)
     })?;
     let first = first.ok_or("nothing was sent to the third node")?;
     Ok(Sent { bytes: last.0 - before, span: (last.0 - first.0, last.1 - first.1), _joiner: joiner })
 }
 
-fn load(doors: &[String], order: Order, (connections, pipeline): (usize, usize), keys: u32) -> Load {
-    let aims = doors.iter().map(|door| Aim { door: door.clone(), order: order.clone() }).collect();
-    Load { aims, dialect: Dialect::resp(VALUE, keys), connections, pipeline, probe: None }
+fn load(addresses: &[String], sequence: Sequence, (connections, pipeline): (usize, usize), keys: u32) -> Load {
+    let targets =
+        addresses.iter().map(|address| Target { address: address.clone(), sequence: sequence.clone() }).collect();
+    Load { targets, codec: Codec::resp(VALUE, keys), connections, pipeline, probe: None }
 }
 
-fn p99_us(seen: &Seen) -> f64 {
+fn p99_us(seen: &Measurement) -> f64 {
     seen.probe.value_at_percentile(99.0) as f64 / 1e3
 }
 
-/// Bytes that these nodes have sent of ranges.
-fn streamed(doors: &[String]) -> Result<u64, String> {
-    let of = |door: &String| {
-        let info = servers::text(servers::ask(door, &["INFO", "replication"])?);
+/// The bytes that these nodes have sent in copies of ranges.
+fn streamed(addresses: &[String]) -> Result<u64, String> {
+    let of = |address: &String| {
+        let info = servers::text(servers::ask(address, &["INFO", "replication"])?);
         let field = servers::field(&info, "chain_bytes_streamed");
-        field.parse::<u64>().map_err(|_| format!("{door}: chain_bytes_streamed is {field:?}"))
+        field.parse::<u64>().map_err(|_| format!("{address}: chain_bytes_streamed is {field:?}"))
     };
-    doors.iter().map(of).sum()
+    addresses.iter().map(of).sum()
 }
 
-/// Whether the joiner holds ranges, and nothing is on its way.
-fn is_done(doors: &[String], joiner: &str) -> Result<(), String> {
-    let status = servers::status(&doors[0])?;
-    let nodes: Nodes = servers::json(&doors[0], "NODES")?;
+/// Checks that the joiner holds ranges, and that no move is in progress.
+fn is_done(addresses: &[String], joiner: &str) -> Result<(), String> {
+    let status = servers::status(&addresses[0])?;
+    let nodes: Nodes = servers::json(&addresses[0], "NODES")?;
     let holds = nodes.nodes.iter().find(|node| node.name == joiner).map_or(0, |node| node.holds);
     match status.ranges.loading + status.ranges.leaving {
         0 if holds > 0 && status.progress.is_none() => Ok(()),

@@ -16,31 +16,31 @@ use tokio::sync::Notify;
 
 use super::echo::{self, READ};
 
-/// Each byte of a request that is passed on.
-const PASSED: u8 = b'.';
+/// The filler byte of a forwarded request.
+const FORWARDED: u8 = b'.';
 
-/// The oldest request that was passed on has come.
-const HEARD: u8 = b'+';
+/// Acknowledges the oldest forwarded request.
+const ACKNOWLEDGED: u8 = b'+';
 
-/// As an echo, and where the other relays are.
+/// The arguments of an echo server, and the addresses of the other relays.
 #[derive(Debug, Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
     echo: echo::Arguments,
-    /// Where those call that start later.
+    /// The address that relays started later connect to.
     #[arg(long)]
     peer_at: String,
-    /// Those that started before.
+    /// The addresses of the relays started earlier.
     #[arg(long)]
     peer: Vec<String>,
 }
 
 struct Relay {
-    /// How long a request is.
+    /// The length of a request.
     request: usize,
     reply: Vec<u8>,
     peers: RefCell<Vec<Rc<Peer>>>,
-    /// How many requests were passed on.
+    /// The number of requests forwarded so far.
     passed: Cell<usize>,
 }
 
@@ -49,7 +49,7 @@ struct Relay {
 struct Peer {
     unsaid: RefCell<Vec<u8>>,
     wake: Notify,
-    /// The clients whose requests it has been passed, oldest first.
+    /// The clients whose requests await this relay's acknowledgement, oldest first.
     waiting: RefCell<VecDeque<Rc<OwnedWriteHalf>>>,
 }
 
@@ -67,7 +67,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
             tokio::select! {
                 biased;
                 peer = peers.accept() => relay.meet(peer?.0)?,
-                // A client that breaks off has broken off.
+                // An error only means that the client has disconnected.
                 client = clients.accept() => drop(actix_rt::spawn(relay.clone().serve(client?.0))),
             }
         }
@@ -81,7 +81,7 @@ impl Relay {
         stream.set_nodelay(true)?;
         let ((reader, writer), peer) = (stream.into_split(), Rc::<Peer>::default());
         self.peers.borrow_mut().push(peer.clone());
-        actix_rt::spawn(self.clone().hear(peer.clone(), reader));
+        actix_rt::spawn(self.clone().receive(peer.clone(), reader));
         actix_rt::spawn(peer.write(writer));
         Ok(())
     }
@@ -97,22 +97,22 @@ impl Relay {
                 let turn = self.passed.replace(self.passed.get() + 1);
                 let peer = &peers[turn.checked_rem(peers.len()).ok_or(io::ErrorKind::NotConnected)?];
                 peer.waiting.borrow_mut().push_back(writer.clone());
-                peer.say(PASSED, self.request);
+                peer.send(FORWARDED, self.request);
             }
             left %= self.request;
         }
         Ok(())
     }
 
-    async fn hear(self: Rc<Self>, peer: Rc<Peer>, mut reader: OwnedReadHalf) -> io::Result<()> {
+    async fn receive(self: Rc<Self>, peer: Rc<Peer>, mut reader: OwnedReadHalf) -> io::Result<()> {
         let (mut input, mut left) = (Vec::with_capacity(READ), 0);
         while reader.read_buf(&mut input).await? > 0 {
-            let heard = memchr::memchr_iter(HEARD, &input).count();
+            let heard = memchr::memchr_iter(ACKNOWLEDGED, &input).count();
             left += input.drain(..).len() - heard;
-            peer.say(HEARD, left / self.request);
+            peer.send(ACKNOWLEDGED, left / self.request);
             left %= self.request;
             for client in peer.waiting.borrow_mut().drain(..heard) {
-                // The load waits for each reply, so there is room for it; one that is missing ends the run.
+                // The client waits for each reply, so the socket has room. A lost reply would end the run.
                 drop(client.try_write(&self.reply));
             }
         }
@@ -121,7 +121,7 @@ impl Relay {
 }
 
 impl Peer {
-    fn say(&self, byte: u8, times: usize) {
+    fn send(&self, byte: u8, times: usize) {
         self.unsaid.borrow_mut().extend(std::iter::repeat_n(byte, times));
         self.wake.notify_one();
     }

@@ -10,9 +10,9 @@ use super::cluster;
 use super::compare::{lengths, of_echo};
 use super::contest::{Entry, case, contest};
 use super::load::etcd::Etcd;
-use super::load::order::Order;
-use super::load::protocol::{Dialect, Verb, Wait, key_name};
-use super::load::{Aim, Load};
+use super::load::protocol::{Codec, Verb, Wait, key_name};
+use super::load::sequence::Sequence;
+use super::load::{Load, Target};
 use super::machine::{self, Cores};
 use super::moves::UNTHROTTLED;
 use super::results::Results;
@@ -21,22 +21,22 @@ use super::stage::Stage;
 use keyval_client::{ConnectOptions, SlotMap};
 use keyval_types::Slot;
 
-/// Written again and again.
+/// The keys that the load overwrites.
 const KEYS: u32 = 100_000;
 
 const VALUE: usize = 64;
 
-/// Connections to etcd; its gateway answers one request a connection at a time.
-const TO_ETCD: usize = 64;
+/// The number of connections to etcd, whose gateway does not pipeline.
+const ETCD_CONNECTIONS: usize = 64;
 
 /// Pipeline and connections.
 const SHAPES: [(usize, usize); 4] = [(1, 50), (16, 50), (64, 50), (1, 1)];
 
-/// Ranges are spread as fast as may be: they are empty, and there is no client to be spared yet.
-const HASTY: (&str, &str) = ("placement.budget", UNTHROTTLED);
+/// Spreads the ranges without a limit, because they are empty and no client is connected yet.
+const NO_MOVE_LIMIT: (&str, &str) = ("placement.budget", UNTHROTTLED);
 
-/// While all nodes share one core that is never idle, a beacon may be late; nobody fails here.
-const CALM: (&str, &str) = ("failure_timeout", "3s");
+/// Heartbeats can be late while all nodes share one saturated core, and no node fails in this benchmark.
+const LONG_FAILURE_TIMEOUT: (&str, &str) = ("failure_timeout", "3s");
 
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let cores = Cores::split(machine::allowed()?.len() - 1)?;
@@ -49,7 +49,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
             with_copies(stage, *copies, &folder, &cores, results)?;
         }
     }
-    at_plain_doors(stage, &folder, &cores, results)?;
+    on_client_ports(stage, &folder, &cores, results)?;
     if stage.wants("etcd") { beside_etcd(stage, &folder, &cores, results) } else { Ok(()) }
 }
 
@@ -60,17 +60,17 @@ fn what(copies: u8) -> String {
 fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, results: &mut Results) -> Result<(), String> {
     stage.progress(format_args!("starting three nodes, {copies} copies"))?;
     let mesh = mesh(copies, &[], folder, cores)?;
-    let aims = aims(&mesh, Verb::Set)?;
+    let targets = targets(&mesh, Verb::Set)?;
     results.met(&mesh);
     stage.progress(format_args!("starting Redis Cluster, {} replicas each", copies - 1))?;
     let cluster = cluster::of_three(copies - 1, folder, cores)?;
-    let theirs = cluster.as_ref().map(|cluster| self::aims(cluster, Verb::Set)).transpose()?;
+    let theirs = cluster.as_ref().map(|cluster| self::targets(cluster, Verb::Set)).transpose()?;
     match &cluster {
         Some(cluster) => results.met(cluster),
         None => results.lacks(cluster::missing()),
     }
     [Some(&mesh), cluster.as_ref()].into_iter().flatten().try_for_each(|peer| fill(peer, cores))?;
-    // The limits: three processes on the same cores, which answer at once; and three that tell one other first.
+    // The upper bounds: three processes on the same cores that reply at once, and three that first forward to another.
     let (request, reply) = lengths(Verb::Set);
     let echoes = (0..3).map(|_| servers::echo(request, reply, folder, cores)).collect::<Result<_, _>>()?;
     let mut limits = vec![("echo", servers::together("echo", echoes))];
@@ -82,12 +82,13 @@ fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, result
         if !stage.wants(&case.title()) {
             continue;
         }
-        let load = |aims: &Vec<Aim>, dialect| Load { aims: aims.clone(), dialect, connections, pipeline, probe: None };
-        let mut entries = vec![Entry { name: "keyval", peer: &mesh, load: load(&aims, Dialect::resp(VALUE, KEYS)) }];
-        if let (Some(cluster), Some(aims)) = (&cluster, &theirs) {
+        let load =
+            |targets: &Vec<Target>, codec| Load { targets: targets.clone(), codec, connections, pipeline, probe: None };
+        let mut entries = vec![Entry { name: "keyval", peer: &mesh, load: load(&targets, Codec::resp(VALUE, KEYS)) }];
+        if let (Some(cluster), Some(targets)) = (&cluster, &theirs) {
             for (name, wait) in waits(copies - 1, pipeline) {
-                let dialect = wait.map_or(Dialect::resp(VALUE, KEYS), |wait| Dialect::waiting(VALUE, KEYS, wait));
-                entries.push(Entry { name, peer: cluster, load: load(aims, dialect) });
+                let codec = wait.map_or(Codec::resp(VALUE, KEYS), |wait| Codec::waiting(VALUE, KEYS, wait));
+                entries.push(Entry { name, peer: cluster, load: load(targets, codec) });
             }
         }
         if pipeline == 1 && connections > 1 {
@@ -99,8 +100,8 @@ fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, result
     Ok(())
 }
 
-/// How Redis is told to wait for replicas: after each write; and where there are batches, also once for all of a batch, which
-/// leaves the client in doubt about more, but is the best it can do.
+/// The ways to make Redis wait for replicas: after each write, and with a pipeline also once per batch. The latter leaves more
+/// writes in doubt after a failure, but is Redis's best case.
 fn waits(replicas: u8, pipeline: usize) -> Vec<(&'static str, Option<Wait>)> {
     let wait = |every| Some(Wait { replicas, every });
     match (replicas, pipeline) {
@@ -110,8 +111,8 @@ fn waits(replicas: u8, pipeline: usize) -> Vec<(&'static str, Option<Wait>)> {
     }
 }
 
-/// Clients that know nothing of heads, beside those that do: two of three commands are passed on.
-fn at_plain_doors(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Results) -> Result<(), String> {
+/// Compares plain clients, for which two of three commands are forwarded, with cluster-aware ones.
+fn on_client_ports(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Results) -> Result<(), String> {
     let mut cases = Vec::new();
     for (verb, name) in [(Verb::Get, "GET"), (Verb::Set, "SET")] {
         let what = format!("{name}, plain door, 2 copies");
@@ -127,11 +128,14 @@ fn at_plain_doors(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut R
     let mesh = by_cluster_doors(nodes);
     fill(&mesh, cores)?;
     for (verb, case) in cases {
-        let any = plain.iter().map(|door| Aim { door: door.clone(), order: Order::even(verb, KEYS) }).collect();
+        let any = plain
+            .iter()
+            .map(|address| Target { address: address.clone(), sequence: Sequence::even(verb, KEYS) })
+            .collect();
         let (pipeline, connections) = (case.pipeline, case.connections);
-        let load = |aims| Load { aims, dialect: Dialect::resp(VALUE, KEYS), connections, pipeline, probe: None };
-        let entry = |name, aims| Entry { name, peer: &mesh, load: load(aims) };
-        let entries = [entry("keyval", any), entry("keyval, cluster door", aims(&mesh, verb)?)];
+        let load = |targets| Load { targets, codec: Codec::resp(VALUE, KEYS), connections, pipeline, probe: None };
+        let entry = |name, targets| Entry { name, peer: &mesh, load: load(targets) };
+        let entries = [entry("keyval", any), entry("keyval, cluster door", targets(&mesh, verb)?)];
         results.cases.push(contest(stage, &entries, case, cores)?);
     }
     Ok(())
@@ -145,19 +149,19 @@ fn beside_etcd(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Resu
     };
     let mesh = mesh(2, &[], folder, cores)?;
     results.met(&etcd);
-    let ours = aims(&mesh, Verb::Set)?;
-    let aim = |door: &String| Aim { door: door.clone(), order: Order::even(Verb::Set, KEYS) };
-    let theirs: Vec<Aim> = etcd.doors.iter().map(aim).collect();
+    let ours = targets(&mesh, Verb::Set)?;
+    let target = |address: &String| Target { address: address.clone(), sequence: Sequence::even(Verb::Set, KEYS) };
+    let theirs: Vec<Target> = etcd.addresses.iter().map(target).collect();
     for (pipeline, connections) in [(16, 50), (1, 1)] {
         let case = case("replicated", "SET, 2 copies, beside etcd", (pipeline, connections, VALUE));
         if !stage.wants(&case.title()) {
             continue;
         }
-        let load = Load { aims: ours.clone(), dialect: Dialect::resp(VALUE, KEYS), connections, pipeline, probe: None };
+        let load = Load { targets: ours.clone(), codec: Codec::resp(VALUE, KEYS), connections, pipeline, probe: None };
         let slow = Load {
-            aims: theirs.clone(),
-            dialect: Dialect::Etcd(Etcd::new(&etcd.doors[0], VALUE)),
-            connections: if connections == 1 { 1 } else { TO_ETCD },
+            targets: theirs.clone(),
+            codec: Codec::Etcd(Etcd::new(&etcd.addresses[0], VALUE)),
+            connections: if connections == 1 { 1 } else { ETCD_CONNECTIONS },
             pipeline: 1,
             probe: None,
         };
@@ -167,42 +171,43 @@ fn beside_etcd(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Resu
     Ok(())
 }
 
-/// Three nodes, one worker each, by their cluster doors.
+/// Starts three nodes with one worker each, addressed by their cluster ports.
 pub(super) fn mesh(copies: u8, more: &[(&str, &str)], folder: &Folder, cores: &Cores) -> Result<Peer, String> {
     start(copies, more, folder, cores).map(by_cluster_doors)
 }
 
 fn start(copies: u8, more: &[(&str, &str)], folder: &Folder, cores: &Cores) -> Result<Mesh, String> {
-    let settings = [&[("node.workers", "1"), CALM, HASTY], more].concat();
+    let settings = [&[("node.workers", "1"), LONG_FAILURE_TIMEOUT, NO_MOVE_LIMIT], more].concat();
     Mesh::start(folder, (3, 3), copies, &settings, cores)
 }
 
 fn by_cluster_doors(mesh: Mesh) -> Peer {
-    let doors = mesh.described.iter().map(|node| node.cluster.clone()).collect();
-    servers::of_mesh(mesh, doors)
+    let addresses = mesh.described.iter().map(|node| node.cluster.clone()).collect();
+    servers::of_mesh(mesh, addresses)
 }
 
-/// Which node is to be told which keys.
-pub(super) fn aims(peer: &Peer, verb: Verb) -> Result<Vec<Aim>, String> {
-    aims_by(peer, |keys| Order::among(verb, keys))
+/// Assigns each key to the node that owns it.
+pub(super) fn targets(peer: &Peer, verb: Verb) -> Result<Vec<Target>, String> {
+    aims_by(peer, |keys| Sequence::among(verb, keys))
 }
 
-/// Writes each key once. So rounds find all keys there, and no range of a young mesh is still in its quiet time.
+/// Writes each key once, so that all keys exist and every range of a new mesh is serving before the first round.
 fn fill(peer: &Peer, cores: &Cores) -> Result<(), String> {
-    let aims = aims_by(peer, |keys| Order::once(Verb::Set, keys))?;
-    let load = Load { connections: aims.len(), aims, dialect: Dialect::resp(VALUE, KEYS), pipeline: 64, probe: None };
-    // Threads share out each order, and here each door has one connection.
+    let targets = aims_by(peer, |keys| Sequence::once(Verb::Set, keys))?;
+    let load = Load { connections: targets.len(), targets, codec: Codec::resp(VALUE, KEYS), pipeline: 64, probe: None };
+    // Threads would divide each sequence among them, but here each address has one connection.
     let alone = Cores { client: cores.client[..1].to_vec(), server: cores.server.clone() };
     load.run_through(&peer.cpu, &alone).map(drop)
 }
 
-fn aims_by(peer: &Peer, order: impl Fn(&[u32]) -> Order) -> Result<Vec<Aim>, String> {
-    let route = SlotMap::new(peer.doors.clone(), ConnectOptions { password: None, patience: Duration::from_secs(5) });
+fn aims_by(peer: &Peer, sequence: impl Fn(&[u32]) -> Sequence) -> Result<Vec<Target>, String> {
+    let route =
+        SlotMap::new(peer.addresses.clone(), ConnectOptions { password: None, patience: Duration::from_secs(5) });
     route.refresh(0, None);
     let mut keys: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     for key in 0..KEYS {
-        let door = route.door(Slot::of_key(&key_name(key)).0).1;
-        keys.entry(door.ok_or_else(|| format!("{}: no node serves key {key}", peer.name))?).or_default().push(key);
+        let address = route.door(Slot::of_key(&key_name(key)).0).1;
+        keys.entry(address.ok_or_else(|| format!("{}: no node serves key {key}", peer.name))?).or_default().push(key);
     }
-    Ok(keys.into_iter().map(|(door, keys)| Aim { door, order: order(&keys) }).collect())
+    Ok(keys.into_iter().map(|(address, keys)| Target { address, sequence: sequence(&keys) }).collect())
 }

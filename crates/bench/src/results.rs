@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::machine::{Cores, Machine};
 
-/// All of one run. Parts that were not asked for are empty.
+/// The results of one run. Parts that did not run are empty.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Results {
     /// Seconds since 1970.
@@ -16,15 +16,15 @@ pub(super) struct Results {
     /// Fewer and shorter rounds, smaller tables.
     pub(super) quick: bool,
     pub(super) rounds: usize,
-    /// How long each round of a rate lasted.
+    /// The length of a timed round.
     pub(super) seconds: f64,
     pub(super) machine: Machine,
     pub(super) cores: Cores,
-    /// Of each peer that took part.
+    /// The version of each server that took part.
     pub(super) versions: BTreeMap<String, String>,
     /// Peers that are not installed here.
     pub(super) missing: Vec<String>,
-    /// Rates, beside each other.
+    /// The comparisons of throughput and latency.
     pub(super) cases: Vec<Case>,
     pub(super) idle: Vec<Idle>,
     pub(super) memory: Vec<Memory>,
@@ -42,7 +42,7 @@ impl Results {
     }
 }
 
-/// The median of several rounds, and their ends.
+/// The median, minimum and maximum of several rounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Spread {
     pub(super) median: f64,
@@ -51,7 +51,7 @@ pub(super) struct Spread {
 }
 
 impl Spread {
-    /// Of at least one.
+    /// `figures` must not be empty.
     pub(super) fn of(mut figures: Vec<f64>) -> Self {
         figures.sort_by(f64::total_cmp);
         let (last, half) = (figures.len() - 1, figures.len() / 2);
@@ -70,12 +70,12 @@ impl Spread {
     }
 }
 
-/// One load, and how each peer bore it.
+/// One load, with each server's results.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Case {
     /// headline, types, compare, echo, replicated, archive.
     pub(super) part: String,
-    /// What is done, as in "GET".
+    /// The workload, such as "GET".
     pub(super) what: String,
     pub(super) pipeline: usize,
     pub(super) connections: usize,
@@ -95,7 +95,7 @@ pub(super) struct Case {
 }
 
 impl Case {
-    /// For people, and to choose from.
+    /// The name that is printed, and that `--filter` matches.
     pub(super) fn title(&self) -> String {
         let Self { what, pipeline, connections, value, .. } = self;
         let workers = if self.workers > 1 { format!(" workers={}", self.workers) } else { String::new() };
@@ -103,10 +103,10 @@ impl Case {
     }
 }
 
-/// How one peer bore a load.
+/// One server's results under a load.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Figures {
-    /// Of the server's processes for one command, nanoseconds.
+    /// The CPU time of the server's processes per command.
     pub(super) cpu_ns: Spread,
     /// Commands a second.
     pub(super) rate: Spread,
@@ -114,9 +114,9 @@ pub(super) struct Figures {
     pub(super) p50_us: Spread,
     pub(super) p99_us: Spread,
     pub(super) p999_us: Spread,
-    /// What the servers used of one core.
+    /// The servers' CPU use, as a fraction of one core.
     pub(super) busy: Spread,
-    /// Of the client for one command, nanoseconds.
+    /// The CPU time of the load generator per command.
     pub(super) client_ns: Spread,
 }
 
@@ -129,20 +129,20 @@ pub(super) struct Ratios {
     pub(super) p99: Spread,
 }
 
-/// Connections that say nothing, beside some that do.
+/// The cost of idle connections beside active ones.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Idle {
     pub(super) peer: String,
     pub(super) connections: usize,
-    /// Resident memory for each.
+    /// The resident memory per idle connection.
     pub(super) bytes_each: f64,
-    /// Commands a second of 50 connections that GET, without and with the idle ones.
+    /// The GETs per second of 50 connections, without and with the idle ones.
     pub(super) rate_without: f64,
     pub(super) rate_with: f64,
     /// The server's time for one command, nanoseconds.
     pub(super) cpu_ns_without: f64,
     pub(super) cpu_ns_with: f64,
-    /// The one to the other, round by round. None in runs whose rounds did not alternate.
+    /// CPU time with the idle connections over that without, round by round. None in runs whose rounds did not alternate.
     pub(super) cpu_ratio: Option<Spread>,
 }
 
@@ -150,7 +150,7 @@ pub(super) struct Idle {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Memory {
     pub(super) peer: String,
-    /// What had been done by then.
+    /// The stage of the benchmark, such as "filled".
     pub(super) moment: String,
     pub(super) keys: u64,
     /// Bytes of a value; a key has 16.
@@ -162,7 +162,7 @@ pub(super) struct Memory {
     pub(super) bytes: u64,
 }
 
-/// How long the longest of many GETs took while the table grew.
+/// The latency of GETs while the keyspace grows.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Stall {
     pub(super) peer: String,
@@ -173,28 +173,28 @@ pub(super) struct Stall {
     pub(super) p50_us: f64,
     pub(super) p99_us: f64,
     pub(super) longest_us: f64,
-    /// The longest wait of a write that came at the same number of keys in this round and in all before: what growth causes does, what else
-    /// the machine does does not. None in a first round.
+    /// The longest write stall that occurred at the same key count in this and every earlier round. Stalls caused by growth recur,
+    /// and noise does not. None in the first round.
     pub(super) recurring_us: Option<f64>,
-    /// The same for each thousand keys, in nanoseconds.
+    /// The recurring stall for each thousand keys, in nanoseconds.
     #[serde(skip)]
     pub(super) recurring: Vec<u64>,
 }
 
-/// A drone joins.
+/// The measurement of one drone joining.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Move {
     pub(super) budget: String,
-    /// What the mesh held, 1 KiB values.
+    /// The data in the mesh, in values of 1 KiB.
     pub(super) held_mb: f64,
-    /// What was sent to the joiner and around.
+    /// The data sent to the joiner and between the other nodes.
     pub(super) moved_mb: f64,
     pub(super) seconds: f64,
     pub(super) rate_mb_s: f64,
-    /// In the same round, where there is no budget: of as many bytes that are merely sent and kept, and of Redis Cluster.
+    /// The rates of a plain TCP copy and of Redis Cluster in the same round. Only for unthrottled moves.
     pub(super) bare_mb_s: Option<f64>,
     pub(super) redis_mb_s: Option<f64>,
-    /// Of clients that GET meanwhile, and before.
+    /// The p99 of GET during the move, and before it.
     pub(super) p99_us: f64,
     pub(super) p99_before_us: f64,
 }
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_stands_in_the_middle() {
+    fn the_median_of_an_even_count_is_the_mean_of_the_middle_two() {
         assert_eq!(Spread::of(vec![3.0, 1.0, 2.0]), Spread { median: 2.0, least: 1.0, most: 3.0 });
         assert_eq!(Spread::of(vec![4.0, 1.0, 2.0, 3.0]).median, 2.5);
     }

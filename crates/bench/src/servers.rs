@@ -19,22 +19,22 @@ use keyval_local::ready;
 use keyval_messages::client::Reply;
 use keyval_messages::status::Status;
 
-/// How long a server may take until it answers, and a mesh until it is ready: its ranges are spread at a pace that spares clients.
-const READY: Duration = Duration::from_secs(120);
+/// How long a server may take to start, or a mesh to spread its ranges at the default pace.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// So long nothing has moved in a mesh that is ready.
-pub(super) const STILL: Duration = Duration::from_millis(1_500);
+/// A mesh is ready once nothing has moved for this long.
+pub(super) const QUIET_PERIOD: Duration = Duration::from_millis(1_500);
 
-/// How long nodes may take to end when they are asked to.
-const FAREWELL: Duration = Duration::from_secs(10);
+/// How long nodes may take to exit after SIGTERM.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// From where ports are drawn.
+/// The range from which ports are drawn.
 const PORTS: std::ops::Range<u16> = 10_000..20_000;
 
-/// How many clients every server is to bear.
+/// The connection limit that every server is given.
 pub(super) const CLIENTS: usize = 11_000;
 
-/// A folder that goes away.
+/// A temporary directory.
 pub(super) struct Folder(PathBuf);
 
 impl Folder {
@@ -60,40 +60,40 @@ impl Drop for Folder {
 pub(super) struct Cpu(pub(super) Vec<u32>);
 
 impl Cpu {
-    /// What they have spent together.
+    /// The total CPU time of the processes.
     pub(super) fn spent(&self) -> Result<Duration, String> {
         self.0.iter().map(|pid| machine::cpu_of(*pid)).sum()
     }
 
-    /// Their resident memory together, in bytes.
+    /// The total resident memory of the processes, in bytes.
     pub(super) fn memory(&self) -> Result<u64, String> {
         self.0.iter().map(|pid| machine::memory_of(*pid)).sum()
     }
 }
 
-/// A server that runs, or several that serve together.
+/// A running server, or several that form one system.
 pub(super) struct Peer {
     pub(super) name: String,
     pub(super) version: String,
-    /// Doors of all its nodes.
-    pub(super) doors: Vec<String>,
+    /// The client address of each node.
+    pub(super) addresses: Vec<String>,
     pub(super) cpu: Cpu,
-    /// Ends with this.
+    /// Stops the processes when it is dropped.
     _running: Keeper,
 }
 
 enum Keeper {
-    Mesh { _running: Ours },
-    Others { _children: Vec<Others> },
+    Mesh { _running: KeyvalNodes },
+    OtherProcess { _children: Vec<OtherProcess> },
 }
 
-/// Nodes that are asked to end before they are killed: only then does one that is trained write down what it has seen (`make dist`).
-struct Ours(Box<Running>);
+/// keyval nodes. They get SIGTERM before SIGKILL, because a node writes its PGO profile (`make dist`) only on a clean exit.
+struct KeyvalNodes(Box<Running>);
 
-impl Drop for Ours {
+impl Drop for KeyvalNodes {
     fn drop(&mut self) {
         self.0.ask_to_end();
-        let _ = until(FAREWELL, || {
+        let _ = until(EXIT_TIMEOUT, || {
             self.0.ended();
             if self.0.is_empty() { Ok(()) } else { Err("still running".into()) }
         });
@@ -101,26 +101,26 @@ impl Drop for Ours {
 }
 
 /// A process of another program.
-struct Others(Child);
+struct OtherProcess(Child);
 
-impl Drop for Others {
+impl Drop for OtherProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A mesh of our own.
+/// A keyval mesh.
 pub(super) struct Mesh {
     pub(super) nodes: Vec<Node>,
     pub(super) described: Vec<NodeInfo>,
     copies: u8,
-    running: Ours,
+    running: KeyvalNodes,
 }
 
 impl Mesh {
-    /// So many nodes laid out, of which the first so many are started. All have these settings, and keep nothing on a disk unless
-    /// these say so, as their peers do not either.
+    /// Lays out a mesh and starts some or all of its nodes, with these settings. Persistence is off unless they turn it on, as
+    /// it is for the other servers.
     pub(super) fn start(
         folder: &Folder,
         (all, first): (u16, usize),
@@ -134,7 +134,7 @@ impl Mesh {
         let settings = [&[("archive.mode", "off")], settings].concat();
         nodes.iter_mut().for_each(|node| node.settings = settings.iter().map(own).collect());
         let running = on(&cores.server, || nodes::start(&nodes[..first], Some(copies)))?;
-        let mut mesh = Self { described: running.described(), nodes, copies, running: Ours(Box::new(running)) };
+        let mut mesh = Self { described: running.described(), nodes, copies, running: KeyvalNodes(Box::new(running)) };
         mesh.until_ready()?;
         Ok(mesh)
     }
@@ -152,7 +152,7 @@ impl Mesh {
     pub(super) fn until_ready(&mut self) -> Result<Instant, String> {
         let log = self.nodes[0].log.display().to_string();
         let (mut version, mut since) = (0, Instant::now());
-        until(READY, || {
+        until(READY_TIMEOUT, || {
             if let Some(missing) = ready::missing(&mut self.described, None) {
                 return Err(missing);
             }
@@ -161,14 +161,14 @@ impl Mesh {
             if status.version != version || moving > 0 || status.progress.is_some() {
                 (version, since) = (status.version, Instant::now());
             }
-            // A new plan follows what it waits for within some beacons.
-            if since.elapsed() > STILL || self.described.len() == 1 {
+            // The next step of a rebalance follows within a few heartbeats.
+            if since.elapsed() > QUIET_PERIOD || self.described.len() == 1 {
                 Ok(())
             } else {
                 Err("ranges are still moving".into())
             }
         })
-        .map_err(|why| format!("the mesh is not ready after {} s: {why}; {log}", READY.as_secs()))?;
+        .map_err(|why| format!("the mesh is not ready after {} s: {why}; {log}", READY_TIMEOUT.as_secs()))?;
         Ok(since)
     }
 
@@ -177,26 +177,26 @@ impl Mesh {
     }
 }
 
-/// keyval: one node, so many workers, one copy.
+/// Starts one keyval node with `workers` workers.
 pub(super) fn keyval(folder: &Folder, workers: usize, cores: &Cores) -> Result<Peer, String> {
     alone(folder, &[("node.workers", &workers.to_string())], cores)
 }
 
-/// The same with settings of its own.
+/// Starts one keyval node with these settings.
 pub(super) fn alone(folder: &Folder, settings: &[(&str, &str)], cores: &Cores) -> Result<Peer, String> {
     let clients = CLIENTS.to_string();
     let settings = [&[("client.max_clients", clients.as_str())], settings].concat();
     let mesh = Mesh::start(folder, (1, 1), 1, &settings, cores)?;
-    let doors = vec![mesh.described[0].client.clone()];
-    Ok(of_mesh(mesh, doors))
+    let addresses = vec![mesh.described[0].client.clone()];
+    Ok(of_mesh(mesh, addresses))
 }
 
-/// A mesh as a peer, with the doors that clients are to use.
-pub(super) fn of_mesh(mesh: Mesh, doors: Vec<String>) -> Peer {
+/// Wraps a mesh, with the addresses that clients are to use.
+pub(super) fn of_mesh(mesh: Mesh, addresses: Vec<String>) -> Peer {
     Peer {
         name: "keyval".into(),
         version: own_version(),
-        doors,
+        addresses,
         cpu: mesh.cpu(),
         _running: Keeper::Mesh { _running: mesh.running },
     }
@@ -232,7 +232,7 @@ pub(super) fn install_hint(program: &str) -> String {
     )
 }
 
-/// Redis, or what has grown from it, without persistence; none where it is not installed.
+/// Starts Redis or Valkey without persistence. None if it is not installed.
 pub(super) fn redis(name: &str, folder: &Folder, more: &[&str], cores: &Cores) -> Result<Option<Peer>, String> {
     let Some(program) = find_server(name)? else { return Ok(None) };
     let port = free_port()?;
@@ -243,65 +243,65 @@ pub(super) fn redis(name: &str, folder: &Folder, more: &[&str], cores: &Cores) -
     arguments.extend(["--maxclients", &clients, "--loglevel", "warning", "--tcp-backlog", "4096"]);
     arguments.extend(more);
     let child = start(&program, &arguments, folder, cores)?;
-    let door = format!("127.0.0.1:{port}");
-    until(READY, || ask(&door, &["PING"]).map(drop))?;
-    let version = field(&text(ask(&door, &["INFO", "server"])?), &format!("{name}_version"));
+    let address = format!("127.0.0.1:{port}");
+    until(READY_TIMEOUT, || ask(&address, &["PING"]).map(drop))?;
+    let version = field(&text(ask(&address, &["INFO", "server"])?), &format!("{name}_version"));
     let cpu = Cpu(vec![child.0.id()]);
     Ok(Some(Peer {
         name: name.into(),
         version,
-        doors: vec![door],
+        addresses: vec![address],
         cpu,
-        _running: Keeper::Others { _children: vec![child] },
+        _running: Keeper::OtherProcess { _children: vec![child] },
     }))
 }
 
-/// The bare echo: answers requests of one length with replies of another.
+/// Starts an echo server with fixed request and reply lengths.
 pub(super) fn echo(request: usize, reply: usize, folder: &Folder, cores: &Cores) -> Result<Peer, String> {
-    bare("echo", &told((request, reply)), folder, cores)
+    bare("echo", &length_flags((request, reply)), folder, cores)
 }
 
-/// So many relays: echoes that answer when another of them has had the request.
+/// Starts `count` relays, each of which replies once another has received the request.
 pub(super) fn relays(count: usize, lengths: (usize, usize), folder: &Folder, cores: &Cores) -> Result<Peer, String> {
     let (mut all, mut before) = (Vec::new(), Vec::new());
     for _ in 0..count {
         let at = format!("127.0.0.1:{}", free_port()?);
-        let more = [&told(lengths)[..], &[format!("--peer-at={at}")], &before].concat();
+        let more = [&length_flags(lengths)[..], &[format!("--peer-at={at}")], &before].concat();
         all.push(bare("relay", &more, folder, cores)?);
         before.push(format!("--peer={at}"));
     }
     Ok(together("relay", all))
 }
 
-/// The sink: takes so many bytes into new memory, once.
+/// Starts a sink, which receives `bytes` bytes into fresh memory, once.
 pub(super) fn sink(bytes: usize, folder: &Folder, cores: &Cores) -> Result<Peer, String> {
     bare("sink", &[format!("--bytes={bytes}")], folder, cores)
 }
 
-/// How echoes and relays are told the lengths of requests and replies.
-fn told((request, reply): (usize, usize)) -> [String; 2] {
+/// The flags that give an echo server or relay the lengths of requests and replies.
+fn length_flags((request, reply): (usize, usize)) -> [String; 2] {
     [format!("--request={request}"), format!("--reply={reply}")]
 }
 
-/// One of our own servers that do nothing.
+/// Starts one of the baseline servers: echo, relay or sink.
 fn bare(name: &str, more: &[String], folder: &Folder, cores: &Cores) -> Result<Peer, String> {
     let me = std::env::current_exe().map_err(|error| format!("cannot find the keyval executable: {error}"))?;
-    let door = format!("127.0.0.1:{}", free_port()?);
+    let address = format!("127.0.0.1:{}", free_port()?);
     let arguments: Vec<&str> =
-        ["bench", name, "--at", &door].into_iter().chain(more.iter().map(String::as_str)).collect();
+        ["bench", name, "--at", &address].into_iter().chain(more.iter().map(String::as_str)).collect();
     let child = start(&me, &arguments, folder, cores)?;
-    until(READY, || std::net::TcpStream::connect(&door).map(drop).map_err(|error| error.to_string()))?;
+    until(READY_TIMEOUT, || std::net::TcpStream::connect(&address).map(drop).map_err(|error| error.to_string()))?;
     let cpu = Cpu(vec![child.0.id()]);
     Ok(Peer {
         name: name.into(),
         version: String::new(),
-        doors: vec![door],
+        addresses: vec![address],
         cpu,
-        _running: Keeper::Others { _children: vec![child] },
+        _running: Keeper::OtherProcess { _children: vec![child] },
     })
 }
 
-/// etcd, so many members; none where it is not installed.
+/// Starts an etcd cluster. None if it is not installed.
 pub(super) fn etcd(members: usize, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
     let Some(program) = machine::find("etcd") else { return Ok(None) };
     let ports = (0..members).map(|_| Ok((free_port()?, free_port()?))).collect::<Result<Vec<_>, String>>()?;
@@ -327,13 +327,19 @@ pub(super) fn etcd(members: usize, folder: &Folder, cores: &Cores) -> Result<Opt
         ];
         children.push(start(&program, &arguments.concat(), folder, cores)?);
     }
-    let doors: Vec<String> = ports.iter().map(|(client, _)| format!("127.0.0.1:{client}")).collect();
-    until(READY, || doors.iter().try_for_each(|door| super::http::get(door, "/health").map(drop)))?;
-    let version = super::http::get(&doors[0], "/version")?;
+    let addresses: Vec<String> = ports.iter().map(|(client, _)| format!("127.0.0.1:{client}")).collect();
+    until(READY_TIMEOUT, || addresses.iter().try_for_each(|address| super::http::get(address, "/health").map(drop)))?;
+    let version = super::http::get(&addresses[0], "/version")?;
     let version = serde_json::from_str::<serde_json::Value>(&version).ok();
     let version = version.and_then(|version| Some(version["etcdserver"].as_str()?.to_owned())).unwrap_or_default();
     let cpu = Cpu(children.iter().map(|child| child.0.id()).collect());
-    Ok(Some(Peer { name: "etcd".into(), version, doors, cpu, _running: Keeper::Others { _children: children } }))
+    Ok(Some(Peer {
+        name: "etcd".into(),
+        version,
+        addresses,
+        cpu,
+        _running: Keeper::OtherProcess { _children: children },
+    }))
 }
 
 /// Several peers that serve together.
@@ -341,14 +347,14 @@ pub(super) fn together(name: &str, peers: Vec<Peer>) -> Peer {
     let mut all = Peer {
         name: name.into(),
         version: peers.first().map(|peer| peer.version.clone()).unwrap_or_default(),
-        doors: Vec::new(),
+        addresses: Vec::new(),
         cpu: Cpu::default(),
-        _running: Keeper::Others { _children: Vec::new() },
+        _running: Keeper::OtherProcess { _children: Vec::new() },
     };
     for peer in peers {
-        all.doors.extend(peer.doors);
+        all.addresses.extend(peer.addresses);
         all.cpu.0.extend(peer.cpu.0);
-        if let (Keeper::Others { _children: kept }, Keeper::Others { _children: more }) =
+        if let (Keeper::OtherProcess { _children: kept }, Keeper::OtherProcess { _children: more }) =
             (&mut all._running, peer._running)
         {
             kept.extend(more);
@@ -357,18 +363,18 @@ pub(super) fn together(name: &str, peers: Vec<Peer>) -> Peer {
     all
 }
 
-/// Starts a program by way of ourselves, so that it ends with us however we end. What it says is appended to the log.
-fn tied(program: &Path, arguments: &[&str], log: &Path) -> Result<Others, String> {
+/// Starts a program through `keyval bench`, so that it exits with this process even after a crash. Its output goes to the log.
+fn tied(program: &Path, arguments: &[&str], log: &Path) -> Result<OtherProcess, String> {
     let spawn = || {
         let log = OpenOptions::new().create(true).append(true).open(log)?;
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["bench", "tied", &std::process::id().to_string(), "--"]).arg(program).args(arguments);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
     };
-    spawn().map(Others).map_err(|error| format!("{} cannot be started: {error}", program.display()))
+    spawn().map(OtherProcess).map_err(|error| format!("{} cannot be started: {error}", program.display()))
 }
 
-/// Runs such to its end. One that fails, or takes longer than the limit, is an error with all that it has said.
+/// Runs a program to completion. If it fails or exceeds the time limit, the error includes its output.
 pub(super) fn run(program: &str, arguments: &[&str], folder: &Folder, limit: Duration) -> Result<(), String> {
     let log = folder.path().join(fresh_name());
     let (mut running, mut ended) = (tied(Path::new(program), arguments, &log)?, None);
@@ -383,12 +389,12 @@ pub(super) fn run(program: &str, arguments: &[&str], folder: &Folder, limit: Dur
     Err(format!("{program} {} {why}: {said}", arguments.join(" ")))
 }
 
-/// Starts such on the servers' cores.
-fn start(program: &Path, arguments: &[&str], folder: &Folder, cores: &Cores) -> Result<Others, String> {
+/// Starts a program on the servers' cores.
+fn start(program: &Path, arguments: &[&str], folder: &Folder, cores: &Cores) -> Result<OtherProcess, String> {
     on(&cores.server, || tied(program, arguments, &folder.path().join("log")))
 }
 
-/// Does something on these cores; what is started there stays there.
+/// Runs `act` pinned to these cores. Processes that it starts stay there.
 pub(super) fn on<T>(cores: &[usize], act: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     let before = machine::allowed()?;
     machine::pin(cores)?;
@@ -397,20 +403,20 @@ pub(super) fn on<T>(cores: &[usize], act: impl FnOnce() -> Result<T, String>) ->
     done
 }
 
-/// One command at a door; an error reply is an error.
-pub(super) fn ask(door: &str, words: &[&str]) -> Result<Reply, String> {
-    let mut client = Client::connect(door, None, Duration::from_secs(10)).map_err(|error| error.to_string())?;
-    client.call(words).map_err(|error| error.to_string())
+/// Sends one command. An error reply becomes an error.
+pub(super) fn ask(address: &str, arguments: &[&str]) -> Result<Reply, String> {
+    let mut client = Client::connect(address, None, Duration::from_secs(10)).map_err(|error| error.to_string())?;
+    client.call(arguments).map_err(|error| error.to_string())
 }
 
 /// How a node sees its mesh.
-pub(super) fn status(door: &str) -> Result<Status, String> {
-    json(door, "STATUS")
+pub(super) fn status(address: &str) -> Result<Status, String> {
+    json(address, "STATUS")
 }
 
-/// What MESH says of something.
-pub(super) fn json<T: DeserializeOwned>(door: &str, what: &str) -> Result<T, String> {
-    serde_json::from_str(&text(ask(door, &["MESH", what])?)).map_err(|error| error.to_string())
+/// The JSON reply to a `MESH` subcommand.
+pub(super) fn json<T: DeserializeOwned>(address: &str, what: &str) -> Result<T, String> {
+    serde_json::from_str(&text(ask(address, &["MESH", what])?)).map_err(|error| error.to_string())
 }
 
 /// The text of a reply.
@@ -428,12 +434,12 @@ pub(super) fn field(info: &str, name: &str) -> String {
     value.unwrap_or_default().trim().to_owned()
 }
 
-/// Looks again and again until something succeeds.
+/// Retries until `attempt` succeeds or the time limit passes.
 pub(super) fn until(limit: Duration, attempt: impl FnMut() -> Result<(), String>) -> Result<(), String> {
     until_every(Duration::from_millis(20), limit, attempt)
 }
 
-/// The same, with so much between two looks: for what is felt by those who are looked at.
+/// Like `until`, with a given pause between attempts, for polls that would disturb a measurement.
 pub(super) fn until_every(
     pause: Duration,
     limit: Duration,
@@ -450,7 +456,7 @@ pub(super) fn until_every(
 }
 
 fn free_port() -> Result<u16, String> {
-    // The bus of a Redis Cluster lies 10,000 above.
+    // Redis Cluster's bus uses the port 10,000 higher.
     let is_free =
         |port: &u16| [*port, *port + 10_000].iter().all(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
     (0..100).map(|_| OsRng.gen_range(PORTS)).find(is_free).ok_or_else(|| "cannot find free ports".to_owned())

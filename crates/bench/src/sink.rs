@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-/// How long either end waits for the other to go on.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout of each read and write.
+const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where, and how much comes.
+/// The listening address, and the number of bytes to expect.
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(super) struct Arguments {
@@ -20,7 +20,7 @@ pub(super) struct Arguments {
     bytes: usize,
 }
 
-/// Until it is killed. Were it ending by itself then, it would leave half a lesson for `make dist`.
+/// Runs until it is killed. Exiting by itself could race with the kill, and leave a truncated PGO profile for `make dist`.
 pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
     keyval_os::allocator::take_small_pages();
     let failed = |error| format!("{}: {error}", arguments.at);
@@ -30,14 +30,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
     }
 }
 
-/// Until one has sent all.
+/// Accepts connections until one has sent all the bytes.
 fn serve(listener: &TcpListener, bytes: usize) -> io::Result<()> {
     let mut kept = Vec::with_capacity(bytes);
     loop {
         let (mut stream, _) = listener.accept()?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
         kept.clear();
-        // Who only looks whether it listens sends nothing.
+        // A readiness check connects and sends nothing.
         if (&stream).take(bytes as u64).read_to_end(&mut kept)? == bytes {
             black_box(&kept);
             return stream.write_all(b".");
@@ -45,19 +45,19 @@ fn serve(listener: &TcpListener, bytes: usize) -> io::Result<()> {
     }
 }
 
-/// Sends so many bytes to a sink. Gives how long it took until that had all.
-pub(super) fn fill(door: &str, bytes: usize) -> Result<Duration, String> {
+/// Sends `bytes` bytes to a sink, and returns the time until it had received them all.
+pub(super) fn fill(address: &str, bytes: usize) -> Result<Duration, String> {
     let held = vec![1; bytes];
     let send = || {
-        let mut stream = TcpStream::connect(door)?;
-        stream.set_write_timeout(Some(PATIENCE))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_write_timeout(Some(IO_TIMEOUT))?;
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
         let began = Instant::now();
         stream.write_all(&held)?;
         stream.read_exact(&mut [0])?;
         Ok(began.elapsed())
     };
-    send().map_err(|error: io::Error| format!("the sink at {door}: {error}"))
+    send().map_err(|error: io::Error| format!("the sink at {address}: {error}"))
 }
 
 #[cfg(test)]
@@ -65,15 +65,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sink_answers_who_has_sent_all_and_nobody_else() {
+    fn a_sink_replies_only_after_all_bytes_have_arrived() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let door = listener.local_addr().unwrap().to_string();
+        let address = listener.local_addr().unwrap().to_string();
         let sink = std::thread::spawn(move || serve(&listener, 100_000));
-        let mut short = TcpStream::connect(&door).unwrap();
+        let mut short = TcpStream::connect(&address).unwrap();
         short.write_all(&[1; 99_999]).unwrap();
         short.shutdown(std::net::Shutdown::Write).unwrap();
         assert_eq!(short.read(&mut [0]).unwrap(), 0);
-        fill(&door, 100_000).unwrap();
+        fill(&address, 100_000).unwrap();
         sink.join().unwrap().unwrap();
     }
 }

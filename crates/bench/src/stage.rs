@@ -11,7 +11,7 @@ use super::RunArguments;
 use keyval_local::stop::Stop;
 use keyval_os::output::say;
 
-/// The frame of all parts.
+/// The options and the progress output that all parts share.
 pub(super) struct Stage {
     pub(super) quick: bool,
     pub(super) rounds: usize,
@@ -39,22 +39,22 @@ impl Stage {
         })
     }
 
-    /// Before a round is counted.
+    /// The unmeasured time before each round.
     pub(super) fn warm_up(&self) -> Duration {
         self.measured / 4
     }
 
-    /// Whether what has this title is wanted.
+    /// Whether the filter selects a case.
     pub(super) fn wants(&self, title: &str) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.split(',').any(|part| title.contains(part)))
     }
 
-    /// The same of what a quick run has no time for, unless it is named.
+    /// Like `wants`, for a slow case that a quick run skips unless the filter names it.
     pub(super) fn has_time_for(&self, title: &str) -> bool {
         self.wants(title) && (!self.quick || self.filter.is_some())
     }
 
-    /// What is being done now. An error when somebody wants all to end.
+    /// Shows the current activity. Fails if a stop has been requested.
     pub(super) fn progress(&self, doing: impl Display) -> Result<(), String> {
         self.steps.set(self.steps.get() + 1);
         self.bar.set_position(self.steps.get());
@@ -63,17 +63,17 @@ impl Stage {
         if self.is_over() { Err("interrupted".to_owned()) } else { Ok(()) }
     }
 
-    /// Whether somebody wants all to end.
+    /// Whether a stop has been requested.
     pub(super) fn is_over(&self) -> bool {
         self.stop.is_requested()
     }
 
-    /// A line for people.
+    /// Prints a line of results.
     pub(super) fn say(&self, line: impl Display) {
         self.bar.suspend(|| say(line));
     }
 
-    /// Nothing goes on any more.
+    /// Ends the progress output.
     pub(super) fn finish(&self) {
         self.bar.finish_and_clear();
     }

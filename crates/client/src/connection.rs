@@ -23,7 +23,7 @@ pub enum ClientError {
     Io {
         /// The address of the node.
         at: String,
-        /// As the system says it.
+        /// The operating system's error.
         error: io::Error,
     },
     /// The reply is malformed or unexpected: the server is probably not a keyval node.

@@ -25,8 +25,8 @@ impl ConnectOptions {
     ///
     /// # Errors
     /// When the node cannot be reached or refuses the password.
-    pub fn connect(&self, door: &str) -> Result<Client, ClientError> {
-        Client::connect(door, self.password.as_deref(), self.patience)
+    pub fn connect(&self, address: &str) -> Result<Client, ClientError> {
+        Client::connect(address, self.password.as_deref(), self.patience)
     }
 }
 
@@ -34,7 +34,7 @@ impl ConnectOptions {
 pub struct SlotMap {
     /// How to connect to the nodes.
     pub manners: ConnectOptions,
-    doors: Vec<String>,
+    addresses: Vec<String>,
     /// A client port that accepts any key, used for slots that have no known head.
     plain: Option<String>,
     known: Mutex<Known>,
@@ -44,7 +44,7 @@ pub struct SlotMap {
 
 #[derive(Default)]
 struct Known {
-    edition: u64,
+    version: u64,
     heads: Heads,
 }
 
@@ -53,20 +53,20 @@ type Heads = Vec<Option<Arc<str>>>;
 
 impl SlotMap {
     /// Creates an empty map for the mesh with these cluster addresses.
-    pub fn new(doors: Vec<String>, manners: ConnectOptions) -> Self {
-        Self { manners, doors, plain: None, known: Mutex::default(), fetching: Mutex::default() }
+    pub fn new(addresses: Vec<String>, options: ConnectOptions) -> Self {
+        Self { manners: options, addresses, plain: None, known: Mutex::default(), fetching: Mutex::default() }
     }
 
     /// Creates a map that sends every key to one client port.
-    pub fn plain(door: String, manners: ConnectOptions) -> Self {
-        Self { plain: Some(door), ..Self::new(Vec::new(), manners) }
+    pub fn plain(address: String, options: ConnectOptions) -> Self {
+        Self { plain: Some(address), ..Self::new(Vec::new(), options) }
     }
 
     /// Returns the map's version and the address for a slot.
     pub fn door(&self, slot: u16) -> (u64, Option<String>) {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let door = known.heads.get(usize::from(slot)).and_then(Option::as_deref);
-        (known.edition, door.or(self.plain.as_deref()).map(str::to_owned))
+        let address = known.heads.get(usize::from(slot)).and_then(Option::as_deref);
+        (known.version, address.or(self.plain.as_deref()).map(str::to_owned))
     }
 
     /// Records a `MOVED` redirection.
@@ -84,15 +84,15 @@ impl SlotMap {
             return;
         }
         // Try each node once. Each unresponsive node costs one timeout.
-        for _ in 0..self.doors.len() {
-            *turn = (*turn + 1) % self.doors.len();
-            let door = &self.doors[*turn];
-            if Some(door.as_str()) == not_at {
+        for _ in 0..self.addresses.len() {
+            *turn = (*turn + 1) % self.addresses.len();
+            let address = &self.addresses[*turn];
+            if Some(address.as_str()) == not_at {
                 continue;
             }
-            if let Ok(heads) = ask_for_heads(door, &self.manners) {
+            if let Ok(heads) = fetch_heads(address, &self.manners) {
                 let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-                *known = Known { edition: seen + 1, heads };
+                *known = Known { version: seen + 1, heads };
                 return;
             }
         }
@@ -102,19 +102,19 @@ impl SlotMap {
 /// Returns the cluster addresses of the nodes that are up.
 ///
 /// # Errors
-/// When the node at `door` does not list them, or one of them cannot be reached.
-pub fn cluster_addresses(door: &str, manners: &ConnectOptions) -> Result<Vec<String>, ClientError> {
-    let roster: Nodes = manners.connect(door)?.json(&["MESH", "NODES"])?;
-    let doors: Vec<String> =
+/// When the node at `address` does not list them, or one of them cannot be reached.
+pub fn cluster_addresses(address: &str, options: &ConnectOptions) -> Result<Vec<String>, ClientError> {
+    let roster: Nodes = options.connect(address)?.json(&["MESH", "NODES"])?;
+    let addresses: Vec<String> =
         roster.nodes.into_iter().filter(|node| node.state == "up").map(|node| node.cluster).collect();
-    doors.iter().try_for_each(|door| manners.connect(door)?.call(&["PING"]).map(drop))?;
-    Ok(doors)
+    addresses.iter().try_for_each(|address| options.connect(address)?.call(&["PING"]).map(drop))?;
+    Ok(addresses)
 }
 
 /// Reads the address of each slot's head with `CLUSTER SLOTS`.
-fn ask_for_heads(door: &str, manners: &ConnectOptions) -> Result<Heads, ClientError> {
+fn fetch_heads(address: &str, options: &ConnectOptions) -> Result<Heads, ClientError> {
     let mut heads = vec![None; usize::from(SLOTS)];
-    let Reply::Array(runs) = manners.connect(door)?.call(&["CLUSTER", "SLOTS"])? else { return Ok(heads) };
+    let Reply::Array(runs) = options.connect(address)?.call(&["CLUSTER", "SLOTS"])? else { return Ok(heads) };
     for run in runs {
         let Reply::Array(run) = run else { continue };
         let [Reply::Integer(first), Reply::Integer(last), Reply::Array(head), ..] = run.as_slice() else { continue };

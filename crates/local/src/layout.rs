@@ -80,7 +80,7 @@ pub fn lay_out(count: u16, port: u16, dir: &Path) -> Result<Vec<Node>, String> {
         return Err(format!("--nodes {count}: the port ranges would overlap"));
     }
     fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-    // Nodes are started in this folder, and so must find theirs whatever it was called here.
+    // An absolute path, so that it does not depend on a node's working directory.
     let dir = fs::canonicalize(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let name = |place: u16| format!("node-{}", place + 1);
     let is_new = !(0..count).any(|place| dir.join(name(place)).exists());
@@ -105,8 +105,8 @@ pub fn lay_out(count: u16, port: u16, dir: &Path) -> Result<Vec<Node>, String> {
 }
 
 /// Makes the nodes dial each other at these proxy addresses.
-pub fn behind(nodes: &mut [Node], doors: &[String]) {
-    let called: BTreeMap<String, &String> = nodes.iter().map(|node| node.peer.clone()).zip(doors).collect();
+pub fn behind(nodes: &mut [Node], proxies: &[String]) {
+    let called: BTreeMap<String, &String> = nodes.iter().map(|node| node.peer.clone()).zip(proxies).collect();
     for node in nodes {
         node.announced.clone_from(called[&node.peer]);
         node.join.iter_mut().for_each(|other| other.clone_from(called[other]));
@@ -115,8 +115,8 @@ pub fn behind(nodes: &mut [Node], doors: &[String]) {
 
 /// Whether all ports that `count` nodes would use are free.
 pub fn is_free(port: u16, count: u16) -> bool {
-    let doors = [0, CLUSTER, CONSOLE, PEER];
-    let mut ports = doors.iter().flat_map(|door| (0..count).map(move |place| port + door + place));
+    let offsets = [0, CLUSTER, CONSOLE, PEER];
+    let mut ports = offsets.iter().flat_map(|offset| (0..count).map(move |place| port + offset + place));
     ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
 }
 
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_founds_a_new_mesh_and_comes_back_to_an_old_one() {
+    fn the_first_node_founds_a_new_mesh_and_rejoins_an_old_one() {
         let dir = tempfile::tempdir().unwrap();
         let first = lay_out(2, 6234, dir.path()).unwrap().remove(0);
         assert!(first.join.is_empty());
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_behind_other_doors_call_each_other_there() {
+    fn nodes_behind_proxies_dial_the_proxies() {
         let dir = tempfile::tempdir().unwrap();
         let mut nodes = lay_out(3, 6234, dir.path()).unwrap();
         behind(&mut nodes, &["p:1", "p:2", "p:3"].map(str::to_owned));

@@ -60,7 +60,7 @@ fn spawn(node: &Node, copies: Option<u8>) -> std::io::Result<Child> {
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)
-        // Ctrl-C in a terminal reaches every process of the group; the nodes are to hear of it from here, once.
+        // Ctrl-C reaches every process of the terminal's group. With their own groups, the nodes get one signal, from this process.
         .process_group(0)
         .spawn()
 }
@@ -73,12 +73,12 @@ pub fn arguments(node: &Node, copies: Option<u8>) -> Vec<String> {
         ("mesh.join", node.join.join(",")),
         ("mesh.found", node.found.to_string()),
     ];
-    let doors = [
+    let ports = [
         ("client.listen", "client.announce", &node.client),
         ("cluster.listen", "cluster.announce", &node.cluster),
         ("console.listen", "console.announce", &node.console),
     ];
-    for (listen, announce, address) in doors {
+    for (listen, announce, address) in ports {
         settings.extend([(listen, address.clone()), (announce, address.clone())]);
     }
     settings.extend([("peer.listen", node.peer.clone()), ("peer.announce", node.announced.clone())]);
@@ -95,7 +95,7 @@ impl Running {
         let runs = |node: &&Node| self.children.iter().any(|(running, _)| running.name == node.name);
         let ended: Vec<&Node> = all.iter().filter(|node| !runs(node)).collect();
         for node in &ended {
-            // Whoever founded comes back to the others now.
+            // A restarted founder must rejoin the others instead of founding a new mesh.
             let others = all.iter().filter(|other| other.name != node.name).map(|other| other.announced.clone());
             let again = Node { join: others.collect(), ..(*node).clone() };
             let child = spawn(&again, copies).map_err(|error| format!("{} cannot be started: {error}", node.name))?;
@@ -142,7 +142,7 @@ impl Running {
         ended
     }
 
-    /// Whether none runs any more.
+    /// Whether no node is running.
     pub fn is_empty(&self) -> bool {
         self.children.is_empty()
     }
@@ -150,14 +150,14 @@ impl Running {
     /// Sends SIGTERM to all nodes, then SIGCONT so that paused ones handle it.
     pub fn ask_to_end(&self) {
         for (_, child) in &self.children {
-            // Not waited for yet, so the number still belongs to our child. One that has just ended needs nothing.
+            // The child is not reaped yet, so its pid cannot have been reused. Signalling one that has just exited is harmless.
             let pid = Pid::from_child(child);
             let _ = kill_process(pid, Signal::TERM);
             let _ = kill_process(pid, Signal::CONT);
         }
     }
 
-    /// SIGKILL to all that still run, and waits for them.
+    /// Sends SIGKILL to all running nodes, and waits for them.
     pub fn kill(&mut self) {
         for (_, child) in &mut self.children {
             let _ = child.kill();

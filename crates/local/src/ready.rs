@@ -10,14 +10,14 @@ use crate::layout::NodeInfo;
 use keyval_client::{Client, ClientError};
 use keyval_messages::status::{Nodes, OrderDone, Status};
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(100);
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long one node may take to answer; it may be paused.
-const PATIENCE: Duration = Duration::from_millis(1_000);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// After so long, and again after as long, it is said what is missing.
-const LATE: Duration = Duration::from_secs(15);
+/// The interval at which a mesh that is not ready yet is reported.
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Once moves have streamed this many bytes they are paced and may take minutes, so they are not waited for.
 const LONG_MOVE_BYTES: u64 = 16 << 20;
@@ -31,7 +31,7 @@ pub enum News {
     Known(Vec<NodeInfo>),
     /// Every node sees all others as up and passes `keyval ctl status`, and the ranges are spread evenly.
     Ready,
-    /// Not yet; what is missing.
+    /// The mesh is not ready yet, for this reason.
     Late(String),
 }
 
@@ -41,10 +41,10 @@ pub fn watch(nodes: Vec<NodeInfo>, tell: UnboundedSender<News>) {
 }
 
 fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<News>) {
-    // The nodes have these from the environment too, so the password is the same.
+    // The nodes inherit this environment, so they have the same password.
     let password = keyval_client::password_from_environment();
     let password = password.as_deref();
-    let (mut late, mut known) = (Instant::now() + LATE, Vec::new());
+    let (mut late, mut known) = (Instant::now() + REPORT_INTERVAL, Vec::new());
     loop {
         let missing = missing(&mut nodes, password)
             .or_else(|| ask_each(&nodes[..1], password, pending_moves))
@@ -60,7 +60,7 @@ fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<News>) {
             return;
         };
         if Instant::now() > late {
-            late += LATE;
+            late += REPORT_INTERVAL;
             if tell.send(News::Late(missing)).is_err() {
                 return;
             }
@@ -68,7 +68,7 @@ fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<News>) {
         if tell.is_closed() {
             return;
         }
-        thread::sleep(LOOK); // between looks
+        thread::sleep(POLL_INTERVAL); // between looks
     }
 }
 
@@ -79,7 +79,7 @@ fn ask_each(
     check: fn(&mut Client) -> Result<Option<String>, ClientError>,
 ) -> Option<String> {
     nodes.iter().find_map(|node| {
-        let checked = Client::connect(&node.client, password, PATIENCE).and_then(|mut client| check(&mut client));
+        let checked = Client::connect(&node.client, password, REPLY_TIMEOUT).and_then(|mut client| check(&mut client));
         let complaint = checked.unwrap_or_else(|error| Some(error.to_string()))?;
         Some(format!("{}: {complaint}", node.name))
     })
@@ -125,7 +125,7 @@ pub fn missing(nodes: &mut [NodeInfo], password: Option<&str>) -> Option<String>
 }
 
 fn look(node: &NodeInfo, password: Option<&str>) -> Result<(Status, Nodes), ClientError> {
-    let mut client = Client::connect(&node.client, password, PATIENCE)?;
+    let mut client = Client::connect(&node.client, password, REPLY_TIMEOUT)?;
     Ok((client.json(&["MESH", "STATUS"])?, client.json(&["MESH", "NODES"])?))
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use keyval_os::signals::Signals;
 
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Whether a stop has been requested.
 #[derive(Clone, Debug, Default)]
@@ -55,7 +55,7 @@ impl Stop {
     pub fn wait(&self, span: Duration) {
         let start = Instant::now();
         while !self.is_requested() && start.elapsed() < span {
-            thread::sleep(LOOK.min(span.saturating_sub(start.elapsed()))); // between looks
+            thread::sleep(POLL_INTERVAL.min(span.saturating_sub(start.elapsed()))); // between looks
         }
     }
 }

@@ -7,30 +7,30 @@ use std::hint::black_box;
 use std::time::Duration;
 use std::{io, thread};
 
-/// Between two looks.
-const BETWEEN: Duration = Duration::from_secs(1);
+/// The interval between two prompts to release memory.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// So many bytes get a segment of their own. None of them is touched, so they take no memory.
-const PIECE: usize = 20 << 20;
+/// An allocation of this size gets a segment of its own. It is never touched, so it takes no memory.
+const SEGMENT_PROBE_BYTES: usize = 20 << 20;
 
-/// Does without transparent huge pages, also on a host that gives them to all. Whoever touches one first waits for 2 MiB to be cleared.
+/// Disables transparent huge pages for this process. The first touch of one stalls a thread while 2 MiB are cleared.
 pub fn take_small_pages() {
-    // Refused by a filter of system calls at most: then the host has its way.
+    // Only a seccomp filter can refuse this. The host's setting then stays in effect.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Starts a thread that has the allocator look, until the process ends. To give back gigabytes takes long, and nobody waits for this thread.
+/// Starts a thread that periodically prompts the allocator to release free memory. Releasing gigabytes is slow, so no worker does it.
 ///
 /// # Errors
-/// When no thread can be had.
+/// If the thread cannot be started.
 pub fn keep_giving_back() -> io::Result<()> {
     let look = || {
         loop {
-            thread::sleep(BETWEEN); // not a guess: between two looks
+            thread::sleep(RELEASE_INTERVAL); // not a guess: between two looks
             let mut piece = Vec::<u8>::new();
-            // Where it is refused, the next one may be had.
-            let _ = piece.try_reserve_exact(PIECE);
+            // If this allocation fails, the next round tries again.
+            let _ = piece.try_reserve_exact(SEGMENT_PROBE_BYTES);
             black_box(piece);
         }
     };

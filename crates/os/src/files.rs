@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_old_one_goes_when_the_new_one_is_whole() {
+    fn a_file_is_replaced_as_a_whole() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("file.json");
         for content in ["a long one", "short"] {

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_stand_under_each_other() {
+    fn columns_are_aligned() {
         let row = |cells: [&str; 3]| cells.map(str::to_owned).to_vec();
         let text = table(&[row(["a", "bb", "c"]), row(["long", "é", ""]), row(["", "", "x"])]);
         assert_eq!(text, "a     bb  c\nlong  é\n          x");

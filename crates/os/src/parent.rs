@@ -4,14 +4,14 @@
 
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 
-/// Ties this process to the one of that number, which should be its parent.
+/// Makes this process exit with its parent, whose pid must be `parent`.
 ///
 /// # Errors
-/// When that process has ended already, or the system has no such tie.
+/// If the parent has already exited, or the system does not support this.
 pub fn end_with(parent: i32) -> Result<(), String> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .map_err(|error| format!("cannot be tied to process {parent}: {error}"))?;
-    // It may have ended before the tie was made.
+    // The parent may have exited before the signal was set.
     match getppid() {
         Some(now) if now.as_raw_nonzero().get() == parent => Ok(()),
         _ => Err(format!("process {parent}, which started this node, has ended")),

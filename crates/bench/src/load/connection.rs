@@ -5,56 +5,64 @@ use std::net::TcpStream;
 use std::ops::Range;
 use std::time::Instant;
 
-use super::order::Order;
-use super::protocol::Dialect;
+use super::protocol::Codec;
+use super::sequence::Sequence;
 
-/// A connection.
 pub(super) struct Connection {
     pub(super) stream: TcpStream,
-    /// Which aim it belongs to.
-    pub(super) aim: usize,
-    /// Places in the order that were said and not answered yet.
-    due: Range<usize>,
-    /// How many of the batch were answered.
-    heard: usize,
-    /// When the batch was said.
-    pub(super) said: Instant,
+    /// The index of the connection's target in the load.
+    pub(super) target: usize,
+    /// The positions in the sequence of the commands that await replies.
+    outstanding: Range<usize>,
+    /// The number of replies received for the current batch.
+    replies_read: usize,
+    /// When the current batch was sent.
+    pub(super) sent_at: Instant,
     output: Vec<u8>,
     written: usize,
-    /// A part of a reply.
+    /// The start of an incomplete reply.
     rest: Vec<u8>,
 }
 
-/// What has become of a batch.
+/// The state of a batch after a read.
 pub(super) enum Progress {
-    /// So many replies came; more are due.
+    /// This many replies arrived, and more are expected.
     Some(usize),
-    /// So many came, and none is due any more.
+    /// This many replies arrived, which completes the batch.
     All(usize),
 }
 
 impl Connection {
-    pub(super) fn open(door: &str, aim: usize) -> Result<Self, String> {
-        let failed = |error| format!("{door}: {error}");
-        let stream = TcpStream::connect(door).map_err(failed)?;
+    pub(super) fn open(address: &str, target: usize) -> Result<Self, String> {
+        let failed = |error| format!("{address}: {error}");
+        let stream = TcpStream::connect(address).map_err(failed)?;
         stream.set_nodelay(true).and_then(|()| stream.set_nonblocking(true)).map_err(failed)?;
-        let said = Instant::now();
-        Ok(Self { stream, aim, due: 0..0, heard: 0, said, output: Vec::new(), written: 0, rest: Vec::new() })
+        let sent_at = Instant::now();
+        Ok(Self {
+            stream,
+            target,
+            outstanding: 0..0,
+            replies_read: 0,
+            sent_at,
+            output: Vec::new(),
+            written: 0,
+            rest: Vec::new(),
+        })
     }
 
-    /// Says the commands of these places; there is at least one. True: all of it was written.
-    pub(super) fn say(&mut self, places: Range<usize>, order: &Order, dialect: &Dialect) -> Result<bool, String> {
+    /// Sends the commands at these positions, of which there is at least one. Returns whether all bytes were written.
+    pub(super) fn send(&mut self, places: Range<usize>, sequence: &Sequence, codec: &Codec) -> Result<bool, String> {
         self.output.clear();
         self.written = 0;
-        for (place, op) in places.clone().map_while(|place| order.at(place)).enumerate() {
-            dialect.say(op, place, &mut self.output);
+        for (place, op) in places.clone().map_while(|place| sequence.at(place)).enumerate() {
+            codec.encode(op, place, &mut self.output);
         }
-        (self.due, self.heard) = (places, 0);
-        self.said = Instant::now();
+        (self.outstanding, self.replies_read) = (places, 0);
+        self.sent_at = Instant::now();
         self.write()
     }
 
-    /// Writes on. True: all is written.
+    /// Continues a partial write. Returns whether all bytes are written.
     pub(super) fn write(&mut self) -> Result<bool, String> {
         while self.written < self.output.len() {
             match self.stream.write(&self.output[self.written..]) {
@@ -67,13 +75,17 @@ impl Connection {
         Ok(true)
     }
 
-    /// Whether something is still to be written.
     pub(super) fn is_writing(&self) -> bool {
         self.written < self.output.len()
     }
 
-    /// Hears what has come, by way of a buffer that all connections share.
-    pub(super) fn hear(&mut self, order: &Order, dialect: &Dialect, shared: &mut [u8]) -> Result<Progress, String> {
+    /// Reads and checks the available replies, through a buffer that the thread's connections share.
+    pub(super) fn receive(
+        &mut self,
+        sequence: &Sequence,
+        codec: &Codec,
+        shared: &mut [u8],
+    ) -> Result<Progress, String> {
         let mut count = 0;
         loop {
             let kept = self.rest.len();
@@ -89,32 +101,32 @@ impl Connection {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(format!("a connection broke: {error}")),
             };
-            let taken = self.take(order, dialect, &shared[..kept + read], &mut count)?;
+            let taken = self.take(sequence, codec, &shared[..kept + read], &mut count)?;
             self.rest.clear();
             self.rest.extend_from_slice(&shared[taken..kept + read]);
-            if self.due.is_empty() {
+            if self.outstanding.is_empty() {
                 return if self.rest.is_empty() {
                     Ok(Progress::All(count))
                 } else {
                     Err("received more replies than requests".into())
                 };
             }
-            // A read that did not fill the buffer has left nothing behind.
+            // A read that did not fill the buffer has drained the socket.
             if read < room {
                 return Ok(Progress::Some(count));
             }
         }
     }
 
-    fn take(&mut self, order: &Order, dialect: &Dialect, input: &[u8], count: &mut usize) -> Result<usize, String> {
+    fn take(&mut self, sequence: &Sequence, codec: &Codec, input: &[u8], count: &mut usize) -> Result<usize, String> {
         let mut taken = 0;
-        while let Some(op) = (!self.due.is_empty()).then(|| order.at(self.due.start)).flatten() {
-            match dialect.hear(op, self.heard, &input[taken..])? {
+        while let Some(op) = (!self.outstanding.is_empty()).then(|| sequence.at(self.outstanding.start)).flatten() {
+            match codec.check(op, self.replies_read, &input[taken..])? {
                 Some(length) => taken += length,
                 None => break,
             }
-            self.due.start += 1;
-            self.heard += 1;
+            self.outstanding.start += 1;
+            self.replies_read += 1;
             *count += 1;
         }
         Ok(taken)

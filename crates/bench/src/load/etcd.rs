@@ -12,19 +12,19 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    /// At that door, `host:port`.
+    /// `host` is the gateway's `host:port`.
     pub(crate) fn new(host: &str, value: usize) -> Self {
         Self { value: base64(&vec![b'x'; value]), host: host.to_owned() }
     }
 
-    pub(super) fn say(&self, op: Op, output: &mut Vec<u8>) {
+    pub(super) fn encode(&self, op: Op, output: &mut Vec<u8>) {
         let body = format!("{{\"key\":\"{}\",\"value\":\"{}\"}}", base64(&key_name(op.key)), self.value);
         let head = format!("POST /v3/kv/put HTTP/1.1\r\nHost: {}\r\nContent-Length: {}\r\n\r\n", self.host, body.len());
         output.extend_from_slice(head.as_bytes());
         output.extend_from_slice(body.as_bytes());
     }
 
-    pub(super) fn hear(&self, input: &[u8]) -> Result<Option<usize>, String> {
+    pub(super) fn check(&self, input: &[u8]) -> Result<Option<usize>, String> {
         let Some(end) = input.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(None) };
         let head = String::from_utf8_lossy(&input[..end]);
         if !head.starts_with("HTTP/1.1 200") {
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_letters() {
+    fn base64_matches_known_values() {
         assert_eq!(
             ["", "f", "fo", "foo", "foob"].map(|text| base64(text.as_bytes())),
             ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]
@@ -66,14 +66,14 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_ends_where_it_says() {
+    fn a_reply_ends_at_its_content_length() {
         let etcd = Etcd::new("h:1", 16);
-        let mut said = Vec::new();
-        etcd.say(Op { verb: Verb::Set, key: 1 }, &mut said);
-        assert!(said.starts_with(b"POST /v3/kv/put HTTP/1.1\r\nHost: h:1\r\nContent-Length: "));
+        let mut encoded = Vec::new();
+        etcd.encode(Op { verb: Verb::Set, key: 1 }, &mut encoded);
+        assert!(encoded.starts_with(b"POST /v3/kv/put HTTP/1.1\r\nHost: h:1\r\nContent-Length: "));
         let whole = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";
-        assert_eq!(etcd.hear(whole), Ok(Some(whole.len())));
-        assert_eq!(etcd.hear(&whole[..whole.len() - 1]), Ok(None));
-        assert!(etcd.hear(b"HTTP/1.1 503 No\r\n\r\n").is_err());
+        assert_eq!(etcd.check(whole), Ok(Some(whole.len())));
+        assert_eq!(etcd.check(&whole[..whole.len() - 1]), Ok(None));
+        assert!(etcd.check(b"HTTP/1.1 503 No\r\n\r\n").is_err());
     }
 }

@@ -7,8 +7,8 @@
 
 mod connection;
 pub(super) mod etcd;
-pub(super) mod order;
 pub(super) mod protocol;
+pub(super) mod sequence;
 pub(super) mod template;
 mod thread;
 
@@ -20,60 +20,59 @@ use hdrhistogram::Histogram;
 
 use super::machine::{self, Cores};
 use super::servers::{Cpu, Peer};
-use order::Order;
-use protocol::Dialect;
+use protocol::Codec;
+use sequence::Sequence;
 use thread::Thread;
 
-/// Where connections go, and what is said there.
+/// A server address, and the commands to send there.
 #[derive(Clone, Debug)]
-pub(super) struct Aim {
+pub(super) struct Target {
     /// `host:port`.
-    pub(super) door: String,
-    /// Its commands.
-    pub(super) order: Order,
+    pub(super) address: String,
+    pub(super) sequence: Sequence,
 }
 
-/// A load.
+/// A workload, and the connections that apply it.
 #[derive(Clone, Debug)]
 pub(super) struct Load {
-    /// Connections are dealt out among these.
-    pub(super) aims: Vec<Aim>,
-    pub(super) dialect: Dialect,
+    /// Connections are distributed evenly over these.
+    pub(super) targets: Vec<Target>,
+    pub(super) codec: Codec,
     pub(super) connections: usize,
-    /// So many commands are a batch.
+    /// The number of commands in a batch.
     pub(super) pipeline: usize,
-    /// A connection more, which asks once a millisecond.
+    /// An extra connection that samples latency.
     pub(super) probe: Option<Probe>,
 }
 
-/// Asks one command a thousand times a second, beside the load; or alone, where that has no connections.
+/// Sends one command every millisecond, beside the load's other connections if it has any.
 #[derive(Clone, Debug)]
 pub(super) struct Probe {
-    pub(super) door: String,
-    pub(super) dialect: Dialect,
-    pub(super) order: Order,
+    pub(super) address: String,
+    pub(super) codec: Codec,
+    pub(super) sequence: Sequence,
 }
 
-/// For how long.
+/// The durations of a timed run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
-    /// Not counted.
+    /// The time before the measurement starts.
     pub(super) warm_up: Duration,
     pub(super) measured: Duration,
 }
 
-/// What has been seen of a load.
+/// What a run has measured.
 #[derive(Clone, Debug)]
-pub(super) struct Seen {
-    /// Completed in the time that was measured.
+pub(super) struct Measurement {
+    /// The commands completed during the measurement.
     pub(super) commands: u64,
     pub(super) elapsed: Duration,
-    /// Of the servers' processes together.
+    /// The CPU time of all server processes.
     pub(super) server_cpu: Duration,
     pub(super) client_cpu: Duration,
     pub(super) latency: Histogram<u64>,
     pub(super) probe: Histogram<u64>,
-    /// The longest wait within each thousand commands, in nanoseconds: one thread's after the other's.
+    /// The longest wait in each thousand commands, in nanoseconds, concatenated over the threads.
     pub(super) longest: Vec<u64>,
 }
 
@@ -81,13 +80,13 @@ pub(super) struct Seen {
 #[derive(Clone, Copy)]
 enum Until<'a> {
     Over(Span),
-    /// All commands of all orders were answered.
+    /// Every command of every sequence has its reply.
     Answered,
-    /// This is no longer true.
+    /// This flag has become false.
     Stopped(&'a AtomicBool),
 }
 
-/// Which part of a run it is; all threads look.
+/// The phase of a run, shared by all its threads.
 struct Phase(AtomicU8);
 
 const WARM_UP: u8 = 0;
@@ -102,31 +101,37 @@ impl Phase {
 
 impl Load {
     /// A load on the first address of `peer`.
-    pub(super) fn at(peer: &Peer, order: Order, dialect: Dialect, pipeline: usize, connections: usize) -> Self {
-        Self { aims: vec![Aim { door: peer.doors[0].clone(), order }], dialect, connections, pipeline, probe: None }
+    pub(super) fn at(peer: &Peer, sequence: Sequence, codec: Codec, pipeline: usize, connections: usize) -> Self {
+        Self {
+            targets: vec![Target { address: peer.addresses[0].clone(), sequence }],
+            codec,
+            connections,
+            pipeline,
+            probe: None,
+        }
     }
 
-    /// Runs for a span of time, beside the servers whose time is counted.
-    pub(super) fn run(&self, span: Span, servers: &Cpu, cores: &Cores) -> Result<Seen, String> {
+    /// Runs for a fixed time, and measures the CPU time of `servers`.
+    pub(super) fn run(&self, span: Span, servers: &Cpu, cores: &Cores) -> Result<Measurement, String> {
         self.play(Until::Over(span), servers, cores)
     }
 
-    /// Runs for as long as this is true; the first moments count, too.
-    pub(super) fn run_while(&self, going: &AtomicBool, servers: &Cpu, cores: &Cores) -> Result<Seen, String> {
+    /// Runs while the flag is true, without a warm-up.
+    pub(super) fn run_while(&self, going: &AtomicBool, servers: &Cpu, cores: &Cores) -> Result<Measurement, String> {
         self.play(Until::Stopped(going), servers, cores)
     }
 
-    /// Runs until all commands of all orders were answered; fails where it ends with fewer.
-    pub(super) fn run_through(&self, servers: &Cpu, cores: &Cores) -> Result<Seen, String> {
-        let all: usize = self.aims.iter().map(|aim| aim.order.len()).sum();
+    /// Runs until every command has its reply, and fails if the run ends earlier.
+    pub(super) fn run_through(&self, servers: &Cpu, cores: &Cores) -> Result<Measurement, String> {
+        let all: usize = self.targets.iter().map(|target| target.sequence.len()).sum();
         let seen = self.play(Until::Answered, servers, cores)?;
         if seen.commands != all as u64 {
-            return Err(format!("{}: {} of {all} commands were answered", self.aims[0].door, seen.commands));
+            return Err(format!("{}: {} of {all} commands were answered", self.targets[0].address, seen.commands));
         }
         Ok(seen)
     }
 
-    fn play(&self, until: Until<'_>, servers: &Cpu, cores: &Cores) -> Result<Seen, String> {
+    fn play(&self, until: Until<'_>, servers: &Cpu, cores: &Cores) -> Result<Measurement, String> {
         let threads = cores.client.len().min(self.connections).max(1);
         let phase = Phase(AtomicU8::new(if matches!(until, Until::Over(_)) { WARM_UP } else { MEASURED }));
         let (ready, go) = (Barrier::new(threads + 1), Barrier::new(threads + 1));
@@ -134,7 +139,7 @@ impl Load {
             let start = |place: usize| {
                 let (phase, ready, go) = (&phase, &ready, &go);
                 scope.spawn(move || {
-                    // Connecting is not measured, and no thread begins before the others.
+                    // Connecting is not measured, and all threads start together.
                     let thread = machine::pin(&cores.client).and_then(|()| Thread::new(self, place, threads));
                     ready.wait();
                     go.wait();
@@ -161,10 +166,10 @@ impl Load {
                     pass(Duration::MAX, || workers.iter().all(std::thread::ScopedJoinHandle::is_finished))
                 }
             }
-            // One that has failed is seen below.
+            // A thread that has failed is reported below.
             let (elapsed, after, mine) = (began.elapsed(), servers.spent()?, machine::own_cpu().saturating_sub(mine));
             phase.0.store(OVER, Ordering::Relaxed);
-            let mut seen = Seen {
+            let mut seen = Measurement {
                 commands: 0,
                 elapsed,
                 server_cpu: after.saturating_sub(before),
@@ -185,7 +190,7 @@ impl Load {
     }
 }
 
-/// Lets time pass, unless it is over before.
+/// Sleeps for `span`, or until `over` returns true.
 fn pass(span: Duration, over: impl Fn() -> bool) {
     let began = Instant::now();
     while !over() && began.elapsed() < span {

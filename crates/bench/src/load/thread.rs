@@ -11,22 +11,22 @@ use rustix::time::Timespec;
 use super::connection::{Connection, Progress};
 use super::{Load, MEASURED, OVER, Phase, Probe};
 
-/// What all connections of a thread read into; a batch of the largest replies fits.
-const SHARED: usize = 4 << 20;
+/// The size of a thread's read buffer, which holds a batch of the largest replies.
+const READ_BUFFER_BYTES: usize = 4 << 20;
 
-/// How long replies may be silent.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The run fails if no reply arrives for this long.
+const IO_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Between two questions of the probe.
+/// The interval between the probe's commands.
 const PROBE: Duration = Duration::from_millis(1);
 
-/// The longest wait is noted of each so many commands.
-const STRETCH: u64 = 1_000;
+/// The longest wait is recorded once for every this many commands.
+const STALL_WINDOW: u64 = 1_000;
 
-/// The probe among the connections' numbers.
-const IT: u64 = u64::MAX;
+/// The epoll token of the probe's connection.
+const PROBE_TOKEN: u64 = u64::MAX;
 
-/// What one thread has seen.
+/// What one thread has measured.
 pub(super) struct Part {
     pub(super) commands: u64,
     pub(super) latency: Histogram<u64>,
@@ -34,7 +34,7 @@ pub(super) struct Part {
     pub(super) longest: Vec<u64>,
 }
 
-/// Of nanoseconds up to a minute, to a part in a thousand or so.
+/// A histogram of nanoseconds up to a minute, with about three significant digits.
 pub(super) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(100, 60_000_000_000, 3).expect("bounds in order")
 }
@@ -44,10 +44,10 @@ pub(super) struct Thread<'a> {
     load: &'a Load,
     epoll: OwnedFd,
     connections: Vec<Connection>,
-    /// The next place in each aim's order, and how far apart this thread's batches are there.
+    /// This thread's next position in each target's sequence.
     cursors: Vec<usize>,
     stride: usize,
-    /// Connections with replies due.
+    /// The number of connections that await replies.
     busy: usize,
     probing: Option<Probing<'a>>,
     shared: Vec<u8>,
@@ -63,13 +63,13 @@ struct Probing<'a> {
 }
 
 impl<'a> Thread<'a> {
-    /// Connects, as the `place`th of so many threads.
+    /// Opens the connections of thread number `place` out of `threads`.
     pub(super) fn new(load: &'a Load, place: usize, threads: usize) -> Result<Self, String> {
         let epoll = epoll::create(CreateFlags::CLOEXEC).map_err(|error| format!("epoll: {error}"))?;
         let mine = (0..load.connections).skip(place).step_by(threads);
         let open = |number: usize| {
-            let aim = number % load.aims.len();
-            Connection::open(&load.aims[aim].door, aim)
+            let target = number % load.targets.len();
+            Connection::open(&load.targets[target].address, target)
         };
         let connections = mine.map(open).collect::<Result<Vec<_>, _>>()?;
         for (number, connection) in connections.iter().enumerate() {
@@ -77,26 +77,26 @@ impl<'a> Thread<'a> {
         }
         let probing = load.probe.as_ref().filter(|_| place == 0).map(Probing::new).transpose()?;
         if let Some(probing) = &probing {
-            watch(&epoll, &probing.connection, IT)?;
+            watch(&epoll, &probing.connection, PROBE_TOKEN)?;
         }
         Ok(Self {
             load,
             epoll,
             connections,
-            cursors: vec![place * load.pipeline; load.aims.len()],
+            cursors: vec![place * load.pipeline; load.targets.len()],
             stride: threads * load.pipeline,
             busy: 0,
             probing,
-            shared: vec![0; SHARED],
+            shared: vec![0; READ_BUFFER_BYTES],
             part: Part { commands: 0, latency: histogram(), probe: histogram(), longest: Vec::new() },
         })
     }
 
-    /// Plays its part to the end.
+    /// Applies the load until the run ends.
     pub(super) fn play(mut self, phase: &Phase) -> Result<Part, String> {
         let mut events: Vec<Event> = Vec::with_capacity(1_024);
         for number in 0..self.connections.len() {
-            self.say(number)?;
+            self.send(number)?;
         }
         let mut last = Instant::now();
         while self.busy > 0 || self.connections.is_empty() && phase.now() != OVER {
@@ -108,16 +108,16 @@ impl<'a> Thread<'a> {
                 Err(error) => return Err(format!("epoll: {error}")),
             }
             if events.is_empty() {
-                if last.elapsed() > PATIENCE {
-                    return Err(format!("no reply for {} s", PATIENCE.as_secs()));
+                if last.elapsed() > IO_TIMEOUT {
+                    return Err(format!("no reply for {} s", IO_TIMEOUT.as_secs()));
                 }
                 continue;
             }
             last = Instant::now();
             for event in events.drain(..) {
                 let number = event.data.u64();
-                match number == IT {
-                    true => self.hear_probe(phase)?,
+                match number == PROBE_TOKEN {
+                    true => self.read_probe(phase)?,
                     false => self.on_event(number as usize, event.flags, phase)?,
                 }
             }
@@ -127,46 +127,46 @@ impl<'a> Thread<'a> {
 
     fn on_event(&mut self, number: usize, flags: EventFlags, phase: &Phase) -> Result<(), String> {
         let connection = &mut self.connections[number];
-        let order = &self.load.aims[connection.aim].order;
+        let sequence = &self.load.targets[connection.target].sequence;
         if flags.contains(EventFlags::OUT) && connection.is_writing() {
             connection.write()?;
         }
         if !flags.contains(EventFlags::IN) {
             return Ok(());
         }
-        let (count, done) = match connection.hear(order, &self.load.dialect, &mut self.shared)? {
+        let (count, done) = match connection.receive(sequence, &self.load.codec, &mut self.shared)? {
             Progress::Some(count) => (count, false),
             Progress::All(count) => (count, true),
         };
         let now = phase.now();
         if now == MEASURED && count > 0 {
             self.part.commands += count as u64;
-            let waited = connection.said.elapsed().as_nanos() as u64;
+            let waited = connection.sent_at.elapsed().as_nanos() as u64;
             self.part.latency.saturating_record_n(waited, count as u64);
-            let stretch = (self.part.commands / STRETCH) as usize;
+            let stretch = (self.part.commands / STALL_WINDOW) as usize;
             self.part.longest.resize(stretch + 1, 0);
             self.part.longest[stretch] = self.part.longest[stretch].max(waited);
         }
         if done {
             self.busy -= 1;
             if now != OVER {
-                self.say(number)?;
+                self.send(number)?;
             }
         }
         Ok(())
     }
 
-    /// Says the next batch, if there is one.
-    fn say(&mut self, number: usize) -> Result<(), String> {
+    /// Sends a connection's next batch, if there is one.
+    fn send(&mut self, number: usize) -> Result<(), String> {
         let connection = &mut self.connections[number];
-        let order = &self.load.aims[connection.aim].order;
-        let cursor = &mut self.cursors[connection.aim];
+        let sequence = &self.load.targets[connection.target].sequence;
+        let cursor = &mut self.cursors[connection.target];
         let first = *cursor;
         *cursor += self.stride;
-        let count = (first..first + self.load.pipeline).take_while(|place| order.at(*place).is_some()).count();
+        let count = (first..first + self.load.pipeline).take_while(|place| sequence.at(*place).is_some()).count();
         if count > 0 {
             self.busy += 1;
-            connection.say(first..first + count, order, &self.load.dialect)?;
+            connection.send(first..first + count, sequence, &self.load.codec)?;
         }
         Ok(())
     }
@@ -179,19 +179,19 @@ impl<'a> Thread<'a> {
             probing.next = now + PROBE;
             let place = probing.place;
             probing.place += 1;
-            probing.connection.say(place..place + 1, &probing.probe.order, &probing.probe.dialect)?;
+            probing.connection.send(place..place + 1, &probing.probe.sequence, &probing.probe.codec)?;
         }
         Ok(())
     }
 
-    fn hear_probe(&mut self, phase: &Phase) -> Result<(), String> {
+    fn read_probe(&mut self, phase: &Phase) -> Result<(), String> {
         let Some(probing) = &mut self.probing else { return Ok(()) };
         if let Progress::All(1..) =
-            probing.connection.hear(&probing.probe.order, &probing.probe.dialect, &mut self.shared)?
+            probing.connection.receive(&probing.probe.sequence, &probing.probe.codec, &mut self.shared)?
         {
             probing.asked = false;
             if phase.now() == MEASURED {
-                self.part.probe.saturating_record(probing.connection.said.elapsed().as_nanos() as u64);
+                self.part.probe.saturating_record(probing.connection.sent_at.elapsed().as_nanos() as u64);
             }
         }
         Ok(())
@@ -200,12 +200,12 @@ impl<'a> Thread<'a> {
 
 impl<'a> Probing<'a> {
     fn new(probe: &'a Probe) -> Result<Self, String> {
-        let connection = Connection::open(&probe.door, 0)?;
+        let connection = Connection::open(&probe.address, 0)?;
         Ok(Self { probe, connection, place: 0, asked: false, next: Instant::now() })
     }
 }
 
-/// Edge-triggered: a connection reads until nothing is left, and hears of room to write only when there was none.
+/// Registers a connection as edge-triggered, so it must be read until it is drained, and is woken to write only after a full buffer.
 fn watch(epoll: &OwnedFd, connection: &Connection, number: u64) -> Result<(), String> {
     let flags = EventFlags::IN | EventFlags::OUT | EventFlags::ET;
     epoll::add(epoll, &connection.stream, EventData::new_u64(number), flags).map_err(|error| format!("epoll: {error}"))

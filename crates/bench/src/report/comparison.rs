@@ -1,6 +1,6 @@
-//! The cases that compare keyval with Valkey and Redis: the headline set-up and the data types, with the project's targets.
+//! The cases that compare keyval with Valkey and Redis: the headline set-up and the data types.
 
-use super::format::{label, plain, short, spread, table, verdict};
+use super::format::{label, plain, short, spread, table};
 use super::{Chart, NOT_MEASURED, Section};
 use crate::plot::Group;
 use crate::results::{Case, Figures, Ratios, Results, Spread};
@@ -9,16 +9,11 @@ use crate::{data_types, headline};
 /// The servers in the order of the columns.
 const SERVERS: [&str; 3] = ["keyval", "valkey", "redis"];
 
-/// The server that ratios and targets refer to.
+/// The server that ratios refer to.
 const REFERENCE: &str = "valkey";
 
-/// The highest CPU ratio that the project aims for in the headline set-up, by command and pipeline.
-const HEADLINE_TARGETS: [(&str, usize, f64); 4] =
-    [("SET", 1, 1.5), ("GET", 1, 1.2), ("SET", 16, 0.9), ("GET", 16, 1.0)];
-
-/// The highest CPU ratio of any common command, and of their geometric mean.
-const COMMAND_TARGET: f64 = 1.0;
-const MEAN_TARGET: f64 = 0.7;
+/// The command and pipeline of each row of the headline table.
+const HEADLINE_CASES: [(&str, usize); 4] = [("SET", 1), ("GET", 1), ("SET", 16), ("GET", 16)];
 
 const HEADLINE_SETUP: &str = "Three nodes with two copies and the default archive, and a client on one client port with 50 connections and \
 64-byte values.\nValkey and Redis each have one asynchronous replica and `appendonly yes`. All servers share one core.\n\n";
@@ -37,12 +32,11 @@ struct Row<'a> {
     name: String,
     case: &'a Case,
     measure: Measure,
-    target: Option<f64>,
 }
 
 impl<'a> Row<'a> {
     fn new(name: impl Into<String>, case: &'a Case, measure: Measure) -> Self {
-        Self { name: name.into(), case, measure, target: None }
+        Self { name: name.into(), case, measure }
     }
 
     /// In microseconds, except for [`Measure::Seconds`].
@@ -65,7 +59,7 @@ impl<'a> Row<'a> {
         })
     }
 
-    fn cells(&self, has_targets: bool) -> Vec<String> {
+    fn cells(&self) -> Vec<String> {
         let figure = |server| match self.case.peers.get(server) {
             Some(figures) => short(self.figure(figures).median),
             None if self.case.refused.contains_key(server) => "refused".to_owned(),
@@ -75,9 +69,6 @@ impl<'a> Row<'a> {
         let mut cells = vec![self.name.clone()];
         cells.extend(SERVERS.map(figure));
         cells.push(ratio.as_ref().map_or("–".to_owned(), spread));
-        if has_targets {
-            cells.push(ratio.zip(self.target).map(|(ratio, target)| verdict(ratio.median, target)).unwrap_or_default());
-        }
         cells
     }
 
@@ -119,16 +110,10 @@ pub(super) fn data_types(results: Option<&Results>) -> Section {
          element exists.\n\n{}",
         rows_table("CPU, µs", &rows, results)
     );
-    let ratios = |rows: &mut dyn Iterator<Item = &Row<'_>>| {
-        geometric_mean(&rows.filter_map(|row| Some(row.ratio_to(REFERENCE)?.median)).collect::<Vec<_>>())
-    };
-    if let Some((commands, all)) =
-        ratios(&mut rows.iter().filter(|row| row.target.is_some())).zip(ratios(&mut rows.iter()))
-    {
+    if let Some((commands, all)) = geometric_mean(&command_ratios(results)).zip(geometric_mean(&ratios(&rows))) {
         text += &format!(
-            "The geometric mean of the commands' ratios is {} (target {}). With the transaction and the script it is {}.\n\n",
+            "The geometric mean of the commands' ratios is {}. With the transaction and the script it is {}.\n\n",
             short(commands),
-            verdict(commands, MEAN_TARGET),
             short(all)
         );
     }
@@ -140,6 +125,34 @@ pub(super) fn data_types(results: Option<&Results>) -> Section {
     );
     text += &chart.as_ref().map(Chart::link).unwrap_or_default();
     Section { text, chart }
+}
+
+/// One sentence for the README, on how often keyval takes less CPU than the reference on a single node.
+pub(super) fn data_types_summary(results: &Results) -> Option<String> {
+    let ratios = command_ratios(results);
+    let mean = short(geometric_mean(&ratios)?);
+    let (ahead, all) = (ratios.iter().filter(|ratio| **ratio < 1.0).count(), ratios.len());
+    Some(format!(
+        "On a single node at pipeline 16, keyval takes less CPU than {} for {ahead} of {all} common commands; the geometric \
+         mean of the ratios is {mean}.\n\n",
+        label(REFERENCE, results)
+    ))
+}
+
+/// The median ratio of each row to the reference.
+fn ratios(rows: &[Row<'_>]) -> Vec<f64> {
+    rows.iter().filter_map(|row| Some(row.ratio_to(REFERENCE)?.median)).collect()
+}
+
+/// The ratios of the single commands, without the transaction and the script.
+fn command_ratios(results: &Results) -> Vec<f64> {
+    let mut rows = data_type_rows(results);
+    rows.retain(|row| is_single_command(row.case));
+    ratios(&rows)
+}
+
+fn is_single_command(case: &Case) -> bool {
+    ![data_types::TRANSACTION, data_types::SCRIPT].contains(&case.what.as_str())
 }
 
 /// Names each case in which keyval's median is worse than that of a peer.
@@ -170,12 +183,12 @@ fn shortfalls_in(topic: &str, rows: &[Row<'_>], results: &Results) -> String {
 }
 
 fn throughput_rows(results: &Results) -> Vec<Row<'_>> {
-    let row = |(command, pipeline, target): (&str, usize, f64)| {
+    let row = |(command, pipeline): (&str, usize)| {
         let case = results.cases_of(headline::PART).find(|case| case.what == command && case.pipeline == pipeline)?;
         let pipeline = if pipeline == 1 { "no pipeline".to_owned() } else { format!("pipeline {pipeline}") };
-        Some(Row { target: Some(target), ..Row::new(format!("`{command}`, {pipeline}"), case, Measure::Cpu) })
+        Some(Row::new(format!("`{command}`, {pipeline}"), case, Measure::Cpu))
     };
-    HEADLINE_TARGETS.into_iter().filter_map(row).collect()
+    HEADLINE_CASES.into_iter().filter_map(row).collect()
 }
 
 fn latency_and_loading_rows(results: &Results) -> Vec<Row<'_>> {
@@ -196,26 +209,19 @@ fn latency_and_loading_rows(results: &Results) -> Vec<Row<'_>> {
 }
 
 fn data_type_rows(results: &Results) -> Vec<Row<'_>> {
-    let row = |case| {
-        let row = Row::new("", case, Measure::Cpu);
-        match case.what.as_str() {
-            what @ (data_types::TRANSACTION | data_types::SCRIPT) => Row { name: what.to_owned(), ..row },
-            command => Row { name: format!("`{}`", plain(command)), target: Some(COMMAND_TARGET), ..row },
-        }
-    };
-    results.cases_of(data_types::PART).map(row).collect()
+    let name =
+        |case: &Case| if is_single_command(case) { format!("`{}`", plain(&case.what)) } else { case.what.clone() };
+    results.cases_of(data_types::PART).map(|case| Row::new(name(case), case, Measure::Cpu)).collect()
 }
 
 fn rows_table(title: &str, rows: &[Row<'_>], results: &Results) -> String {
     if rows.is_empty() {
         return String::new();
     }
-    let has_targets = rows.iter().any(|row| row.target.is_some());
     let mut head = vec![title.to_owned()];
     head.extend(SERVERS.map(|server| label(server, results)));
     head.push("keyval / Valkey".to_owned());
-    head.extend(has_targets.then(|| "Target".to_owned()));
-    table(&head, rows.iter().map(|row| row.cells(has_targets)))
+    table(&head, rows.iter().map(Row::cells))
 }
 
 fn geometric_mean(figures: &[f64]) -> Option<f64> {

@@ -1,17 +1,9 @@
-//! The pauses of writes during a failover, with the project's targets.
+//! The pauses of writes during a failover.
 
-use super::format::{short, spread, table, verdict};
+use super::format::{short, spread, table};
 use super::{NOT_MEASURED, Section};
 use crate::failover::{CASES, title};
 use crate::results::{Fault, Results, Role, Spread};
-
-/// The longest pause that the project aims for, in seconds.
-fn target(fault: Fault) -> f64 {
-    match fault {
-        Fault::Kill => 0.5,
-        Fault::Freeze => 0.85,
-    }
-}
 
 /// The section on failover. `results` is the newest run that has one.
 pub(super) fn section(results: Option<&Results>) -> Section {
@@ -21,9 +13,9 @@ pub(super) fn section(results: Option<&Results>) -> Section {
     let cases = CASES.map(|(fault, role)| (fault, Some(role))).into_iter().chain([(Fault::Kill, None)]);
     let row = |(fault, role): (Fault, Option<Role>)| {
         let pauses = pauses(results, |of, at| (of, at) == (fault, role))?;
-        Some(vec![title(fault, role), spread(&pauses), verdict(pauses.most, target(fault))])
+        Some(vec![title(fault, role), spread(&pauses)])
     };
-    let table = table(&["Fault", "Pause of writes, s", "Target for the longest"], cases.filter_map(row));
+    let table = table(&["Fault", "Pause of writes, s"], cases.filter_map(row));
     Section::text(format!("{heading}Three nodes with two copies and default settings.\n\n{table}"))
 }
 

@@ -16,11 +16,6 @@ pub(super) fn spread(spread: &Spread) -> String {
     format!("{} ({} to {})", short(spread.median), short(spread.least), short(spread.most))
 }
 
-/// An upper limit, and whether `figure` is within it.
-pub(super) fn verdict(figure: f64, limit: f64) -> String {
-    format!("≤ {limit}: {}", if figure <= limit { "met" } else { "**missed**" })
-}
-
 /// Text from a server or a results file, made harmless in a table cell.
 pub(super) fn plain(text: &str) -> String {
     text.replace(|letter: char| letter.is_control() || "|`<>[]".contains(letter), " ")

@@ -100,7 +100,8 @@ fn sections(runs: &[Results]) -> Vec<Section> {
 fn summary(runs: &[Results]) -> String {
     let headline = newest_with(runs, headline::PART).map_or(NOT_MEASURED.to_owned(), comparison::headline_summary);
     let failover = newest(runs, |run| !run.failovers.is_empty()).and_then(failover::summary);
-    format!("{headline}{}", failover.unwrap_or_default())
+    let data_types = newest_with(runs, data_types::PART).and_then(comparison::data_types_summary);
+    [Some(headline), data_types, failover].into_iter().flatten().collect()
 }
 
 /// The last of `runs`, which are sorted by time, that `is_wanted` accepts.
@@ -179,18 +180,23 @@ mod tests {
         let old = run_with(&[measured("headline", "SET", 1, 2.0)], &json!([{"gap_s": 0.6, "well_after_s": 1.0}]));
         let new = run_with(&[measured("headline", "SET", 1, 1.4)], &json!([]));
         let expected = [
-            "| `SET`, no pipeline | 1.40 | 1.00 | – | 1.40 (1.40 to 1.40) | ≤ 1.5: met |",
+            "| `SET`, no pipeline | 1.40 | 1.00 | – | 1.40 (1.40 to 1.40) |\n",
             "**CPU of three nodes.** Behind Valkey 9.1 in `SET`, no pipeline.",
-            "| any node killed | 0.60 (0.60 to 0.60) | ≤ 0.5: **missed** |",
+            "| any node killed | 0.60 (0.60 to 0.60) |\n",
         ];
         assert_page_has(&[old, new], &expected);
     }
 
     #[test]
-    fn the_target_for_the_geometric_mean_covers_single_commands() {
+    fn the_summary_and_the_first_mean_cover_only_single_commands() {
         let cases = [("GET key:N", 0.125), ("SET key:N value", 2.0), (data_types::SCRIPT, 4.0)];
         let run = run_with(&cases.map(|(what, ratio)| measured("types", what, 16, ratio)), &json!([]));
-        assert_page_has(&[run], &["is 0.50 (target ≤ 0.7: met)", "the script it is 1.00", "≤ 1: **missed**"]);
+        let runs = [run];
+        assert_page_has(&runs, &["ratios is 0.50. With the transaction and the script it is 1.00."]);
+        assert!(
+            summary(&runs)
+                .contains("than Valkey 9.1 for 1 of 2 common commands; the geometric mean of the ratios is 0.50.")
+        );
     }
 
     #[test]
