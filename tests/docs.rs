@@ -128,11 +128,12 @@ fn commands_reference() -> String {
     page
 }
 
-/// The bullets of the files in docs/differences that belong under a heading. A file is named after its heading.
+/// The bullets of the files in docs/differences that belong under a heading. The file that is named after it comes first.
 fn differences_of(heading: &str) -> String {
     let mut paths: Vec<PathBuf> =
         fs::read_dir(root().join("docs/differences")).unwrap().map(|entry| entry.unwrap().path()).collect();
-    paths.sort();
+    let is_main = |path: &Path| path.file_stem().unwrap().to_str().unwrap().replace('_', "-") == anchor_of(heading);
+    paths.sort_by_key(|path| (!is_main(path), path.clone()));
     paths
         .iter()
         .filter(|path| heading_of(path) == anchor_of(heading))

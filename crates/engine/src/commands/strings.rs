@@ -421,7 +421,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         keys: KeyPlaces::PAIRS,
         key_flags: &["OW", "insert"],
         since: "1.0.1",
-        summary: "Sets several keys of one slot, only if none of them exists.",
+        summary: "Sets several keys, only if none of them exists.",
         complexity: "O(N) in the number of keys",
         work: DataWork::typed(msetnx),
         ..STRING
@@ -434,7 +434,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         key_flags: &["OW", "update"],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         since: "9.1.0",
-        summary: "Sets several keys of one slot, optionally with a condition and an expiry.",
+        summary: "Sets several keys, optionally with a condition and an expiry.",
         complexity: "O(N) in the number of keys",
         work: DataWork::typed(msetex).with_keys(MovableKeys::CountedPairs),
         ..STRING
