@@ -17,19 +17,24 @@ PARTS ?= headline types failover
 BENCH_FLAGS ?=
 BENCH_RESULTS = $(if $(QUICK),target/bench,benches/results)
 TESTS ?=
+ALSO ?=
+ONLY ?=
+IMAGE ?= keyval
+ACTIONLINT ?= actionlint
 BUILD_FLAGS ?=
 
 # Tests keep their data directories in memory if 4 GiB are free there: a busy disk delays Raft writes and causes elections.
 TEST_TMPDIR ?= $(shell [ "$$(df --output=avail -BG /dev/shm 2>/dev/null | tr -dc 0-9)" -ge 4 ] 2>/dev/null && echo /dev/shm || echo "$${TMPDIR:-/tmp}")
 CARGO_TEST = TMPDIR=$(TEST_TMPDIR) $(CARGO) test --locked
+RUN_STAGES = TEST_TMPDIR=$(TEST_TMPDIR) CARGO=$(CARGO)
 
 # Unit tests that take more than a few seconds. `make check` leaves them to `make test`.
 SLOWER_UNIT_TESTS := actor_sim:: ::exhaustive:: ::random:: postgres:: power_goes_off
 
 UNLINTED_SCRIPTS := docker/advisories.sh docker/base-images.sh docker/engine.sh docker/test.sh fuzz/run.sh fuzz/watched.sh
-SCRIPTS = .ci/run $(addprefix packaging/debian/,postinst prerm postrm) $(filter-out $(UNLINTED_SCRIPTS),$(shell find benches crates docker examples fuzz packaging tests -name '*.sh'))
+SCRIPTS = .ci/run .ci/install .ci/environment $(addprefix packaging/debian/,postinst prerm postrm) $(filter-out $(UNLINTED_SCRIPTS),$(shell find benches crates docker examples fuzz packaging tests -name '*.sh'))
 
-.PHONY: help run check test test-long verify fix build package dist bench micro sim sim-night teeth up scale down test-docker fuzz
+.PHONY: help run check test test-long verify fix build package image dist bench micro sim sim-night teeth up scale down test-docker fuzz
 
 help: ## List the targets
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
@@ -45,35 +50,23 @@ check: ## Check format and lints and run the fast tests; use it before each comm
 
 test: ## Run the quick tests in a debug build; some of them: make test TESTS="--test scenarios"
 ifeq ($(TESTS),)
-	tests/programs/install.sh python || echo "Celery and RQ are not installed; their tests need python3 with venv, and PyPI" >&2
-	tests/programs/install.sh browser || echo "Playwright is not installed; the console's browser test needs Node.js 20 and npm" >&2
-	$(CARGO_TEST) --tests --no-fail-fast
-	$(CARGO) test --locked --doc
-	$(TARGET)/debug/keyval sim run --seeds 1..37 --minutes 2
+	$(RUN_STAGES) tests/quick.sh $(ALSO)
 else
 	$(CARGO_TEST) $(TESTS)
 endif
 
-# Slow tests are the ignored ones in tests/cluster, tests/deployment and tests/differential. Ignored tests elsewhere are manual measurements and tools, and do not run here.
-test-long: build ## Run the slow tests: real processes under load, real programs, the upgrade, cargo install, a million commands against Valkey, 200 seeds, fuzzing and containers
-	tests/programs/install.sh
-	released=$$(tests/released-binary.sh) && KEYVAL_RELEASED_BINARY=$$released KEYVAL_BINARY=$(TARGET)/release/keyval \
-		$(CARGO_TEST) --test cluster -- --include-ignored
-	KEYVAL_BINARY=$(TARGET)/release/keyval $(CARGO_TEST) --test differential -- --ignored
-	$(CARGO_TEST) --test deployment -- --ignored
-	$(CARGO_TEST) --lib coordinator::tests -- --ignored
-	$(MAKE) --no-print-directory sim SEEDS=1..201
-	$(MAKE) --no-print-directory fuzz
-	KEYVAL_BUILT=1 $(MAKE) --no-print-directory test-docker
+test-long: ## Run the slow tests, and list the result of each part; some of them: make test-long ONLY="upgrade planted"
+	$(RUN_STAGES) tests/long.sh $(ONLY)
 
-# `--examples` gives the dependencies the same features as the tests do, so they are checked only once.
+# `--examples` gives the dependencies the same features as the tests do, so they are checked only once. The feature `planted` only adds
+# code, so one run of clippy with it covers both builds.
 verify: ## Check format, lints, docs, scripts and licences; changes nothing
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --locked --lib --bins --examples -- -D warnings
 	$(CARGO) clippy --locked --all-targets --features planted -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --lib --examples --no-deps --document-private-items --quiet
 	@command -v shellcheck >/dev/null || { echo "make verify needs shellcheck (apt-get install shellcheck)" >&2; exit 1; }
 	shellcheck $(SCRIPTS)
+	@if command -v $(ACTIONLINT) >/dev/null; then $(ACTIONLINT); else echo "the workflows are not checked: install actionlint" >&2; [ -z "$$CI" ]; fi
 	tests/programs/lint.sh
 	$(MAKE) --no-print-directory $(TOOLS)/bin/cargo-deny
 	$(CARGO) fetch --locked --quiet
@@ -91,6 +84,9 @@ build: ## Build the release binary
 
 package: $(if $(KEYVAL_BINARY),,build) ## Build a tarball and a .deb in target/package, from the release binary or KEYVAL_BINARY
 	KEYVAL_BINARY=$(or $(KEYVAL_BINARY),$(TARGET)/release/keyval) packaging/build.sh $(TARGET)/package
+
+image: ## Build the container image: make image IMAGE=registry.example/keyval:VERSION
+	docker build -f docker/Dockerfile -t $(IMAGE) .
 
 # Trains on our own benchmarks. The client's profile is removed, and PATH is emptied so that no other server is measured. The warning about
 # functions without a matching profile is harmless, and is switched off.

@@ -31,7 +31,7 @@ minutes() {
   printf '%d:%02d' $(($1 / 60)) $(($1 % 60))
 }
 
-# finish: exits, with 1 if a stage has failed. The outermost script prints the table.
+# finish: the last command of a script. Returns 1 if a stage has failed. The outermost script prints the table.
 finish() {
   local status=0
   if grep -q ' FAILED ' "$KEYVAL_STAGES/table"; then status=1; fi
@@ -41,5 +41,5 @@ finish() {
     printf '%-37s %8s\n' total "$(minutes $SECONDS)"
     rm -rf "$KEYVAL_STAGES"
   fi
-  exit "$status"
+  return "$status"
 }

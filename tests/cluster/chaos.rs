@@ -70,7 +70,7 @@ fn a_changed_balance_is_a_violation() {
 #[ignore = "slow: make test-long"]
 fn a_mesh_of_its_own_bears_all_faults() {
     // Others measure times.
-    let _alone = Mesh::alone();
+    let _alone = crate::mesh::Share::take(true);
     let outcome = outcome(&["--for", "10s", "--seed", "3"]);
     let counts = &outcome["outcomes"];
     let (written, counted, read) = (&counts["acknowledged"], &counts["counted"], &counts["reads"]);

@@ -1,15 +1,15 @@
 //! A mesh of real processes on loopback, started as a user starts it, and looked at from outside.
 
 mod logs;
+mod machine;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use keyval_types::NodeId;
@@ -20,10 +20,8 @@ use serde_json::Value;
 use crate::client::{Client, Reply};
 use crate::proxy::Proxy;
 use crate::releases::is_released_binary;
-
-/// Who measures times has the machine to itself; others run side by side.
-static MACHINE: RwLock<()> = RwLock::new(());
-static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
+use machine::Ports;
+pub use machine::Share;
 
 /// How long a reply may take before a story calls it lost.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -98,13 +96,6 @@ pub struct Node {
     former: Option<u64>,
 }
 
-/// What a mesh has of the machine.
-#[expect(dead_code, reason = "held, and never looked at")]
-pub enum Share {
-    All(RwLockWriteGuard<'static, ()>),
-    Some(RwLockReadGuard<'static, ()>),
-}
-
 /// A running mesh. Its processes end with it.
 pub struct Mesh {
     /// The executable of nodes that are added or restarted from now on.
@@ -119,7 +110,7 @@ pub struct Mesh {
     pub nodes: Vec<Node>,
     added: Vec<Child>,
     folder: tempfile::TempDir,
-    port: u16,
+    ports: Ports,
     plan: Plan,
     /// What a node last found wrong.
     complaint: Mutex<String>,
@@ -136,7 +127,7 @@ impl Mesh {
     pub fn of(plan: Plan) -> Self {
         let mut mesh = Self::without_nodes(plan);
         if mesh.proxy.is_none() {
-            mesh.local = Some(local(&mesh.plan, mesh.port, mesh.folder.path()));
+            mesh.local = Some(local(&mesh.plan, mesh.ports.first, mesh.folder.path()));
             mesh.wait_until_ready();
         } else {
             mesh.start_one_by_one();
@@ -146,12 +137,9 @@ impl Mesh {
 
     /// Reserves a folder and ports. Nodes are started with [`Mesh::add`].
     pub fn without_nodes(plan: Plan) -> Self {
-        if binary() == env!("CARGO_BIN_EXE_keyval") && cfg!(debug_assertions) {
-            wait_for_turn();
-        }
-        let share = if plan.beside_others { Self::beside_others() } else { Self::alone() };
+        let share = Share::take(!plan.beside_others);
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let port = next_port();
+        let ports = Ports::reserve();
         let (proxy, complaint) = (plan.faults.map(Proxy::new), Mutex::default());
         Self {
             binary: binary().into(),
@@ -161,25 +149,21 @@ impl Mesh {
             nodes: Vec::new(),
             added: Vec::new(),
             folder,
-            port,
+            ports,
             plan,
             complaint,
             _share: share,
         }
     }
 
+    /// The client port of the first node. This mesh has reserved the ports of 50 nodes.
+    pub fn first_port(&self) -> u16 {
+        self.ports.first
+    }
+
     /// The peer address that the node at this place has, or will have.
     pub fn peer_address(&self, place: usize) -> String {
-        format!("127.0.0.1:{}", self.port + 10_000 + place as u16)
-    }
-
-    /// Waits until no other mesh runs; none does while this is held.
-    pub fn alone() -> Share {
-        Share::All(MACHINE.write().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    fn beside_others() -> Share {
-        Share::Some(MACHINE.read().unwrap_or_else(PoisonError::into_inner))
+        format!("127.0.0.1:{}", self.ports.first + 10_000 + place as u16)
     }
 
     fn start_one_by_one(&mut self) {
@@ -342,7 +326,7 @@ impl Mesh {
     pub fn add_with(&mut self, at: usize, settings: &[(&str, &str)]) -> usize {
         let place = self.nodes.len();
         let (offset, name) = (place as u16, format!("node-{}", place + 1));
-        let door = |base: u16| format!("{}:{}", self.host, self.port + base + offset);
+        let door = |base: u16| format!("{}:{}", self.host, self.ports.first + base + offset);
         let mut node = Node {
             pid: 0,
             client: door(0),
@@ -415,7 +399,7 @@ impl Mesh {
     /// The same, without waiting for it.
     pub fn begin_again(&mut self) {
         let _ = fs::remove_file(self.folder.path().join("local.out"));
-        self.local = Some(local(&self.plan, self.port, self.folder.path()));
+        self.local = Some(local(&self.plan, self.ports.first, self.folder.path()));
     }
 
     /// A number that a node tells in a section of INFO.
@@ -536,16 +520,6 @@ impl Drop for Mesh {
     }
 }
 
-/// Waits until no other test runs meshes, and keeps the turn until this test's thread ends. Meshes of the debug build are too slow
-/// to share the cores: they would miss heartbeats.
-fn wait_for_turn() {
-    static TURN: Mutex<()> = Mutex::new(());
-    thread_local! {
-        static HELD: MutexGuard<'static, ()> = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    }
-    HELD.with(|_| ());
-}
-
 /// The binary under test: the one built with the tests, or another that `KEYVAL_BINARY` names.
 pub fn binary() -> &'static str {
     static BINARY: OnceLock<String> = OnceLock::new();
@@ -578,16 +552,6 @@ pub fn until_every(pause: Duration, what: &str, limit: Duration, mut condition: 
         std::thread::sleep(pause); // between looks
     }
     start.elapsed()
-}
-
-/// Ports of one mesh: fifty of each door, below the ports that the system hands out, and free now.
-pub fn next_port() -> u16 {
-    let fresh = || 21_000 + NEXT_PORT.fetch_add(1, Ordering::Relaxed) % 19 * 50;
-    let doors = |port: u16| {
-        [0, 1000, 2000, 10_000].into_iter().flat_map(move |door| (0..50).map(move |node| port + door + node))
-    };
-    let is_free = |port: &u16| doors(*port).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-    (0..19).map(|_| fresh()).find(is_free).expect("one in nineteen runs of ports is free")
 }
 
 /// Most stories are of memory, and a disk that five nodes share would have its say in all of them.

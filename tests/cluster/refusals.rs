@@ -31,7 +31,7 @@ fn ends_by_itself(mut command: Command) -> (Option<i32>, String) {
 
 fn spare(mesh: &Mesh) -> Node {
     let mut node = mesh.nodes[0].clone();
-    let base = crate::mesh::next_port() + 40;
+    let base = mesh.first_port() + 40;
     node.name = "spare".to_owned();
     node.client = format!("127.0.0.1:{base}");
     node.cluster = format!("127.0.0.1:{}", base + 1000);

@@ -1,0 +1,98 @@
+//! Shares this machine's cores and ports among the tests that run at the same time.
+
+use std::collections::BTreeSet;
+use std::net::TcpListener;
+use std::sync::{Condvar, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use super::binary;
+
+/// Port blocks lie below the ephemeral ports, which outgoing connections could take.
+const FIRST_PORT: u16 = 21_000;
+const BLOCKS: u16 = 19;
+const NODES_PER_BLOCK: u16 = 50;
+
+/// The offsets of a node's client, cluster, console and peer ports.
+const PORT_OFFSETS: [u16; 4] = [0, 1000, 2000, 10_000];
+
+/// A test may run two meshes, and each needs a port block.
+const MAX_TESTS: usize = 8;
+
+static MACHINE: RwLock<()> = RwLock::new(());
+static RUNNING_TESTS: Mutex<usize> = Mutex::new(0);
+static TEST_ENDED: Condvar = Condvar::new();
+
+/// The blocks in use, and the last one that was handed out.
+static PORT_BLOCKS: Mutex<(BTreeSet<u16>, u16)> = Mutex::new((BTreeSet::new(), 0));
+
+/// The right to run a mesh, until it is dropped.
+#[expect(dead_code, reason = "the guards are only held")]
+pub enum Share {
+    Exclusive(RwLockWriteGuard<'static, ()>),
+    Shared(RwLockReadGuard<'static, ()>),
+}
+
+impl Share {
+    /// Waits for room on the machine. A test that measures latency runs alone, except on the debug build, where only tests without
+    /// such measurements run.
+    pub fn take(measures_latency: bool) -> Self {
+        thread_local! {
+            static SLOT: Slot = Slot::wait();
+        }
+        SLOT.with(|_| ());
+        let is_debug_build = binary() == env!("CARGO_BIN_EXE_keyval") && cfg!(debug_assertions);
+        if measures_latency && !is_debug_build {
+            Self::Exclusive(MACHINE.write().unwrap_or_else(PoisonError::into_inner))
+        } else {
+            Self::Shared(MACHINE.read().unwrap_or_else(PoisonError::into_inner))
+        }
+    }
+}
+
+/// Counts a test as running until its thread ends. Tests mostly wait, so two fit on a core; with more, nodes would miss heartbeats.
+struct Slot;
+
+impl Slot {
+    fn wait() -> Self {
+        let limit = (2 * std::thread::available_parallelism().map_or(1, usize::from)).min(MAX_TESTS);
+        let running = RUNNING_TESTS.lock().unwrap_or_else(PoisonError::into_inner);
+        *TEST_ENDED.wait_while(running, |running| *running >= limit).unwrap_or_else(PoisonError::into_inner) += 1;
+        Self
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        *RUNNING_TESTS.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
+        TEST_ENDED.notify_one();
+    }
+}
+
+/// The ports of one mesh. They stay reserved while its nodes are down.
+pub struct Ports {
+    /// The client port of the first node.
+    pub first: u16,
+}
+
+impl Ports {
+    /// Blocks are handed out in rotation, so that the clients of an earlier test do not reach a new mesh.
+    pub fn reserve() -> Self {
+        let is_free = |first: u16| {
+            let mut ports =
+                PORT_OFFSETS.into_iter().flat_map(|offset| first + offset..first + offset + NODES_PER_BLOCK);
+            ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
+        };
+        let (in_use, last) = &mut *PORT_BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+        let first_port = |block: u16| FIRST_PORT + block * NODES_PER_BLOCK;
+        let mut blocks = (1..=BLOCKS).map(|step| (*last + step) % BLOCKS);
+        let block = blocks.find(|block| !in_use.contains(&first_port(*block)) && is_free(first_port(*block)));
+        *last = block.expect("a free block of ports");
+        in_use.insert(first_port(*last));
+        Self { first: first_port(*last) }
+    }
+}
+
+impl Drop for Ports {
+    fn drop(&mut self) {
+        PORT_BLOCKS.lock().unwrap_or_else(PoisonError::into_inner).0.remove(&self.first);
+    }
+}
