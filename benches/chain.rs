@@ -13,8 +13,8 @@ use keyval_machines::election::Published;
 use keyval_machines::heartbeat::{Adoption, Lease, Leases};
 use keyval_machines::store::{Config, Effect, Input, Store};
 use keyval_messages::client::Request;
-use keyval_messages::election::Seats;
-use keyval_messages::ownership::{Addresses, Candidate, MeshSettings, Role};
+use keyval_messages::election::Membership;
+use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_types::{Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
 
 const RANGES: u16 = 16;
@@ -32,7 +32,7 @@ fn head(now: Now) -> Store {
     let incarnation = Incarnation(1);
     let config = Config { me: ME, incarnation, worker: 0, workers: 1, park: Duration::from_millis(1_500) };
     let mut store = Store::new(config);
-    let me = Candidate {
+    let me = NodeDescriptor {
         id: ME,
         incarnation,
         name: "n1".into(),
@@ -44,10 +44,10 @@ fn head(now: Now) -> Store {
         shares: false,
     };
     let settings = MeshSettings { ranges: RANGES, factor: 1, ..MeshSettings::default() };
-    let dictionary = Arc::new(Dictionary::found(MeshId(7), settings, me));
+    let dictionary = Arc::new(Dictionary::bootstrap(MeshId(7), settings, me));
     let version = dictionary.version;
     let published =
-        Published { dictionary, term: Term(1), commander: None, commanding: false, seats: Seats::default() };
+        Published { dictionary, term: Term(1), commander: None, commanding: false, seats: Membership::default() };
     let adoption = Adoption { published: Arc::new(published), promises: BTreeMap::new() };
     let mut effects = Vec::new();
     store.step(now, Input::Adopt(Arc::new(adoption)), &mut effects);

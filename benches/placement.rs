@@ -4,7 +4,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
-use keyval_machines::placement::{Drone, PlacementInput, Present, plan};
+use keyval_machines::placement::{CurrentReplicas, Drone, PlacementInput, plan};
 use keyval_types::NodeId;
 
 /// The default `replication.factor`.
@@ -13,9 +13,9 @@ const FACTOR: usize = 2;
 /// A fully balanced placement from which one drone was removed.
 fn after_a_loss(drones: u64, ranges: usize) -> PlacementInput {
     let drone = |id| Drone { node: NodeId(id), weight: 100, zone: String::new() };
-    let present = vec![Present::default(); ranges];
+    let present = vec![CurrentReplicas::default(); ranges];
     let mut input = PlacementInput { drones: (1..=drones).map(drone).collect(), factor: FACTOR, present };
-    input.present = plan(&input).into_iter().map(|holders| Present { holders, traces: Vec::new() }).collect();
+    input.present = plan(&input).into_iter().map(|holders| CurrentReplicas { holders, traces: Vec::new() }).collect();
     input.drones.remove(drones as usize / 2);
     input
 }

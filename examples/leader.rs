@@ -26,12 +26,12 @@ impl Worker {
     }
 
     /// Whether this worker is the leader now. Check this before each action that only a leader may take.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
     /// Tries to acquire or renew the lease. Returns when it ends, if it was granted.
-    pub fn stand(&mut self) -> Option<Instant> {
+    pub fn campaign(&mut self) -> Option<Instant> {
         let (sent_at, name, term) = (Instant::now(), self.name.clone(), self.term.as_millis());
         let renewed = self.try_set(&format!("SET leader {name} IFEQ {name} PX {term}"));
         // Without a reply the outcome is unknown, so assume that the lease was not granted.
@@ -76,8 +76,8 @@ fn main() -> io::Result<()> {
     let [name, addresses] = arguments.as_slice() else { return Err(io::Error::other("NAME HOST:PORT,HOST:PORT")) };
     let mut worker = Worker::new(name, addresses.split(',').map(str::to_owned).collect(), Duration::from_secs(3));
     loop {
-        worker.stand();
-        writeln!(io::stdout(), "{name} {}", if worker.leads() { "leads" } else { "follows" })?;
+        worker.campaign();
+        writeln!(io::stdout(), "{name} {}", if worker.is_leader() { "leads" } else { "follows" })?;
         thread::sleep(Duration::from_secs(1));
     }
 }

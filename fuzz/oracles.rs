@@ -16,14 +16,14 @@ use keyval_engine::commands::execute;
 use keyval_engine::keyspace::Keyspace;
 use keyval_engine::rdb;
 use keyval_engine::resp::{Limits, Parser, Protocol, ProtocolError, decode, encode};
-use keyval_messages::archive::{Archived, Record};
+use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::{Change, Value};
 use keyval_messages::client::Reply;
-use keyval_messages::election::{Entry, HardState, Payload, Recovered, Save, Seats, Snapshot};
-use keyval_messages::peer::{Answer, Credentials, Greeting, Lane};
+use keyval_messages::election::{Entry, HardState, JournalWrite, Membership, Payload, Recovered, Snapshot};
+use keyval_messages::peer::{Credentials, Greeting, HandshakeReply, Lane};
 use keyval_rdb_file::{self as rdb_file, Format};
-use keyval_sim::script::{ByHand, help};
-use keyval_sim::swarm::{Options, play};
+use keyval_sim::script::{InteractiveScenario, help};
+use keyval_sim::swarm::{Options, run_seed};
 use keyval_storage::archive::{Archive, ArchiveError, Embedded};
 use keyval_storage::journal::{FILE, Journal, JournalError};
 use keyval_types::{Epoch, Generation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Term};
@@ -32,7 +32,7 @@ use keyval_wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 /// Parsing gives the same commands and error however the input is split, and never yields more bytes than were sent.
 pub fn resp_commands(data: &[u8]) {
     let Some((step, input)) = data.split_first() else { return };
-    for limits in [Limits::CLIENT, Limits::STRANGER] {
+    for limits in [Limits::CLIENT, Limits::UNAUTHENTICATED] {
         let whole = read_commands(limits, input, input.len().max(1));
         let pieces = read_commands(limits, input, usize::from(*step) % 7 + 1);
         assert_eq!(whole, pieces, "in pieces of {}", step % 7 + 1);
@@ -88,7 +88,7 @@ pub fn peer_frames(data: &[u8]) {
     let mut buffer = BytesMut::from(input);
     while let Ok(Some(frame)) = Frames::new(HANDSHAKE_LIMIT).next(&mut buffer) {
         let _ = frame::value::<Greeting>(&frame);
-        let _ = frame::value::<Answer>(&frame);
+        let _ = frame::value::<HandshakeReply>(&frame);
         let _ = frame::value::<Credentials>(&frame);
         let _ = frame::join_message(&frame);
     }
@@ -260,7 +260,7 @@ pub fn archive(data: &[u8]) {
     }
     let directory = tempfile::tempdir().expect("a folder");
     std::fs::write(directory.path().join(Embedded::FILE), store).expect("the write succeeds");
-    std::fs::write(directory.path().join(Embedded::PAD), log).expect("the write succeeds");
+    std::fs::write(directory.path().join(Embedded::WAL), log).expect("the write succeeds");
     let read = |archive: &Embedded| [RangeId(0), RangeId(1)].map(|range| (range, content(archive, range)));
     match without_panic_hook(|| Embedded::open(directory.path()).map(|archive| read(&archive))) {
         Ok(copies) => copies.into_iter().for_each(|(range, copy)| match copy {
@@ -308,7 +308,7 @@ fn written_archive() -> &'static WrittenArchive {
         for step in 1..=6_u64 {
             let records = [RangeId(0), RangeId(1)].map(|range| {
                 let applied = Stamp { epoch: Epoch(1), sequence: Sequence(step) };
-                let copy = Archived { epoch: Epoch(1), generation: Generation(1), applied, whole: true };
+                let copy = ArchivedCopy { epoch: Epoch(1), generation: Generation(1), applied, whole: true };
                 let value = |key: u64| Value {
                     data: vec![step as u8; 50].into(),
                     expires_ms: key.is_multiple_of(3).then_some(step),
@@ -326,7 +326,7 @@ fn written_archive() -> &'static WrittenArchive {
         }
         drop(archive);
         let file = |name| std::fs::read(directory.path().join(name)).expect("the file exists");
-        WrittenArchive { store: file(Embedded::FILE), wal: file(Embedded::PAD), states }
+        WrittenArchive { store: file(Embedded::FILE), wal: file(Embedded::WAL), states }
     })
 }
 
@@ -344,9 +344,9 @@ fn written_journal() -> &'static (Vec<u8>, Recovered) {
     WRITTEN.get_or_init(|| {
         let directory = tempfile::tempdir().expect("a folder");
         let mut journal = Journal::open(directory.path()).expect("a new journal");
-        let seats = Seats { voters: vec![NodeId(1)], ..Seats::default() };
+        let seats = Membership { voters: vec![NodeId(1)], ..Membership::default() };
         let entry = |index| Entry { index, term: Term(1), payload: Payload::Command(vec![index as u8; 40]) };
-        let save = Save {
+        let save = JournalWrite {
             number: 0,
             hard: Some(HardState { term: Term(1), vote: Some(NodeId(3)), commit: 2 }),
             snapshot: Some(Snapshot { index: 1, term: Term(1), seats, data: vec![7; 100] }),
@@ -366,7 +366,7 @@ pub fn worlds(data: &[u8]) {
     let nodes = data.get(8).map(|byte| usize::from(*byte) % 5 + 1);
     let copies = data.get(9).map(|byte| byte % 3 + 1);
     let options = Options { harm: Duration::from_secs(5), nodes, copies, ..Options::default() };
-    let outcome = play(u64::from_le_bytes(seed), &options);
+    let outcome = run_seed(u64::from_le_bytes(seed), &options);
     assert_eq!(outcome.violation, None, "seed {}, {nodes:?} nodes, {copies:?} copies", outcome.seed);
 }
 
@@ -419,10 +419,10 @@ impl Runner for Recorder {
 pub fn stories(data: &[u8]) {
     static WORDS: OnceLock<[Vec<&str>; 2]> = OnceLock::new();
     let [first, others] = WORDS.get_or_init(scenario_vocabulary);
-    let mut scenario = ByHand::default();
+    let mut scenario = InteractiveScenario::default();
     // Most commands need a mesh, so start one in seven of eight cases.
     if data.first().is_some_and(|byte| byte % 8 > 0) {
-        scenario.say("mesh nodes=3 copies=2").output.expect("a mesh");
+        scenario.run_line("mesh nodes=3 copies=2").output.expect("a mesh");
     }
     for line in data.chunks(7).take(6) {
         let mut command_line = first[usize::from(line[0]) % first.len()].to_owned();
@@ -433,7 +433,7 @@ pub fn stories(data: &[u8]) {
             let word = number.map_or(word.into(), |(key, _)| format!("{key}={}", place[1] % 4));
             command_line = format!("{command_line} {word}");
         }
-        let _ = scenario.say(&command_line);
+        let _ = scenario.run_line(&command_line);
     }
 }
 

@@ -5,8 +5,9 @@
 pub use keyval_commands as commands;
 /// The keys of one range.
 pub mod keyspace {
+    pub use keyval_engine::deprecated::keyspace::*;
     pub use keyval_engine::keyspace::{
-        Amount, Approach, Entry, Hint, Keyspace, PLACE_BITS, Portion, Remains, Sample, Scanned,
+        Amount, CURSOR_BITS, DiscardedKeyspace, Entry, Hint, KeyChunk, KeyPrefetch, Keyspace, Sample, ScanStep,
     };
 }
 pub use keyval_faults::{planted, sites};
@@ -17,16 +18,19 @@ pub use keyval_wire as wire;
 
 /// The pure state machines that decide what the mesh does.
 pub mod machines {
+    #[allow(deprecated)]
+    pub use keyval_machines::deprecated::{chronicle, door};
     pub use keyval_machines::{
-        Machine, chain, chronicle, dictionary, door, election, heartbeat, joining, ownership, placement, store,
+        Machine, chain, dictionary, election, event_log, heartbeat, joining, ownership, placement, router, store,
     };
 }
 
 /// The client protocol, RESP2 and RESP3.
 pub mod resp {
+    pub use keyval_engine::deprecated::resp::*;
     pub use keyval_engine::resp::{
-        Glance, Limits, Parser, Protocol, ProtocolError, decode, encode, encode_array, encode_bytes, encode_flat,
-        encode_length, encode_piece, glance, glance_along, glance_for,
+        BorrowedCommand, Limits, Parser, Protocol, ProtocolError, borrow_command, borrow_fixed_command,
+        borrow_named_command, decode, encode, encode_array, encode_bytes, encode_flat, encode_length, encode_piece,
     };
 }
 
@@ -34,20 +38,24 @@ pub mod io;
 
 /// The durable copy of a node's ranges.
 pub mod archive {
-    pub use keyval_storage::archive::{Archive, ArchiveError, Embedded, Memory, Postgres, Volume};
+    pub use keyval_storage::archive::{Archive, ArchiveError, ArchiveSize, Embedded, Memory, Postgres};
+    pub use keyval_storage::deprecated::archive::*;
 }
 
 /// The settings of a node. `config/default.toml` explains each.
 pub mod settings {
+    pub use keyval_settings::deprecated::*;
     pub use keyval_settings::{
         AclSettings, ArchiveMode, ArchiveSettings, ChaosSettings, ClientSettings, CommandLogSettings, DatabaseSettings,
-        DoorSettings, ElectionSettings, Key, LatencySettings, LogFormat, LogSettings, MemorySettings, MeshDoor,
-        NodeSettings, OnTerm, PREFIX, PlacementSettings, ReplicationSettings, Scope, Secret, SentinelSettings,
-        Settings, SettingsError, Sources, TimeSettings, TlsMode, TlsSettings, keys,
+        ElectionSettings, Key, LatencySettings, LogFormat, LogSettings, MembershipSettings, MemorySettings,
+        NodeSettings, OnTerm, PREFIX, PlacementSettings, PortSettings, ReplicationSettings, Scope, Secret,
+        SentinelSettings, Settings, SettingsError, Sources, TimeSettings, TlsMode, TlsSettings, keys,
     };
 }
 
 pub mod actors;
+
+mod deprecated;
 
 #[cfg(test)]
 mod actor_sim;

@@ -1,6 +1,6 @@
-//! Every item path that release 0.1.0 exported still resolves, if only as a deprecated alias. The test is that this file compiles.
+//! Every item path that a release exported still resolves, if only as a deprecated alias. The test is that this file compiles.
 //!
-//! Never remove a name from this list.
+//! Never remove a name from these lists.
 
 #![allow(deprecated, unused_imports)]
 
@@ -11,6 +11,7 @@ macro_rules! released {
     };
 }
 
+// 0.1.0
 released! {
     actors { run }
     archive { Archive ArchiveError Embedded Memory Postgres Volume }
@@ -129,3 +130,223 @@ released! {
     }
     wire::handshake { Called Caller Known Nonce Peer Refused Side TIME_LIMIT }
 }
+
+// Added by 0.2.0.
+released! {
+    commands { KeyMap Layout plan_in }
+    commands::acl {
+        AclAction check check_patterns denied denied_at_exec describe_log find_name login_name reaches_mesh runs_alone
+    }
+    commands::blocking { BlockingCommand Config Effect Input Interruption RECALL_WINDOW WaiterId }
+    commands::client_control { Action PauseMode ReplyMode }
+    commands::connection { awaits_earlier_commands describe }
+    commands::errors { cross_slot_with_advice database_moved exec_aborted_by needs_pinned_database not_in_transaction }
+    commands::key_walk { Goal KeyWalk Step }
+    commands::keyspace_census { KeyCounts reports_keyspace requests }
+    commands::mesh { MAX_REPORT_ENTRIES has_news reported }
+    commands::pubsub { Command Subscriptions encode_push encode_redirect_broken }
+    commands::pubsub::tracking { Mode Tracking configure }
+    commands::scripting { Catalog EvalCache Handler Preparation Step kill_requests }
+    commands::sentinel { Roles admit_unauthenticated basis is_discovery pending_record switch_message }
+    commands::server { ServerAction runs_alone }
+    commands::statistics {
+        BUCKETS CommandId CommandLog CommandStats Config Excerpt Histogram LatencyEvent LatencyEvents LogEntry LogKind
+        LogLimits Outcome Percentiles ReplyKind error_code max_cheap_arguments monitor_line reply_bytes request_bytes
+    }
+    commands::topology { Announcer Notice }
+    commands::transaction { Continuation Control Routing Step Transaction }
+    io::handshake_thread { HandshakeThread }
+    io::privacy { create_files_privately protect }
+    io::tls { TlsReader TlsStream TlsWriter }
+    machines::chain { RECEIPT_LIFETIME ScriptJob key_count_request kill_request }
+    machines::chronicle { Unrecorded }
+    machines::dictionary { FeatureLevelTooLow decode_snapshot encode_snapshot }
+    machines::dictionary::scripts { CACHED LIBRARIES LOADED Quota }
+    machines::heartbeat { Clocks describe_skew }
+    machines::store { RECEIPT_LIFETIME ScriptJob kill_request }
+    messages::activity {
+        Activity HotKey KeyName KeyReport LargeKey LatencyBucket NodeReport RangeActivity Reports SlowCommand escape
+    }
+    messages::chain { RecordKind }
+    messages::config { ConfigChange RuntimeConfig }
+    messages::cross_range {
+        AttemptId Decision Ending Intent LockSet LockToken Overdue ParticipantReply ParticipantRequest REQUEST_NAME
+        Report Step StepResult
+    }
+    messages::events { Observation Observations }
+    messages::forwarding { BatchMessage BatchReplies CommandBatch MAX_BATCH_COMMANDS ReplyInfo }
+    messages::heartbeat { ARCHIVE_FAILED }
+    messages::monitoring { MonitoringMessage ReportRequest }
+    messages::peer { Credentials PeerKey }
+    messages::pubsub { Announcement Interest PubSubMessage Publication Topic }
+    messages::scripts { Function Library RestorePolicy Script ScriptChange ScriptFlags Scripts }
+    messages::statistics { Config LogLimits Percentiles }
+    messages::status { FeatureLevelStatus PinnedDatabase TlsStatus }
+    messages::tasks { Task }
+    planted { plant plant_in_thread }
+    settings { AclSettings CommandLogSettings DatabaseSettings LatencySettings SentinelSettings TlsMode TlsSettings }
+    sim::checker {
+        AnnouncedEntry Announcements Archives CollectionCall Collections Indexes KEY_A KEY_B ListAccess ListOutcome
+        ListTransaction Pops QueueEvent SameHistory Serializable
+    }
+    sim::client::lists { LISTS ListTask }
+    sim::client::teller { Finished Keys LEDGER Method Task }
+    sim::world { JobQueue Sighting Teller }
+    types { Database FeatureLevel KeyspaceEvents }
+    types::glob { matches matches_within }
+    wire::handshake { key_of_password }
+}
+
+/// The released methods and associated constants that have been renamed since. A closure stands for a generic method.
+const _: fn() = || {
+    use keyval::{archive, cli, io, keyspace, machines, messages, planted, resp, settings, sim, sites, types, wire};
+
+    let _ = archive::Embedded::PAD;
+    let _ = archive::Embedded::is_in;
+    let _ = cli::chaos::account::Account::enter;
+    let _ = cli::chaos::account::Account::tell;
+    let _ = cli::chaos::hand::Deed::told;
+    let _ = cli::chaos::harm::Harm::told;
+    let _ = cli::chaos::proxy::Proxy::name;
+    let _ = cli::chaos::route::Route::door;
+    let _ = cli::chaos::siege::Siege::lay;
+    let _ = cli::chaos::siege::Siege::lift;
+    let _ = cli::chaos::siege::Siege::longest_since;
+    let _ = cli::chaos::verdict::Rule::named;
+    let _ = io::journal::Journal::open_again;
+    let _ = io::streams::Parcel::unpack;
+    let _ = io::streams::Stream::pack;
+    let _ = keyspace::Amount::is_any;
+    let _ = keyspace::Approach::go;
+    let _ = keyspace::Entry::is_over;
+    let _ = keyspace::Keyspace::sample_ending;
+    let _ = keyspace::Keyspace::some_contents;
+    let _ = keyspace::Remains::left;
+    let _ = machines::dictionary::Dictionary::admissible;
+    let _ = machines::dictionary::Dictionary::assembled;
+    let _ = machines::dictionary::Dictionary::drains;
+    let _ = machines::dictionary::Dictionary::found;
+    let _ = machines::dictionary::Dictionary::found_at;
+    let _ = machines::dictionary::Dictionary::is_short;
+    let _ = machines::dictionary::Dictionary::lacks_copies;
+    let _ = machines::dictionary::Dictionary::leap;
+    let _ = machines::dictionary::Dictionary::leavers;
+    let _ = machines::dictionary::Dictionary::lists;
+    let _ = machines::dictionary::Dictionary::needs;
+    let _ = machines::dictionary::Dictionary::news;
+    let _ = machines::dictionary::Dictionary::pause_words;
+    let _ = machines::dictionary::Dictionary::short_of_copies;
+    let _ = machines::dictionary::Dictionary::shows;
+    let _ = machines::dictionary::Dictionary::tally;
+    let _ = machines::dictionary::Dictionary::unserved;
+    let _ = machines::dictionary::Dictionary::words;
+    let _ = machines::heartbeat::Heartbeat::others_ailing;
+    let _ = machines::ownership::Ownership::doing;
+    let _ = machines::ownership::Ownership::of_mesh;
+    let _ = machines::ownership::Ownership::within;
+    let _ = machines::store::Store::answers;
+    let _ = machines::store::Store::approach;
+    let _ = machines::store::Store::approach_frames;
+    let _ = |store| machines::store::Store::expect(store, std::iter::empty());
+    let _ = machines::store::Store::gone;
+    let _ = machines::store::Store::held;
+    let _ = machines::store::Store::is_read;
+    let _ = machines::store::Store::patience;
+    let _ = machines::store::Store::recall;
+    let _ = machines::store::Store::way;
+    let _ = machines::store::Store::way_by;
+    let _ = |pool| messages::changes::Changes::among(pool, |_| ());
+    let _ = messages::changes::Changes::is_anew;
+    let _ = messages::changes::Changes::push_written;
+    let _ = messages::changes::Changes::texts;
+    let _ = messages::changes::Changes::written;
+    let _ = messages::changes::Reader::change_here;
+    let _ = <messages::changes::Reader>::place;
+    let _ = messages::changes::Text::most_bytes;
+    let _ = messages::changes::Text::written;
+    let _ = messages::client::Reply::weight;
+    let _ = messages::election::Recovered::absorb;
+    let _ = messages::election::Recovered::last;
+    let _ = messages::election::Seats::votes;
+    let _ = messages::election::SeatsChange::completes;
+    let _ = messages::heartbeat::Levels::most;
+    let _ = messages::heartbeat::Progress::end;
+    let _ = messages::heartbeat::Progress::moved;
+    let _ = messages::heartbeat::Progress::words;
+    let _ = messages::heartbeat::Silence::words;
+    let _ = messages::ownership::Chain::has_lost;
+    let _ = messages::ownership::Chain::holder;
+    let _ = messages::ownership::Member::is_over;
+    let _ = messages::pool::Pool::make_room;
+    let _ = |pool| messages::pool::Pool::text(pool, |_| ());
+    let _ = messages::writes::WriteRef::is_apart;
+    let _ = messages::writes::WriteRef::most_bytes;
+    let _ = messages::writes::Writes::behind;
+    let _ = messages::writes::Writes::text_alone;
+    let _ = planted::Bug::wrong;
+    let _ = resp::Glance::words;
+    let _ = resp::Limits::STRANGER;
+    let _ = resp::Parser::begin_anew;
+    let _ = resp::Parser::held;
+    let _ = resp::Parser::wanting;
+    let _ = settings::Settings::has_others;
+    let _ = settings::Settings::is_out_of_reach;
+    let _ = settings::Settings::of_mesh;
+    let _ = settings::Settings::overruled;
+    let _ = sim::archive::Archive::waiting;
+    let _ = sim::archive::Archive::waiting_since;
+    let _ = sim::checker::Asked::words;
+    let _ = sim::checker::View::copy_of;
+    let _ = |client, now, eras, random| sim::client::Client::act(client, now, 0, |_| unreachable!(), eras, random);
+    let _ = sim::client::Client::hear;
+    let _ = sim::client::Client::tries_again;
+    let _ = sim::client::Client::waits_for;
+    let _ = sim::disk::Disk::keep_identity;
+    let _ = sim::disk::Disk::reached;
+    let _ = sim::disk::Disk::waiting;
+    let _ = sim::network::Network::end;
+    let _ = |network, from, context| sim::network::Network::keep_links(network, from, |_| true, context);
+    let _ = sim::network::Network::let_all_go;
+    let _ = sim::network::Network::let_go;
+    let _ = sim::network::Network::want;
+    let _ = sim::node::Node::doing;
+    let _ = sim::node::Node::hear;
+    let _ = sim::node::Node::on_call;
+    let _ = sim::queue::Queue::<()>::pass;
+    let _ = sim::script::ByHand::say;
+    let _ = sim::script::ByHand::tell;
+    let _ = sim::trace::Trace::fold;
+    let _ = sim::trace::Trace::heard;
+    let _ = sim::trace::Trace::keep;
+    let _ = sim::trace::Trace::keeps_all;
+    let _ = |trace, at| sim::trace::Trace::line(trace, at, String::new);
+    let _ = |trace, at| sim::trace::Trace::tell(trace, at, None, String::new);
+    let _ = sim::world::Place::notes;
+    let _ = sim::world::World::add_place;
+    let _ = sim::world::World::answerers;
+    let _ = sim::world::World::ask;
+    let _ = sim::world::World::calm_sites;
+    let _ = sim::world::World::copies;
+    let _ = sim::world::World::hurry_clients;
+    let _ = sim::world::World::is_asked_for;
+    let _ = sim::world::World::let_go;
+    let _ = sim::world::World::look_quietly;
+    let _ = sim::world::World::named;
+    let _ = sim::world::World::rest_clients;
+    let _ = sim::world::World::seats_for;
+    let _ = sim::world::World::snap;
+    let _ = sim::world::World::tell;
+    let _ = |world, host| sim::world::World::tell_of(world, host, String::new);
+    let _ = sim::world::World::told;
+    let _ = sim::world::World::whole_views;
+    let _ = sites::Luck::calm;
+    let _ = sites::Luck::of;
+    let _ = types::Eviction::spares_lasting;
+    let _ = types::Timing::beat;
+    let _ = types::Timing::giver;
+    let _ = types::Timing::holder;
+    let _ = types::Timing::seat_timeout;
+    let _ = wire::frame::Frames::wanting;
+    let _ = wire::handshake::Called::hear;
+    let _ = wire::handshake::Caller::hear;
+};

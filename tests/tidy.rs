@@ -67,26 +67,26 @@ fn code_lines(path: &Path) -> Vec<(usize, String)> {
     (1..).zip(text.lines().map(str::to_owned)).filter(|(_, line)| !line.trim_start().starts_with("//")).collect()
 }
 
-fn complain(complaints: &[String]) {
-    assert!(complaints.is_empty(), "\n{}", complaints.join("\n"));
+fn assert_none(violations: &[String]) {
+    assert!(violations.is_empty(), "\n{}", violations.join("\n"));
 }
 
 #[test]
 fn imports_point_down_the_layers() {
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for (module, forbidden) in FORBIDDEN_IMPORTS {
         for path in sources(module) {
             for (number, line) in code_lines(&path) {
                 for rest in ["crate::", "keyval_"].into_iter().flat_map(|prefix| line.split(prefix).skip(1)) {
                     let name = rest.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next();
                     if let Some(name) = name.filter(|name| forbidden.contains(name)) {
-                        complaints.push(format!("{}:{number}: {module} must not import {name}", path.display()));
+                        violations.push(format!("{}:{number}: {module} must not import {name}", path.display()));
                     }
                 }
             }
         }
     }
-    complain(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
@@ -100,67 +100,69 @@ fn pure_crates_deny_the_impure_calls_of_clippy_toml() {
 
 #[test]
 fn pure_crates_and_plain_data_do_no_io() {
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for path in pure_crates().iter().map(String::as_str).chain(PLAIN_DATA.iter().copied()).flat_map(sources) {
         let is_exempt = |name: &str| name == "actix" && path.ends_with(ACTIX_MESSAGES);
         for (number, line) in code_lines(&path) {
             for name in IMPURE.iter().filter(|name| line.contains(&format!("{name}::")) && !is_exempt(name)) {
-                complaints.push(format!("{}:{number}: pure code must not use {name}", path.display()));
+                violations.push(format!("{}:{number}: pure code must not use {name}", path.display()));
             }
         }
     }
-    complain(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
 fn every_file_opens_with_a_module_comment() {
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for path in all_sources() {
         let text = fs::read_to_string(&path).expect("a readable file");
         if !text.starts_with("//! ") || text.starts_with("//! (") {
-            complaints.push(format!("{}: has no opening comment", path.display()));
+            violations.push(format!("{}: has no opening comment", path.display()));
         }
     }
-    complain(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
-fn nothing_sleeps_for_a_guess() {
-    let mut complaints = Vec::new();
+fn every_sleep_is_a_polling_interval_or_a_deliberate_delay() {
+    let mut violations = Vec::new();
     for path in all_sources() {
         let text = fs::read_to_string(&path).expect("a readable file");
         let lines: Vec<&str> = text.lines().collect();
         for (number, line) in lines.iter().enumerate() {
             let code = line.split("//").next().unwrap_or_default().replace("should_sleep(", "");
-            // A pause between two looks or two tries is no guess; it says so beside itself.
-            let says = |line: &str| line.contains("// between looks") || line.to_lowercase().contains("not a guess");
-            let explained = says(line) || number > 0 && says(lines[number - 1]);
+            // Code waits for a condition, not for a guessed time. A sleep gives its reason on its own line or the one above.
+            let has_marker =
+                |line: &str| line.contains("// polling interval") || line.to_lowercase().contains("deliberate delay");
+            let explained = has_marker(line) || number > 0 && has_marker(lines[number - 1]);
             if (code.contains("sleep(") || code.contains("thread::sleep")) && !explained {
-                complaints.push(format!("{}:{}: sleeps for a guess", path.display(), number + 1));
+                let advice = "wait for a condition, or mark it `// polling interval` or `// deliberate delay: <why>`";
+                violations.push(format!("{}:{}: unexplained sleep; {advice}", path.display(), number + 1));
             }
         }
     }
-    complain(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
-fn nothing_is_left_for_later_without_a_reason() {
-    let mut complaints = Vec::new();
+fn no_source_file_has_a_todo_marker() {
+    let mut violations = Vec::new();
     for path in all_sources() {
         let text = fs::read_to_string(&path).expect("a readable file");
         for (number, line) in text.lines().enumerate() {
             for marker in ["TODO", "FIXME", "XXX", "todo!", "unimplemented!"] {
                 if line.contains(marker) {
-                    complaints.push(format!("{}:{}: {marker}", path.display(), number + 1));
+                    violations.push(format!("{}:{}: {marker}", path.display(), number + 1));
                 }
             }
         }
     }
-    complain(&complaints);
+    assert_none(&violations);
 }
 
 #[test]
-fn documents_that_are_named_are_there() {
+fn every_referenced_document_exists() {
     let root = root();
     let mut files = all_sources();
     for folder in ["", "docs", "docs/decisions"] {
@@ -168,19 +170,19 @@ fn documents_that_are_named_are_there() {
             fs::read_dir(root.join(folder)).expect("a readable folder").map(|entry| entry.expect("an entry").path()),
         );
     }
-    let speaks = |path: &&PathBuf| path.extension().is_some_and(|kind| kind == "md" || kind == "rs");
-    let mut complaints = Vec::new();
-    for path in files.iter().filter(speaks) {
+    let is_text = |path: &&PathBuf| path.extension().is_some_and(|kind| kind == "md" || kind == "rs");
+    let mut violations = Vec::new();
+    for path in files.iter().filter(is_text) {
         let text = fs::read_to_string(path).expect("a readable file");
         for word in text.split(|letter: char| !letter.is_alphanumeric() && !"./-_".contains(letter)) {
             let name = word.trim_end_matches('.');
             let from = [path.parent().expect("a folder"), root, &root.join("docs")];
             if name.ends_with(".md") && !from.iter().any(|folder| folder.join(name).exists()) {
-                complaints.push(format!("{}: names {name}, which is not there", path.display()));
+                violations.push(format!("{}: names {name}, which is not there", path.display()));
             }
         }
     }
-    complain(&complaints);
+    assert_none(&violations);
 }
 
 /// The instructions of one stage of the Dockerfile.

@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
-use keyval_sim::client::{Client, Habits};
+use keyval_sim::client::{Client, Workload};
 use keyval_sim::network::{Host, between};
-use keyval_sim::world::Told;
+use keyval_sim::world::RequestOutcome;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -24,7 +24,7 @@ use crate::io::streams::Stream;
 const FIRST_CLIENT_HOST: usize = 1_000;
 
 /// Few keys, so that clients contend.
-const WORKLOAD: Habits = Habits {
+const WORKLOAD: Workload = Workload {
     keys: 12,
     writes: 50,
     others: 25,
@@ -32,7 +32,7 @@ const WORKLOAD: Habits = Habits {
     long: 4,
     batches: 10,
     think: (Duration::from_millis(5), Duration::from_millis(60)),
-    ..Habits::PLAIN
+    ..Workload::PLAIN
 };
 
 const RECONNECT_DELAY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(100));
@@ -50,10 +50,10 @@ impl Connection {
     }
 
     /// Sends a pipeline and waits for its replies. The connection is unusable unless every result is a reply.
-    pub async fn ask(&mut self, commands: Vec<Vec<Bytes>>, patience: Duration) -> Vec<Told> {
+    pub async fn ask(&mut self, commands: Vec<Vec<Bytes>>, patience: Duration) -> Vec<RequestOutcome> {
         let (count, mut results) = (commands.len(), Vec::new());
         let lost = timeout(patience, self.call(commands, &mut results)).await.is_ok();
-        results.resize(count, if lost { Told::Lost } else { Told::Nothing });
+        results.resize(count, if lost { RequestOutcome::Lost } else { RequestOutcome::Nothing });
         results
     }
 
@@ -64,7 +64,7 @@ impl Connection {
     }
 
     /// Returns when all replies have arrived or the connection has closed.
-    async fn call(&mut self, commands: Vec<Vec<Bytes>>, results: &mut Vec<Told>) {
+    async fn call(&mut self, commands: Vec<Vec<Bytes>>, results: &mut Vec<RequestOutcome>) {
         let (count, mut output) = (commands.len(), BytesMut::new());
         for arguments in commands {
             let command = Reply::Array(arguments.into_iter().map(Reply::Bulk).collect());
@@ -75,7 +75,7 @@ impl Connection {
         }
         while results.len() < count {
             match resp::decode(&mut self.input).expect("valid RESP") {
-                Some(reply) => results.push(Told::Reply(reply)),
+                Some(reply) => results.push(RequestOutcome::Reply(reply)),
                 None if self.stream.read_buf(&mut self.input).await.is_ok_and(|count| count > 0) => {}
                 None => return,
             }
@@ -91,15 +91,15 @@ pub async fn run_client(history: Rc<History>, name: usize, addresses: Vec<Socket
     while history.are_clients_running() {
         let Some(mut open) = connection.take() else {
             connection = Connection::to(&history.network, name, addresses[random.gen_range(0..addresses.len())]).await;
-            sleep(between(&mut random, RECONNECT_DELAY)).await; // not a guess: reconnect delay
+            sleep(between(&mut random, RECONNECT_DELAY)).await; // deliberate delay: reconnect delay
             continue;
         };
         let commands = history.choose(&mut client, &mut random);
         let results = open.ask(commands, WORKLOAD.patience).await;
         results.iter().enumerate().for_each(|(index, result)| history.record(&mut client, name, index, result));
-        if results.iter().all(|result| matches!(result, Told::Reply(_))) && random.gen_ratio(49, 50) {
+        if results.iter().all(|result| matches!(result, RequestOutcome::Reply(_))) && random.gen_ratio(49, 50) {
             connection = Some(open);
         }
-        sleep(client.think(&mut random)).await; // not a guess: think time
+        sleep(client.think(&mut random)).await; // deliberate delay: think time
     }
 }

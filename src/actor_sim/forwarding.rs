@@ -10,16 +10,16 @@ use keyval_messages::client::Reply;
 use keyval_messages::peer::PROTOCOL;
 use keyval_settings::OnTerm;
 use keyval_sim::network::Host;
-use keyval_sim::world::Told;
+use keyval_sim::world::RequestOutcome;
 use keyval_types::FeatureLevel;
 use tokio::task::{JoinHandle, spawn_local};
 
 use super::client::Connection;
 use super::tests::{key_headed_by, replace, scenario};
-use super::world::{Plan, RECOVERY_TIMEOUT, World, play};
+use super::world::{Plan, RECOVERY_TIMEOUT, World, run_simulation};
 use crate::actors::runtime::faults::{Fault, Target};
 
-const IDLE: Plan = Plan { clients: 0, ..Plan::USUAL };
+const IDLE: Plan = Plan { clients: 0, ..Plan::DEFAULT };
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -34,11 +34,11 @@ fn commands(lines: &[String]) -> Vec<Vec<Bytes>> {
 }
 
 /// A value, or the code of an error.
-fn shown(told: &Told) -> String {
+fn shown(told: &RequestOutcome) -> String {
     match told {
-        Told::Reply(Reply::Error(text)) => text.split(' ').next().unwrap_or_default().to_owned(),
-        Told::Reply(Reply::Bulk(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
-        Told::Reply(Reply::Integer(number)) => number.to_string(),
+        RequestOutcome::Reply(Reply::Error(text)) => text.split(' ').next().unwrap_or_default().to_owned(),
+        RequestOutcome::Reply(Reply::Bulk(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
+        RequestOutcome::Reply(Reply::Integer(number)) => number.to_string(),
         other => format!("{other:?}"),
     }
 }
@@ -65,7 +65,7 @@ async fn ask(world: &mut World, lines: &[String]) -> Result<Vec<String>, String>
 
 /// A key with the value 1 on each of the three nodes.
 async fn counters(world: &mut World) -> Result<[String; 3], String> {
-    world.pass(SPREADING).await?;
+    world.advance(SPREADING).await?;
     let mut keys = [const { String::new() }; 3];
     for (index, key) in keys.iter_mut().enumerate() {
         *key = key_headed_by(world, &format!("n{}", index + 1), |_| true).await;
@@ -76,12 +76,12 @@ async fn counters(world: &mut World) -> Result<[String; 3], String> {
 
 /// Whether a read of another node's key is answered while the router stands still.
 async fn bypasses_the_router(world: &mut World) -> Result<bool, String> {
-    world.pass(SPREADING).await?;
+    world.advance(SPREADING).await?;
     let key = key_headed_by(world, "n2", |_| true).await;
     world.servers[0].node().expect("it runs").faults.inject(Target::Router, Fault::Stall(MOMENT * 10));
-    world.pass(MOMENT).await?;
+    world.advance(MOMENT).await?;
     let read = send(world, &[format!("GET {key}")]).await;
-    world.pass(MOMENT * 2).await?;
+    world.advance(MOMENT * 2).await?;
     let is_answered = read.is_finished();
     assert_eq!(replies(world, read).await?, ["Reply(Null)"]);
     Ok(is_answered)
@@ -92,16 +92,16 @@ fn batches_are_used_once_the_last_node_supports_them() {
     let older = (PROTOCOL.0, FeatureLevel::BATCHED_FORWARDING.protocol_version() - 1);
     let upgrade = async |world: &mut World| {
         world.servers.iter_mut().for_each(|server| server.versions = older);
-        world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_whole).await?;
+        world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_healthy).await?;
         for index in 0..3 {
             assert!(!bypasses_the_router(world).await?, "{index} of 3 nodes are upgraded");
             replace(world, index, PROTOCOL).await?;
-            world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_whole).await?;
+            world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_healthy).await?;
         }
         assert!(bypasses_the_router(world).await?);
         world.recover().await
     };
-    play(7, |_| Plan { workers: 1, ..IDLE }, upgrade).unwrap_or_else(|why| panic!("{why}"));
+    run_simulation(7, |_| Plan { workers: 1, ..IDLE }, upgrade).unwrap_or_else(|why| panic!("{why}"));
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn a_killed_head_makes_only_its_own_writes_uncertain() {
         world.servers[2].pause(true);
         let lines = [("GET", &doomed), ("GET", &local), ("INCR", &doomed), ("GET", &healthy), ("GET", &doomed)];
         let pipeline = send(world, &lines.map(|(name, key)| format!("{name} {key}"))).await;
-        world.pass(MOMENT).await?;
+        world.advance(MOMENT).await?;
         world.servers[2].kill();
         // The first read cannot be sent again: it might see the write after it.
         assert_eq!(replies(world, pipeline).await?, ["TRYAGAIN", "1", "UNCERTAIN", "1", "1"]);
@@ -125,7 +125,7 @@ fn a_write_whose_reply_is_lost_with_the_link_is_not_sent_again() {
         let [_, _, key] = counters(world).await?;
         world.network.cut(Host(2), Host(0));
         let pipeline = send(world, &[format!("INCR {key}"), format!("GET {key}")]).await;
-        world.pass(MOMENT).await?;
+        world.advance(MOMENT).await?;
         world.network.break_some(Host(2), 4);
         world.network.heal();
         assert_eq!(replies(world, pipeline).await?, ["UNCERTAIN", "2"]);
@@ -160,7 +160,7 @@ fn a_write_at_a_frozen_head_is_uncertain_once_the_head_is_replaced() {
 fn pipelines_keep_their_order_while_ranges_move() {
     const KEYS: usize = 32;
     scenario(Plan { servers: 4, on_term: OnTerm::Leave, ..IDLE }, async |world| {
-        world.pass(SPREADING).await?;
+        world.advance(SPREADING).await?;
         let (mut connection, is_done) = (connect(world).await, Rc::new(Cell::new(false)));
         let lines: Vec<String> = (0..2 * KEYS).map(|number| format!("INCR moving:{}", number % KEYS)).collect();
         let stop = is_done.clone();
@@ -169,7 +169,7 @@ fn pipelines_keep_their_order_while_ranges_move() {
             while !stop.get() {
                 for (number, told) in connection.ask(commands(&lines), PATIENCE).await.iter().enumerate() {
                     counts[number % KEYS] += 1;
-                    assert_eq!(*told, Told::Reply(Reply::Integer(counts[number % KEYS])));
+                    assert_eq!(*told, RequestOutcome::Reply(Reply::Integer(counts[number % KEYS])));
                 }
             }
             counts.map(|count| count.to_string()).to_vec()

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use keyval_machines::election::Published;
 use keyval_sim::checker::{
-    Checker, Complete, Counters, Fact, NeverBack, Objects, OneCommander, Registers, SameDictionary,
+    Checker, Counters, Fact, Monotonic, Objects, OneCommander, Registers, SameDictionary, ValidChains,
 };
-use keyval_sim::client::{Client, Eras, Learnt};
+use keyval_sim::client::{Client, HistoryEntry, KeyRotation};
 use keyval_sim::clock::Time;
 use keyval_sim::trace::fingerprint;
-use keyval_sim::world::Told;
+use keyval_sim::world::RequestOutcome;
 use keyval_types::{Generation, NodeId, RangeId};
 use rand_chacha::ChaCha8Rng;
 
@@ -28,7 +28,7 @@ pub struct History {
     /// The last state that each node has published.
     last: RefCell<BTreeMap<NodeId, Arc<Published>>>,
     /// The progress of each object that the clients use.
-    eras: RefCell<Eras>,
+    eras: RefCell<KeyRotation>,
     checkers: RefCell<Vec<Box<dyn Checker>>>,
     violation: RefCell<Option<String>>,
     answered: Cell<u64>,
@@ -42,9 +42,9 @@ impl History {
             Box::<Counters>::default(),
             Box::<Objects>::default(),
             Box::<OneCommander>::default(),
-            Box::<NeverBack>::default(),
+            Box::<Monotonic>::default(),
             Box::<SameDictionary>::default(),
-            Box::<Complete>::default(),
+            Box::<ValidChains>::default(),
         ];
         Self {
             network,
@@ -105,26 +105,34 @@ impl History {
 
     /// Picks a client's next commands.
     pub fn choose(&self, client: &mut Client, random: &mut ChaCha8Rng) -> Vec<Vec<Bytes>> {
-        client.act(self.now(), self.ranges, |range| self.generation(range), &mut self.eras.borrow_mut(), random)
+        client.next_commands(
+            self.now(),
+            self.ranges,
+            |range| self.generation(range),
+            &mut self.eras.borrow_mut(),
+            random,
+        )
     }
 
     /// Records the result of one command of a client's batch.
-    pub fn record(&self, client: &mut Client, name: usize, place: usize, told: &Told) {
-        let Some(range) = client.waits_for(place) else { return };
+    pub fn record(&self, client: &mut Client, name: usize, place: usize, told: &RequestOutcome) {
+        let Some(range) = client.pending_range(place) else { return };
         let now = (self.now(), self.generation(range));
-        let learnt = client.hear(now, place, told, &mut self.eras.borrow_mut());
+        let learnt = client.record_outcome(now, place, told, &mut self.eras.borrow_mut());
         let (answered, text) = match told {
-            Told::Reply(reply) => (!matches!(reply, keyval_messages::client::Reply::Error(_)), format!("{reply:?}")),
+            RequestOutcome::Reply(reply) => {
+                (!matches!(reply, keyval_messages::client::Reply::Error(_)), format!("{reply:?}"))
+            }
             other => (false, format!("{other:?}")),
         };
         let counter = if answered { &self.answered } else { &self.unanswered };
         counter.set(counter.get() + 1);
         self.network.record_event(EventKind::Learnt, name as u64, fingerprint(text.as_bytes()));
         match learnt {
-            Some(Learnt::Operation(operation)) => self.observe(&Fact::Operation(&operation)),
-            Some(Learnt::Counted(counted)) => self.observe(&Fact::Counted(&counted)),
-            Some(Learnt::Called(call)) => self.observe(&Fact::Called(&call)),
-            Some(Learnt::CollectionCall(call)) => self.observe(&Fact::CollectionCall(&call)),
+            Some(HistoryEntry::Operation(operation)) => self.observe(&Fact::Operation(&operation)),
+            Some(HistoryEntry::Counted(counted)) => self.observe(&Fact::Counted(&counted)),
+            Some(HistoryEntry::Called(call)) => self.observe(&Fact::Called(&call)),
+            Some(HistoryEntry::CollectionCall(call)) => self.observe(&Fact::CollectionCall(&call)),
             None => {}
         }
     }

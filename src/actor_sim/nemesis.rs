@@ -49,7 +49,7 @@ enum Kind {
 }
 
 impl World {
-    /// Injects faults for this long. Fails like [`World::pass`].
+    /// Injects faults for this long. Fails like [`World::advance`].
     pub async fn inject_faults(&mut self, span: Duration) -> Result<(), String> {
         let until = self.history.now() + span;
         while self.history.now() < until {
@@ -58,10 +58,10 @@ impl World {
             self.network.record_event(EventKind::Process, index as u64, 2 + kind as u64);
             self.inject(kind, index);
             let span = between(&mut self.random, FAULT_DURATION);
-            self.pass(span).await?;
+            self.advance(span).await?;
             self.clear_faults(index);
             let rest = between(&mut self.random, QUIET_DURATION);
-            self.pass(rest).await?;
+            self.advance(rest).await?;
             // The process has survived the fault, so a later failure is a bug.
             self.may_fail[index] = false;
         }

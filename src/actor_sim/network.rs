@@ -87,7 +87,7 @@ impl Network {
 
     pub fn record_event(&self, kind: EventKind, who: u64, what: u64) {
         let now = self.now();
-        self.lock().trace.fold(now, kind as u8, who, what);
+        self.lock().trace.hash_event(now, kind as u8, who, what);
     }
 
     /// The digest of all events, and their number.
@@ -110,7 +110,7 @@ impl Network {
     pub async fn connect_as(self: Arc<Self>, from: Host, source: [u8; 4], to: SocketAddr) -> io::Result<Stream> {
         let Some(host) = self.lock().listeners.get(&to).map(|(host, _)| *host) else { return Err(refused()) };
         for direction in [(from, host), (host, from)] {
-            sleep(self.delay(direction)).await; // not a guess: simulated latency
+            sleep(self.delay(direction)).await; // deliberate delay: simulated latency
             self.wait_for_path(direction).await;
         }
         let Some((_, listener)) = self.lock().listeners.get(&to).cloned() else { return Err(refused()) };
@@ -147,7 +147,7 @@ impl Network {
         let mut bytes = vec![0; BUFFER_BYTES];
         loop {
             let count = from.read(&mut bytes).await.unwrap_or(0);
-            sleep(self.delay(direction)).await; // not a guess: simulated latency
+            sleep(self.delay(direction)).await; // deliberate delay: simulated latency
             if timeout(ACK_TIMEOUT, self.wait_for_path(direction)).await.is_err() {
                 return self.break_links(|number, _| number == link);
             }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use keyval_sim::network::Host;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::world::{Plan, RECOVERY_TIMEOUT, World, play};
+use super::world::{Plan, RECOVERY_TIMEOUT, World, run_simulation};
 
 const LOCAL: [u8; 4] = [127, 0, 0, 1];
 const REMOTE: [u8; 4] = [192, 0, 2, 1];
@@ -21,7 +21,7 @@ async fn exchange(world: &World, source: [u8; 4], to: SocketAddr, request: &str)
 #[test]
 fn protected_mode_refuses_another_host_on_the_client_port_and_in_the_consoles_api() {
     let scenario = async |world: &mut World| {
-        world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_whole).await.expect("the mesh starts");
+        world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_healthy).await.expect("the mesh starts");
         let (client, console) = (world.servers[0].settings.client.listen, world.servers[0].settings.console.listen);
         let http = async |source, line: &str| {
             let headers = "Content-Type: application/json\r\nContent-Length: 2\r\nX-Forwarded-For: 127.0.0.1";
@@ -36,5 +36,5 @@ fn protected_mode_refuses_another_host_on_the_client_port_and_in_the_consoles_ap
             assert!(http(source, line).await.starts_with("HTTP/1.1 200"), "{line}");
         }
     };
-    play(1, |_| Plan::USUAL, scenario);
+    run_simulation(1, |_| Plan::DEFAULT, scenario);
 }

@@ -178,7 +178,7 @@ impl Server {
     pub fn start(&mut self, observe: impl FnMut(&Arc<Node>) + Unpin + 'static) -> Result<(), String> {
         let wall_ms = self.clock.read(self.network.now()).wall_ms;
         let new = NodeId(self.random.gen_range(1..u64::MAX));
-        let journal = Journal::open_made_up(self.disk.clone(), new, wall_ms).map_err(|error| error.to_string())?;
+        let journal = Journal::open_simulated(self.disk.clone(), new, wall_ms).map_err(|error| error.to_string())?;
         let listen = |at| self.network.listen(self.host, at);
         let listeners = Listeners {
             client: listen(self.settings.client.listen),

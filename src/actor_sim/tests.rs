@@ -7,7 +7,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::peer::PROTOCOL;
 use keyval_settings::OnTerm;
 use keyval_sim::network::Host;
-use keyval_sim::world::Told;
+use keyval_sim::world::RequestOutcome;
 use keyval_types::RangeId;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -15,7 +15,7 @@ use tokio::time::interval;
 
 use super::client::Connection;
 use super::server::Termination;
-use super::world::{Plan, RANGES, RECOVERY_TIMEOUT, World, play};
+use super::world::{Plan, RANGES, RECOVERY_TIMEOUT, World, run_simulation};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::faults::{Fault, Target};
 
@@ -33,8 +33,8 @@ struct Run {
 }
 
 fn run(seed: u64) -> Result<Run, String> {
-    play(seed, Plan::draw, async |world: &mut World| {
-        world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_whole).await?;
+    run_simulation(seed, Plan::draw, async |world: &mut World| {
+        world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_healthy).await?;
         world.start_clients();
         world.inject_faults(FAULT_PERIOD).await?;
         world.recover().await?;
@@ -79,13 +79,13 @@ fn the_same_seed_gives_the_same_run() {
 
 /// Starts a mesh with clients, runs the scenario once the mesh is healthy, and then checks that it recovers.
 pub(super) fn scenario(plan: Plan, steps: impl AsyncFnOnce(&mut World) -> Result<(), String>) {
-    let result = play(
+    let result = run_simulation(
         7,
         |_| plan,
         async |world: &mut World| {
-            world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_whole).await?;
+            world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_healthy).await?;
             world.start_clients();
-            world.pass(Duration::from_secs(1)).await?;
+            world.advance(Duration::from_secs(1)).await?;
             steps(world).await?;
             world.recover().await
         },
@@ -95,7 +95,7 @@ pub(super) fn scenario(plan: Plan, steps: impl AsyncFnOnce(&mut World) -> Result
 
 #[test]
 fn an_actor_that_stops_ends_its_node_and_no_other() {
-    scenario(Plan::USUAL, async |world| {
+    scenario(Plan::DEFAULT, async |world| {
         for (index, target) in Target::ALL.into_iter().enumerate().map(|(count, target)| (count % 3, target)) {
             world.may_fail[index] = true;
             world.servers[index].node().expect("the node is running").faults.inject(target, Fault::Stop);
@@ -105,7 +105,7 @@ fn an_actor_that_stops_ends_its_node_and_no_other() {
             let (host, termination) = world.terminations.pop().expect("an exit was just recorded");
             assert_eq!(host, Host(index), "{target:?}");
             assert!(matches!(termination, Termination::Exited(_, Exit::Error)), "{target:?}: {termination:?}");
-            world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_whole).await?;
+            world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_healthy).await?;
         }
         assert_eq!(world.terminations, []);
         Ok(())
@@ -114,14 +114,14 @@ fn an_actor_that_stops_ends_its_node_and_no_other() {
 
 #[test]
 fn a_panic_of_an_actor_ends_its_node_at_once_and_no_other() {
-    scenario(Plan::USUAL, async |world| {
+    scenario(Plan::DEFAULT, async |world| {
         for (index, target) in Target::ALL.into_iter().enumerate().map(|(count, target)| (count % 3, target)) {
             world.servers[index].node().expect("the node is running").faults.inject(target, Fault::Panic);
-            world.pass(Duration::from_millis(25)).await?;
+            world.advance(Duration::from_millis(25)).await?;
             let (host, termination) = world.terminations.pop().expect("the node has exited");
             assert_eq!(host, Host(index), "{target:?}");
             assert!(matches!(termination, Termination::Panicked(_)), "{target:?}: {termination:?}");
-            world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_whole).await?;
+            world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_healthy).await?;
         }
         assert_eq!(world.terminations, []);
         Ok(())
@@ -131,7 +131,7 @@ fn a_panic_of_an_actor_ends_its_node_at_once_and_no_other() {
 #[test]
 fn terminated_nodes_hand_over_and_exit_cleanly() {
     for on_term in [OnTerm::Restart, OnTerm::Leave] {
-        scenario(Plan { on_term, servers: 4, ..Plan::USUAL }, async |world| {
+        scenario(Plan { on_term, servers: 4, ..Plan::DEFAULT }, async |world| {
             for index in 0..4 {
                 world.servers[index].terminate();
                 world.until("the node has exited", RECOVERY_TIMEOUT, |world| !world.terminations.is_empty()).await?;
@@ -142,7 +142,7 @@ fn terminated_nodes_hand_over_and_exit_cleanly() {
                     matches!(termination, Termination::Exited(_, ending) if ending == wanted),
                     "{on_term:?}: {termination:?}"
                 );
-                world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_whole).await?;
+                world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_healthy).await?;
             }
             Ok(())
         });
@@ -160,36 +160,36 @@ pub(super) async fn replace(world: &mut World, index: usize, versions: (u16, u16
 
 #[test]
 fn a_rolling_upgrade_crosses_a_protocol_version() {
-    scenario(Plan { servers: 4, ..Plan::USUAL }, async |world| {
+    scenario(Plan { servers: 4, ..Plan::DEFAULT }, async |world| {
         // All nodes start with only the old version. Each is upgraded to support both, and then only the new one.
         let (old, new) = (PROTOCOL.1, PROTOCOL.1 + 1);
         for versions in [(old, new), (new, new)] {
             for index in 0..4 {
                 replace(world, index, versions).await?;
-                world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_whole).await?;
+                world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_healthy).await?;
             }
         }
         // A node rolled back to the old version cannot connect, and must not disturb the others.
         replace(world, 3, (old, old)).await?;
-        world.pass(Duration::from_secs(10)).await?;
-        assert!(!world.is_whole(), "the old build must not connect");
+        world.advance(Duration::from_secs(10)).await?;
+        assert!(!world.is_healthy(), "the old build must not connect");
         assert_eq!(world.terminations, []);
         replace(world, 3, (new, new + 1)).await?;
-        world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_whole).await
+        world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_healthy).await
     });
 }
 
 #[test]
 fn full_mailboxes_lose_nothing() {
-    scenario(Plan { mailbox: 2, clients: 24, ..Plan::USUAL }, async |world| {
+    scenario(Plan { mailbox: 2, clients: 24, ..Plan::DEFAULT }, async |world| {
         for (count, target) in Target::ALL.into_iter().enumerate() {
             let node = world.servers[count % 3].node().expect("the node is running");
             node.faults.inject(target, Fault::Stall(Duration::from_millis(1500)));
-            world.pass(Duration::from_secs(1)).await?;
+            world.advance(Duration::from_secs(1)).await?;
             // Only heartbeats and chain frames arrive often enough to fill a mailbox in this time.
             let is_busy = matches!(target, Target::Heartbeat | Target::Store);
             assert!(!is_busy || node.faults.is_mailbox_full(target), "{target:?}");
-            world.pass(Duration::from_secs(2)).await?;
+            world.advance(Duration::from_secs(2)).await?;
         }
         Ok(())
     });
@@ -199,7 +199,7 @@ fn full_mailboxes_lose_nothing() {
 pub(super) async fn key_headed_by(world: &World, name: &str, is_wanted: impl Fn(RangeId) -> bool) -> String {
     for key in (0..100).map(|number| format!("key:{number}")) {
         let result = world.ask(0, &["MESH".into(), "LOCATE".into(), key.clone()]).await;
-        let Told::Reply(Reply::Bulk(text)) = result else { panic!("{result:?}") };
+        let RequestOutcome::Reply(Reply::Bulk(text)) = result else { panic!("{result:?}") };
         let location: serde_json::Value = serde_json::from_slice(&text).expect("JSON");
         if location["head"]["name"] == name && is_wanted(RangeId::of_key(key.as_bytes(), usize::from(RANGES))) {
             return key;
@@ -212,8 +212,8 @@ pub(super) async fn key_headed_by(world: &World, name: &str, is_wanted: impl Fn(
 fn no_worker_acknowledges_a_write_that_its_follower_lacks() {
     // The four waits together must be shorter than the failure timeout, or the follower would be removed.
     const TIMEOUT: Duration = Duration::from_millis(80);
-    scenario(Plan { servers: 2, clients: 0, ..Plan::USUAL }, async |world| {
-        world.pass(Duration::from_secs(5)).await?;
+    scenario(Plan { servers: 2, clients: 0, ..Plan::DEFAULT }, async |world| {
+        world.advance(Duration::from_secs(5)).await?;
         let mut writes = Vec::new();
         for worker in 0..2 {
             let key = key_headed_by(world, "n1", |range| range.worker(2) == worker).await;
@@ -224,7 +224,7 @@ fn no_worker_acknowledges_a_write_that_its_follower_lacks() {
                 writes.push((client, vec!["SET".into(), Bytes::from(key.clone()), "1".into()]));
             }
         }
-        for (is_paused, expected) in [(false, Told::Reply(Reply::ok())), (true, Told::Nothing)] {
+        for (is_paused, expected) in [(false, RequestOutcome::Reply(Reply::ok())), (true, RequestOutcome::Nothing)] {
             world.servers[1].pause(is_paused);
             for (client, write) in &mut writes {
                 assert_eq!(client.ask(vec![write.clone()], TIMEOUT).await[0], expected);
@@ -236,13 +236,16 @@ fn no_worker_acknowledges_a_write_that_its_follower_lacks() {
 
 #[test]
 fn a_write_to_a_frozen_head_gets_a_reply_without_other_traffic() {
-    scenario(Plan { clients: 0, ..Plan::USUAL }, async |world| {
+    scenario(Plan { clients: 0, ..Plan::DEFAULT }, async |world| {
         // Heads are balanced gradually, so at first n3 may head no range.
-        world.pass(Duration::from_secs(5)).await?;
+        world.advance(Duration::from_secs(5)).await?;
         let write = ["SET".into(), key_headed_by(world, "n3", |_| true).await, "1".into()];
         world.servers[2].pause(true);
         let result = world.ask(0, &write).await;
-        assert!(matches!(&result, Told::Reply(Reply::Error(why)) if why.starts_with("UNCERTAIN")), "{result:?}");
+        assert!(
+            matches!(&result, RequestOutcome::Reply(Reply::Error(why)) if why.starts_with("UNCERTAIN")),
+            "{result:?}"
+        );
         Ok(())
     });
 }
@@ -250,17 +253,17 @@ fn a_write_to_a_frozen_head_gets_a_reply_without_other_traffic() {
 #[test]
 fn the_checkers_detect_keys_deleted_outside_the_workload() {
     for (kind, rule) in [("key", "registers"), ("counter", "counters")] {
-        let verdict = play(
+        let verdict = run_simulation(
             7,
-            |_| Plan { clients: 12, ..Plan::USUAL },
+            |_| Plan { clients: 12, ..Plan::DEFAULT },
             async |world: &mut World| {
-                world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_whole).await?;
+                world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_healthy).await?;
                 world.start_clients();
-                world.pass(Duration::from_secs(3)).await?;
+                world.advance(Duration::from_secs(3)).await?;
                 for number in 0..12 {
                     world.ask(0, &["DEL".into(), format!("{kind}:{number}")]).await;
                 }
-                world.pass(Duration::from_secs(3)).await?;
+                world.advance(Duration::from_secs(3)).await?;
                 world.history.check_all()
             },
         );
@@ -274,12 +277,12 @@ fn allocations(command: &str, reply: &str, (times, workers): (usize, usize)) -> 
     let mut response = vec![0; expected.len()];
     let run_pipelines = async |world: &mut World| {
         world
-            .until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_whole)
+            .until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_healthy)
             .await
             .expect("a single node becomes healthy");
-        world.pass(Duration::from_secs(2)).await.expect("no fault was injected");
+        world.advance(Duration::from_secs(2)).await.expect("no fault was injected");
         let set = world.ask(0, &["SET".into(), "k".into(), "value".into()]).await;
-        assert!(matches!(set, Told::Reply(Reply::Simple(_))), "{set:?}");
+        assert!(matches!(set, RequestOutcome::Reply(Reply::Simple(_))), "{set:?}");
         let address = world.servers[0].settings.client.listen;
         let mut connection = Connection::to(&world.network, 0, address).await.expect("the node is listening");
         // All runs are equally long, so the node's background work allocates the same in each.
@@ -291,8 +294,8 @@ fn allocations(command: &str, reply: &str, (times, workers): (usize, usize)) -> 
         }
         turns.tick().await;
     };
-    let plan = Plan { servers: 1, copies: 1, workers, ..Plan::USUAL };
-    allocation_counter::measure(|| play(7, |_| plan, run_pipelines)).count_total
+    let plan = Plan { servers: 1, copies: 1, workers, ..Plan::DEFAULT };
+    allocation_counter::measure(|| run_simulation(7, |_| plan, run_pipelines)).count_total
 }
 
 #[test]
@@ -352,7 +355,7 @@ fn bundles_allocate_per_worker_and_not_per_command() {
 }
 
 /// The replies to a fixed sequence of random pipelines, which should not depend on the shape of the mesh.
-fn pipelines(plan: Plan) -> Vec<Told> {
+fn pipelines(plan: Plan) -> Vec<RequestOutcome> {
     let mut random = ChaCha8Rng::seed_from_u64(3);
     let (long, mut result) = ("v".repeat(2_000), Vec::new());
     scenario(Plan { clients: 0, ..plan }, async |world| {
@@ -392,10 +395,10 @@ fn pipelines(plan: Plan) -> Vec<Told> {
 
 #[test]
 fn pipeline_replies_do_not_depend_on_the_number_of_workers_or_replicas() {
-    let alone = pipelines(Plan { servers: 1, copies: 1, workers: 1, ..Plan::USUAL });
-    assert!(alone.iter().all(|result| matches!(result, Told::Reply(_))));
+    let alone = pipelines(Plan { servers: 1, copies: 1, workers: 1, ..Plan::DEFAULT });
+    assert!(alone.iter().all(|result| matches!(result, RequestOutcome::Reply(_))));
     for (servers, copies, read_any) in [(1, 1, false), (2, 2, false), (2, 2, true), (3, 2, true)] {
-        let result = pipelines(Plan { servers, copies, workers: 3, read_any, ..Plan::USUAL });
+        let result = pipelines(Plan { servers, copies, workers: 3, read_any, ..Plan::DEFAULT });
         let other = alone.iter().zip(&result).position(|(alone, result)| alone != result);
         assert_eq!(other.map(|at| (at, &alone[at], &result[at])), None, "{servers} nodes, read_any {read_any}");
     }
@@ -403,7 +406,7 @@ fn pipeline_replies_do_not_depend_on_the_number_of_workers_or_replicas() {
 
 #[test]
 fn a_stalled_worker_times_out_and_its_late_replies_are_discarded() {
-    scenario(Plan { servers: 1, copies: 1, clients: 0, ..Plan::USUAL }, async |world| {
+    scenario(Plan { servers: 1, copies: 1, clients: 0, ..Plan::DEFAULT }, async |world| {
         let keys = (0..).map(|number| format!("k{number}"));
         let mut of_first = keys.filter(|key| RangeId::of_key(key.as_bytes(), usize::from(RANGES)).worker(2) == 0);
         let key = Bytes::from(of_first.next().expect("half of all keys belong to the first worker"));
@@ -422,12 +425,12 @@ fn a_stalled_worker_times_out_and_its_late_replies_are_discarded() {
                 .faults
                 .inject(Target::Store, Fault::Stall(Duration::from_secs(5)));
             let result = client.ask(vec![add.clone(), get.clone()], Duration::from_secs(10)).await;
-            let is = |result: &Told, code| matches!(result, Told::Reply(Reply::Error(text)) if text.starts_with(code));
+            let is = |result: &RequestOutcome, code| matches!(result, RequestOutcome::Reply(Reply::Error(text)) if text.starts_with(code));
             given_up += usize::from(is(&result[0], "UNCERTAIN") && is(&result[1], "TRYAGAIN"));
             // The worker resumes while this read is waiting, and its late replies must not be taken for the read's.
             let result = client.ask(vec![get.clone()], Duration::from_secs(10)).await;
-            assert!(matches!(&result[..], [Told::Reply(Reply::Bulk(_) | Reply::Null)]), "{result:?}");
-            world.pass(Duration::from_secs(8)).await?;
+            assert!(matches!(&result[..], [RequestOutcome::Reply(Reply::Bulk(_) | Reply::Null)]), "{result:?}");
+            world.advance(Duration::from_secs(8)).await?;
         }
         assert_eq!(given_up, 1);
         Ok(())

@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_machines::election::Published;
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Chain, Holder};
+use keyval_messages::ownership::{Chain, Replica};
 use keyval_settings::{ArchiveMode, OnTerm, Settings};
 use keyval_sim::clock::Time;
 use keyval_sim::network::{Host, between};
-use keyval_sim::world::Told;
+use keyval_sim::world::RequestOutcome;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::task::{LocalSet, spawn_local};
@@ -55,7 +55,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub const USUAL: Self = Self {
+    pub const DEFAULT: Self = Self {
         servers: 3,
         copies: 2,
         workers: 2,
@@ -93,7 +93,7 @@ pub struct World {
 }
 
 /// Runs a scenario on this thread. Time advances only when all tasks are idle.
-pub fn play<T>(
+pub fn run_simulation<T>(
     seed: u64,
     plan: impl FnOnce(&mut ChaCha8Rng) -> Plan,
     scenario: impl AsyncFnOnce(&mut World) -> T,
@@ -121,10 +121,10 @@ impl World {
     }
 
     /// Advances time and restarts stopped processes. Fails on a violation, or if a process fails without a fault.
-    pub async fn pass(&mut self, span: Duration) -> Result<(), String> {
+    pub async fn advance(&mut self, span: Duration) -> Result<(), String> {
         let until = self.history.now() + span;
         while self.history.now() < until {
-            sleep(POLL_INTERVAL).await; // between looks
+            sleep(POLL_INTERVAL).await; // polling interval
             self.poll()?;
         }
         Ok(())
@@ -137,7 +137,7 @@ impl World {
             if self.history.now() > until {
                 return Err(format!("{}: not within {span:?}: {what}", self.history.now()));
             }
-            self.pass(POLL_INTERVAL).await?;
+            self.advance(POLL_INTERVAL).await?;
         }
         Ok(())
     }
@@ -192,7 +192,7 @@ impl World {
     }
 
     /// Whether all processes run, and each sees the full roster, a commander and fully replicated ranges.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         self.problem().is_none()
     }
 
@@ -211,7 +211,7 @@ impl World {
             members().any(|member| member.node.name == server.settings.node.name)
         };
         let living = |chain: &Chain| {
-            let is_serving = |replica: &&Holder| {
+            let is_serving = |replica: &&Replica| {
                 let member = dictionary.roster.get(&replica.node);
                 replica.state.serves() && member.is_some_and(|member| member.node.incarnation == replica.incarnation)
             };
@@ -244,18 +244,18 @@ impl World {
             server.pause(false);
             server.disk.set_full(false);
         }
-        let whole = self.until("the mesh is healthy", RECOVERY_TIMEOUT, Self::is_whole).await;
+        let whole = self.until("the mesh is healthy", RECOVERY_TIMEOUT, Self::is_healthy).await;
         whole.map_err(|reason| format!("{reason}: {}", self.problem().unwrap_or_default()))?;
         for index in 0..self.servers.len() {
             self.takes_writes(index).await?;
         }
         self.history.stop_clients();
         // Longer than any client timeout.
-        self.pass(Duration::from_secs(5)).await?;
+        self.advance(Duration::from_secs(5)).await?;
         let now = self.history.now();
         let same = async {
             while !self.copies_are_same(0).await {
-                sleep(POLL_INTERVAL * 10).await; // between looks
+                sleep(POLL_INTERVAL * 10).await; // polling interval
             }
         };
         timeout(RECOVERY_TIMEOUT, same).await.map_err(|_| format!("{now}: copies differ"))?;
@@ -271,8 +271,8 @@ impl World {
             }
             let arguments = ["SET".into(), format!("probe:{left}"), "1".into()];
             match self.ask(index, &arguments).await {
-                Told::Reply(Reply::Simple(_)) => left -= 1,
-                _ => self.pass(POLL_INTERVAL).await?,
+                RequestOutcome::Reply(Reply::Simple(_)) => left -= 1,
+                _ => self.advance(POLL_INTERVAL).await?,
             }
         }
         Ok(())
@@ -280,13 +280,15 @@ impl World {
 
     async fn copies_are_same(&self, index: usize) -> bool {
         let told = self.ask(index, &["MESH".into(), "VERIFY".into()]).await;
-        matches!(told, Told::Reply(Reply::Bulk(text)) if text.starts_with(br#"{"version":"#) && is_consistent(&text))
+        matches!(told, RequestOutcome::Reply(Reply::Bulk(text)) if text.starts_with(br#"{"version":"#) && is_consistent(&text))
     }
 
     /// Runs one command on a server's client port.
-    pub async fn ask(&self, index: usize, arguments: &[String]) -> Told {
+    pub async fn ask(&self, index: usize, arguments: &[String]) -> RequestOutcome {
         let address = self.servers[index].settings.client.listen;
-        let Some(mut connection) = Connection::to(&self.network, 500, address).await else { return Told::Lost };
+        let Some(mut connection) = Connection::to(&self.network, 500, address).await else {
+            return RequestOutcome::Lost;
+        };
         let arguments = arguments.iter().map(|word| Bytes::from(word.clone())).collect();
         connection.ask(vec![arguments], Duration::from_secs(4)).await.remove(0)
     }

@@ -70,7 +70,7 @@ async fn idle(file: &Path, console: SocketAddr) -> io::Result<Wakeup> {
 
 async fn wait_for_deletion(file: &Path) -> io::Result<()> {
     while file.try_exists()? {
-        sleep(POLL_INTERVAL).await; // not a guess: poll interval
+        sleep(POLL_INTERVAL).await; // polling interval
     }
     Ok(())
 }
@@ -81,7 +81,7 @@ async fn close_connections(address: SocketAddr) -> io::Result<()> {
     let listener = TcpListener::from_std(listener)?;
     loop {
         if listener.accept().await.is_err() {
-            sleep(ACCEPT_RETRY_DELAY).await; // not a guess: retry delay
+            sleep(ACCEPT_RETRY_DELAY).await; // deliberate delay: before a retry
         }
     }
 }

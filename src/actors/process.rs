@@ -38,8 +38,8 @@ pub fn run(mut settings: Settings) -> ExitCode {
         }
     };
     abort_on_panic();
-    allocator::take_small_pages();
-    allocator::keep_giving_back().expect("a thread can be spawned at startup");
+    allocator::disable_huge_pages();
+    allocator::spawn_memory_releaser().expect("a thread can be spawned at startup");
     let system = System::new();
     let node = system.block_on(async { Supervisor::launch(resources) });
     match system.run_with_code().map(Exit::from_code) {
@@ -87,7 +87,7 @@ fn open(mut settings: Settings) -> Result<Resources, String> {
         Some(_) => rejoin::finish(&settings.node.data_dir),
         None => rejoin::adjust_settings(&mut settings)?,
     }
-    if settings.is_out_of_reach() && settings.has_others(&recovery::peer_addresses(&journal)?) {
+    if settings.announces_only_loopback() && settings.has_remote_peers(&recovery::peer_addresses(&journal)?) {
         // With a loopback address on the roster, the peers would drop their connections and dial themselves.
         return Err(
             "NoAddress: this host has no address that other nodes can reach; set peer.announce, or start again \
@@ -150,7 +150,7 @@ fn leave(node: &Node, exit: Exit) -> ExitCode {
 /// Makes the next process in this data directory a new node. Data that was not handed over is kept for the operator.
 fn discard_identity(data_dir: &Path, exit: Exit) -> ExitCode {
     directory::retire(data_dir, exit == Exit::Left);
-    match journal::forget(data_dir) {
+    match journal::remove(data_dir) {
         // The node was not asked to leave, so its service manager should restart it.
         Ok(()) if exit == Exit::Removed => ExitCode::FAILURE,
         Ok(()) => ExitCode::SUCCESS,

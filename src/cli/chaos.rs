@@ -12,7 +12,8 @@ pub mod hand {
 
 /// The faults that can be injected.
 pub mod harm {
-    pub use keyval_chaos::fault::{Fault, Harm};
+    pub use keyval_chaos::deprecated::fault::*;
+    pub use keyval_chaos::fault::{Fault, NodeFault};
 }
 
 /// The proxy that cuts and delays peer links.
@@ -27,7 +28,8 @@ pub mod route {
 
 /// The client workload.
 pub mod siege {
-    pub use keyval_chaos::workload::{COUNTING, Load, Workload as Siege};
+    pub use keyval_chaos::deprecated::workload::*;
+    pub use keyval_chaos::workload::{CLIENTS_PER_COUNTER, Load, Workload as Siege};
 }
 
 /// The consistency check of a history.

@@ -11,8 +11,8 @@ use keyval_messages::election::{Entry, Payload};
 use keyval_messages::ownership::{Command, Member};
 use keyval_os::output::{complain, say, table};
 use keyval_storage::archive::{Archive, Embedded};
-use keyval_storage::journal::{self, Kept};
-use keyval_tools::backup::{Outlet, intents};
+use keyval_storage::journal::{self, JournalContents};
+use keyval_tools::backup::{ExportWriter, intents};
 use keyval_types::{Instant, RangeId};
 use keyval_wire::codec;
 use serde::Serialize;
@@ -99,12 +99,12 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 /// Exports each range as of its last archived write. Unreadable ranges are reported, and the others are still exported.
 fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let directory = arguments.directory.join(ARCHIVE_DIR);
-    if !Embedded::is_in(&directory) {
+    if !Embedded::exists_in(&directory) {
         return Err(format!("{} has no embedded archive", arguments.directory.display()));
     }
     let archive = Embedded::reopen(&directory).map_err(|error| error.to_string())?;
     let mut output = std::io::stdout().lock();
-    let mut outlet = Outlet::open(file, false, &mut output).map_err(|error| error.to_string())?;
+    let mut outlet = ExportWriter::open(file, false, &mut output).map_err(|error| error.to_string())?;
     let (sharded, mut missing) = (sharded_ranges(&arguments.directory), 0);
     let read = |range| reader::build_keyspace(Instant::default(), |each| archive.read(range, each));
     let read_whole = |range| read(range).ok().and_then(|(copy, keyspace)| copy.whole.then_some(keyspace));
@@ -121,7 +121,7 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
             }
         }
     }
-    let sum = outlet.end().map_err(|error| error.to_string())?;
+    let sum = outlet.finish().map_err(|error| error.to_string())?;
     complain(format_args!("wrote {sum}"));
     if missing == 0 {
         Ok(())
@@ -143,7 +143,7 @@ fn report_intents(range: RangeId, intents::Resolution { applied, undecidable }: 
 
 /// The number of sharded ranges. Only the journal distinguishes them from the ranges of pinned databases.
 fn sharded_ranges(directory: &Path) -> usize {
-    let dictionary = journal::look(directory).ok().and_then(|kept| committed_dictionary(&kept.recovered).ok()?);
+    let dictionary = journal::inspect(directory).ok().and_then(|kept| committed_dictionary(&kept.recovered).ok()?);
     dictionary.map(|dictionary| dictionary.sharded_ranges()).unwrap_or_else(|| {
         complain("the journal has no dictionary, so the keys of all databases are written as keys of database 0");
         usize::MAX
@@ -151,7 +151,8 @@ fn sharded_ranges(directory: &Path) -> usize {
 }
 
 fn read(arguments: &Arguments) -> Result<Dump, String> {
-    let Kept { identity, mesh, recovered } = journal::look(&arguments.directory).map_err(|error| error.to_string())?;
+    let JournalContents { identity, mesh, recovered } =
+        journal::inspect(&arguments.directory).map_err(|error| error.to_string())?;
     let dictionary = committed_dictionary(&recovered)?;
     let roster = dictionary.iter().flat_map(|dictionary| dictionary.roster.values().map(RosterEntry::of)).collect();
     Ok(Dump {
@@ -173,12 +174,12 @@ fn read(arguments: &Arguments) -> Result<Dump, String> {
 fn archived(arguments: &Arguments) -> Result<Vec<ArchivedRange>, String> {
     let directory = arguments.directory.join(ARCHIVE_DIR);
     // A shared archive is in a database, not in the data directory.
-    if !Embedded::is_in(&directory) {
+    if !Embedded::exists_in(&directory) {
         return Ok(Vec::new());
     }
     let ranges =
         Embedded::reopen(&directory).and_then(|archive| archive.ranges()).map_err(|error| error.to_string())?;
-    let copy = |(range, copy): (RangeId, keyval_messages::archive::Archived)| ArchivedRange {
+    let copy = |(range, copy): (RangeId, keyval_messages::archive::ArchivedCopy)| ArchivedRange {
         range: range.0,
         epoch: copy.epoch.0,
         generation: copy.generation.0,

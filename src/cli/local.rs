@@ -12,7 +12,7 @@ use clap::Args;
 use keyval_client::TlsArguments;
 use keyval_local::layout::{self, NodeInfo, lay_out};
 use keyval_local::nodes::{self, Ended, Running};
-use keyval_local::ready::{self, News};
+use keyval_local::ready::{self, ReadyEvent};
 use keyval_os::output::{complain, say};
 use keyval_os::signals::Signals;
 use tokio::signal::unix::{SignalKind, signal};
@@ -104,7 +104,7 @@ async fn run_mesh(arguments: &Arguments) -> Result<ExitCode, String> {
             }
             _ = restart_signal.recv() => {
                 running.ended().iter().for_each(say);
-                for name in running.start_again(&nodes, arguments.copies)? {
+                for name in running.restart_stopped(&nodes, arguments.copies)? {
                     say(format_args!("{name} was restarted"));
                 }
                 write_nodes_file(&arguments.dir, &running, &mut known)?;
@@ -113,21 +113,21 @@ async fn run_mesh(arguments: &Arguments) -> Result<ExitCode, String> {
                 news = watch(&running);
             }
             Some(update) = news.recv() => match update {
-                News::Known(described) if described.iter().all(|node| known.contains(node)) => {}
-                News::Known(described) => {
+                ReadyEvent::Known(described) if described.iter().all(|node| known.contains(node)) => {}
+                ReadyEvent::Known(described) => {
                     known = described;
                     known.sort_by_key(|known| nodes.iter().position(|node| node.name == known.name));
                     write_nodes_file(&arguments.dir, &running, &mut known)?;
                     say(layout::table_of(&known));
                 }
-                News::Ready | News::Late(_) if is_ready => {}
-                News::Ready => {
+                ReadyEvent::Ready | ReadyEvent::Late(_) if is_ready => {}
+                ReadyEvent::Ready => {
                     is_ready = true;
                     let scheme = if tls_settings.iter().any(|(key, _)| key == "tls.cert") { "https" } else { "http" };
                     say(format_args!("console: {scheme}://{}/", nodes[0].console));
                     say("mesh ready");
                 }
-                News::Late(why) => complain(format_args!("not ready yet: {why}; logs are in {}", arguments.dir.display())),
+                ReadyEvent::Late(why) => complain(format_args!("not ready yet: {why}; logs are in {}", arguments.dir.display())),
             },
         }
     }
@@ -136,7 +136,7 @@ async fn run_mesh(arguments: &Arguments) -> Result<ExitCode, String> {
 }
 
 /// Watches the running nodes until they are ready or the receiver is dropped.
-fn watch(running: &Running) -> mpsc::UnboundedReceiver<News> {
+fn watch(running: &Running) -> mpsc::UnboundedReceiver<ReadyEvent> {
     let (sender, receiver) = mpsc::unbounded_channel();
     ready::watch(running.described(), sender);
     receiver
@@ -144,13 +144,13 @@ fn watch(running: &Running) -> mpsc::UnboundedReceiver<News> {
 
 /// Writes nodes.json, once there is something to write.
 fn write_nodes_file(dir: &Path, running: &Running, known: &mut [NodeInfo]) -> Result<(), String> {
-    running.number(known);
+    running.update_pids(known);
     if known.is_empty() { Ok(()) } else { layout::write(dir, known) }
 }
 
 /// Asks all nodes to stop, and kills those still running after [`GRACE`] or on a second signal.
 async fn stop_nodes(mut running: Running, stop: &mut Signals) {
-    running.ask_to_end();
+    running.terminate();
     let deadline = Instant::now() + GRACE;
     let mut poll = tokio::time::interval(POLL_INTERVAL);
     loop {
@@ -179,8 +179,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use keyval_commands::mesh::{self, View};
-    use keyval_machines::chronicle::Chronicle;
-    use keyval_messages::ownership::{Addresses, Candidate, Role};
+    use keyval_machines::event_log::EventLog;
+    use keyval_messages::ownership::{Addresses, NodeDescriptor, Role};
     use keyval_messages::status::Commander;
     use keyval_messages::status::{Nodes, Status};
     use keyval_settings::{Settings, Sources};
@@ -214,7 +214,7 @@ mod tests {
     }
 
     fn joining() -> (Status, Nodes) {
-        let me = Candidate {
+        let me = NodeDescriptor {
             id: NodeId(7),
             incarnation: Incarnation(1),
             name: "node-1".into(),
@@ -225,7 +225,7 @@ mod tests {
             archives: false,
             shares: false,
         };
-        let (ailing, chronicle) = (Default::default(), Chronicle::default());
+        let (ailing, chronicle) = (Default::default(), EventLog::default());
         let view = View {
             now: Now::default(),
             me: &me,

@@ -81,7 +81,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 
 fn start(arguments: &Arguments, settings: Settings) -> Result<ExitCode, String> {
     if let Some(parent) = arguments.parent {
-        parent::end_with(parent)?;
+        parent::exit_with_parent(parent)?;
     }
     let filter = log::filter(&settings.log)?;
     if arguments.check {

@@ -30,8 +30,8 @@ impl HandshakeThread {
     /// # Errors
     /// As [`Stream::start_tls`].
     pub async fn accept(&self, stream: Stream, session: ServerConnection) -> io::Result<Stream> {
-        let (parcel, (mut sender, receiver)) = (stream.pack()?, oneshot::channel());
-        let handshake = async move { parcel.unpack()?.start_tls(session.into()).await?.pack() };
+        let (parcel, (mut sender, receiver)) = (stream.detach()?, oneshot::channel());
+        let handshake = async move { parcel.attach()?.start_tls(session.into()).await?.detach() };
         self.0.spawn(async move {
             tokio::select! {
                 biased;
@@ -39,6 +39,6 @@ impl HandshakeThread {
                 result = handshake => drop(sender.send(result)),
             }
         });
-        receiver.await.map_err(io::Error::other)??.unpack()
+        receiver.await.map_err(io::Error::other)??.attach()
     }
 }

@@ -7,7 +7,9 @@ pub mod streams;
 pub mod tls;
 
 pub use keyval_os::{allocator, files};
-pub use keyval_storage::{doubt, journal};
+#[allow(deprecated)]
+pub use keyval_storage::deprecated::doubt;
+pub use keyval_storage::{corruption, journal};
 
 /// The monotonic clock and the wall clock.
 pub mod clock {

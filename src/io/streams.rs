@@ -20,6 +20,8 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::sockets;
 use super::tls::{self, TlsReader, TlsStream, TlsWriter};
 
+pub use crate::deprecated::streams::*;
+
 /// The accept queue of a simulated listener: each connection with its remote address.
 #[cfg(test)]
 pub type AcceptQueue = UnboundedReceiver<(Stream, SocketAddr)>;
@@ -36,7 +38,7 @@ pub enum Listener {
 
 /// A listener that accepts connections on the current thread.
 #[derive(Debug)]
-pub enum Listening {
+pub enum ActiveListener {
     /// A TCP listener.
     Socket(tokio::net::TcpListener),
     /// A simulated listener.
@@ -58,7 +60,7 @@ pub enum Stream {
 
 /// A connection that is detached from its runtime, so that it can move to another thread.
 #[derive(Debug)]
-pub enum Parcel {
+pub enum DetachedStream {
     /// A plain TCP socket.
     Socket(std::net::TcpStream),
     /// A socket with TLS.
@@ -109,16 +111,16 @@ impl Listener {
     ///
     /// # Errors
     /// When the runtime cannot register the socket.
-    pub fn open(self) -> io::Result<Listening> {
+    pub fn open(self) -> io::Result<ActiveListener> {
         match self {
-            Self::Socket(listener) => tokio::net::TcpListener::from_std(listener).map(Listening::Socket),
+            Self::Socket(listener) => tokio::net::TcpListener::from_std(listener).map(ActiveListener::Socket),
             #[cfg(test)]
-            Self::Simulated(callers) => Ok(Listening::Simulated(callers)),
+            Self::Simulated(callers) => Ok(ActiveListener::Simulated(callers)),
         }
     }
 }
 
-impl Listening {
+impl ActiveListener {
     /// Waits for the next connection, and returns it with its remote address.
     ///
     /// # Errors
@@ -215,22 +217,22 @@ impl Stream {
     ///
     /// # Errors
     /// When the connection is already gone.
-    pub fn pack(self) -> io::Result<Parcel> {
+    pub fn detach(self) -> io::Result<DetachedStream> {
         match self {
-            Self::Socket(stream) => stream.into_std().map(Parcel::Socket),
-            Self::Tls(stream) => stream.map_socket(TcpStream::into_std).map(Parcel::Tls),
+            Self::Socket(stream) => stream.into_std().map(DetachedStream::Socket),
+            Self::Tls(stream) => stream.map_socket(TcpStream::into_std).map(DetachedStream::Tls),
             #[cfg(test)]
-            Self::Pipe(pipe) => Ok(Parcel::Pipe(pipe)),
+            Self::Pipe(pipe) => Ok(DetachedStream::Pipe(pipe)),
         }
     }
 }
 
-impl Parcel {
+impl DetachedStream {
     /// Registers the connection with the current thread's runtime.
     ///
     /// # Errors
     /// When the connection is already gone.
-    pub fn unpack(self) -> io::Result<Stream> {
+    pub fn attach(self) -> io::Result<Stream> {
         match self {
             Self::Socket(stream) => TcpStream::from_std(stream).map(Stream::Socket),
             Self::Tls(stream) => stream.map_socket(TcpStream::from_std).map(Stream::Tls),

@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 use crate::changes::Changes;
 use keyval_types::{Epoch, Generation, RangeId, Stamp};
 
+pub use crate::deprecated::archive::*;
+
 /// The metadata of an archived copy, available without reading its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Archived {
+pub struct ArchivedCopy {
     /// The newest epoch of the range that the replica had adopted.
     pub epoch: Epoch,
     /// The generation that the copy belongs to.
@@ -27,7 +29,7 @@ pub struct Record {
     /// The range.
     pub range: RangeId,
     /// The copy's metadata after the changes. None if the node no longer holds the range.
-    pub copy: Option<Archived>,
+    pub copy: Option<ArchivedCopy>,
     /// The changes, in order.
     pub changes: Changes,
 }

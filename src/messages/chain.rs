@@ -9,9 +9,11 @@ use serde::{Deserialize, Serialize};
 use crate::writes::Writes;
 use keyval_types::{Epoch, NodeId, RangeId, Sequence, Stamp};
 
+pub use crate::deprecated::chain::*;
+
 /// The keyspace copies keys and values up to this size, so they may be slices of a shared buffer. It keeps longer ones by reference, so
 /// they need their own allocation. For a one-kilobyte value, that takes less memory than storing it inline.
-pub const COPIED: usize = 960;
+pub const MAX_COPIED_BYTES: usize = 960;
 
 /// A replication message for one range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -155,14 +157,14 @@ pub enum ChainMessage {
 
 /// A summary of the keys that a replica has in an interval of its keyspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Contents {
+pub struct IntervalDigest {
     /// The number of keys.
     pub keys: u64,
     /// The sum of the digests of each key with its value and expiry. A sum does not depend on the order of the keys.
     pub digest: u64,
 }
 
-impl Contents {
+impl IntervalDigest {
     /// Adds the summary of another interval.
     pub fn add(&mut self, more: Self) {
         self.keys += more.keys;
@@ -172,7 +174,7 @@ impl Contents {
 
 /// A serving replica's summary of one keyspace interval, for `MESH VERIFY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counted {
+pub struct ReplicaDigest {
     /// The range.
     pub range: RangeId,
     /// The replica's epoch of the range.
@@ -182,7 +184,7 @@ pub struct Counted {
     /// The position at which the interval ends. None for the end of the keyspace.
     pub to: Option<u64>,
     /// The summary of the interval.
-    pub contents: Contents,
+    pub contents: IntervalDigest,
 }
 
 /// One replicated write, as the changes that it made to a range.
@@ -192,12 +194,12 @@ pub struct Write {
     pub changes: Vec<Change>,
     /// The command that reproduces the changes on a replica that has all earlier writes.
     #[serde(default)]
-    pub recipe: Option<Recipe>,
+    pub recipe: Option<ReplicatedCommand>,
 }
 
 /// A command that a replica runs to reproduce a write of the head (command replication).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Recipe {
+pub struct ReplicatedCommand {
     /// Name and arguments.
     pub words: Vec<Bytes>,
     /// The head's wall clock when it ran the command.
@@ -370,9 +372,9 @@ impl PartialEq for DataRef<'_> {
 }
 
 impl<'a> DataRef<'a> {
-    /// Borrows bytes so that they are copied when kept if they are at most [`COPIED`] long, and otherwise shared.
+    /// Borrows bytes so that they are copied when kept if they are at most [`MAX_COPIED_BYTES`] long, and otherwise shared.
     pub fn of(bytes: &'a Bytes) -> Self {
-        if bytes.len() > COPIED { Self::Alone(bytes) } else { Self::Among(bytes) }
+        if bytes.len() > MAX_COPIED_BYTES { Self::Alone(bytes) } else { Self::Among(bytes) }
     }
 
     /// The bytes.

@@ -13,8 +13,10 @@ use serde::{Deserialize, Serialize};
 use crate::chain::{Change, ChangeRef, DataRef, RecordKind, Value};
 use crate::pool::Pool;
 
+pub use crate::deprecated::changes::*;
+
 /// A change with at least this many bytes of key and value is shared rather than copied into the buffer.
-pub const LARGE: usize = 4 << 10;
+pub const LARGE_CHANGE_BYTES: usize = 4 << 10;
 
 /// A new buffer is started once the current one has this many bytes.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -41,7 +43,7 @@ const DELETE_ELEMENT: u8 = 10;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(into = "Vec<Change>", from = "Vec<Change>")]
 pub struct Changes {
-    is_anew: bool,
+    starts_with_clear: bool,
     parts: Vec<Part>,
     /// The newest small changes, which follow `parts`. Kept outside `parts` because one more indirection per change would cost as
     /// much as encoding it.
@@ -57,24 +59,24 @@ enum Part {
 
 /// A borrowed segment of [`Changes`]. It contains only whole changes.
 #[derive(Clone, Copy, Debug)]
-pub enum Text<'a> {
+pub enum ChangeSegment<'a> {
     /// Any number of encoded changes.
     Small(&'a [u8]),
     /// One large change, which is encoded only on demand.
     Large(&'a Change),
 }
 
-impl<'a> Text<'a> {
+impl<'a> ChangeSegment<'a> {
     /// An upper bound on the encoded size.
-    pub fn most_bytes(self) -> usize {
+    pub fn max_encoded_len(self) -> usize {
         match self {
             Self::Small(buffer) => buffer.len(),
-            Self::Large(change) => most_bytes(change.into()),
+            Self::Large(change) => max_encoded_len(change.into()),
         }
     }
 
     /// The encoded bytes.
-    pub fn written(self) -> Cow<'a, [u8]> {
+    pub fn encoded(self) -> Cow<'a, [u8]> {
         match self {
             Self::Small(buffer) => Cow::Borrowed(buffer),
             Self::Large(change) => Cow::Owned(written(change)),
@@ -89,15 +91,15 @@ impl Changes {
         if self.buffer.capacity() > MAX_KEPT_CAPACITY || !self.parts.is_empty() {
             return std::mem::take(self);
         }
-        let buffer = pool.text(|buffer| buffer.extend_from_slice(&self.buffer));
+        let buffer = pool.write_buffer(|buffer| buffer.extend_from_slice(&self.buffer));
         self.buffer.clear();
-        Self { is_anew: std::mem::take(&mut self.is_anew), parts: Vec::new(), buffer }
+        Self { starts_with_clear: std::mem::take(&mut self.starts_with_clear), parts: Vec::new(), buffer }
     }
 
     /// Collects the changes that `push` adds, in a buffer from the pool.
-    pub fn among(pool: &mut Pool, push: impl FnOnce(&mut Self)) -> Self {
+    pub fn build_in(pool: &mut Pool, push: impl FnOnce(&mut Self)) -> Self {
         let mut changes = Self::default();
-        let buffer = pool.text(|buffer| {
+        let buffer = pool.write_buffer(|buffer| {
             std::mem::swap(buffer, &mut changes.buffer);
             push(&mut changes);
             std::mem::swap(buffer, &mut changes.buffer);
@@ -107,12 +109,12 @@ impl Changes {
 
     /// Whether there are no changes, not even a [`Change::Clear`].
     pub fn is_empty(&self) -> bool {
-        !self.is_anew && self.parts.is_empty() && self.buffer.is_empty()
+        !self.starts_with_clear && self.parts.is_empty() && self.buffer.is_empty()
     }
 
     /// Appends changes that [`put_change`] has encoded. They must be small, and must not include a [`Change::Clear`].
     #[inline]
-    pub fn push_written(&mut self, encoded: &[u8]) {
+    pub fn push_encoded(&mut self, encoded: &[u8]) {
         self.open().extend_from_slice(encoded);
     }
 
@@ -120,15 +122,15 @@ impl Changes {
     pub fn push<'a>(&mut self, change: impl Into<ChangeRef<'a>>) {
         match change.into() {
             ChangeRef::Clear if self.parts.is_empty() => {
-                self.is_anew = true;
+                self.starts_with_clear = true;
                 self.buffer.clear();
             }
             // Drop the buffer too: its spare capacity shares an allocation with the last part, and would keep that alive.
-            ChangeRef::Clear => *self = Self { is_anew: true, ..Self::default() },
-            change if change.data_bytes() >= LARGE => self.push_large(change.to_change()),
+            ChangeRef::Clear => *self = Self { starts_with_clear: true, ..Self::default() },
+            change if change.data_bytes() >= LARGE_CHANGE_BYTES => self.push_large(change.to_change()),
             change => {
                 let buffer = self.open();
-                buffer.reserve(most_bytes(change));
+                buffer.reserve(max_encoded_len(change));
                 put_change(buffer, change);
             }
         }
@@ -145,7 +147,7 @@ impl Changes {
         if self.buffer.len() >= BUFFER_BYTES {
             self.close();
             // A batch that has filled one buffer will probably fill the next.
-            self.buffer.reserve(BUFFER_BYTES + LARGE);
+            self.buffer.reserve(BUFFER_BYTES + LARGE_CHANGE_BYTES);
         }
         &mut self.buffer
     }
@@ -157,27 +159,27 @@ impl Changes {
     }
 
     /// Whether the changes begin with a [`Change::Clear`].
-    pub fn is_anew(&self) -> bool {
-        self.is_anew
+    pub fn starts_with_clear(&self) -> bool {
+        self.starts_with_clear
     }
 
     /// An upper bound on the encoded size.
     pub fn bytes(&self) -> usize {
-        self.texts().map(Text::most_bytes).sum()
+        self.segments().map(ChangeSegment::max_encoded_len).sum()
     }
 
     /// The segments in order, without the leading [`Change::Clear`] if there is one.
-    pub fn texts(&self) -> impl Iterator<Item = Text<'_>> {
+    pub fn segments(&self) -> impl Iterator<Item = ChangeSegment<'_>> {
         let parts = self.parts.iter().map(|part| match part {
-            Part::Small(buffer) => Text::Small(buffer),
-            Part::Large(change) => Text::Large(change),
+            Part::Small(buffer) => ChangeSegment::Small(buffer),
+            Part::Large(change) => ChangeSegment::Large(change),
         });
-        parts.chain((!self.buffer.is_empty()).then_some(Text::Small(&self.buffer)))
+        parts.chain((!self.buffer.is_empty()).then_some(ChangeSegment::Small(&self.buffer)))
     }
 
     /// The encoded bytes of each segment.
-    pub fn written(&self) -> impl Iterator<Item = Cow<'_, [u8]>> {
-        self.texts().map(Text::written)
+    pub fn encoded_segments(&self) -> impl Iterator<Item = Cow<'_, [u8]>> {
+        self.segments().map(ChangeSegment::encoded)
     }
 
     /// Decodes the changes, including a leading [`Change::Clear`].
@@ -187,7 +189,7 @@ impl Changes {
             Part::Small(buffer) => small(buffer),
             Part::Large(change) => vec![change.clone()],
         });
-        self.is_anew.then_some(Change::Clear).into_iter().chain(parts).chain(small(&self.buffer))
+        self.starts_with_clear.then_some(Change::Clear).into_iter().chain(parts).chain(small(&self.buffer))
     }
 }
 
@@ -207,13 +209,13 @@ impl From<Changes> for Vec<Change> {
 
 fn written(change: &Change) -> Vec<u8> {
     let change = ChangeRef::from(change);
-    let mut buffer = Vec::with_capacity(most_bytes(change));
+    let mut buffer = Vec::with_capacity(max_encoded_len(change));
     put_change(&mut buffer, change);
     buffer
 }
 
 /// An upper bound on the encoded size of a change.
-pub fn most_bytes(change: ChangeRef<'_>) -> usize {
+pub fn max_encoded_len(change: ChangeRef<'_>) -> usize {
     1 + 3 * 10 + change.data_bytes()
 }
 
@@ -282,13 +284,13 @@ pub fn put_number(buffer: &mut impl BufMut, mut number: u64) {
 
 /// The length of the longest prefix of whole encoded changes that fits in `room` bytes. It includes the first change even if that
 /// is larger.
-pub fn whole_within(buffer: &[u8], room: usize) -> usize {
+pub fn prefix_within(buffer: &[u8], room: usize) -> usize {
     if buffer.len() <= room {
         return buffer.len();
     }
     let (mut reader, mut whole) = (Reader::new(buffer), 0);
-    while whole == 0 || reader.place() <= room {
-        whole = reader.place();
+    while whole == 0 || reader.offset() <= room {
+        whole = reader.offset();
         if reader.next_layout().is_none() {
             return buffer.len();
         }
@@ -303,7 +305,7 @@ pub fn whole_within(buffer: &[u8], room: usize) -> usize {
 pub fn read_all(buffer: Bytes) -> Result<Vec<Change>, String> {
     let (mut reader, mut changes) = (Reader::new(buffer), Vec::new());
     while !reader.is_at_end() {
-        changes.push(reader.change().ok_or_else(|| format!("no valid change at byte {}", reader.place))?);
+        changes.push(reader.change().ok_or_else(|| format!("no valid change at byte {}", reader.offset))?);
     }
     Ok(changes)
 }
@@ -312,7 +314,7 @@ pub fn read_all(buffer: Bytes) -> Result<Vec<Change>, String> {
 #[derive(Clone, Debug)]
 pub struct Reader<T = Bytes> {
     input: T,
-    place: usize,
+    offset: usize,
 }
 
 /// The kind and expiry of an encoded change, and the positions of its key and value.
@@ -344,7 +346,7 @@ impl Reader {
 
 impl<'a> Reader<&'a [u8]> {
     /// The next change, borrowed from the input.
-    pub fn change_here(&mut self) -> Option<ChangeRef<'a>> {
+    pub fn change_ref(&mut self) -> Option<ChangeRef<'a>> {
         let (buffer, Layout { kind, key, data, expires_ms }) = (self.input, self.next_layout()?);
         let key = &buffer[key];
         Some(match kind {
@@ -357,8 +359,8 @@ impl<'a> Reader<&'a [u8]> {
     }
 
     /// The input from the given offset up to the current one.
-    pub fn since(&self, place: usize) -> &'a [u8] {
-        &self.input[place..self.place]
+    pub fn since(&self, offset: usize) -> &'a [u8] {
+        &self.input[offset..self.offset]
     }
 }
 
@@ -369,18 +371,18 @@ impl<T: AsRef<[u8]>> Reader<T> {
     }
 
     /// A reader at the given offset.
-    pub fn at(buffer: T, place: usize) -> Self {
-        Self { input: buffer, place }
+    pub fn at(buffer: T, offset: usize) -> Self {
+        Self { input: buffer, offset }
     }
 
     /// The current offset.
-    pub fn place(&self) -> usize {
-        self.place
+    pub fn offset(&self) -> usize {
+        self.offset
     }
 
     /// Whether the whole input has been read.
     pub fn is_at_end(&self) -> bool {
-        self.place == self.input.as_ref().len()
+        self.offset == self.input.as_ref().len()
     }
 
     /// The next number.
@@ -415,13 +417,13 @@ impl<T: AsRef<[u8]>> Reader<T> {
 
     fn part(&mut self) -> Option<Range<usize>> {
         let length = usize::try_from(self.number()?).ok()?;
-        let end = self.place.checked_add(length).filter(|end| *end <= self.input.as_ref().len())?;
-        Some(std::mem::replace(&mut self.place, end)..end)
+        let end = self.offset.checked_add(length).filter(|end| *end <= self.input.as_ref().len())?;
+        Some(std::mem::replace(&mut self.offset, end)..end)
     }
 
     fn byte(&mut self) -> Option<u8> {
-        let byte = *self.input.as_ref().get(self.place)?;
-        self.place += 1;
+        let byte = *self.input.as_ref().get(self.offset)?;
+        self.offset += 1;
         Some(byte)
     }
 }
@@ -435,7 +437,7 @@ mod tests {
 
     fn any_change() -> impl Strategy<Value = Change> {
         let key = || vec(any::<u8>(), 0..9).prop_map(Bytes::from);
-        let length = prop_oneof![20 => 0..700_usize, 1 => LARGE - 20..LARGE + 20, 1 => BUFFER_BYTES..BUFFER_BYTES + 2];
+        let length = prop_oneof![20 => 0..700_usize, 1 => LARGE_CHANGE_BYTES - 20..LARGE_CHANGE_BYTES + 20, 1 => BUFFER_BYTES..BUFFER_BYTES + 2];
         let value = (length, any::<u8>(), any::<Option<u64>>());
         let value = value.prop_map(|(length, byte, expires_ms)| Value { data: vec![byte; length].into(), expires_ms });
         let kind = prop::sample::select(&[RecordKind::String, RecordKind::Collection, RecordKind::Element][..]);
@@ -452,10 +454,10 @@ mod tests {
     fn pool_memory_is_reused_once_its_buffers_are_dropped() {
         let mut pool = Pool::new(BUFFER_BYTES);
         let mut build = |byte| {
-            pool.make_room(1 << 20);
+            pool.reserve(1 << 20);
             let value = [byte; 1_000];
             let put = ChangeRef::Put(b"k", DataRef::Among(&value), None);
-            [5, 500, 400].map(|count| Changes::among(&mut pool, |all| (0..count).for_each(|_| all.push(put))))
+            [5, 500, 400].map(|count| Changes::build_in(&mut pool, |all| (0..count).for_each(|_| all.push(put))))
         };
         let (first, second) = (build(1), build(2));
         let is_all = |batches: &[Changes; 3], byte| {
@@ -474,7 +476,7 @@ mod tests {
             let packed = Changes::from(changes.clone());
             let last = changes.iter().rposition(|change| *change == Change::Clear);
             let since = &changes[last.map_or(0, |last| last + 1)..];
-            prop_assert_eq!(packed.is_anew(), last.is_some());
+            prop_assert_eq!(packed.starts_with_clear(), last.is_some());
             prop_assert_eq!(packed.iter().collect::<Vec<_>>(), &changes[last.unwrap_or(0)..]);
             let (mut gathered, mut pool) = (Changes::default(), Pool::new(BUFFER_BYTES));
             let taken = changes.chunks(7).map(|chunk| {
@@ -483,10 +485,10 @@ mod tests {
             });
             let taken: Vec<Changes> = taken.collect();
             let both = Changes::from(taken.iter().flat_map(Changes::iter).collect::<Vec<_>>());
-            prop_assert_eq!(both.is_anew(), packed.is_anew());
-            let texts = |changes: &Changes| changes.written().map(Cow::into_owned).collect::<Vec<_>>().concat();
+            prop_assert_eq!(both.starts_with_clear(), packed.starts_with_clear());
+            let texts = |changes: &Changes| changes.encoded_segments().map(Cow::into_owned).collect::<Vec<_>>().concat();
             prop_assert_eq!(texts(&both), texts(&packed));
-            let most = since.iter().map(|change| most_bytes(change.into())).sum::<usize>();
+            let most = since.iter().map(|change| max_encoded_len(change.into())).sum::<usize>();
             prop_assert!(texts(&packed).len() <= most);
             prop_assert_eq!(&read_all(texts(&packed).into()), &Ok(since.to_vec()));
         }
@@ -497,7 +499,7 @@ mod tests {
             let buffer = each.concat();
             let (mut from, mut whole) = (0, Vec::new());
             while from < buffer.len() {
-                let fits = whole_within(&buffer[from..], room);
+                let fits = prefix_within(&buffer[from..], room);
                 let part = read_all(Bytes::copy_from_slice(&buffer[from..from + fits])).expect("whole changes");
                 prop_assert!(fits <= room || part.len() == 1);
                 let next = each.get(whole.len() + part.len()).map_or(usize::MAX / 2, Vec::len);

@@ -8,8 +8,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 use smallvec::SmallVec;
 
-use crate::chain::COPIED;
+use crate::chain::MAX_COPIED_BYTES;
 use keyval_types::{Epoch, RangeId};
+
+pub use crate::deprecated::client::*;
 
 /// One command for one range. Keyless commands that concern all ranges (`FLUSHALL`, `DBSIZE`, `SCAN`) are sent once per range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,7 +19,7 @@ pub struct Request {
     /// The range of the command's keys.
     pub range: RangeId,
     /// The command's name and arguments, as the client sent them.
-    pub words: Words,
+    pub words: CommandArgs,
     /// Whether the command may change a key. If so, an unknown outcome is reported as `UNCERTAIN` instead of being retried.
     pub write: bool,
     /// Identifies the client's session on the node that it is connected to; the router fills it in. A head that holds back one
@@ -35,44 +37,44 @@ impl Request {
 /// arguments. An empty list does not allocate.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "Vec<Bytes>")]
-pub struct Words(Option<Arc<WordList>>);
+pub struct CommandArgs(Option<Arc<CommandArgsVec>>);
 
 /// A command's name and arguments before they are shared. Most commands have at most three, which are stored inline.
-pub type WordList = SmallVec<[Bytes; 3]>;
+pub type CommandArgsVec = SmallVec<[Bytes; 3]>;
 
-impl From<WordList> for Words {
-    fn from(words: WordList) -> Self {
+impl From<CommandArgsVec> for CommandArgs {
+    fn from(words: CommandArgsVec) -> Self {
         Self((!words.is_empty()).then(|| Arc::new(words)))
     }
 }
 
-impl From<Vec<Bytes>> for Words {
+impl From<Vec<Bytes>> for CommandArgs {
     fn from(words: Vec<Bytes>) -> Self {
-        WordList::from(words).into()
+        CommandArgsVec::from(words).into()
     }
 }
 
-impl FromIterator<Bytes> for Words {
+impl FromIterator<Bytes> for CommandArgs {
     fn from_iter<I: IntoIterator<Item = Bytes>>(words: I) -> Self {
-        WordList::from_iter(words).into()
+        CommandArgsVec::from_iter(words).into()
     }
 }
 
-impl Deref for Words {
+impl Deref for CommandArgs {
     type Target = [Bytes];
 
     fn deref(&self) -> &[Bytes] {
-        self.0.as_deref().map_or(&[], WordList::as_slice)
+        self.0.as_deref().map_or(&[], CommandArgsVec::as_slice)
     }
 }
 
-impl Serialize for Words {
+impl Serialize for CommandArgs {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self[..].serialize(serializer)
     }
 }
 
-impl fmt::Debug for Words {
+impl fmt::Debug for CommandArgs {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self[..].fmt(formatter)
     }
@@ -136,12 +138,12 @@ impl Reply {
 
     /// The total length of the bulk strings in the reply.
     #[inline]
-    pub fn weight(&self) -> usize {
+    pub fn bulk_bytes(&self) -> usize {
         match self {
             Self::Bulk(bytes) => bytes.len(),
-            Self::Array(all) | Self::Set(all) => all.iter().map(Self::weight).sum(),
+            Self::Array(all) | Self::Set(all) => all.iter().map(Self::bulk_bytes).sum(),
             Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
-                pairs.iter().map(|(key, value)| key.weight() + value.weight()).sum()
+                pairs.iter().map(|(key, value)| key.bulk_bytes() + value.bulk_bytes()).sum()
             }
             _ => 0,
         }
@@ -150,7 +152,7 @@ impl Reply {
     /// About how much memory dropping the reply would free. A long value that it shares with the keyspace does not count.
     pub fn footprint(&self) -> usize {
         let own = match self {
-            Self::Bulk(bytes) if bytes.len() <= COPIED || bytes.is_unique() => bytes.len(),
+            Self::Bulk(bytes) if bytes.len() <= MAX_COPIED_BYTES || bytes.is_unique() => bytes.len(),
             Self::Simple(text) | Self::Error(text) => text.len(),
             Self::Verbatim(text) | Self::Decimal(text) => text.len(),
             Self::Array(all) | Self::Set(all) => all.iter().map(Self::footprint).sum(),

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use keyval_types::{NodeId, Term};
 
+pub use crate::deprecated::election::*;
+
 /// A Raft message between two nodes on the roster. Fields with default values are omitted, because most messages are nearly empty
 /// heartbeats.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -96,13 +98,13 @@ pub enum Payload {
     /// A command for the dictionary, encoded by `wire`.
     Command(#[serde(with = "bytes_as_blob")] Vec<u8>),
     /// A change of voters and learners.
-    Seats(SeatsChange),
+    Seats(MembershipChange),
 }
 
 /// A Raft membership change. Changing more than one voter takes two steps (joint consensus), between which both the old and the new
 /// majority must agree. An empty change is the second step, after which only the new majority counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SeatsChange {
+pub struct MembershipChange {
     /// The nodes that become voters.
     pub voters: Vec<NodeId>,
     /// The nodes that become learners.
@@ -113,9 +115,9 @@ pub struct SeatsChange {
     pub why: String,
 }
 
-impl SeatsChange {
+impl MembershipChange {
     /// Whether this is the second step, which leaves joint consensus.
-    pub fn completes(&self) -> bool {
+    pub fn leaves_joint(&self) -> bool {
         self.voters.is_empty() && self.learners.is_empty() && self.gone.is_empty()
     }
 }
@@ -128,7 +130,7 @@ pub struct Snapshot {
     /// That entry's term.
     pub term: Term,
     /// The membership as of that entry.
-    pub seats: Seats,
+    pub seats: Membership,
     /// The encoded dictionary.
     #[serde(with = "bytes_as_blob")]
     pub data: Vec<u8>,
@@ -136,7 +138,7 @@ pub struct Snapshot {
 
 /// The Raft membership. While `outgoing` is not empty, a quorum needs a majority of both sets of voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seats {
+pub struct Membership {
     /// The voters.
     pub voters: Vec<NodeId>,
     /// The nodes that receive the log but do not vote.
@@ -149,9 +151,9 @@ pub struct Seats {
     pub auto_leave: bool,
 }
 
-impl Seats {
+impl Membership {
     /// Whether the node is a voter in the new or the outgoing configuration.
-    pub fn votes(&self, node: NodeId) -> bool {
+    pub fn is_voter(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.outgoing.contains(&node)
     }
 }
@@ -169,7 +171,7 @@ pub struct HardState {
 
 /// One atomic write to the journal. Writes become durable in the order of their numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Save {
+pub struct JournalWrite {
     /// Identifies the write. Consecutive writes have consecutive numbers.
     pub number: u64,
     /// The new hard state, if it changed.
@@ -194,13 +196,13 @@ pub struct Recovered {
 
 impl Recovered {
     /// The last log index.
-    pub fn last(&self) -> u64 {
+    pub fn last_index(&self) -> u64 {
         let in_snapshot = || self.snapshot.as_ref().map(|taken| taken.index);
         self.entries.last().map(|entry| entry.index).or_else(in_snapshot).unwrap_or(0)
     }
 
-    /// Applies one write. This defines the meaning of [`Save`] for every journal implementation.
-    pub fn absorb(&mut self, save: &Save) {
+    /// Applies one write. This defines the meaning of [`JournalWrite`] for every journal implementation.
+    pub fn apply(&mut self, save: &JournalWrite) {
         if let Some(hard) = save.hard {
             self.hard = hard;
         }

@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 use crate::chain::Change;
 use keyval_types::{Sequence, Slot, Stamp};
 
+pub use crate::deprecated::follow::*;
+
 /// A follower's position in a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct FollowPosition {
     /// The follower has every write up to this stamp, for the keys that it has received so far.
     pub applied: Stamp,
     /// The last key received, in keyspace order. None once the follower has all keys.
@@ -22,20 +24,20 @@ pub struct Place {
 
 /// A reply to `MESH FOLLOW`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Followed {
+pub struct FollowReply {
     /// Whether the follower must discard its copy before it applies these changes.
     pub anew: bool,
     /// New writes in order, and keys that the follower has not received yet.
     pub changes: Vec<Change>,
     /// The follower's position after these changes.
-    pub place: Place,
+    pub place: FollowPosition,
     /// How many later writes the range already has.
     pub behind: u64,
 }
 
 /// The position of a range's head (`MESH STAMPS`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Headed {
+pub struct HeadPosition {
     /// The last write applied. All members of the chain have it.
     pub applied: Stamp,
     /// If client writes are paused on the head: since when, in milliseconds since the Unix epoch, and the id of the node that
@@ -45,7 +47,7 @@ pub struct Headed {
 
 /// Builds the `MESH FOLLOW` command for the next changes of the range that contains `slot`. Without a position it starts from the
 /// beginning. With `last`, a follower that has all keys gets no later write than that.
-pub fn question(slot: Slot, place: Option<&Place>, last: Option<Sequence>) -> Vec<Bytes> {
+pub fn follow_command(slot: Slot, place: Option<&FollowPosition>, last: Option<Sequence>) -> Vec<Bytes> {
     let text = |text: String| Bytes::from(text.into_bytes());
     let mut arguments = vec![Bytes::from_static(b"MESH"), Bytes::from_static(b"FOLLOW"), text(slot.to_string())];
     let Some(place) = place else { return arguments };

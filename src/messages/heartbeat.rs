@@ -6,9 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
+pub use crate::deprecated::heartbeat::*;
+
 /// Identifies a lease request. It is never reused, not even by a later incarnation of the requester (G13).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct AskId {
+pub struct LeaseRequestId {
     /// The requester's incarnation.
     pub life: Incarnation,
     /// Increases with each request of that incarnation.
@@ -19,7 +21,7 @@ pub struct AskId {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HeartbeatMessage {
     /// A heartbeat. One per interval covers all ranges that the two nodes share.
-    Beacon(Beacon),
+    Beacon(HeartbeatPayload),
     /// The lease that a heartbeat requested.
     Grant(Grant),
     /// The commander's liveness check before it declares a node suspect. Carries an id.
@@ -33,7 +35,7 @@ pub enum HeartbeatMessage {
         /// Its newest incarnation that the sender knows.
         incarnation: Incarnation,
         /// What the sender observed.
-        why: Silence,
+        why: FailureReason,
     },
     /// The sender is making progress with a large value, so commands that depend on it must not time out. Needs feature level 3.
     Transferring {
@@ -42,12 +44,12 @@ pub enum HeartbeatMessage {
     },
 }
 
-/// The code of the entry in [`Beacon::ailing`] with which a node asks the commander to move its ranges to other nodes.
+/// The code of the entry in [`HeartbeatPayload::ailing`] with which a node asks the commander to move its ranges to other nodes.
 pub const ARCHIVE_FAILED: &str = "ArchiveFailed";
 
 /// A heartbeat, which also requests leases and carries the sender's health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Beacon {
+pub struct HeartbeatPayload {
     /// The newest term that the sender's own election machine knows. A term learnt from heartbeats is never relayed, or stale
     /// information could circulate forever.
     pub term: Term,
@@ -57,7 +59,7 @@ pub struct Beacon {
     pub version: Version,
     /// Requests the receiver's leases: for all ranges that the sender heads and the receiver is a member of, and, if the receiver is
     /// commander, for those in which the sender is the only Serving member.
-    pub ask: AskId,
+    pub ask: LeaseRequestId,
     /// How many nodes the sender is in contact with, including itself. Elections prefer the better connected candidate.
     pub hears: u16,
     /// Descriptions of the sender's health problems. Empty if all its actors are healthy.
@@ -76,8 +78,8 @@ pub struct Beacon {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others_ailing: Vec<(NodeId, Vec<String>)>,
     /// The level of each store, if the sender has several and one is full. If empty, `filled` applies to all the sender's ranges.
-    #[serde(default, skip_serializing_if = "Levels::is_empty")]
-    pub stores: Levels,
+    #[serde(default, skip_serializing_if = "MemoryLevels::is_empty")]
+    pub stores: MemoryLevels,
     /// The sender's wall clock, in milliseconds since the Unix epoch. Sent from feature level 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wall_ms: Option<u64>,
@@ -89,19 +91,19 @@ pub struct Beacon {
 /// The memory levels of a node's stores, by worker, in thousandths of each store's limit. A store that has room is listed as 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Levels(pub Vec<u16>);
+pub struct MemoryLevels(pub Vec<u16>);
 
 /// The nodes that have a full store, with their memory levels.
-pub type Full = BTreeMap<NodeId, Levels>;
+pub type FullNodes = BTreeMap<NodeId, MemoryLevels>;
 
-impl Levels {
+impl MemoryLevels {
     /// Whether no level is listed.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The level of the fullest store.
-    pub fn most(&self) -> u16 {
+    pub fn highest(&self) -> u16 {
         self.0.iter().copied().max().unwrap_or_default()
     }
 
@@ -111,7 +113,7 @@ impl Levels {
     }
 }
 
-impl From<u16> for Levels {
+impl From<u16> for MemoryLevels {
     /// The levels of a node with a single store.
     fn from(level: u16) -> Self {
         Self(vec![level])
@@ -135,18 +137,18 @@ pub struct Progress {
 
 impl Progress {
     /// Describes the ranges and bytes moved so far.
-    pub fn moved(&self) -> String {
+    pub fn describe_moved(&self) -> String {
         let all = self.done.saturating_add(self.left);
         format!("{} of {all} ranges moved, {:.1} MB streamed", self.done, self.bytes as f64 / 1e6)
     }
 
     /// Describes what has been moved, the rate, and the time left.
-    pub fn words(&self) -> String {
-        format!("{} ({:.1} MB/s), {}", self.moved(), self.rate as f64 / 1e6, self.end())
+    pub fn describe(&self) -> String {
+        format!("{} ({:.1} MB/s), {}", self.describe_moved(), self.rate as f64 / 1e6, self.describe_remaining())
     }
 
     /// Describes the estimated time left.
-    pub fn end(&self) -> String {
+    pub fn describe_remaining(&self) -> String {
         match self.remaining_s {
             Some(seconds) => format!("about {seconds}s to go"),
             None => "none has finished yet".into(),
@@ -158,7 +160,7 @@ impl Progress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// The request that this grants. The lease starts when the request was sent.
-    pub ask: AskId,
+    pub ask: LeaseRequestId,
     /// The grantor's dictionary version.
     pub version: Version,
     /// The term, if the grantor is commander and a quorum confirmed that after the request arrived.
@@ -169,7 +171,7 @@ pub struct Grant {
 
 /// Why a node is thought to have failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Silence {
+pub enum FailureReason {
     /// No heartbeat arrived for a failure timeout.
     NoBeacon,
     /// The link to the node broke, and an immediate reconnect failed.
@@ -184,9 +186,9 @@ pub enum Silence {
     Stuck,
 }
 
-impl Silence {
+impl FailureReason {
     /// A description for logs and `explain`.
-    pub fn words(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             Self::NoBeacon => "no heartbeat",
             Self::LinkBroken => "link broken",

@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ownership::{Candidate, MeshSettings};
+use crate::ownership::{MeshSettings, NodeDescriptor};
 use keyval_types::{MeshId, NodeId, Term};
 
 /// The join exchange. The new node opens a separate connection to a peer address, and sends its request after the handshake.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum JoinMessage {
     /// The request to join the receiver's mesh.
-    Ask(Candidate),
+    Ask(NodeDescriptor),
     /// The reply.
     Answer(JoinAnswer),
 }

@@ -10,6 +10,7 @@ pub mod client;
 pub mod config;
 #[doc(hidden)]
 pub mod cross_range;
+mod deprecated;
 pub mod election;
 pub mod events;
 pub mod follow;

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::chain::Counted;
+use crate::chain::ReplicaDigest;
 use crate::config::ConfigChange;
 use crate::events::Observations;
 pub use crate::orders::Order;
 use crate::scripts::ScriptChange;
 use crate::tasks::Task;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, NodeId, RangeId, Stamp, Timing, Version};
+
+pub use crate::deprecated::ownership::*;
 
 /// The settings that all nodes of a mesh must agree on. They are stored in the dictionary, and start as the founding node's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,7 +144,7 @@ pub struct Addresses {
 
 /// A node's description of itself, sent when it asks to join and after each restart.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Candidate {
+pub struct NodeDescriptor {
     /// The node's id.
     pub id: NodeId,
     /// The node's current incarnation.
@@ -171,9 +173,9 @@ pub struct Member {
     /// A short index that stands for the node in encoded chains. It is not reused while the node is on the roster.
     pub index: u16,
     /// The node's description of itself at its latest admission.
-    pub node: Candidate,
+    pub node: NodeDescriptor,
     /// The node's state.
-    pub standing: Standing,
+    pub standing: MemberState,
     /// The newest incarnation known to be dead (G22, G24). Chain entries for it, or for an older one, do not count as replicas.
     pub dead: Option<Incarnation>,
     /// Whether an operator has ordered the node to drain. The order outlasts restarts.
@@ -181,15 +183,15 @@ pub struct Member {
     pub drains: bool,
     /// Whether an operator has promoted or demoted the node.
     #[serde(default)]
-    pub franchise: Franchise,
+    pub franchise: VoterPreference,
     /// The operator's overrides of the node's own weight and zone.
     #[serde(default)]
-    pub part: Part,
+    pub part: PlacementOverrides,
 }
 
 /// An operator's overrides of a node's placement settings. Where a field is None, the node's own setting applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct PlacementOverrides {
     /// The node's share of the data.
     pub weight: Option<u32>,
     /// The node's zone, or empty for none.
@@ -198,17 +200,25 @@ pub struct Part {
 
 impl Member {
     /// A newly admitted node.
-    pub fn new(index: u16, node: Candidate, standing: Standing) -> Self {
-        Self { index, node, standing, dead: None, drains: false, franchise: Franchise::Any, part: Part::default() }
+    pub fn new(index: u16, node: NodeDescriptor, standing: MemberState) -> Self {
+        Self {
+            index,
+            node,
+            standing,
+            dead: None,
+            drains: false,
+            franchise: VoterPreference::Any,
+            part: PlacementOverrides::default(),
+        }
     }
 
     /// Whether the commander can reach this incarnation of the node, so that the ranges it heads are served.
     pub fn serves(&self) -> bool {
-        self.standing != Standing::Suspect && !self.is_over()
+        self.standing != MemberState::Suspect && !self.is_dead()
     }
 
     /// Whether this incarnation is known to be dead, so that the node must rejoin with a new one.
-    pub fn is_over(&self) -> bool {
+    pub fn is_dead(&self) -> bool {
         self.dead.is_some_and(|dead| self.node.incarnation <= dead)
     }
 
@@ -225,7 +235,7 @@ impl Member {
 
 /// An operator's choice of whether a node is a Raft voter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Franchise {
+pub enum VoterPreference {
     /// No preference: the node votes if a voter is needed.
     #[default]
     Any,
@@ -237,7 +247,7 @@ pub enum Franchise {
 
 /// The state of a node on the roster. docs/protocol.md also has `gone`, for a node that has been removed from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Standing {
+pub enum MemberState {
     /// Admitted, but not yet in contact with the commander.
     Joining,
     /// In contact with the commander.
@@ -248,7 +258,7 @@ pub enum Standing {
     Draining,
 }
 
-impl fmt::Display for Standing {
+impl fmt::Display for MemberState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Joining => "joining",
@@ -261,7 +271,7 @@ impl fmt::Display for Standing {
 
 /// The state of a replica in its chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum HolderState {
+pub enum ReplicaState {
     /// Still receiving its copy. It gets writes, but serves no reads.
     Loading,
     /// Has every acknowledged write.
@@ -270,14 +280,14 @@ pub enum HolderState {
     Leaving,
 }
 
-impl HolderState {
+impl ReplicaState {
     /// Whether the replica has every acknowledged write. Leaving counts as Serving in every guard (G19).
     pub fn serves(self) -> bool {
         self != Self::Loading
     }
 }
 
-impl fmt::Display for HolderState {
+impl fmt::Display for ReplicaState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Loading => "loading",
@@ -289,13 +299,13 @@ impl fmt::Display for HolderState {
 
 /// A member of a chain: one incarnation of a node (G1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Holder {
+pub struct Replica {
     /// The node.
     pub node: NodeId,
     /// The node's incarnation. Any other incarnation of the same node is not a member.
     pub incarnation: Incarnation,
     /// The replica's state.
-    pub state: HolderState,
+    pub state: ReplicaState,
 }
 
 /// The replicas of one range, in replication order.
@@ -308,9 +318,9 @@ pub struct Chain {
     /// The dictionary version of the last change.
     pub changed: Version,
     /// Head first; at most one Loading, last.
-    pub holders: Vec<Holder>,
+    pub holders: Vec<Replica>,
     /// Former members whose copies may survive, the most recent first (G22). Cleared once the range is fully replicated.
-    pub former: Vec<Former>,
+    pub former: Vec<FormerReplica>,
     /// The epoch in which the range last started empty. Earlier writes are considered lost, even if some node still has them.
     pub begun: Epoch,
     /// The node whose copy the current generation started from, or None if it started empty. On seeing a higher generation, every
@@ -323,7 +333,7 @@ pub struct Chain {
 
 /// A former member of a chain, which may still have a copy that it does not serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Former {
+pub struct FormerReplica {
     /// The node.
     pub node: NodeId,
     /// The incarnation that was a member.
@@ -334,22 +344,22 @@ pub struct Former {
 
 impl Chain {
     /// The head: the first member, if it serves. None while no listed member has the data.
-    pub fn head(&self) -> Option<&Holder> {
+    pub fn head(&self) -> Option<&Replica> {
         self.holders.first().filter(|holder| holder.state.serves())
     }
 
     /// The chain's entry for this incarnation of a node.
-    pub fn holder(&self, node: NodeId, incarnation: Incarnation) -> Option<&Holder> {
+    pub fn replica(&self, node: NodeId, incarnation: Incarnation) -> Option<&Replica> {
         self.holders.iter().find(|holder| holder.node == node && holder.incarnation == incarnation)
     }
 
     /// Whether a copy whose last write is `until` predates the range's last empty start, and so is considered lost.
-    pub fn has_lost(&self, until: Stamp) -> bool {
+    pub fn predates_reset(&self, until: Stamp) -> bool {
         until != Stamp::default() && until.epoch < self.begun
     }
 
     /// The members that serve.
-    pub fn serving(&self) -> impl Iterator<Item = &Holder> {
+    pub fn serving(&self) -> impl Iterator<Item = &Replica> {
         self.holders.iter().filter(|holder| holder.state.serves())
     }
 }
@@ -412,7 +422,7 @@ pub enum Cause {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Add a node to the roster, or record its new incarnation and addresses.
-    Admit(Candidate),
+    Admit(NodeDescriptor),
     /// Set a node's state.
     Stand {
         /// The node.
@@ -420,7 +430,7 @@ pub enum Command {
         /// Its incarnation. The command has no effect on a later one.
         incarnation: Incarnation,
         /// The new state.
-        standing: Standing,
+        standing: MemberState,
         /// The reason, for operators.
         evidence: String,
     },
@@ -463,14 +473,14 @@ pub enum Command {
         /// The node, in any incarnation.
         node: NodeId,
         /// The operator's choice.
-        franchise: Franchise,
+        franchise: VoterPreference,
     },
     /// Override a node's weight and zone.
     Assign {
         /// The node, in any incarnation.
         node: NodeId,
         /// The overrides, which replace all earlier ones.
-        part: Part,
+        part: PlacementOverrides,
     },
     /// Commit a higher feature level. Proposed only when every node on the roster supports it.
     RaiseFeatureLevel(FeatureLevel),
@@ -479,7 +489,7 @@ pub enum Command {
         /// The id of the first. No effect unless it is the next free one.
         first: RangeId,
         /// The replicas of each, head first.
-        chains: Vec<Vec<Holder>>,
+        chains: Vec<Vec<Replica>>,
     },
     /// Change the scripts or function libraries. Needs feature level 5.
     ChangeScripts {
@@ -538,7 +548,7 @@ pub struct SetChain {
     /// The epoch that the change was computed from.
     pub expected: Epoch,
     /// The new members.
-    pub holders: Vec<Holder>,
+    pub holders: Vec<Replica>,
     /// Whether the range starts a new generation (G23).
     pub anew: bool,
     /// The reason for the change.
@@ -558,7 +568,7 @@ pub enum Applied {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OwnershipMessage {
     /// To the commander: admit this node, or record its new incarnation. Repeated until the roster shows it.
-    Present(Candidate),
+    Present(NodeDescriptor),
     /// An operator's order, on its way to the commander.
     Order {
         /// Identifies the order at the sender.
@@ -646,7 +656,7 @@ pub enum OwnershipMessage {
         /// The id of the request.
         id: u64,
         /// The replica's summary of the interval.
-        counted: Counted,
+        counted: ReplicaDigest,
     },
     /// To the commander: commands wait for this pinned range, which does not exist. Needs feature level 5.
     CreateRange(RangeId),

@@ -14,6 +14,8 @@ use crate::ownership::OwnershipMessage;
 use crate::pubsub::PubSubMessage;
 use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
 
+pub use crate::deprecated::peer::*;
+
 /// The first bytes of every peer connection.
 pub const MAGIC: [u8; 4] = *b"KVL1";
 
@@ -88,7 +90,7 @@ pub struct Greeting {
 
 /// The called node's handshake messages.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum HandshakeReply {
     /// Identifies the called node, and challenges the caller to prove that it knows the mesh secret.
     Challenge {
         /// The chosen protocol version: the newest that both support.

@@ -6,7 +6,7 @@
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::ownership::{Cause, Holder, SetChain};
+use crate::ownership::{Cause, Replica, SetChain};
 use keyval_types::{Epoch, RangeId};
 
 /// A `SetChain` whose cause is replaced by an index into the list of causes.
@@ -30,7 +30,7 @@ fn heap_bytes(cause: &Cause) -> usize {
 /// For `#[serde(with)]`.
 pub fn serialize<S: Serializer>(changes: &[SetChain], serializer: S) -> Result<S::Ok, S::Error> {
     let mut causes: Vec<&Cause> = Vec::new();
-    let mut encoded: Vec<EncodedChange<&[Holder]>> = Vec::with_capacity(changes.len());
+    let mut encoded: Vec<EncodedChange<&[Replica]>> = Vec::with_capacity(changes.len());
     for change in changes {
         let index = causes.iter().rposition(|cause| **cause == change.cause).unwrap_or_else(|| {
             causes.push(&change.cause);
@@ -43,12 +43,12 @@ pub fn serialize<S: Serializer>(changes: &[SetChain], serializer: S) -> Result<S
 
 /// For `#[serde(with)]`.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SetChain>, D::Error> {
-    let (causes, encoded): (Vec<Cause>, Vec<EncodedChange<Vec<Holder>>>) = Deserialize::deserialize(deserializer)?;
+    let (causes, encoded): (Vec<Cause>, Vec<EncodedChange<Vec<Replica>>>) = Deserialize::deserialize(deserializer)?;
     // Each change gets its own clone of its cause, so the input's size alone does not bound the memory used.
     if encoded.len() > MAX_CHANGES || causes.iter().any(|cause| heap_bytes(cause) > MAX_CAUSE_BYTES) {
         return Err(D::Error::custom("more changes than there are ranges, or a cause that is too long"));
     }
-    let change = |(range, expected, holders, anew, index): EncodedChange<Vec<Holder>>| {
+    let change = |(range, expected, holders, anew, index): EncodedChange<Vec<Replica>>| {
         let cause = causes.get(index).cloned().ok_or_else(|| D::Error::custom("a change without its cause"))?;
         Ok(SetChain { range, expected, holders, anew, cause })
     };

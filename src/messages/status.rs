@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::heartbeat::Progress;
 
+pub use crate::deprecated::status::*;
+
 /// A node's id and display name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NodeName {
@@ -199,7 +201,7 @@ pub struct PinnedDatabase {
     /// Whether its head is up.
     pub served: bool,
     /// The replicas, head first.
-    pub holders: Vec<HolderStatus>,
+    pub holders: Vec<ReplicaStatus>,
 }
 
 /// Adjacent ranges with the same replicas.
@@ -212,12 +214,12 @@ pub struct Run {
     /// Whether their head is up.
     pub served: bool,
     /// The replicas, head first.
-    pub holders: Vec<HolderStatus>,
+    pub holders: Vec<ReplicaStatus>,
 }
 
 /// A member of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HolderStatus {
+pub struct ReplicaStatus {
     /// The node's id.
     pub id: String,
     /// The node's name.
@@ -244,7 +246,7 @@ pub struct Location {
     /// The range's head, with its addresses.
     pub head: Option<Head>,
     /// The replicas, head first.
-    pub holders: Vec<HolderStatus>,
+    pub holders: Vec<ReplicaStatus>,
 }
 
 /// The node that heads a range.
@@ -273,7 +275,7 @@ pub struct Explanation {
 
 /// `MESH WATCH [after]`: the events after a given event number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Watched {
+pub struct WatchReply {
     /// The queried node's incarnation. Below feature level 7, event numbers restart with each one.
     pub incarnation: u64,
     /// The number to pass as `after` in the next request.
@@ -328,12 +330,12 @@ pub struct Verification {
     #[serde(default)]
     pub digest: String,
     /// The result for each range, sorted by id.
-    pub ranges: Vec<RangeCompared>,
+    pub ranges: Vec<RangeComparison>,
 }
 
 /// The result of comparing the replicas of one range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RangeCompared {
+pub struct RangeComparison {
     /// The range's id.
     pub range: u16,
     /// First and last slot, both included.
@@ -346,12 +348,12 @@ pub struct RangeCompared {
     /// Whether all replicas answered and none differs.
     pub well: bool,
     /// The replicas, head first.
-    pub holders: Vec<HolderCompared>,
+    pub holders: Vec<ReplicaComparison>,
 }
 
 /// The result of the comparison for one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HolderCompared {
+pub struct ReplicaComparison {
     /// The node's id.
     pub id: String,
     /// The node's name.
@@ -359,7 +361,7 @@ pub struct HolderCompared {
     /// The replica's state: loading, serving or leaving.
     pub state: String,
     /// How the replica compares with the others.
-    pub compared: Compared,
+    pub compared: ComparisonResult,
     /// The replica's number of keys. None if it was not compared.
     pub keys: Option<u64>,
     /// A digest of the replica's keys, values and expiries, in hexadecimal. Under concurrent writes it combines intervals that
@@ -369,7 +371,7 @@ pub struct HolderCompared {
 
 /// `MESH CHECK`: the result of reading the queried node's whole archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ArchiveChecked {
+pub struct ArchiveCheck {
     /// Whether the node has an archive.
     pub archives: bool,
     /// The number of ranges in the archive.
@@ -392,7 +394,7 @@ pub struct ArchiveDamage {
 /// How a replica compares with the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Compared {
+pub enum ComparisonResult {
     /// It matches the majority, at the same stamps.
     Same,
     /// It differs from the majority or, if there are two replicas, from the head.

@@ -1,7 +1,7 @@
 //! A compact encoding for consecutive writes of a range, as sent down a chain.
 //!
 //! Most writes make one small change. These are packed into one buffer, in the encoding of [`crate::changes`], so that neither
-//! sender nor receiver allocates for each. A write that is large, or has a [`Recipe`], is stored *out of line* in a separate list
+//! sender nor receiver allocates for each. A write that is large, or has a [`ReplicatedCommand`], is stored *out of line* in a separate list
 //! instead.
 //!
 //! Sequence numbers have no gaps, so they are not encoded. Each write is the increase of its epoch over the previous write's, its
@@ -12,8 +12,8 @@ use std::slice::Iter;
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
-use crate::chain::{Change, ChangeRef, Recipe, Write};
-use crate::changes::{LARGE, Reader, most_bytes, put_change, put_number};
+use crate::chain::{Change, ChangeRef, ReplicatedCommand, Write};
+use crate::changes::{LARGE_CHANGE_BYTES, Reader, max_encoded_len, put_change, put_number};
 use keyval_types::{Epoch, Sequence, Stamp};
 
 /// Consecutive writes. The stamp that precedes the first is sent separately.
@@ -56,7 +56,7 @@ impl Writes {
     }
 
     /// The encoded buffer, if there are no out-of-line writes.
-    pub fn text_alone(&self) -> Option<&Bytes> {
+    pub fn inline_bytes(&self) -> Option<&Bytes> {
         self.apart.is_empty().then_some(&self.text)
     }
 
@@ -65,7 +65,7 @@ impl Writes {
         self.text.is_empty()
     }
 
-    /// How many of the writes have a [`Recipe`].
+    /// How many of the writes have a [`ReplicatedCommand`].
     pub fn recipes(&self) -> usize {
         self.apart.iter().filter(|write| write.recipe.is_some()).count()
     }
@@ -73,11 +73,11 @@ impl Writes {
     /// The approximate size in bytes.
     pub fn bytes(&self) -> usize {
         let apart = self.apart.iter().flat_map(|write| &write.changes);
-        self.text.len() + apart.map(|change| most_bytes(change.into())).sum::<usize>()
+        self.text.len() + apart.map(|change| max_encoded_len(change.into())).sum::<usize>()
     }
 
     /// Iterates over the writes with their stamps, given the stamp that precedes the first.
-    pub fn behind(&self, previous: Stamp) -> impl Iterator<Item = (Stamp, WriteRef<'_>)> {
+    pub fn iter_after(&self, previous: Stamp) -> impl Iterator<Item = (Stamp, WriteRef<'_>)> {
         let mut decoder = Decoder { reader: Reader::new(&self.text), apart: self.apart.iter(), last: previous };
         std::iter::from_fn(move || (!decoder.is_at_end()).then(|| decoder.next().expect("the writes were validated")))
     }
@@ -114,11 +114,11 @@ impl<'a> Decoder<'a> {
         let epoch = Epoch(self.last.epoch.0.saturating_add(self.reader.number()?));
         let write = match self.reader.number()? {
             0 => WriteRef::Apart(self.apart.next()?),
-            1 => WriteRef::One(self.reader.change_here()?),
+            1 => WriteRef::One(self.reader.change_ref()?),
             count => {
-                let from = self.reader.place();
+                let from = self.reader.offset();
                 for _ in 0..count {
-                    self.reader.change_here()?;
+                    self.reader.change_ref()?;
                 }
                 WriteRef::Packed(self.reader.since(from))
             }
@@ -137,12 +137,12 @@ impl<'a> WriteRef<'a> {
             Self::Apart(write) => (None, &[], &write.changes),
         };
         let mut reader = Reader::new(packed);
-        let packed = std::iter::from_fn(move || reader.change_here());
+        let packed = std::iter::from_fn(move || reader.change_ref());
         one.into_iter().chain(packed).chain(apart.iter().map(ChangeRef::from))
     }
 
     /// The command that reproduces the write, if it has one.
-    pub fn recipe(self) -> Option<&'a Recipe> {
+    pub fn recipe(self) -> Option<&'a ReplicatedCommand> {
         if let Self::Apart(write) = self { write.recipe.as_ref() } else { None }
     }
 
@@ -154,9 +154,9 @@ impl<'a> WriteRef<'a> {
         Write { changes: self.changes().map(ChangeRef::to_change).collect(), recipe: None }
     }
 
-    /// Whether the write is stored out of line, because it has a large change, a [`Recipe`], or no changes.
-    pub fn is_apart(self) -> bool {
-        let is_large = |change: ChangeRef<'_>| change.data_bytes() >= LARGE;
+    /// Whether the write is stored out of line, because it has a large change, a [`ReplicatedCommand`], or no changes.
+    pub fn is_out_of_line(self) -> bool {
+        let is_large = |change: ChangeRef<'_>| change.data_bytes() >= LARGE_CHANGE_BYTES;
         match self {
             Self::One(change) => is_large(change),
             Self::Packed(_) => false,
@@ -167,12 +167,12 @@ impl<'a> WriteRef<'a> {
     }
 
     /// How many bytes [`put_write`] appends at most.
-    pub fn most_bytes(self) -> usize {
+    pub fn max_encoded_len(self) -> usize {
         let changes = match self {
-            _ if self.is_apart() => 0,
-            Self::One(change) => most_bytes(change),
+            _ if self.is_out_of_line() => 0,
+            Self::One(change) => max_encoded_len(change),
             Self::Packed(text) => text.len(),
-            Self::Apart(write) => write.changes.iter().map(|change| most_bytes(change.into())).sum(),
+            Self::Apart(write) => write.changes.iter().map(|change| max_encoded_len(change.into())).sum(),
         };
         2 * 10 + changes
     }
@@ -182,7 +182,7 @@ impl<'a> WriteRef<'a> {
 pub fn put_write(text: &mut impl BufMut, epochs: u64, write: WriteRef<'_>) {
     put_number(text, epochs);
     match write {
-        _ if write.is_apart() => put_number(text, 0),
+        _ if write.is_out_of_line() => put_number(text, 0),
         WriteRef::One(change) => {
             put_number(text, 1);
             put_change(text, change);
@@ -199,7 +199,7 @@ pub fn put_write(text: &mut impl BufMut, epochs: u64, write: WriteRef<'_>) {
 pub fn changes_of(write: &[u8]) -> &[u8] {
     let mut reader = Reader::new(write);
     reader.number().and(reader.number()).expect("this process encoded the buffer");
-    &write[reader.place()..]
+    &write[reader.offset()..]
 }
 
 #[cfg(test)]
@@ -217,7 +217,8 @@ mod tests {
 
     fn any_write() -> impl Strategy<Value = Write> {
         let key = || vec(any::<u8>(), 0..9).prop_map(Bytes::from);
-        let value = (prop_oneof![20 => 0..90_usize, 1 => LARGE - 9..LARGE + 9], any::<Option<u64>>());
+        let value =
+            (prop_oneof![20 => 0..90_usize, 1 => LARGE_CHANGE_BYTES - 9..LARGE_CHANGE_BYTES + 9], any::<Option<u64>>());
         let value = value.prop_map(|(length, expires_ms)| Value { data: vec![7; length].into(), expires_ms });
         let change = prop_oneof![
             10 => (key(), value).prop_map(|(key, value)| Change::Put(key, value)),
@@ -226,7 +227,7 @@ mod tests {
             1 => Just(Change::Clear),
         ];
         let recipe = (vec(key(), 0..3), any::<u64>(), any::<u64>());
-        let recipe = recipe.prop_map(|(words, wall_ms, digest)| Recipe { words, wall_ms, digest });
+        let recipe = recipe.prop_map(|(words, wall_ms, digest)| ReplicatedCommand { words, wall_ms, digest });
         let changes = prop_oneof![9 => vec(change.clone(), 1..2), 3 => vec(change, 0..5)];
         (changes, prop::option::weighted(0.1, recipe)).prop_map(|(changes, recipe)| Write { changes, recipe })
     }
@@ -241,8 +242,8 @@ mod tests {
                 let here = WriteRef::Apart(write);
                 let before = text.len();
                 put_write(&mut text, *epochs, here);
-                prop_assert!(text.len() - before <= here.most_bytes());
-                if here.is_apart() {
+                prop_assert!(text.len() - before <= here.max_encoded_len());
+                if here.is_out_of_line() {
                     apart.push(write.clone());
                 }
                 last = Stamp { epoch: Epoch(last.epoch.0 + epochs), sequence: last.sequence.next() };
@@ -250,7 +251,7 @@ mod tests {
             }
             let writes = Writes::new(text.into(), apart);
             let writes = round_trip(&writes).expect("valid writes");
-            let received: Vec<_> = writes.behind(previous).map(|(stamp, write)| (stamp, write.to_write())).collect();
+            let received: Vec<_> = writes.iter_after(previous).map(|(stamp, write)| (stamp, write.to_write())).collect();
             prop_assert_eq!(received, sent);
         }
 
@@ -258,7 +259,7 @@ mod tests {
         fn arbitrary_bytes_decode_to_writes_or_are_refused(text in vec(0..9_u8, 0..40), apart in vec(any_write(), 0..3)) {
             let unchecked = Writes::new(text.into(), apart);
             if let Ok(writes) = round_trip(&unchecked) {
-                let apart = writes.behind(Stamp::default()).filter(|(_, write)| matches!(write, WriteRef::Apart(_)));
+                let apart = writes.iter_after(Stamp::default()).filter(|(_, write)| matches!(write, WriteRef::Apart(_)));
                 prop_assert_eq!(apart.count(), unchecked.apart.len());
             }
         }

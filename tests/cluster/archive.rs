@@ -158,7 +158,7 @@ fn folding_takes_little_memory_and_holds_up_nobody() {
     let (mut most, mut worked, mut waits) = (before, (began, Instant::now()), [Vec::new(), Vec::new()]);
     until_every(Duration::ZERO, "it has folded", Duration::from_secs(120), || {
         let longest = (0..20).map(|_| {
-            thread::sleep(Duration::from_millis(1)); // not a guess: the pace of this client
+            thread::sleep(Duration::from_millis(1)); // deliberate delay: the pace of this client
             let asked = Instant::now();
             assert!(matches!(client.ask(&["GET", "filled:1"]), Ok(Reply::Bulk(_))));
             asked.elapsed()

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use keyval::cli::chaos::harm::Harm;
+use keyval::cli::chaos::harm::NodeFault;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::Value;
@@ -37,10 +37,10 @@ fn a_bad_day_loses_nothing_and_every_gap_has_its_reason() {
     let mut mesh = Mesh::of(Plan::of(NODES, 3).with_faults(seed).with("KEYVAL__NODE__WORKERS", "2"));
     let siege = Siege::lay(&mesh, KEYS);
     let mut told = Told::default();
-    let mut harms: Vec<Harm> = Vec::new();
+    let mut harms: Vec<NodeFault> = Vec::new();
     while Instant::now() < end {
         if harms.is_empty() {
-            harms = Harm::ALL.to_vec();
+            harms = NodeFault::ALL.to_vec();
         }
         let harm = harms.swap_remove(random.gen_range(0..harms.len()));
         let victim = random.gen_range(0..NODES);
@@ -60,19 +60,25 @@ fn a_bad_day_loses_nothing_and_every_gap_has_its_reason() {
     }
     account.check();
     let unexplained = gaps.iter().filter(|gap| told.why(gap).is_none());
-    let unexplained: Vec<String> = unexplained.map(|gap| account.tell(gap) + &told.around(gap)).collect();
+    let unexplained: Vec<String> = unexplained.map(|gap| account.describe_gap(gap) + &told.around(gap)).collect();
     assert!(unexplained.is_empty(), "gaps that nobody explains:\n{}", unexplained.join("\n"));
 }
 
-fn harm_one(mesh: &mut Mesh, harm: Harm, (victim, other): (usize, usize), span: Duration, random: &mut ChaCha8Rng) {
-    let last = || thread::sleep(span); // not a guess: so long it lasts
+fn harm_one(
+    mesh: &mut Mesh,
+    harm: NodeFault,
+    (victim, other): (usize, usize),
+    span: Duration,
+    random: &mut ChaCha8Rng,
+) {
+    let last = || thread::sleep(span); // deliberate delay: so long it lasts
     match harm {
-        Harm::Killed => {
+        NodeFault::Killed => {
             mesh.kill(victim);
             last();
             mesh.restart(victim);
         }
-        Harm::Paused => {
+        NodeFault::Paused => {
             mesh.pause(victim);
             last();
             mesh.resume(victim);
@@ -81,7 +87,7 @@ fn harm_one(mesh: &mut Mesh, harm: Harm, (victim, other): (usize, usize), span: 
             let proxy = mesh.proxy.as_ref().expect("this mesh has one");
             harm.begin(proxy, (victim, other), NODES, random);
             last();
-            Harm::end(proxy, victim, NODES, random);
+            NodeFault::end(proxy, victim, NODES, random);
         }
     }
 }

@@ -64,7 +64,7 @@ fn cut_and_mend(mesh: &Mesh, rule: (usize, u64), directions: &[(usize, usize)]) 
     while start.elapsed() < LAST && other.is_none() {
         // Who has lost the commander may name nobody, but never another.
         other = ALL.into_iter().filter_map(|node| mesh.commander_seen_by(node)).find(|seen| *seen != rule);
-        std::thread::sleep(Duration::from_millis(10)); // between looks
+        std::thread::sleep(Duration::from_millis(10)); // polling interval
     }
     proxy.heal();
     mesh.until_well(commander, NODES, Duration::from_secs(60));

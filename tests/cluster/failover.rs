@@ -155,13 +155,13 @@ fn workers_never_have_two_leaders_while_commanders_die() {
         let (mut worker, mut led) = (Worker::new(name, doors.clone(), TERM), Vec::new());
         while !bell.has_rung() {
             for _ in 0..6 {
-                if let Some(until) = worker.stand() {
+                if let Some(until) = worker.campaign() {
                     led.push((Instant::now(), until));
                     leaders.lock().expect("nobody panics with it").insert(name);
                 }
-                thread::sleep(TERM / 4); // not a guess: in time to go on
+                thread::sleep(TERM / 4); // deliberate delay: in time to go on
             }
-            thread::sleep(if worker.leads() { TERM * 2 } else { TERM / 20 }); // not a guess: so long others may lead
+            thread::sleep(if worker.is_leader() { TERM * 2 } else { TERM / 20 }); // deliberate delay: so long others may lead
         }
         led
     };

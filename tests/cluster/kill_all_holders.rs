@@ -21,7 +21,7 @@ fn lose(mesh: &mut Mesh, round: usize, least: Duration) -> Option<Duration> {
     let (mut client, value) = (mesh.client(0), round.to_string());
     let (begun, mut acknowledged) = (Instant::now(), Vec::new());
     while begun.elapsed() < span || acknowledged.len() < KEYS {
-        thread::sleep(Duration::from_millis(10)); // not a guess: the pace of this client
+        thread::sleep(Duration::from_millis(10)); // deliberate delay: the pace of this client
         let keys: Vec<String> = (acknowledged.len()..).take(10).map(|key| format!("k{key}")).collect();
         keys.iter().for_each(|key| client.send(&["SET", key, &value]).expect("sent"));
         for key in keys {

@@ -68,7 +68,7 @@ fn lose(what: &str, harm: Harm, behind: usize) {
         let gap = account.longest_gap(at);
         eprintln!("{what}, round {round}: lost at {at}, longest gap {gap}; {}", account.counts());
         if gap.length() > LIMIT {
-            eprintln!("{}", account.tell(&gap));
+            eprintln!("{}", account.describe_gap(&gap));
             mesh.tell_warnings();
         }
         account.check();

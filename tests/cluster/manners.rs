@@ -51,7 +51,7 @@ fn waits(mesh: &Mesh, harm: impl FnOnce()) -> Vec<Duration> {
             let mut all = Vec::new();
             while !bell.has_rung() {
                 all.push(work());
-                thread::sleep(Duration::from_millis(1)); // not a guess: it asks often, and leaves the processor to others
+                thread::sleep(Duration::from_millis(1)); // deliberate delay: it asks often, and leaves the processor to others
             }
             all.sort();
             all
@@ -134,7 +134,7 @@ fn very_many_keys_that_end_at_once_hold_up_nobody() {
     };
     assert!(left() >= count as i64 && now() + Duration::from_secs(1) < end, "all are there in time");
     let p99 = |waits: Vec<Duration>| waits[waits.len() * 99 / 100];
-    let before = p99(waits(&mesh, || thread::sleep(end.saturating_sub(now())))); // not a guess: until they end
+    let before = p99(waits(&mesh, || thread::sleep(end.saturating_sub(now())))); // deliberate delay: until they end
     // Whoever counts them deletes some at once: few looks.
     let gone = || _ = until_every(Duration::from_millis(500), "all are gone", Duration::from_secs(30), || left() <= 1);
     let after = p99(waits(&mesh, gone));

@@ -199,7 +199,7 @@ impl Mesh {
             let mut known = nodes["nodes"].as_array().into_iter().flatten();
             let id = known.find(|one| one["name"] == node.name.as_str()).and_then(|one| one["id"].as_str());
             let id = u64::from_str_radix(id.expect("on the roster"), 16).expect("an id is hexadecimal");
-            proxy.name(place, NodeId(id));
+            proxy.register_node(place, NodeId(id));
         }
     }
 
@@ -528,7 +528,7 @@ impl Drop for Mesh {
             signal(local.id() as i32, Signal::TERM);
             let deadline = Instant::now() + Duration::from_secs(10);
             while Instant::now() < deadline && local.try_wait().is_ok_and(|status| status.is_none()) {
-                std::thread::sleep(Duration::from_millis(20)); // between looks
+                std::thread::sleep(Duration::from_millis(20)); // polling interval
             }
             let _ = local.kill();
             let _ = local.wait();
@@ -575,7 +575,7 @@ pub fn until_every(pause: Duration, what: &str, limit: Duration, mut condition: 
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < limit, "not within {limit:?}: {what}");
-        std::thread::sleep(pause); // between looks
+        std::thread::sleep(pause); // polling interval
     }
     start.elapsed()
 }

@@ -51,9 +51,9 @@ fn play(plan: Plan, pause: Duration) {
         let flood = Flood::begin(&mesh);
         flood.until_more(5_000);
         mesh.pause(paused);
-        thread::sleep(pause / 2); // not a guess: the pause itself
+        thread::sleep(pause / 2); // deliberate delay: the pause itself
         mesh.kill(killed);
-        thread::sleep(pause / 2); // not a guess: the pause itself
+        thread::sleep(pause / 2); // deliberate delay: the pause itself
         mesh.resume(paused);
         flood.until_more(5_000);
         let acknowledged = flood.end();

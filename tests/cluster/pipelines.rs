@@ -234,7 +234,7 @@ fn pipelines_that_are_between_workers_while_their_node_stands_still_are_answered
     for _ in 0..4 {
         clients.iter_mut().for_each(|client| client.raw(pipeline.as_bytes()).expect("sent"));
         mesh.pause(0);
-        thread::sleep(Duration::from_millis(1_100)); // not a guess: deadlines of clients are looked at each second
+        thread::sleep(Duration::from_millis(1_100)); // deliberate delay: deadlines of clients are looked at each second
         mesh.resume(0);
         for client in &mut clients {
             (0..50 * DEPTH).for_each(|_| drop(client.reply().expect("a reply, be it an error")));

@@ -21,7 +21,7 @@ fn ends_by_itself(mut command: Command) -> (Option<i32>, String) {
             child.kill().expect("killed");
             panic!("it did not end by itself");
         }
-        std::thread::sleep(Duration::from_millis(20)); // between looks
+        std::thread::sleep(Duration::from_millis(20)); // polling interval
     };
     let mut said = String::new();
     child.stderr.take().expect("piped").read_to_string(&mut said).expect("text");

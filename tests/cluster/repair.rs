@@ -84,7 +84,7 @@ fn be_away(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
             client.ask(&["SET", key, "changed"]).expect("a reply") == Reply::Simple("OK".into())
         });
     }
-    thread::sleep(AWAY.saturating_sub(start.elapsed())); // not a guess: so long it is away
+    thread::sleep(AWAY.saturating_sub(start.elapsed())); // deliberate delay: so long it is away
     let others = mesh.others(victim);
     let before = repaired(&mesh, &others);
     come_back(&mut mesh, victim);
@@ -145,7 +145,7 @@ fn repair_beside_clients(mesh: Mesh, what: &str) {
     let large = Slot::of_key(b"large");
 
     let watched = watch(&mesh, &bystanders(&mesh, at, victim, large), || {
-        thread::sleep(Duration::from_secs(1)); // not a guess: how long commands take while all is well is measured, too
+        thread::sleep(Duration::from_secs(1)); // deliberate delay: how long commands take while all is well is measured, too
         mesh.kill(victim);
         let killed = Instant::now();
         until("the large range has two holders again", Duration::from_secs(120), || {
@@ -219,7 +219,7 @@ fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce()
                     assert!(!matches!(reply, Reply::Error(_)), "{key}: {reply:?}");
                     commands.lock().expect("nobody panics with it").push((start, start.elapsed()));
                     *asked.lock().expect("nobody panics with it") += 1;
-                    thread::sleep(Duration::from_millis(1)); // not a guess: the pace itself
+                    thread::sleep(Duration::from_millis(1)); // deliberate delay: limits the rate
                 }
             });
         }

@@ -33,7 +33,7 @@ impl Ruler {
         for core in (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)) {
             let mut only = CpuSet::new();
             only.set(core);
-            ruler.time(only, Duration::ZERO, || thread::sleep(NAP)); // not a guess: it is measured how long that takes
+            ruler.time(only, Duration::ZERO, || thread::sleep(NAP)); // deliberate delay: it is measured how long that takes
         }
         ruler
     }
@@ -57,7 +57,7 @@ impl Ruler {
                 if to - from > NAP * 2 {
                     held_up.lock().expect("nobody panics with it").push((from, to));
                 }
-                thread::sleep(rest); // not a guess: the pace itself
+                thread::sleep(rest); // deliberate delay: limits the rate
                 from = to + rest;
             }
         });

@@ -101,7 +101,7 @@ fn what_the_server_does_not_have_is_not_acknowledged() {
     server.stop();
     let answer = set(&mesh, 0, "meanwhile");
     assert!(answer.starts_with("UNCERTAIN"), "{answer}");
-    server.go_on();
+    server.resume();
     until("writes go on", Duration::from_secs(20), || set(&mesh, 0, "again") == "OK");
     assert_eq!(mesh.holders(0, "k0"), holders, "nobody was given up");
     // Each node notices by itself that the server is back.
@@ -157,7 +157,7 @@ fn a_slow_or_stopped_server_holds_up_nobody_who_writes_behind_and_has_all_in_the
     until("the server has all", Duration::from_secs(20), || behind(&mesh) == 0);
     server.stop();
     write_without_server(&mesh, "meanwhile");
-    server.go_on();
+    server.resume();
     until("the server has all", Duration::from_secs(20), || behind(&mesh) == 0);
     assert_eq!(mesh.holders(0, "k0"), holders, "nobody was given up");
     mesh.kill_all();

@@ -41,7 +41,7 @@ fn write_until_stopped(address: &str, acknowledged: &Mutex<Vec<String>>, bell: &
             Some(Ok(_)) => {}
             _ => {
                 connection = None;
-                thread::sleep(POLL); // not a guess: the pause between connection attempts
+                thread::sleep(POLL); // deliberate delay: the pause between connection attempts
             }
         }
     }

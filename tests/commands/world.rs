@@ -7,7 +7,7 @@ use bytes::Bytes;
 use keyval_commands::connection::run;
 use keyval_commands::key_walk::{KeyWalk, Step};
 use keyval_commands::statistics::CommandStats;
-use keyval_commands::view::{ClientInfo, ConnectionState, Door, Facts, Identity, View, headed};
+use keyval_commands::view::{ClientInfo, ConnectionState, Identity, NodeStats, PortKind, View, headed_ranges};
 use keyval_commands::{Plan, Reach, admit, errors, plan};
 use keyval_engine::commands::execute;
 use keyval_engine::keyspace::Keyspace;
@@ -16,9 +16,9 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_messages::chain::Change;
 use keyval_messages::client::{Reply, Request};
-use keyval_messages::election::Seats;
+use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
-    Addresses, Candidate, Chain, Holder, HolderState, Member, MeshSettings, Role, Standing,
+    Addresses, Chain, Member, MemberState, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
 use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, Slot, Term, Version};
 
@@ -33,9 +33,9 @@ pub struct World {
     view: View,
 }
 
-fn candidate(number: u64) -> Candidate {
+fn candidate(number: u64) -> NodeDescriptor {
     let address = |port: u64| format!("10.0.0.{number}:{port}");
-    Candidate {
+    NodeDescriptor {
         id: NodeId(number),
         incarnation: Incarnation(1),
         name: format!("n{number}"),
@@ -56,14 +56,14 @@ fn candidate(number: u64) -> Candidate {
 /// Nodes 1 to 3; each heads a third of the ranges.
 fn dictionary() -> Dictionary {
     let settings = MeshSettings { ranges: RANGES, factor: 1, ..MeshSettings::default() };
-    let mut dictionary = Dictionary::found(MeshId(0xabc << 32), settings, candidate(1));
+    let mut dictionary = Dictionary::bootstrap(MeshId(0xabc << 32), settings, candidate(1));
     for number in 2..=3 {
-        let member = Member::new(number as u16, candidate(number), Standing::Up);
+        let member = Member::new(number as u16, candidate(number), MemberState::Up);
         dictionary.roster.insert(NodeId(number), member);
     }
     for (place, chain) in dictionary.chains.iter_mut().enumerate() {
         let node = NodeId(1 + place as u64 / 6);
-        let holder = Holder { node, incarnation: Incarnation(1), state: HolderState::Serving };
+        let holder = Replica { node, incarnation: Incarnation(1), state: ReplicaState::Serving };
         *chain = Arc::new(Chain { holders: vec![holder], ..(**chain).clone() });
     }
     dictionary.version = Version(7);
@@ -77,7 +77,7 @@ impl World {
             term: Term(4),
             commander: Some(NodeId(2)),
             commanding: false,
-            seats: Seats { voters: (1..=3).map(NodeId).collect(), ..Seats::default() },
+            seats: Membership { voters: (1..=3).map(NodeId).collect(), ..Membership::default() },
         };
         let settings = [
             ("client.park", "1500ms"),
@@ -100,7 +100,7 @@ impl World {
         let view = View {
             me: Arc::new(me),
             published: Some(Arc::new(published)),
-            door: Door::Plain,
+            door: PortKind::Plain,
             now: Now { wall_ms: 1_790_000_000_000, ..Now::default() },
             clients: Vec::new(),
             facts: None,
@@ -111,8 +111,8 @@ impl World {
     fn carry_out(&mut self, request: &Request) -> Reply {
         // At the cluster door of this node, what another node heads is answered like this.
         let published = self.view.published.as_ref().expect("this mesh is known");
-        let own = headed(published, NodeId(1)).contains(&request.range);
-        if self.view.door == Door::Cluster && !own {
+        let own = headed_ranges(published, NodeId(1)).contains(&request.range);
+        if self.view.door == PortKind::Cluster && !own {
             let slot = request.words.get(1).map_or(Slot(0), |key| Slot::of_key(key));
             return errors::moved(slot, "10.0.0.2:7234");
         }
@@ -135,8 +135,8 @@ impl World {
     fn answer(&mut self, words: &[Bytes]) -> Result<Reply, Reply> {
         let spec = admit(&self.state, words)?;
         let published = self.view.published.clone().expect("this mesh is known");
-        let own = headed(&published, NodeId(1));
-        let reach = if self.view.door == Door::Plain { Reach::Mesh } else { Reach::Node(&own) };
+        let own = headed_ranges(&published, NodeId(1));
+        let reach = if self.view.door == PortKind::Plain { Reach::Mesh } else { Reach::Node(&own) };
         Ok(match plan(spec, words.into(), RANGES.into(), reach)? {
             Plan::Connection => {
                 self.look(spec.name);
@@ -176,7 +176,7 @@ impl World {
         self.view.clients = vec![client];
         let mut get = CommandStats { calls: 4, total_ns: 10_000, ..CommandStats::default() };
         get.histogram.0[..4].fill(1);
-        self.view.facts = Some(Arc::new(Facts {
+        self.view.facts = Some(Arc::new(NodeStats {
             uptime_s: 5,
             rss_bytes: 12 << 20,
             used_bytes: self.ranges.iter().map(|range| range.bytes() as u64).sum(),
@@ -185,7 +185,7 @@ impl World {
             expiring: self.ranges.iter().map(|range| range.expiring() as u64).sum(),
             errors: BTreeMap::from([("ERR".into(), 2)]),
             command_stats: BTreeMap::from([("get", get)]),
-            ..Facts::default()
+            ..NodeStats::default()
         }));
     }
 }
@@ -205,7 +205,7 @@ impl Speaker for World {
     }
 
     fn door(&mut self, name: &str) -> bool {
-        self.view.door = if name == "cluster" { Door::Cluster } else { Door::Plain };
+        self.view.door = if name == "cluster" { PortKind::Cluster } else { PortKind::Plain };
         true
     }
 }

@@ -44,7 +44,7 @@ pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < DEADLINE, "not within {DEADLINE:?}: {what}");
-        std::thread::sleep(Duration::from_millis(100)); // between looks
+        std::thread::sleep(Duration::from_millis(100)); // polling interval
     }
 }
 

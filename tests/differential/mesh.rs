@@ -40,7 +40,7 @@ impl Mesh {
         let deadline = Instant::now() + START_TIMEOUT;
         while !(0..size).all(|node| mesh.is_ready(node)) {
             assert!(Instant::now() < deadline, "the mesh is not ready: {:?}", mesh.ctl(0, "status"));
-            thread::sleep(Duration::from_millis(200)); // between looks
+            thread::sleep(Duration::from_millis(200)); // polling interval
         }
         mesh
     }

@@ -13,13 +13,18 @@ use serde::de::DeserializeOwned;
 pub type Cases<T> = Vec<(String, T)>;
 
 /// One case for each variant of an enum. A missing variant is a compile error.
+///
+/// A renamed enum is written `New as Old`, because its lines in the golden file keep their names.
 macro_rules! variants {
-    ($type:ident: $($variant:ident $(($($item:tt)*))? $({$($field:tt)*})?),+ $(,)?) => {{
+    ($type:ident: $($variants:tt)+) => {
+        variants!($type as $type: $($variants)+)
+    };
+    ($type:ident as $label:ident: $($variant:ident $(($($item:tt)*))? $({$($field:tt)*})?),+ $(,)?) => {{
         let _exhaustive = |value: &$type| match value {
             $($type::$variant { .. } => ()),+
         };
         vec![$((
-            concat!(stringify!($type), "::", stringify!($variant)).to_owned(),
+            concat!(stringify!($label), "::", stringify!($variant)).to_owned(),
             $type::$variant $(($($item)*))? $({$($field)*})?,
         )),+]
     }};

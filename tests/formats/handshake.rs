@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 use keyval_messages::joining::{JoinAnswer, JoinMessage};
-use keyval_messages::peer::{Answer, Credentials, Lane, PeerRefusal, Proof};
+use keyval_messages::peer::{Credentials, HandshakeReply, Lane, PeerRefusal, Proof};
 use keyval_types::{Incarnation, NodeId};
-use keyval_wire::handshake::{Called, Caller, Known, key_of_password};
+use keyval_wire::handshake::{Called, Caller, LocalState, key_of_password};
 
 use crate::golden::{Golden, case, wrap};
 use crate::samples::*;
 
-fn known(node: NodeId, incarnation: Incarnation, versions: (u16, u16)) -> Known {
-    Known {
+fn known(node: NodeId, incarnation: Incarnation, versions: (u16, u16)) -> LocalState {
+    LocalState {
         versions,
         mesh: Some(MESH),
         node,
@@ -36,10 +36,10 @@ fn play(golden: &mut Golden, name: &str, lane: Lane, calling: (u16, u16), called
     };
     let output = &mut BytesMut::new();
     let (mut caller, mut callee) = (Caller::new(&a, Some(B), lane, [1; 16], output), Called::new([2; 16]));
-    assert_eq!(callee.hear(&b, &mut transmit("greeting", output), output), Ok(None));
-    assert_eq!(caller.hear(&a, &mut transmit("challenge", output), output), Ok(None));
-    let at_b = callee.hear(&b, &mut transmit("proof", output), output).expect("accepted").expect("complete");
-    let at_a = caller.hear(&a, &mut transmit("welcome", output), output).expect("accepted").expect("complete");
+    assert_eq!(callee.receive(&b, &mut transmit("greeting", output), output), Ok(None));
+    assert_eq!(caller.receive(&a, &mut transmit("challenge", output), output), Ok(None));
+    let at_b = callee.receive(&b, &mut transmit("proof", output), output).expect("accepted").expect("complete");
+    let at_a = caller.receive(&a, &mut transmit("welcome", output), output).expect("accepted").expect("complete");
     assert_eq!((at_b.node, at_b.incarnation, at_b.lane, at_b.version), (A, LIFE, lane, at_a.version));
     assert_eq!((at_a.node, at_a.incarnation, at_a.mesh), (B, Incarnation(2), Some(MESH)));
     at_a.version
@@ -65,13 +65,13 @@ fn handshakes_keep_their_bytes() {
         Unexpected,
         Expired { version: VERSION },
     );
-    let answers = variants!(Answer:
+    let answers = variants!(HandshakeReply as Answer:
         Challenge { version: 3, mesh: None, node: A, incarnation: LIFE, nonce: [1; 16], proof: [2; 32] },
         Welcome,
         Refused(PeerRefusal::BadSecret),
         KeyedWelcome { proof: [2; 32], is_required: true },
     );
-    golden.cbor(answers).cbor(wrap(refusals, Answer::Refused)).finish();
+    golden.cbor(answers).cbor(wrap(refusals, HandshakeReply::Refused)).finish();
 }
 
 #[test]

@@ -5,12 +5,16 @@ use std::time::Duration;
 use bytes::BytesMut;
 use keyval_engine::commands::blocking::{BlockingReply, WaiterId};
 use keyval_engine::commands::transaction;
-use keyval_messages::chain::{ChainFrame, ChainMessage, Change, Contents, Counted, Recipe, Write};
+use keyval_messages::chain::{
+    ChainFrame, ChainMessage, Change, IntervalDigest, ReplicaDigest, ReplicatedCommand, Write,
+};
 use keyval_messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
 use keyval_messages::election::{ElectionMessage, Entry, MessageKind, Payload};
 use keyval_messages::events::EventKind;
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
-use keyval_messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Levels, Progress, Silence};
+use keyval_messages::heartbeat::{
+    FailureReason, Grant, HeartbeatMessage, HeartbeatPayload, LeaseRequestId, MemoryLevels, Progress,
+};
 use keyval_messages::monitoring::{MonitoringMessage, ReportRequest};
 use keyval_messages::ownership::{Order, OwnershipMessage};
 use keyval_messages::peer::PeerMessage;
@@ -133,8 +137,8 @@ fn election_messages_keep_their_bytes() {
 
 #[test]
 fn heartbeat_messages_keep_their_bytes() {
-    let ask = AskId { life: LIFE, number: 8 };
-    let beacon = Beacon {
+    let ask = LeaseRequestId { life: LIFE, number: 8 };
+    let beacon = HeartbeatPayload {
         term: TERM,
         commander: Some(A),
         version: VERSION,
@@ -145,13 +149,13 @@ fn heartbeat_messages_keep_their_bytes() {
         progress: Some(Progress { done: 1, left: 2, bytes: 3, rate: 4, remaining_s: Some(5) }),
         filled: 750,
         others_ailing: vec![(B, vec!["store".into()])],
-        stores: Levels(vec![0, 1000]),
+        stores: MemoryLevels(vec![0, 1000]),
         wall_ms: None,
         skewed_clocks: Vec::new(),
     };
     let (ailing, others_ailing, stores) = Default::default();
-    let plain = Beacon { commander: None, ailing, progress: None, others_ailing, stores, ..beacon.clone() };
-    let with_clocks = Beacon { wall_ms: Some(EXPIRY_MS), skewed_clocks: vec![(B, -5000)], ..plain.clone() };
+    let plain = HeartbeatPayload { commander: None, ailing, progress: None, others_ailing, stores, ..beacon.clone() };
+    let with_clocks = HeartbeatPayload { wall_ms: Some(EXPIRY_MS), skewed_clocks: vec![(B, -5000)], ..plain.clone() };
     let report = |why| HeartbeatMessage::Report { about: B, incarnation: LIFE, why };
     let cases = [
         variants!(HeartbeatMessage:
@@ -159,12 +163,12 @@ fn heartbeat_messages_keep_their_bytes() {
             Grant(Grant { ask, version: VERSION, commanding: Some(TERM), as_member: true }),
             Probe(7),
             Probed(7),
-            Report { about: A, incarnation: LIFE, why: Silence::Deaf },
+            Report { about: A, incarnation: LIFE, why: FailureReason::Deaf },
             Transferring { for_ms: 1500 },
         ),
         case("HeartbeatMessage::Beacon/plain", HeartbeatMessage::Beacon(plain)),
         case("HeartbeatMessage::Beacon/clocks", HeartbeatMessage::Beacon(with_clocks)),
-        wrap(variants!(Silence: NoBeacon, LinkBroken, Unreachable, Unanswered, Deaf, Stuck), report),
+        wrap(variants!(FailureReason as Silence: NoBeacon, LinkBroken, Unreachable, Unanswered, Deaf, Stuck), report),
     ];
     check_frames("heartbeat.txt", wrap(cases.concat(), PeerMessage::Heartbeat));
 }
@@ -172,7 +176,7 @@ fn heartbeat_messages_keep_their_bytes() {
 #[test]
 fn ownership_messages_keep_their_bytes() {
     let (id, range, epoch, node) = (9, RANGE, EPOCH, A);
-    let contents = Contents { keys: 12, digest: u64::MAX };
+    let contents = IntervalDigest { keys: 12, digest: u64::MAX };
     let messages = variants!(OwnershipMessage:
         Present(candidate(A)),
         Order { id, order: Order::Resume },
@@ -185,7 +189,7 @@ fn ownership_messages_keep_their_bytes() {
         Recollect { id, ranges: vec![(range, epoch)] },
         Recollected { id, copies: vec![(range, Some(STAMP)), (range, None)] },
         Count { id, range, epoch, from: 55 },
-        Counted { id, counted: Counted { range, epoch, applied: STAMP, to: Some(66), contents } },
+        Counted { id, counted: ReplicaDigest { range, epoch, applied: STAMP, to: Some(66), contents } },
         CreateRange(range),
         Task { id, task: Task::Adopt(VERSION) },
         TaskDone { id, result: Err("no".into()) },
@@ -235,9 +239,9 @@ fn pack(writes: &[Write]) -> Writes {
     for (epochs, write) in (0..).zip(writes) {
         put_write(&mut text, epochs, WriteRef::Apart(write));
     }
-    let apart = writes.iter().filter(|write| WriteRef::Apart(write).is_apart()).cloned().collect();
+    let apart = writes.iter().filter(|write| WriteRef::Apart(write).is_out_of_line()).cloned().collect();
     let packed = Writes::new(text.into(), apart);
-    assert_eq!(packed.behind(STAMP).map(|(_, write)| write.to_write()).collect::<Vec<_>>(), writes);
+    assert_eq!(packed.iter_after(STAMP).map(|(_, write)| write.to_write()).collect::<Vec<_>>(), writes);
     packed
 }
 
@@ -245,7 +249,7 @@ fn pack(writes: &[Write]) -> Writes {
 fn chain_messages_keep_their_bytes() {
     let write = |changes| Write { changes, recipe: None };
     let writes = pack(&[write(all_changes()[1..2].to_vec()), write(all_changes())]);
-    let recipe = Some(Recipe { words: vec!["APPEND".into(), KEY, DATA], wall_ms: 1000, digest: u64::MAX });
+    let recipe = Some(ReplicatedCommand { words: vec!["APPEND".into(), KEY, DATA], wall_ms: 1000, digest: u64::MAX });
     let with_recipe = pack(&[Write { changes: all_changes(), recipe }]);
     let (streaming, part, previous) = (2, 500, STAMP);
     let entries = vec![(KEY, value(None)), (KEY, value(Some(EXPIRY_MS)))];

@@ -7,11 +7,11 @@ use keyval_acl::{User, UserChange, UserEdit};
 use keyval_machines::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
 use keyval_machines::history::{History, Topic};
 use keyval_messages::config::ConfigChange;
-use keyval_messages::election::{Entry, HardState, Payload, SeatsChange};
+use keyval_messages::election::{Entry, HardState, MembershipChange, Payload};
 use keyval_messages::events::EventKind;
 use keyval_messages::ownership::{
-    Applied, Cause, Command, Franchise, GiveUp, Holder, HolderState, OnTotalLoss, Part, Pause, ReplicationMode, Role,
-    SetChain, Standing,
+    Applied, Cause, Command, GiveUp, MemberState, OnTotalLoss, Pause, PlacementOverrides, Replica, ReplicaState,
+    ReplicationMode, Role, SetChain, VoterPreference,
 };
 use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::{Function, Library, RestorePolicy, ScriptChange, ScriptFlags};
@@ -23,12 +23,12 @@ use crate::samples::*;
 
 const PAUSE: Pause = Pause { by: B, since_ms: 1000, for_ms: Some(20) };
 
-fn part() -> Part {
-    Part { weight: Some(300), zone: Some("west".into()) }
+fn part() -> PlacementOverrides {
+    PlacementOverrides { weight: Some(300), zone: Some("west".into()) }
 }
 
-fn set_chain(range: u16, epoch: u64, holders: &[(NodeId, HolderState)], cause: Cause) -> SetChain {
-    let holders = holders.iter().map(|&(node, state)| Holder { node, incarnation: LIFE, state }).collect();
+fn set_chain(range: u16, epoch: u64, holders: &[(NodeId, ReplicaState)], cause: Cause) -> SetChain {
+    let holders = holders.iter().map(|&(node, state)| Replica { node, incarnation: LIFE, state }).collect();
     let anew = matches!(cause, Cause::BegunAnew { .. });
     SetChain { range: RangeId(range), expected: Epoch(epoch), holders, anew, cause }
 }
@@ -36,7 +36,7 @@ fn set_chain(range: u16, epoch: u64, holders: &[(NodeId, HolderState)], cause: C
 #[test]
 fn log_entries_keep_their_bytes() {
     let (node, incarnation) = (A, LIFE);
-    let holders = [(A, HolderState::Serving), (B, HolderState::Loading)];
+    let holders = [(A, ReplicaState::Serving), (B, ReplicaState::Loading)];
     let chains = vec![
         set_chain(1, 7, &holders, Cause::Placement),
         set_chain(2, 8, &holders[..1], Cause::BegunAnew { from: None, lost: vec![C] }),
@@ -44,17 +44,17 @@ fn log_entries_keep_their_bytes() {
     ];
     let commands = variants!(Command:
         Admit(candidate(A)),
-        Stand { node, incarnation, standing: Standing::Suspect, evidence: "why".into() },
+        Stand { node, incarnation, standing: MemberState::Suspect, evidence: "why".into() },
         Bury { node, incarnation, cause: Cause::Expired(A) },
         Remove { node, cause: Cause::Dropped(A) },
         SetChains(chains),
         Configure { key: "node_expiry".into(), value: "1h".into() },
         Pause(Some(PAUSE)),
         Drain { node, drains: true },
-        Enfranchise { node, franchise: Franchise::Votes },
+        Enfranchise { node, franchise: VoterPreference::Votes },
         Assign { node, part: part() },
         RaiseFeatureLevel(FeatureLevel(2)),
-        CreateRanges { first: RangeId(16), chains: vec![vec![Holder { node, incarnation, state: HolderState::Serving }]] },
+        CreateRanges { first: RangeId(16), chains: vec![vec![Replica { node, incarnation, state: ReplicaState::Serving }]] },
         ChangeScripts { revision: 4, change: ScriptChange::FlushScripts },
         ChangeConfig(Vec::new()),
         SetPeerKey(PeerKey([7; 32])),
@@ -68,7 +68,7 @@ fn log_entries_keep_their_bytes() {
     let payloads = variants!(Payload:
         Empty,
         Command(codec::encode(&Command::Pause(None))),
-        Seats(SeatsChange { voters: vec![A], learners: vec![B], gone: vec![C], why: "why".into() }),
+        Seats(MembershipChange { voters: vec![A], learners: vec![B], gone: vec![C], why: "why".into() }),
     );
     let causes = variants!(Cause:
         Founded,
@@ -91,9 +91,9 @@ fn log_entries_keep_their_bytes() {
         .cbor(wrap(payloads, |payload| Entry { index: 91, term: TERM, payload }))
         .cbor(case("HardState", HardState { term: TERM, vote: Some(A), commit: 90 }))
         .cbor(causes)
-        .cbor(variants!(Standing: Joining, Up, Suspect, Draining))
-        .cbor(variants!(HolderState: Loading, Serving, Leaving))
-        .cbor(variants!(Franchise: Any, Votes, Learns))
+        .cbor(variants!(MemberState as Standing: Joining, Up, Suspect, Draining))
+        .cbor(variants!(ReplicaState as HolderState: Loading, Serving, Leaving))
+        .cbor(variants!(VoterPreference as Franchise: Any, Votes, Learns))
         .cbor(variants!(Role: Drone, Witness))
         .cbor(variants!(GiveUp: ByCopies, Never, After(Duration::from_secs(3))))
         .cbor(variants!(ReplicationMode: Value, Command))
@@ -108,16 +108,16 @@ fn apply(dictionary: &mut Dictionary, command: &Command) {
 
 /// A dictionary that uses every field of the snapshot format.
 fn dictionary() -> Dictionary {
-    use HolderState::{Loading, Serving};
-    let mut dictionary = Dictionary::found_at(FeatureLevel::BASE, MESH, settings(), candidate(A));
+    use ReplicaState::{Loading, Serving};
+    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::BASE, MESH, settings(), candidate(A));
     let lost = Cause::Lost { node: A, evidence: "why".into() };
     let commands = [
         Command::Admit(candidate(B)),
         Command::Admit(candidate(C)),
-        Command::Stand { node: B, incarnation: LIFE, standing: Standing::Up, evidence: "heard".into() },
+        Command::Stand { node: B, incarnation: LIFE, standing: MemberState::Up, evidence: "heard".into() },
         Command::Remove { node: C, cause: Cause::Dropped(C) },
         Command::Assign { node: B, part: part() },
-        Command::Enfranchise { node: B, franchise: Franchise::Votes },
+        Command::Enfranchise { node: B, franchise: VoterPreference::Votes },
         Command::SetChains(vec![set_chain(1, 1, &[(A, Serving), (B, Loading)], Cause::Placement)]),
         Command::SetChains(vec![set_chain(1, 2, &[(A, Serving), (B, Serving)], Cause::CaughtUp(B))]),
         Command::SetChains(vec![set_chain(1, 3, &[(B, Serving)], lost)]),
@@ -135,7 +135,7 @@ fn snapshots_keep_their_bytes() {
     let mut raised = dictionary();
     apply(&mut raised, &Command::RaiseFeatureLevel(FeatureLevel(2)));
     let mut pinned = dictionary();
-    let holder = Holder { node: B, incarnation: LIFE, state: HolderState::Serving };
+    let holder = Replica { node: B, incarnation: LIFE, state: ReplicaState::Serving };
     apply(&mut pinned, &Command::RaiseFeatureLevel(FeatureLevel::TRANSACTIONS));
     apply(&mut pinned, &Command::CreateRanges { first: RangeId(16), chains: vec![vec![holder]] });
     apply(&mut pinned, &Command::Configure { key: "databases.pin_zero".into(), value: "true".into() });
@@ -160,7 +160,7 @@ fn scripts_keep_their_bytes() {
         AddLibraries { libraries: vec![library], policy: RestorePolicy::Append },
         DeleteLibrary("lib".into()),
     );
-    let mut dictionary = Dictionary::found_at(FeatureLevel::TRANSACTIONS, MESH, settings(), candidate(A));
+    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::TRANSACTIONS, MESH, settings(), candidate(A));
     for (revision, (_, change)) in (0..).zip(&changes[..4]) {
         apply(&mut dictionary, &Command::ChangeScripts { revision, change: change.clone() });
     }
@@ -181,7 +181,7 @@ fn runtime_config_keeps_its_bytes() {
         KeyspaceEvents(KeyspaceEvents::parse(b"Ex").expect("known letters")),
         Remember { name: "hz".into(), value: "20".into() },
     );
-    let mut dictionary = Dictionary::found_at(FeatureLevel::TRANSACTIONS, MESH, settings(), candidate(A));
+    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::TRANSACTIONS, MESH, settings(), candidate(A));
     apply(&mut dictionary, &Command::ChangeConfig(changes.iter().map(|(_, change)| change.clone()).collect()));
     let policies = Eviction::ALL.into_iter().map(|(name, policy)| (format!("Eviction/{name}"), policy));
     Golden::open("config.txt")
@@ -193,7 +193,7 @@ fn runtime_config_keeps_its_bytes() {
 
 #[test]
 fn the_stored_peer_key_keeps_its_bytes_and_never_changes() {
-    let mut dictionary = Dictionary::found_at(FeatureLevel::SECURITY, MESH, settings(), candidate(A));
+    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::SECURITY, MESH, settings(), candidate(A));
     apply(&mut dictionary, &Command::SetPeerKey(PeerKey([7; 32])));
     assert!(matches!(dictionary.apply(&Command::SetPeerKey(PeerKey([8; 32]))).0, Applied::Nothing(_)));
     Golden::open("stored-peer-key.txt").cbor(case("Dictionary/peer_key", dictionary)).finish();
@@ -208,7 +208,7 @@ fn users_keep_their_bytes() {
         Put("app".into(), user.clone()),
         Delete(vec!["old".into()]),
     );
-    let mut dictionary = Dictionary::found_at(FeatureLevel::SECURITY, MESH, settings(), candidate(A));
+    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::SECURITY, MESH, settings(), candidate(A));
     for (revision, (_, edit)) in (0..).zip(&edits) {
         apply(&mut dictionary, &Command::ChangeUsers(UserChange { id: 7 + revision, revision, edit: edit.clone() }));
     }
@@ -217,7 +217,7 @@ fn users_keep_their_bytes() {
 
 #[test]
 fn the_event_history_keeps_its_bytes() {
-    let mut dictionary = Dictionary::found_at(FeatureLevel::OBSERVABILITY, MESH, settings(), candidate(A));
+    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::OBSERVABILITY, MESH, settings(), candidate(A));
     let (mut history, command) = (History::default(), Command::Admit(candidate(B)));
     history.record_observed(EXPIRY_MS, &[observations(EventKind::Noticed)], &dictionary);
     history.record_applied(EXPIRY_MS, &command, &dictionary.apply(&command).1);

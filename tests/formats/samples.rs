@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_messages::chain::{Change, Value};
-use keyval_messages::election::{Seats, Snapshot};
+use keyval_messages::election::{Membership, Snapshot};
 use keyval_messages::events::{Event, EventKind, Observation, Observations};
-use keyval_messages::ownership::{Addresses, Candidate, GiveUp, MeshSettings, OnTotalLoss, ReplicationMode, Role};
+use keyval_messages::ownership::{Addresses, GiveUp, MeshSettings, NodeDescriptor, OnTotalLoss, ReplicationMode, Role};
 use keyval_types::{Epoch, Incarnation, MeshId, NodeId, RangeId, Sequence, Stamp, Term, Timing, Version};
 
 use crate::golden::Cases;
@@ -25,8 +25,8 @@ pub const EXPIRY_MS: u64 = 4_102_444_800_000;
 pub const KEY: Bytes = Bytes::from_static(b"key\x00\xff");
 pub const DATA: Bytes = Bytes::from_static(b"value\r\n");
 
-pub fn candidate(id: NodeId) -> Candidate {
-    Candidate {
+pub fn candidate(id: NodeId) -> NodeDescriptor {
+    NodeDescriptor {
         id,
         incarnation: LIFE,
         name: format!("n{:x}", id.0),
@@ -59,8 +59,13 @@ pub fn settings() -> MeshSettings {
 }
 
 pub fn snapshot(data: Vec<u8>) -> Snapshot {
-    let seats =
-        Seats { voters: vec![A], learners: vec![B], outgoing: vec![A, C], learners_next: vec![C], auto_leave: true };
+    let seats = Membership {
+        voters: vec![A],
+        learners: vec![B],
+        outgoing: vec![A, C],
+        learners_next: vec![C],
+        auto_leave: true,
+    };
     Snapshot { index: 1000, term: TERM, seats, data }
 }
 

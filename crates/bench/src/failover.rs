@@ -90,9 +90,9 @@ fn pause_of_writes(address: &str, inject: impl Fn() -> Result<(), String>) -> Re
     let stop = &AtomicBool::new(false);
     thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(address, writer, stop))).collect();
-        thread::sleep(LEAD_TIME); // not a guess: part of the measurement
+        thread::sleep(LEAD_TIME); // deliberate delay: part of the measurement
         let (failed_at, injected) = (Instant::now(), inject());
-        thread::sleep(DOWNTIME); // not a guess: part of the measurement
+        thread::sleep(DOWNTIME); // deliberate delay: part of the measurement
         stop.store(true, Ordering::Relaxed);
         injected?;
         let mut longest = Duration::ZERO;
@@ -119,7 +119,7 @@ fn write(address: &str, writer: usize, stop: &AtomicBool) -> Result<Vec<Instant>
             Err(ClientError::Refused(_)) if began.elapsed() < MAX_PAUSE => {}
             Err(error) => return Err(error.to_string()),
         }
-        thread::sleep(WRITE_INTERVAL); // not a guess: the rate of the load
+        thread::sleep(WRITE_INTERVAL); // deliberate delay: the rate of the load
     }
 }
 

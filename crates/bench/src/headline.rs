@@ -135,7 +135,7 @@ fn transaction_latency(
 fn pairs_on_different_nodes(cluster_ports: Vec<String>) -> Result<Vec<Op>, String> {
     let slots = SlotMap::new(cluster_ports, ConnectOptions { password: None, patience: TIMEOUT });
     slots.refresh(0, None);
-    let head = |key| slots.door(Slot::of_key(&key_name(key)).0).1;
+    let head = |key| slots.address_of(Slot::of_key(&key_name(key)).0).1;
     let mut random = ChaCha8Rng::seed_from_u64(1);
     let pairs: Vec<Op> = (0..TRANSACTION_KEYS)
         .map(|n| (n, random.gen_range(0..TRANSACTION_KEYS)))
@@ -185,7 +185,7 @@ fn wait_until_idle(peers: &[Peer]) -> Result<(), String> {
     let began = Instant::now();
     loop {
         let before = cpu.spent()?;
-        std::thread::sleep(INTERVAL); // between looks
+        std::thread::sleep(INTERVAL); // polling interval
         if cpu.spent()?.saturating_sub(before) < INTERVAL / 10 || began.elapsed() > TIMEOUT {
             return Ok(());
         }

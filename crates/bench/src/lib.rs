@@ -147,7 +147,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 
 /// Executes another program, which inherits the parent-death signal.
 fn tie(tied: &Tied) -> Result<(), String> {
-    parent::end_with(tied.parent)?;
+    parent::exit_with_parent(tied.parent)?;
     let error = Command::new(&tied.line[0]).args(&tied.line[1..]).exec();
     Err(format!("{} cannot be started: {error}", tied.line[0]))
 }

@@ -170,7 +170,7 @@ fn stall(stage: &Stage, peer: &Peer, keys: u32, before: Option<&Stall>, cores: &
 pub(super) fn settled(cpu: &Cpu) -> Result<u64, String> {
     let mut last = cpu.memory()?;
     for _ in 0..50 {
-        thread::sleep(Duration::from_millis(100)); // between looks
+        thread::sleep(Duration::from_millis(100)); // polling interval
         let now = cpu.memory()?;
         if now == last {
             break;

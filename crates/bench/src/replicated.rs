@@ -206,7 +206,7 @@ fn aims_by(peer: &Peer, sequence: impl Fn(&[u32]) -> Sequence) -> Result<Vec<Tar
     route.refresh(0, None);
     let mut keys: BTreeMap<String, Vec<u32>> = BTreeMap::new();
     for key in 0..KEYS {
-        let address = route.door(Slot::of_key(&key_name(key)).0).1;
+        let address = route.address_of(Slot::of_key(&key_name(key)).0).1;
         keys.entry(address.ok_or_else(|| format!("{}: no node serves key {key}", peer.name))?).or_default().push(key);
     }
     Ok(keys.into_iter().map(|(address, keys)| Target { address, sequence: sequence(&keys) }).collect())

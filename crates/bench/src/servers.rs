@@ -92,7 +92,7 @@ struct KeyvalNodes(Box<Running>);
 
 impl Drop for KeyvalNodes {
     fn drop(&mut self) {
-        self.0.ask_to_end();
+        self.0.terminate();
         let _ = until(EXIT_TIMEOUT, || {
             self.0.ended();
             if self.0.is_empty() { Ok(()) } else { Err("still running".into()) }
@@ -143,8 +143,8 @@ impl Mesh {
     pub(super) fn restart_exited(&mut self) -> Result<(), String> {
         let running = &mut self.running.0;
         running.ended();
-        running.start_again(&self.nodes, Some(self.copies))?;
-        running.number(&mut self.described);
+        running.restart_stopped(&self.nodes, Some(self.copies))?;
+        running.update_pids(&mut self.described);
         Ok(())
     }
 
@@ -450,7 +450,7 @@ pub(super) fn until_every(
         match attempt() {
             Ok(()) => return Ok(()),
             Err(why) if began.elapsed() > limit => return Err(why),
-            Err(_) => std::thread::sleep(pause), // between looks
+            Err(_) => std::thread::sleep(pause), // polling interval
         }
     }
 }

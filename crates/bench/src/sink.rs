@@ -22,7 +22,7 @@ pub(super) struct Arguments {
 
 /// Runs until it is killed. Exiting by itself could race with the kill, and leave a truncated PGO profile for `make dist`.
 pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
-    keyval_os::allocator::take_small_pages();
+    keyval_os::allocator::disable_huge_pages();
     let failed = |error| format!("{}: {error}", arguments.at);
     let listener = TcpListener::bind(&arguments.at).map_err(failed)?;
     loop {

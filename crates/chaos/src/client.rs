@@ -50,14 +50,14 @@ pub enum Outcome {
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { client, start, end, .. } = self;
-        let (command, outcome) = self.told();
+        let (command, outcome) = self.describe();
         write!(f, "{start} to {end}  client {client:<3} {command:<12} {outcome}")
     }
 }
 
 impl Event {
     /// The command without its key, and its outcome, as text for the report.
-    pub fn told(&self) -> (String, String) {
+    pub fn describe(&self) -> (String, String) {
         let pair = |command: String, outcome: &str| (command, outcome.to_owned());
         match &self.what {
             Outcome::Register(Kind::Wrote(value)) => pair(format!("SET {value}"), "acknowledged"),
@@ -193,7 +193,7 @@ impl KeyClient {
 
     /// Sends a command to the node that the slot map names for the key, and updates the map after a redirect or a failure.
     fn send(&mut self, arguments: &[&str]) -> SendResult {
-        let (map_version, address) = self.slot_map.door(self.slot);
+        let (map_version, address) = self.slot_map.address_of(self.slot);
         let Some(address) = address else {
             self.slot_map.refresh(map_version, None);
             return SendResult::NotSent;

@@ -25,7 +25,7 @@ pub enum Fault {
 /// A specific fault that is injected into one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Harm {
+pub enum NodeFault {
     /// The node's process is killed and restarted.
     Killed,
     /// The node's process is stopped and resumed.
@@ -44,10 +44,18 @@ pub enum Harm {
     Disconnected,
 }
 
-impl Harm {
+impl NodeFault {
     /// Every variant.
-    pub const ALL: [Harm; 8] =
-        [Harm::Killed, Harm::Paused, Harm::CutOff, Harm::Mute, Harm::Deaf, Harm::Apart, Harm::Slow, Harm::Disconnected];
+    pub const ALL: [NodeFault; 8] = [
+        NodeFault::Killed,
+        NodeFault::Paused,
+        NodeFault::CutOff,
+        NodeFault::Mute,
+        NodeFault::Deaf,
+        NodeFault::Apart,
+        NodeFault::Slow,
+        NodeFault::Disconnected,
+    ];
 
     /// The category of this fault.
     pub fn fault(self) -> Fault {
@@ -60,7 +68,7 @@ impl Harm {
     }
 
     /// The description that the report prints after the node's name.
-    pub fn told(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             Self::Killed => "killed",
             Self::Paused => "paused",

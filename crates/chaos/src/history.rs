@@ -57,7 +57,7 @@ impl History {
     }
 
     /// Adds the operations of one client.
-    pub fn enter(&mut self, events: Vec<Event>) {
+    pub fn add_events(&mut self, events: Vec<Event>) {
         for event in events {
             self.histories.entry(event.key).or_default().push(event);
         }
@@ -113,7 +113,7 @@ impl History {
     }
 
     /// Lists the writes to the key around a gap, to help explain its length.
-    pub fn tell(&self, gap: &Gap) -> String {
+    pub fn describe_gap(&self, gap: &Gap) -> String {
         let key = self.keys.iter().position(|key| key.name == gap.key);
         let mut text = format!("{gap}:");
         for event in key.and_then(|key| self.histories.get(&key)).into_iter().flatten() {

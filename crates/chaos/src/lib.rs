@@ -8,6 +8,7 @@
 //! The clients use only the public ports, so any mesh can be checked.
 
 pub mod client;
+pub mod deprecated;
 pub mod fault;
 pub mod history;
 mod process;
@@ -29,7 +30,7 @@ use rand::rngs::OsRng;
 use rand::{Rng, RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use fault::{Fault, Harm};
+use fault::{Fault, NodeFault};
 use keyval_local::layout::fresh_name;
 use keyval_local::stop::Stop;
 use keyval_os::output::{complain, say};
@@ -261,7 +262,7 @@ fn execute(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
         Some(Err(why)) => (None, Some(why)),
         started => (started.and_then(Result::ok), None),
     };
-    let (workload, clients) = (Workload::lay(slot_map, &load), arguments.all_clients(&load));
+    let (workload, clients) = (Workload::start(slot_map, &load), arguments.all_clients(&load));
     progress.say(format_args!("{}; {clients} clients, keys {}:*, seed {seed}", target.describe(), load.prefix));
     warning.iter().for_each(|warning| progress.say(warning));
 
@@ -290,7 +291,7 @@ fn execute(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
     run.lasted = began.elapsed();
     run.interrupted = stop.is_requested();
     progress.bar.set_message("reading every key a last time");
-    let history = workload.lift();
+    let history = workload.finish();
     run.transfers = transfers.map(Transfers::finish);
     progress.bar.finish_and_clear();
     let verdict = Verdict::of(&history);
@@ -306,7 +307,7 @@ fn execute(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
 struct Injector<'a> {
     faults: &'a [Fault],
     /// The faults not yet drawn in this cycle. Each is injected once before any repeats.
-    remaining: Vec<Harm>,
+    remaining: Vec<NodeFault>,
     random: ChaCha8Rng,
     stop: &'a Stop,
     progress: &'a Progress,
@@ -322,21 +323,21 @@ impl Injector<'_> {
             self.progress.update(began, "");
             self.stop.wait(PAUSE_BETWEEN_FAULTS.min(span.saturating_sub(began.elapsed())));
             if !self.faults.is_empty() && !self.stop.is_requested() && began.elapsed() < span {
-                let calm = workload.longest_since().map_or(Duration::ZERO, |(gap, _)| gap);
+                let calm = workload.take_longest_gap().map_or(Duration::ZERO, |(gap, _)| gap);
                 run.calm_gap = run.calm_gap.max(calm);
                 let injected = self.inject(target, workload, began)?;
                 self.progress.say(injected.line());
                 run.faults.push(injected);
             }
         }
-        let calm = workload.longest_since().map_or(Duration::ZERO, |(gap, _)| gap);
+        let calm = workload.take_longest_gap().map_or(Duration::ZERO, |(gap, _)| gap);
         run.calm_gap = run.calm_gap.max(calm);
         Ok(())
     }
 
     fn inject(&mut self, target: &mut Target, workload: &Workload, began: Instant) -> Result<InjectedFault, String> {
         if self.remaining.is_empty() {
-            self.remaining = Harm::ALL.into_iter().filter(|harm| self.faults.contains(&harm.fault())).collect();
+            self.remaining = NodeFault::ALL.into_iter().filter(|harm| self.faults.contains(&harm.fault())).collect();
         }
         let harm = self.remaining.swap_remove(self.random.gen_range(0..self.remaining.len()));
         let nodes = target.nodes.len();
@@ -344,7 +345,7 @@ impl Injector<'_> {
         let other = (victim + self.random.gen_range(1..nodes.max(2))) % nodes;
         let span = Duration::from_millis(self.random.gen_range(FAULT_DURATION_MS));
         let node = target.nodes[victim].name.clone();
-        self.progress.update(began, &format!("{node} {}", harm.told()));
+        self.progress.update(began, &format!("{node} {}", harm.description()));
 
         let (start, at) = (Instant::now(), workload.now());
         target.inject(harm, (victim, other), span, &mut self.random, self.stop)?;
@@ -352,7 +353,7 @@ impl Injector<'_> {
         self.progress.update(began, "waiting for the mesh to recover");
         target
             .until_healthy(None)
-            .map_err(|why| format!("{node} {} for {:.1} s: {why}", harm.told(), lasted.as_secs_f64()))?;
+            .map_err(|why| format!("{node} {} for {:.1} s: {why}", harm.description(), lasted.as_secs_f64()))?;
         let healthy_after = start.elapsed();
         // Wait for a write to every register, so that all gaps have ended before they are measured.
         until_written_after(workload, at + lasted, self.stop)?;
@@ -361,10 +362,10 @@ impl Injector<'_> {
             return Err(format!(
                 "an account stayed locked for {} s after {node} {}",
                 RECOVERY_TIMEOUT.as_secs(),
-                harm.told()
+                harm.description()
             ));
         }
-        let (gap, key) = workload.longest_since().unwrap_or((Duration::ZERO, ""));
+        let (gap, key) = workload.take_longest_gap().unwrap_or((Duration::ZERO, ""));
         Ok(InjectedFault {
             at_s: at.since(Time(0)).as_secs_f64(),
             fault: harm.fault(),
@@ -389,7 +390,7 @@ fn until_written_after(workload: &Workload, at: Time, stop: &Stop) -> Result<(),
                 return Err(format!("{count} keys accepted no writes for {seconds} s, including {key}"));
             }
             Some(_) if stop.is_requested() && at == Time(0) => return Ok(()),
-            Some(_) => std::thread::sleep(Duration::from_millis(10)), // between looks
+            Some(_) => std::thread::sleep(Duration::from_millis(10)), // polling interval
             None => return Ok(()),
         }
     }

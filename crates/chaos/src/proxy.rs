@@ -93,7 +93,7 @@ impl Proxy {
     }
 
     /// Registers the id of node `index`. Until then, no faults apply to the connections that this node opens.
-    pub fn name(&self, index: usize, node: NodeId) {
+    pub fn register_node(&self, index: usize, node: NodeId) {
         self.rules.send_modify(|rules| {
             rules.indices.insert(node, index);
         });
@@ -261,7 +261,7 @@ async fn forward(
     };
     let writing = async move {
         while let Some((due, mut chunk)) = held.recv().await {
-            sleep_until(due).await; // not a guess: the delay itself
+            sleep_until(due).await; // deliberate delay: the delay itself
             until_not_cut(endpoints, direction, &mut seen).await;
             writer.write_all_buf(&mut chunk).await?;
         }

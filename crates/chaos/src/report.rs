@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::client::Event;
-use super::fault::{Fault, Harm};
+use super::fault::{Fault, NodeFault};
 use super::history::Counts;
 use super::transfers;
 use super::verdict::{Finding, Rule, Verdict};
@@ -22,7 +22,7 @@ pub(super) struct InjectedFault {
     /// When the fault started, in seconds since the start of the workload.
     pub(super) at_s: f64,
     pub(super) fault: Fault,
-    pub(super) harm: Harm,
+    pub(super) harm: NodeFault,
     pub(super) node: String,
     pub(super) lasted_s: f64,
     /// The longest time without an acknowledged write to one register, which `key` names.
@@ -36,7 +36,7 @@ impl InjectedFault {
     /// The line that is printed once the mesh has recovered from the fault.
     pub(super) fn line(&self) -> String {
         let Self { at_s, fault, harm, node, lasted_s, gap_s, key, well_after_s } = self;
-        let what = format!("{node} {} for {lasted_s:.1} s", harm.told());
+        let what = format!("{node} {} for {lasted_s:.1} s", harm.description());
         let fault = fault_name(Some(*fault));
         format!(
             "{at_s:7.1} s  {fault:<5}  {what:<32}  longest gap {gap_s:.3} s ({key}), healthy after {well_after_s:.1} s"
@@ -160,7 +160,7 @@ impl Report {
         text += &format!("{} operations in {:.0} s: {}\n", self.operations, self.seconds, self.outcomes);
         text.extend(self.transfers.iter().map(ToString::to_string));
         for finding in self.excerpts.iter().take(MAX_PRINTED_FINDINGS) {
-            text += &format!("\n{}: {}: {}\n", finding.rule.named(), finding.key, finding.what);
+            text += &format!("\n{}: {}: {}\n", finding.rule.label(), finding.key, finding.what);
             finding.excerpt.iter().for_each(|event| text += &format!("  {event}\n"));
         }
         if self.excerpts.len() > MAX_PRINTED_FINDINGS {
@@ -206,7 +206,7 @@ fn json_finding(finding: &Finding) -> JsonFinding {
 
 fn line(event: &Event) -> ExcerptLine {
     let seconds = |at: Time| at.since(Time(0)).as_secs_f64();
-    let (command, outcome) = event.told();
+    let (command, outcome) = event.describe();
     ExcerptLine { from_s: seconds(event.start), to_s: seconds(event.end), client: event.client, command, outcome }
 }
 
@@ -218,7 +218,7 @@ mod tests {
         let injected = |gap_s| InjectedFault {
             at_s: 1.5,
             fault: Fault::Kill,
-            harm: Harm::Killed,
+            harm: NodeFault::Killed,
             node: "node-3".into(),
             lasted_s: 1.2,
             gap_s,

@@ -12,7 +12,7 @@ use rand::rngs::OsRng;
 use rand_chacha::ChaCha8Rng;
 use rustix::process::Signal;
 
-use super::fault::{Fault, Harm};
+use super::fault::{Fault, NodeFault};
 use super::process::{Process, Undo};
 use super::proxy::Proxy;
 use keyval_client::{ConnectOptions, SlotMap, cluster_addresses};
@@ -75,7 +75,7 @@ impl Target {
         let proxy = Proxy::new(seed);
         let addresses: Vec<String> =
             nodes.iter().enumerate().map(|(index, node)| proxy.open(index, &node.peer)).collect();
-        layout::behind(&mut nodes, &addresses);
+        layout::route_through_proxies(&mut nodes, &addresses);
         let running = nodes::start(&nodes, Some(copies))?;
         let described = running.described();
         // The nodes inherit the password from the environment.
@@ -163,7 +163,7 @@ impl Target {
         for (index, node) in self.nodes.iter().enumerate() {
             let id =
                 u64::from_str_radix(&node.id, 16).map_err(|error| format!("{}: id {}: {error}", node.name, node.id))?;
-            temporary.proxy.name(index, NodeId(id));
+            temporary.proxy.register_node(index, NodeId(id));
         }
         Ok(())
     }
@@ -186,21 +186,21 @@ impl Target {
     /// Injects a fault into node `victim` for `span`. Returns when the fault is undone, without waiting for the mesh to recover.
     pub(super) fn inject(
         &mut self,
-        harm: Harm,
+        harm: NodeFault,
         (victim, other): (usize, usize),
         span: Duration,
         random: &mut ChaCha8Rng,
         stop: &Stop,
     ) -> Result<(), String> {
         match harm {
-            Harm::Killed => return self.kill(victim, span, stop),
-            Harm::Paused => return self.pause(victim, span, stop),
+            NodeFault::Killed => return self.kill(victim, span, stop),
+            NodeFault::Paused => return self.pause(victim, span, stop),
             _ => {}
         }
         let Owner::Temporary(temporary) = &self.owner else { return Err(format!("{harm:?} needs a proxy")) };
         harm.begin(&temporary.proxy, (victim, other), self.nodes.len(), random);
         stop.wait(span);
-        Harm::end(&temporary.proxy, victim, self.nodes.len(), random);
+        NodeFault::end(&temporary.proxy, victim, self.nodes.len(), random);
         Ok(())
     }
 
@@ -229,8 +229,8 @@ impl Target {
         match &mut self.owner {
             Owner::Temporary(temporary) => {
                 temporary.running.ended();
-                temporary.running.start_again(&temporary.nodes, Some(temporary.copies))?;
-                temporary.running.number(&mut self.nodes);
+                temporary.running.restart_stopped(&temporary.nodes, Some(temporary.copies))?;
+                temporary.running.update_pids(&mut self.nodes);
             }
             Owner::Local(dir) => {
                 let nodes = &mut self.nodes;
@@ -270,7 +270,7 @@ impl Target {
                 Some(missing) if stop.is_some_and(Stop::is_requested) => {
                     return Err(format!("interrupted before the mesh was healthy: {missing}"));
                 }
-                Some(_) => thread::sleep(POLL_INTERVAL), // between looks
+                Some(_) => thread::sleep(POLL_INTERVAL), // polling interval
             }
         }
     }
@@ -318,7 +318,7 @@ fn wait_until(limit: Duration, mut condition: impl FnMut() -> bool) -> Option<()
         if start.elapsed() > limit {
             return None;
         }
-        thread::sleep(POLL_INTERVAL); // between looks
+        thread::sleep(POLL_INTERVAL); // polling interval
     }
     Some(())
 }

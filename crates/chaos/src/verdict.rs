@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::client::{Event, Outcome};
 use super::history::History;
-use keyval_sim::checker::{Counted, Kind, Operation, judge_counter, judge_register};
+use keyval_sim::checker::{Increment, Kind, Operation, judge_counter, judge_register};
 use keyval_types::Generation;
 
 /// Which rule was broken.
@@ -29,7 +29,7 @@ pub enum Rule {
 
 impl Rule {
     /// The label of a violation of this rule in the report.
-    pub fn named(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Self::NothingLost => "lost",
             Self::Linearizable => "not linearizable",
@@ -101,7 +101,7 @@ impl<'a> KeyCheck<'a> {
         let Some(at) = history.iter().position(|event| matches!(event.what, Outcome::Strange(_))) else { return };
         let before = history[..at].iter().rev().find(|event| event.end < history[at].start && is_acknowledged(event));
         let excerpt: Vec<&Event> = before.into_iter().chain([&history[at]]).collect();
-        let (command, outcome) = history[at].told();
+        let (command, outcome) = history[at].describe();
         let what = format!("{command} {outcome} at {}, which no client wrote", history[at].end);
         self.report(Rule::NothingElse, what, &excerpt);
     }
@@ -158,8 +158,8 @@ impl<'a> KeyCheck<'a> {
 
     fn check_counter(&mut self) {
         let counts = |event: &'a Event| Some((event, counted(event)?));
-        let answers: Vec<(&Event, Counted)> = self.history.iter().filter_map(counts).collect();
-        let mut all: Vec<Counted> = answers.iter().map(|(_, counted)| *counted).collect();
+        let answers: Vec<(&Event, Increment)> = self.history.iter().filter_map(counts).collect();
+        let mut all: Vec<Increment> = answers.iter().map(|(_, counted)| *counted).collect();
         if let Err(clash) = judge_counter(&mut all) {
             let excerpt: Vec<&Event> =
                 answers.iter().filter(|(_, counted)| clash.pair.contains(counted)).map(|(event, _)| *event).collect();
@@ -219,10 +219,10 @@ fn minimize(operations: &mut Vec<(&Event, Operation)>) {
     }
 }
 
-fn counted(event: &Event) -> Option<Counted> {
+fn counted(event: &Event) -> Option<Increment> {
     let Outcome::Counted(number) = event.what else { return None };
     let (key, generation) = (event.key as u32, Generation(0));
-    Some(Counted { key, number, start: (event.start, generation), end: (event.end, generation) })
+    Some(Increment { key, number, start: (event.start, generation), end: (event.end, generation) })
 }
 
 fn counter_value(event: &Event) -> Option<u64> {
@@ -262,7 +262,7 @@ mod tests {
         let second = |at: u64| Time(at * 1_000_000_000);
         let event = |(client, what, start, end)| Event { client, key: 0, what, start: second(start), end: second(end) };
         let mut recorded = History::new(vec![Key { name: "k".into(), counts }], SystemTime::now());
-        recorded.enter(history.into_iter().map(event).collect());
+        recorded.add_events(history.into_iter().map(event).collect());
         Verdict::of(&recorded)
     }
 
@@ -275,7 +275,7 @@ mod tests {
     /// The rule, the description and the excerpt lines (without times) of the verdict's only finding.
     fn only(verdict: &Verdict) -> (Rule, &str, Vec<String>) {
         let [finding] = verdict.findings.as_slice() else { panic!("{:?}", verdict.findings) };
-        let line = |event: &Event| format!("{}: {} {}", event.client, event.told().0, event.told().1);
+        let line = |event: &Event| format!("{}: {} {}", event.client, event.describe().0, event.describe().1);
         (finding.rule, &finding.what, finding.excerpt.iter().map(line).collect())
     }
 

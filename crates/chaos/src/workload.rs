@@ -21,7 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) const FINAL_PHASE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How many clients increment each counter.
-pub const COUNTING: usize = 2;
+pub const CLIENTS_PER_COUNTER: usize = 2;
 
 /// The size and rate of a workload.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ pub struct Load {
 impl Load {
     /// The total number of clients.
     pub fn clients(&self) -> usize {
-        self.registers + self.readers + COUNTING * self.counters
+        self.registers + self.readers + CLIENTS_PER_COUNTER * self.counters
     }
 }
 
@@ -65,7 +65,7 @@ impl GapTracker {
     }
 }
 
-/// The running clients. If this is dropped without a call to `lift`, they stop and leave their keys in the mesh.
+/// The running clients. If this is dropped without a call to `finish`, they stop and leave their keys in the mesh.
 pub struct Workload {
     keys: Vec<Key>,
     ttl_ms: String,
@@ -80,7 +80,7 @@ pub struct Workload {
 
 impl Workload {
     /// Starts the clients. They keep retrying if the mesh is not ready yet.
-    pub fn lay(slot_map: SlotMap, load: &Load) -> Self {
+    pub fn start(slot_map: SlotMap, load: &Load) -> Self {
         let (began, wall) = (Instant::now(), SystemTime::now());
         let named = |sort: &str, number: usize| format!("{}:{sort}{number}", load.prefix);
         let registers = (0..load.registers).map(|number| Key { name: named("r", number), counts: false });
@@ -100,7 +100,7 @@ impl Workload {
         let share = |reader: usize| (reader..load.registers).step_by(load.readers).collect();
         (0..load.readers).for_each(|reader| workload.start_reader(share(reader), load.pace));
         let counters = load.registers..workload.keys.len();
-        counters.flat_map(|key| [key; COUNTING]).for_each(|key| workload.start_counting(key, load.pace));
+        counters.flat_map(|key| [key; CLIENTS_PER_COUNTER]).for_each(|key| workload.start_counting(key, load.pace));
         workload
     }
 
@@ -127,7 +127,7 @@ impl Workload {
                 }
                 // After a timeout, retry without a further pause.
                 if key_client.now().since(sent_at) < timeout {
-                    thread::sleep(pace); // not a guess: the pace itself
+                    thread::sleep(pace); // deliberate delay: limits the rate
                 }
             }
             key_client.history
@@ -142,7 +142,7 @@ impl Workload {
             while stop_deadline.get().is_none() && !key_clients.is_empty() {
                 for key_client in &mut key_clients {
                     key_client.read();
-                    thread::sleep(pace); // not a guess: the pace itself
+                    thread::sleep(pace); // deliberate delay: limits the rate
                 }
             }
             key_clients.into_iter().flat_map(|key_client| key_client.history).collect()
@@ -154,11 +154,11 @@ impl Workload {
         let (stop_deadline, ttl_ms) = (Arc::clone(&self.stop_deadline), self.ttl_ms.clone());
         self.clients.push(thread::spawn(move || {
             while stop_deadline.get().is_none() && !key_client.create_counter(&ttl_ms) {
-                thread::sleep(RETRY_INTERVAL.max(pace)); // not a guess: the pace itself
+                thread::sleep(RETRY_INTERVAL.max(pace)); // deliberate delay: limits the rate
             }
             while stop_deadline.get().is_none() {
                 key_client.increment();
-                thread::sleep(pace); // not a guess: the pace itself
+                thread::sleep(pace); // deliberate delay: limits the rate
             }
             key_client.history
         }));
@@ -172,7 +172,7 @@ impl Workload {
     }
 
     /// The longest gap between acknowledged writes that has ended since the last call, and its key.
-    pub fn longest_since(&self) -> Option<(Duration, &str)> {
+    pub fn take_longest_gap(&self) -> Option<(Duration, &str)> {
         let (key, from, to) = lock(&self.gaps).longest.take()?;
         Some((to.since(from), &self.keys[key].name))
     }
@@ -188,12 +188,12 @@ impl Workload {
     }
 
     /// Stops the clients, reads every key a last time, deletes all keys, and returns the history.
-    pub fn lift(mut self) -> History {
+    pub fn finish(mut self) -> History {
         self.stop_deadline.get_or_init(|| Instant::now() + FINAL_PHASE_TIMEOUT);
         let mut history = History::new(self.keys.clone(), self.wall);
         let last = self.clients.len();
         for client in std::mem::take(&mut self.clients) {
-            history.enter(client.join().expect("a client does not panic"));
+            history.add_events(client.join().expect("a client does not panic"));
         }
         let mut key_clients: Vec<KeyClient> = (0..self.keys.len()).map(|key| self.key_client(last, key)).collect();
         let deadline = Instant::now() + FINAL_PHASE_TIMEOUT;
@@ -206,7 +206,7 @@ impl Workload {
                 history.left.push(key.name.clone());
             }
         }
-        key_clients.into_iter().for_each(|key_client| history.enter(key_client.history));
+        key_clients.into_iter().for_each(|key_client| history.add_events(key_client.history));
         history
     }
 }
@@ -226,7 +226,7 @@ pub(crate) fn try_until(deadline: Instant, mut act: impl FnMut() -> bool) -> boo
         if Instant::now() > deadline {
             return false;
         }
-        thread::sleep(RETRY_INTERVAL); // between looks
+        thread::sleep(RETRY_INTERVAL); // polling interval
     }
 }
 

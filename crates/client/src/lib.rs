@@ -4,6 +4,7 @@
 
 mod address;
 mod connection;
+mod deprecated;
 mod secret;
 mod slot_map;
 mod tls;

@@ -63,7 +63,7 @@ impl SlotMap {
     }
 
     /// Returns the map's version and the address for a slot.
-    pub fn door(&self, slot: u16) -> (u64, Option<String>) {
+    pub fn address_of(&self, slot: u16) -> (u64, Option<String>) {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let address = known.heads.get(usize::from(slot)).and_then(Option::as_deref);
         (known.version, address.or(self.plain.as_deref()).map(str::to_owned))
@@ -80,7 +80,7 @@ impl SlotMap {
     /// Fetches a new map from any node but `not_at`, unless version `seen` has already been replaced.
     pub fn refresh(&self, seen: u64, not_at: Option<&str>) {
         let mut turn = self.fetching.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.door(0).0 != seen {
+        if self.address_of(0).0 != seen {
             return;
         }
         // Try each node once. Each unresponsive node costs one timeout.

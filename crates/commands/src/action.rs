@@ -12,7 +12,7 @@ use crate::state::PauseMode;
 
 /// The outcome of a command that the session answers by itself.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Ran {
+pub struct CommandOutcome {
     /// The reply, to be encoded in the protocol that the connection has *after* the command.
     pub reply: Reply,
     /// Whether to close the connection once the reply is written.
@@ -21,13 +21,13 @@ pub struct Ran {
     pub action: Option<Action>,
 }
 
-impl From<Reply> for Ran {
+impl From<Reply> for CommandOutcome {
     fn from(reply: Reply) -> Self {
         Self { reply, close: false, action: None }
     }
 }
 
-pub(super) fn ran(result: Result<Reply, Reply>) -> Ran {
+pub(super) fn ran(result: Result<Reply, Reply>) -> CommandOutcome {
     result.unwrap_or_else(|error| error).into()
 }
 
@@ -82,8 +82,8 @@ pub enum ServerAction {
 
 impl ServerAction {
     /// The outcome of a command that has this reply if the action succeeds.
-    pub(super) fn then(self, reply: Reply) -> Ran {
-        Ran { action: Some(Action::Server(self)), ..reply.into() }
+    pub(super) fn then(self, reply: Reply) -> CommandOutcome {
+        CommandOutcome { action: Some(Action::Server(self)), ..reply.into() }
     }
 }
 

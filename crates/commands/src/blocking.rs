@@ -22,7 +22,7 @@ pub use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_machines::Machine;
 use keyval_machines::store::RECEIPT_LIFETIME;
-use keyval_messages::client::{Reply, Request, Words};
+use keyval_messages::client::{CommandArgs, Reply, Request};
 use keyval_types::{Instant, Now, RangeId};
 
 pub use super::action::Interruption;
@@ -95,7 +95,7 @@ enum Step {
 pub struct BlockingCommand {
     id: WaiterId,
     range: RangeId,
-    arguments: Words,
+    arguments: CommandArgs,
     routing_key: Bytes,
     writes: bool,
     hold: Duration,
@@ -228,7 +228,7 @@ impl BlockingCommand {
     }
 
     /// The client's command.
-    pub fn arguments(&self) -> &Words {
+    pub fn arguments(&self) -> &CommandArgs {
         &self.arguments
     }
 
@@ -288,7 +288,7 @@ impl BlockingCommand {
         Effect::Notify(self.request(self.id.leave(), false))
     }
 
-    fn request(&self, words: Words, write: bool) -> Request {
+    fn request(&self, words: CommandArgs, write: bool) -> Request {
         Request { range: self.range, words, write, session: self.id.client }
     }
 }

@@ -7,7 +7,7 @@ use keyval_engine::resp;
 use keyval_messages::client::Reply;
 
 pub use super::action::Action;
-use super::action::{Interruption, Ran, ran};
+use super::action::{CommandOutcome, Interruption, ran};
 use super::client_filter::ClientFilter;
 use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
@@ -32,7 +32,7 @@ pub(super) const KILL: Spec = Spec {
     since: "2.4.0",
     summary: "Closes connections to this node.",
     complexity: "O(N) in the number of connections",
-    work: Work::Connection(|state, view, args| kill(state, view, &args[2..]).unwrap_or_else(Ran::from)),
+    work: Work::Connection(|state, view, args| kill(state, view, &args[2..]).unwrap_or_else(CommandOutcome::from)),
     ..ADMIN
 };
 
@@ -41,7 +41,7 @@ pub(super) const PAUSE: Spec = Spec {
     arity: -3,
     since: "3.0.0",
     summary: "Holds the commands, or only the writes, of this node's clients for some milliseconds.",
-    work: Work::Connection(|_, view, args| pause(view, &args[2..]).map_or_else(Ran::from, acknowledge)),
+    work: Work::Connection(|_, view, args| pause(view, &args[2..]).map_or_else(CommandOutcome::from, acknowledge)),
     ..ADMIN
 };
 
@@ -60,7 +60,7 @@ pub(super) const UNBLOCK: Spec = Spec {
     since: "5.0.0",
     summary: "Ends the blocking command of a client of this node.",
     complexity: "O(N) in the number of connections",
-    work: Work::Connection(|_, view, args| unblock(view, &args[2..]).unwrap_or_else(Ran::from)),
+    work: Work::Connection(|_, view, args| unblock(view, &args[2..]).unwrap_or_else(CommandOutcome::from)),
     ..ADMIN
 };
 
@@ -116,12 +116,12 @@ pub(super) const CAPA: Spec = Spec {
     ..CLIENT
 };
 
-fn acknowledge(action: Action) -> Ran {
-    Ran { action: Some(action), ..Reply::ok().into() }
+fn acknowledge(action: Action) -> CommandOutcome {
+    CommandOutcome { action: Some(action), ..Reply::ok().into() }
 }
 
 /// CLIENT KILL address | filter...
-fn kill(state: &ConnectionState, view: &View, options: &[Bytes]) -> Result<Ran, Reply> {
+fn kill(state: &ConnectionState, view: &View, options: &[Bytes]) -> Result<CommandOutcome, Reply> {
     let (mut ids, reply): (Vec<u64>, _) = if let [address] = options {
         let client = view.clients.iter().find(|client| client.address == *address);
         (vec![client.ok_or_else(|| Reply::error("ERR No such client"))?.state.id], Reply::ok())
@@ -136,11 +136,11 @@ fn kill(state: &ConnectionState, view: &View, options: &[Bytes]) -> Result<Ran, 
     };
     let close = ids.contains(&state.id);
     ids.retain(|id| *id != state.id);
-    Ok(Ran { reply, close, action: Some(Action::Kill(ids)) })
+    Ok(CommandOutcome { reply, close, action: Some(Action::Kill(ids)) })
 }
 
 /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`
-fn unblock(view: &View, options: &[Bytes]) -> Result<Ran, Reply> {
+fn unblock(view: &View, options: &[Bytes]) -> Result<CommandOutcome, Reply> {
     let interruption = match &options[1..] {
         [] => Interruption::Timeout,
         [reason] if reason.eq_ignore_ascii_case(b"TIMEOUT") => Interruption::Timeout,
@@ -151,7 +151,10 @@ fn unblock(view: &View, options: &[Bytes]) -> Result<Ran, Reply> {
     };
     let id = u64::try_from(resp::integer(&options[0]).ok_or_else(errors::not_an_integer)?).ok();
     let id = id.filter(|id| view.clients.iter().any(|client| client.state.id == *id && client.state.is_blocked));
-    Ok(Ran { action: id.map(|id| Action::Unblock(id, interruption)), ..Reply::Integer(id.is_some().into()).into() })
+    Ok(CommandOutcome {
+        action: id.map(|id| Action::Unblock(id, interruption)),
+        ..Reply::Integer(id.is_some().into()).into()
+    })
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE | ALL]`

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::action::{Ran, ran};
+use super::action::{CommandOutcome, ran};
 use super::errors;
 use super::help::help;
 use super::spec::{DEFAULTS, Flags, Spec, Work, data_subcommand};
@@ -19,7 +19,7 @@ use super::view::View;
 use keyval_machines::availability::Availability;
 use keyval_machines::election::Published;
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Member, Role, Standing};
+use keyval_messages::ownership::{Member, MemberState, Role};
 use keyval_types::{MeshId, NodeId, SLOTS, Slot};
 
 const CLUSTER: Spec = Spec { group: "cluster", since: "3.0.0", flags: Flags::STALE, ..DEFAULTS };
@@ -117,7 +117,8 @@ const SUBCOMMANDS: &[Spec] = &[
         name: "cluster|count-failure-reports",
         summary: "Returns 1 if a node is suspect, and otherwise 0.",
         work: Work::Connection(|_, view, args| {
-            ran(find_node(view, &args[2]).map(|member| Reply::Integer((member.standing == Standing::Suspect).into())))
+            ran(find_node(view, &args[2])
+                .map(|member| Reply::Integer((member.standing == MemberState::Suspect).into())))
         }),
         ..REPLICAS
     },
@@ -269,7 +270,7 @@ fn shards(view: &View) -> Result<Reply, Reply> {
 
 fn described(published: &Published, member: &Member) -> Option<Reply> {
     let (host, port) = host_and_port(&member.node.addresses.cluster)?;
-    let health = if member.standing == Standing::Suspect { "fail" } else { "online" };
+    let health = if member.standing == MemberState::Suspect { "fail" } else { "online" };
     let fields = [
         ("id", Reply::text(node_hex(published.dictionary.mesh, member.node.id))),
         ("port", Reply::Integer(port.into())),
@@ -305,7 +306,7 @@ fn node_line(published: &Published, member: &Member, is_me: bool, runs: &[Run]) 
     let id = node_hex(published.dictionary.mesh, member.node.id);
     let (host, port) = host_and_port(&member.node.addresses.cluster)?;
     let bus = host_and_port(&member.node.addresses.peer).map_or(0, |(_, port)| port);
-    let is_suspect = member.standing == Standing::Suspect && !is_me;
+    let is_suspect = member.standing == MemberState::Suspect && !is_me;
     let flags = match (is_me, is_suspect) {
         (true, _) => "myself,master",
         (false, true) => "master,fail?",
@@ -359,7 +360,7 @@ fn info_lines(state: &str, ok: usize, suspect: usize, fail: usize, nodes: usize,
 }
 
 /// Refuses a subcommand that administers a Redis Cluster, and says how a mesh does that job.
-fn refuse_administration(arguments: &[Bytes]) -> Ran {
+fn refuse_administration(arguments: &[Bytes]) -> CommandOutcome {
     let name = String::from_utf8_lossy(&arguments[1]).to_ascii_uppercase();
     let instead = match name.as_str() {
         "MEET" => "nodes join automatically (mesh.join); `keyval ctl nodes` lists them",

@@ -11,7 +11,7 @@ use keyval_messages::config::ConfigChange;
 use keyval_messages::statistics::Config;
 use keyval_types::FeatureLevel;
 
-use super::action::{Ran, ServerAction};
+use super::action::{CommandOutcome, ServerAction};
 use super::help::{HELP, help};
 use super::server::require_feature_level;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
@@ -55,7 +55,7 @@ const SUBCOMMANDS: &[Spec] = &[
         arity: -4,
         summary: "Sets parameters for the whole mesh, all of them or none.",
         complexity: "O(N) in the number of parameters",
-        work: Work::Connection(|_, view, args| set(view, &args[2..]).unwrap_or_else(Ran::from)),
+        work: Work::Connection(|_, view, args| set(view, &args[2..]).unwrap_or_else(CommandOutcome::from)),
         ..ADMIN
     },
     Spec {
@@ -75,7 +75,7 @@ const SUBCOMMANDS: &[Spec] = &[
 ];
 
 /// CONFIG GET pattern...
-fn get(_: &mut ConnectionState, view: &View, args: &[Bytes]) -> Ran {
+fn get(_: &mut ConnectionState, view: &View, args: &[Bytes]) -> CommandOutcome {
     if args[2..].iter().map(|pattern| pattern.len().max(1)).sum::<usize>() > glob::LONGEST {
         return Reply::from(glob::too_long()).into();
     }
@@ -93,7 +93,7 @@ fn is_secret(name: &str) -> bool {
 }
 
 /// CONFIG SET (name value)...
-fn set(view: &View, pairs: &[Bytes]) -> Result<Ran, Reply> {
+fn set(view: &View, pairs: &[Bytes]) -> Result<CommandOutcome, Reply> {
     if !pairs.len().is_multiple_of(2) {
         return Err(errors::syntax());
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keyval_acl::DEFAULT_USER;
 
-pub use super::action::Ran;
+pub use super::action::CommandOutcome;
 use super::action::ran;
 use super::client_control;
 use super::client_filter::{ClientFilter, flags};
@@ -12,10 +12,12 @@ use super::help::help;
 use super::permissions::log_in;
 use super::pubsub::tracking;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
-use super::view::{ClientInfo, ConnectionState, Door, REDIS_VERSION, View};
+use super::view::{ClientInfo, ConnectionState, PortKind, REDIS_VERSION, View};
 use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Role;
+
+pub use crate::deprecated::connection::*;
 
 const BEFORE_LOGIN: Flags =
     Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
@@ -64,7 +66,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -1,
         flags: BEFORE_LOGIN,
         summary: "Closes the connection.",
-        work: Work::Connection(|_, _, _| Ran { close: true, ..Reply::ok().into() }),
+        work: Work::Connection(|_, _, _| CommandOutcome { close: true, ..Reply::ok().into() }),
         ..CONNECTION
     },
     Spec {
@@ -262,14 +264,14 @@ pub fn awaits_earlier_commands(spec: &Spec) -> bool {
 }
 
 /// Runs a command that the session answers by itself.
-pub fn run(state: &mut ConnectionState, view: &View, spec: &Spec, arguments: &[Bytes]) -> Ran {
+pub fn run(state: &mut ConnectionState, view: &View, spec: &Spec, arguments: &[Bytes]) -> CommandOutcome {
     match spec.work {
         Work::Connection(run) => run(state, view, arguments),
         _ => errors::wrong_number(spec.name).into(),
     }
 }
 
-fn ping(state: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> Ran {
+fn ping(state: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> CommandOutcome {
     match &arguments[1..] {
         [] | [_] if state.only_listens() => {
             Reply::Array(vec![Reply::text("pong"), Reply::Bulk(arguments.get(1).cloned().unwrap_or_default())]).into()
@@ -280,19 +282,19 @@ fn ping(state: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> Ran {
     }
 }
 
-fn reset(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
+fn reset(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> CommandOutcome {
     let library = (std::mem::take(&mut state.library), std::mem::take(&mut state.library_version));
     *state = ConnectionState::new(state.id, view.users().require_login(view.me.password.as_deref()));
     (state.library, state.library_version) = library;
     Reply::Simple("RESET".into()).into()
 }
 
-fn set_readonly(state: &mut ConnectionState, readonly: bool) -> Ran {
+fn set_readonly(state: &mut ConnectionState, readonly: bool) -> CommandOutcome {
     state.readonly = readonly;
     Reply::ok().into()
 }
 
-fn auth(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> Ran {
+fn auth(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> CommandOutcome {
     ran(match &arguments[1..] {
         [password] if view.user(DEFAULT_USER).is_some_and(|user| !user.is_nopass()) => {
             log_in(state, view, DEFAULT_USER, password)
@@ -307,7 +309,7 @@ fn auth(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> Ran {
     .map(|()| Reply::ok()))
 }
 
-fn hello(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> Ran {
+fn hello(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> CommandOutcome {
     // All or nothing: a HELLO that is refused changes nothing.
     let mut next = state.clone();
     ran(read_hello(&mut next, view, &arguments[1..]).map(|()| {
@@ -370,7 +372,7 @@ fn hello_reply(state: &ConnectionState, view: &View) -> Reply {
         ("version", text(REDIS_VERSION)),
         ("proto", Reply::Integer(state.protocol.number())),
         ("id", count(state.id)),
-        ("mode", text(if view.door == Door::Plain { "standalone" } else { "cluster" })),
+        ("mode", text(if view.door == PortKind::Plain { "standalone" } else { "cluster" })),
         ("role", text("master")),
         ("modules", Reply::Array(Vec::new())),
     ];
@@ -391,7 +393,7 @@ fn set_name(state: &mut ConnectionState, name: &Bytes) -> Result<Reply, Reply> {
     Ok(Reply::ok())
 }
 
-fn get_name(state: &mut ConnectionState, _: &View, _: &[Bytes]) -> Ran {
+fn get_name(state: &mut ConnectionState, _: &View, _: &[Bytes]) -> CommandOutcome {
     if state.name.is_empty() { Reply::Null.into() } else { Reply::text(state.name.as_str()).into() }
 }
 
@@ -421,7 +423,7 @@ fn printable(bytes: &[u8], what: &str) -> Result<String, Reply> {
     Ok(String::from_utf8_lossy(bytes).into_owned())
 }
 
-fn info(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
+fn info(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> CommandOutcome {
     let known = view.clients.iter().find(|client| client.state.id == state.id).cloned().unwrap_or_default();
     Reply::Verbatim(describe(&ClientInfo { state: state.clone(), ..known }, view.now.wall_ms)).into()
 }

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use keyval_engine::commands::{Args, Call, KeyMap, arg_list};
 use keyval_engine::resp::{self, ProtocolError};
 use keyval_machines::dictionary::Dictionary;
-use keyval_messages::client::{Reply, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_types::{Database, FeatureLevel, RangeId};
 
-use super::action::{Ran, ran};
+use super::action::{CommandOutcome, ran};
 use super::errors;
 use super::fan_out::Reach;
 use super::plan::{Plan, one, plan};
@@ -65,7 +65,7 @@ impl Layout {
 }
 
 /// SELECT index
-pub(super) fn select(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> Ran {
+pub(super) fn select(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> CommandOutcome {
     ran(parse_index(&arguments[1]).and_then(|database| {
         if let Some(published) = view.published.as_ref().filter(|_| database != Database::ZERO) {
             let level = published.dictionary.require_feature_level(FeatureLevel::TRANSACTIONS);
@@ -84,7 +84,7 @@ fn parse_index(argument: &[u8]) -> Result<Database, Reply> {
 ///
 /// # Errors
 /// The error reply, when the command cannot be run.
-pub fn plan_in(spec: &Spec, arguments: WordList, layout: Layout, reach: Reach<'_>) -> Result<Plan, Reply> {
+pub fn plan_in(spec: &Spec, arguments: CommandArgsVec, layout: Layout, reach: Reach<'_>) -> Result<Plan, Reply> {
     if let Some(range) = coordinated_range(spec, &arguments, layout, reach) {
         return Ok(one(spec, arguments, range));
     }
@@ -115,7 +115,7 @@ fn coordinated_range(spec: &Spec, arguments: &[Bytes], layout: Layout, reach: Re
     }
 }
 
-fn plan_pinned(spec: &Spec, arguments: WordList, range: RangeId, reach: Reach<'_>) -> Result<Plan, Reply> {
+fn plan_pinned(spec: &Spec, arguments: CommandArgsVec, range: RangeId, reach: Reach<'_>) -> Result<Plan, Reply> {
     let covered = usize::from(!matches!(reach, Reach::Node(headed) if !headed.contains(&range)));
     let single = match spec.work {
         Work::Data(Route::Keys, command) if arguments.len() > command.work.max_arguments => {
@@ -137,7 +137,7 @@ fn plan_pinned(spec: &Spec, arguments: WordList, range: RangeId, reach: Reach<'_
 }
 
 /// `MESH FOLLOW` names a slot, or any range as `range:N`. The selected database does not matter.
-fn plan_follow(spec: &Spec, arguments: WordList, layout: Layout) -> Result<Plan, Reply> {
+fn plan_follow(spec: &Spec, arguments: CommandArgsVec, layout: Layout) -> Result<Plan, Reply> {
     let Some(number) = arguments[2].strip_prefix(b"range:") else {
         // A tool that goes by slots would take its copy for complete.
         if layout.total > layout.sharded {
@@ -161,7 +161,7 @@ mod tests {
 
     /// The ranges that a command is sent to, in a mesh with 16 sharded ranges and databases 1 and 2.
     fn targets(line: &str, database: i64, reach: Reach<'_>) -> Result<Vec<u16>, Reply> {
-        let arguments: WordList = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+        let arguments: CommandArgsVec = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let layout = Layout { total: 18, ..Layout::assumed(16, false, Database::new(database).expect("a database")) };
         Ok(match plan_in(resolve(&arguments)?, arguments, layout, reach)? {
             Plan::One(request) => vec![request.range.0],

@@ -1,4 +1,8 @@
-//! Items that keyval 0.1.0 exported and the server does not use.
+//! Items and former names that releases 0.1.0 and 0.2.0 exported. keyval itself uses none of them.
+//!
+//! Each submodule is named after the module that exported its items.
+
+#![allow(deprecated, missing_docs)]
 
 use bytes::Bytes;
 use keyval_engine::commands::{self, Executed, Txn};
@@ -31,4 +35,74 @@ pub fn execute(keyspace: &Keyspace, now: Now, arguments: &[Bytes]) -> Executed {
         entries.for_each(|entry| copy.apply(&Change::Put(entry.to_key(), entry.to_value())));
     }
     commands::execute(&mut copy, now, arguments)
+}
+
+pub mod connection {
+    use crate::connection::CommandOutcome;
+
+    #[deprecated(note = "use `CommandOutcome`")]
+    pub type Ran = CommandOutcome;
+}
+
+pub mod mesh {
+    use std::time::Duration;
+
+    use keyval_messages::client::Reply;
+    use keyval_messages::monitoring::ReportRequest;
+    use keyval_messages::status::{ArchiveCheck, NodeName, Verification};
+
+    use crate::mesh::{
+        View, WATCH_TIMEOUT, check_reply, has_new_events, order_reply, reports_reply, verify_reply, watch_reply,
+    };
+
+    #[deprecated(note = "use `WATCH_TIMEOUT`")]
+    pub const WATCH_PATIENCE: Duration = WATCH_TIMEOUT;
+
+    #[deprecated(note = "use `order_reply`")]
+    pub fn ordered(result: Result<Vec<String>, String>) -> Reply {
+        order_reply(result)
+    }
+
+    #[deprecated(note = "use `verify_reply`")]
+    pub fn verified(result: Result<Verification, String>) -> Reply {
+        verify_reply(result)
+    }
+
+    #[deprecated(note = "use `check_reply`")]
+    pub fn checked(result: Result<ArchiveCheck, String>) -> Reply {
+        check_reply(result)
+    }
+
+    #[deprecated(note = "use `has_new_events`")]
+    pub fn has_news(view: &View<'_>, cursor: u64) -> bool {
+        has_new_events(view, cursor)
+    }
+
+    #[deprecated(note = "use `watch_reply`")]
+    pub fn watched(view: &View<'_>, after: u64) -> Reply {
+        watch_reply(view, after)
+    }
+
+    #[deprecated(note = "use `reports_reply`")]
+    pub fn reported(request: ReportRequest, results: Vec<(NodeName, Result<String, String>)>) -> Reply {
+        reports_reply(request, results)
+    }
+}
+
+pub mod view {
+    use keyval_machines::election::Published;
+    use keyval_types::{NodeId, RangeId};
+
+    use crate::view::{NodeStats, headed_ranges};
+
+    #[deprecated(note = "use `PortKind`")]
+    pub use crate::view::PortKind as Door;
+
+    #[deprecated(note = "use `NodeStats`")]
+    pub type Facts = NodeStats;
+
+    #[deprecated(note = "use `headed_ranges`")]
+    pub fn headed(published: &Published, node: NodeId) -> Vec<RangeId> {
+        headed_ranges(published, node)
+    }
 }

@@ -2,7 +2,7 @@
 
 use keyval_messages::client::Reply;
 
-use crate::action::Ran;
+use crate::action::CommandOutcome;
 use crate::spec::{DEFAULTS, Flags, Spec};
 
 /// The defaults of a `HELP` entry. Each container sets the name, and a handler that calls [`help`].
@@ -10,7 +10,7 @@ pub(super) const HELP: Spec =
     Spec { arity: 2, flags: Flags::LOADING.and(Flags::STALE), summary: "Lists the subcommands.", ..DEFAULTS };
 
 /// Lists the subcommands of one container with their summaries.
-pub(super) fn help(subcommands: &[Spec]) -> Ran {
+pub(super) fn help(subcommands: &[Spec]) -> CommandOutcome {
     let (parent, _) = subcommands[0].name.split_once('|').expect("a subcommand is named `parent|own`");
     let name = parent.to_ascii_uppercase();
     let mut lines = vec![format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:")];

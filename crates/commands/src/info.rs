@@ -4,11 +4,11 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 
-use super::action::Ran;
+use super::action::CommandOutcome;
 use super::measurements::CommandStats;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::PauseMode;
-use super::view::{ConnectionState, Door, Facts, KEYVAL_VERSION, REDIS_VERSION, View};
+use super::view::{ConnectionState, KEYVAL_VERSION, NodeStats, PortKind, REDIS_VERSION, View};
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 
@@ -38,7 +38,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
 ];
 
-type Section = fn(&View, &Facts, &mut String);
+type Section = fn(&View, &NodeStats, &mut String);
 
 /// Each section's name, whether it is among the default ones, and its writer.
 const SECTIONS: [(&str, bool, Section); 14] = [
@@ -69,8 +69,8 @@ pub fn reports_keyspace(spec: &Spec, arguments: &[Bytes]) -> bool {
     spec.name == "info" && selects(arguments, "keyspace", true)
 }
 
-fn info(_: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> Ran {
-    let none = Facts::default();
+fn info(_: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> CommandOutcome {
+    let none = NodeStats::default();
     let facts = view.facts.as_deref().unwrap_or(&none);
     let mut text = String::new();
     for (name, is_default, write) in SECTIONS {
@@ -85,7 +85,7 @@ fn info(_: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> Ran {
     Reply::Verbatim(text).into()
 }
 
-fn time(_: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
+fn time(_: &mut ConnectionState, view: &View, _: &[Bytes]) -> CommandOutcome {
     let millis = view.now.wall_ms;
     let micros = millis % 1000 * 1000;
     Reply::Array(vec![Reply::text((millis / 1000).to_string()), Reply::text(micros.to_string())]).into()
@@ -98,8 +98,8 @@ macro_rules! lines {
     };
 }
 
-fn server(view: &View, facts: &Facts, text: &mut String) {
-    let mode = if view.door == Door::Plain { "standalone" } else { "cluster" };
+fn server(view: &View, facts: &NodeStats, text: &mut String) {
+    let mode = if view.door == PortKind::Plain { "standalone" } else { "cluster" };
     lines!(text,
         "redis_version": REDIS_VERSION,
         "keyval_version": KEYVAL_VERSION,
@@ -122,11 +122,11 @@ fn server(view: &View, facts: &Facts, text: &mut String) {
 
 pub(super) fn port(view: &View) -> u16 {
     let addresses = &view.me.addresses;
-    let address = if view.door == Door::Plain { &addresses.client } else { &addresses.cluster };
+    let address = if view.door == PortKind::Plain { &addresses.client } else { &addresses.cluster };
     super::cluster::host_and_port(address).map_or(0, |(_, port)| port)
 }
 
-fn clients(_: &View, facts: &Facts, text: &mut String) {
+fn clients(_: &View, facts: &NodeStats, text: &mut String) {
     lines!(text,
         "connected_clients": facts.clients,
         "cluster_connections": 0,
@@ -140,7 +140,7 @@ fn clients(_: &View, facts: &Facts, text: &mut String) {
     );
 }
 
-fn memory(view: &View, facts: &Facts, text: &mut String) {
+fn memory(view: &View, facts: &NodeStats, text: &mut String) {
     let scripts = view.published.as_ref().map(|published| published.dictionary.scripts.clone()).unwrap_or_default();
     let peak = facts.peak_bytes.max(facts.used_bytes);
     let percent = |part: u64, whole: u64| format!("{:.2}%", part as f64 * 100.0 / whole.max(1) as f64);
@@ -180,7 +180,7 @@ pub(super) fn human(bytes: u64) -> String {
     }
 }
 
-fn persistence(view: &View, facts: &Facts, text: &mut String) {
+fn persistence(view: &View, facts: &NodeStats, text: &mut String) {
     let status = if facts.archive_failing { "err" } else { "ok" };
     // Some clients wait while `loading` is 1, so it is set only while the node can serve nothing.
     lines!(text,
@@ -197,7 +197,7 @@ fn persistence(view: &View, facts: &Facts, text: &mut String) {
     );
 }
 
-fn stats(_: &View, facts: &Facts, text: &mut String) {
+fn stats(_: &View, facts: &NodeStats, text: &mut String) {
     let denials = |reason| facts.acl_denials.get(reason).copied().unwrap_or(0);
     lines!(text,
         "total_connections_received": facts.connections,
@@ -229,7 +229,7 @@ fn stats(_: &View, facts: &Facts, text: &mut String) {
     );
 }
 
-fn replication(view: &View, facts: &Facts, text: &mut String) {
+fn replication(view: &View, facts: &NodeStats, text: &mut String) {
     // To a Redis client, every node is a primary without replicas.
     lines!(text,
         "role": "master",
@@ -250,14 +250,14 @@ fn replication(view: &View, facts: &Facts, text: &mut String) {
     );
 }
 
-fn cpu(_: &View, facts: &Facts, text: &mut String) {
+fn cpu(_: &View, facts: &NodeStats, text: &mut String) {
     lines!(text,
         "used_cpu_sys": format_args!("{:.6}", facts.cpu_system_s),
         "used_cpu_user": format_args!("{:.6}", facts.cpu_user_s),
     );
 }
 
-fn command_stats(_: &View, facts: &Facts, text: &mut String) {
+fn command_stats(_: &View, facts: &NodeStats, text: &mut String) {
     for (name, CommandStats { calls, total_ns, rejected, failed, .. }) in &facts.command_stats {
         let (micros, each) = (total_ns / 1000, *total_ns as f64 / 1000.0 / (*calls).max(1) as f64);
         *text += &format!(
@@ -266,7 +266,7 @@ fn command_stats(_: &View, facts: &Facts, text: &mut String) {
     }
 }
 
-fn latency_stats(_: &View, facts: &Facts, text: &mut String) {
+fn latency_stats(_: &View, facts: &NodeStats, text: &mut String) {
     let percentiles = &facts.statistics.percentiles.0;
     for (name, stats) in facts.timed_commands().filter(|_| !percentiles.is_empty()) {
         let field = |percent: &f64| format!("p{percent}={}.000", stats.histogram.percentile_us(*percent));
@@ -277,17 +277,17 @@ fn latency_stats(_: &View, facts: &Facts, text: &mut String) {
     }
 }
 
-fn error_stats(_: &View, facts: &Facts, text: &mut String) {
+fn error_stats(_: &View, facts: &NodeStats, text: &mut String) {
     for (code, count) in &facts.errors {
         *text += &format!("errorstat_{code}:count={count}\r\n");
     }
 }
 
-fn cluster(view: &View, _: &Facts, text: &mut String) {
-    lines!(text, "cluster_enabled": u8::from(view.door == Door::Cluster));
+fn cluster(view: &View, _: &NodeStats, text: &mut String) {
+    lines!(text, "cluster_enabled": u8::from(view.door == PortKind::Cluster));
 }
 
-fn keyspace(_: &View, facts: &Facts, text: &mut String) {
+fn keyspace(_: &View, facts: &NodeStats, text: &mut String) {
     let mut counts = facts.by_database;
     // The counters are not read at one instant.
     counts[0] = counts[1..].iter().fold((facts.keys, facts.expiring), |(keys, expiring), other| {
@@ -298,7 +298,7 @@ fn keyspace(_: &View, facts: &Facts, text: &mut String) {
     }
 }
 
-fn mesh(view: &View, _: &Facts, text: &mut String) {
+fn mesh(view: &View, _: &NodeStats, text: &mut String) {
     let published = view.published.as_deref();
     lines!(text,
         "node_id": view.me.node,

@@ -1,7 +1,7 @@
 //! `KEYS` and `RANDOMKEY`. The session runs them as rounds of `SCAN` requests, so no store spends longer on them than on a scan.
 
 use bytes::Bytes;
-use keyval_engine::keyspace::PLACE_BITS;
+use keyval_engine::keyspace::CURSOR_BITS;
 use keyval_messages::client::{Reply, Request};
 use keyval_types::RangeId;
 
@@ -118,7 +118,7 @@ impl KeyWalk {
     fn next_round(&mut self, ranges: usize) -> Step {
         while self.open.len() < ranges && !self.unvisited.is_empty() {
             let index = self.random_below(self.unvisited.len());
-            let position = if self.goal == Goal::Random { self.random() >> (u64::BITS - PLACE_BITS) } else { 0 };
+            let position = if self.goal == Goal::Random { self.random() >> (u64::BITS - CURSOR_BITS) } else { 0 };
             self.open.push(Cursor { range: self.unvisited.swap_remove(index), position, wraps: position != 0 });
         }
         if self.open.is_empty() {

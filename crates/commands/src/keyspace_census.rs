@@ -8,11 +8,11 @@ use bytes::Bytes;
 use keyval_machines::availability::Availability;
 use keyval_machines::chain::key_count_request;
 use keyval_machines::election::Published;
-use keyval_messages::client::{Reply, Request, Words};
+use keyval_messages::client::{CommandArgs, Reply, Request};
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
 
 pub use super::info::reports_keyspace;
-use super::view::Facts;
+use super::view::NodeStats;
 
 /// The size of one range.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +45,7 @@ fn ranges(published: &Published, head: Option<NodeId>) -> impl Iterator<Item = (
 
 /// One request for each range that is served. See [`Availability::new`] for `commander_lease_expired`.
 pub fn requests(published: &Published, head: Option<NodeId>, commander_lease_expired: bool) -> Vec<Request> {
-    let words: Words = match published.dictionary.feature_level() >= FeatureLevel::OBSERVABILITY {
+    let words: CommandArgs = match published.dictionary.feature_level() >= FeatureLevel::OBSERVABILITY {
         true => key_count_request(),
         false => vec![Bytes::from_static(b"DBSIZE")].into(),
     };
@@ -78,7 +78,7 @@ impl KeyCounts {
     }
 
     /// Replaces the node's own counts in `facts`. Where a head has not counted expiries, they are assumed to be as frequent as here.
-    pub fn apply(&self, facts: &mut Facts, published: &Published, head: Option<NodeId>) {
+    pub fn apply(&self, facts: &mut NodeStats, published: &Published, head: Option<NodeId>) {
         let share = facts.expiring as f64 / facts.keys.max(1) as f64;
         let mut sums = [(0, 0.0); Database::COUNT];
         for (number, count) in ranges(published, head).filter_map(|(number, it)| Some((number, self.ranges.get(&it)?)))

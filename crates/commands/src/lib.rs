@@ -58,10 +58,10 @@ pub use database::{Layout, plan_in};
 #[allow(deprecated)]
 pub use deprecated::{Scope, execute};
 pub use fan_out::Reach;
-#[allow(deprecated)]
-pub use keyval_engine::commands::deprecated::{Ask, Brief, Fact, brief, brief_at, brief_of};
 use keyval_engine::commands::glob;
 pub use keyval_engine::commands::{Executed, KeyMap, errors};
+#[allow(deprecated)]
+pub use keyval_engine::deprecated::commands::{Ask, Brief, Fact, brief, brief_at, brief_of};
 pub use plan::{Merge, Plan, plan};
 pub use spec::{Flags, Join, KeyPlaces, Route, Spec, Work, keys};
 pub use table::{TABLE, admit, lookup, resolve};

@@ -3,12 +3,12 @@
 use keyval_messages::client::Reply;
 
 use super::info::human;
-use super::view::{Facts, View};
+use super::view::{NodeStats, View};
 
 /// Smaller amounts are not worth a finding: an idle node takes about as much.
 const NOTABLE_BYTES: u64 = 64 << 20;
 
-pub(super) fn doctor(view: &View, facts: &Facts) -> Reply {
+pub(super) fn doctor(view: &View, facts: &NodeStats) -> Reply {
     let findings = [limit(view, facts), host(facts), overhead(facts), backlog(facts), clients(facts), archive(facts)];
     let findings: String = findings.into_iter().flatten().map(|finding| format!(" * {finding}\n")).collect();
     let usage = format!("It uses {} for data, and {} is resident.", human(facts.used_bytes), human(facts.rss_bytes));
@@ -18,7 +18,7 @@ pub(super) fn doctor(view: &View, facts: &Facts) -> Reply {
     })
 }
 
-fn limit(view: &View, facts: &Facts) -> Option<String> {
+fn limit(view: &View, facts: &NodeStats) -> Option<String> {
     let max = view.max_memory();
     let effect = match view.eviction().evicts() {
         true => format!("Keys are evicted to make room ({} so far).", facts.evicted),
@@ -30,14 +30,14 @@ fn limit(view: &View, facts: &Facts) -> Option<String> {
     })
 }
 
-fn host(facts: &Facts) -> Option<String> {
+fn host(facts: &NodeStats) -> Option<String> {
     (facts.system_bytes > 0 && facts.rss_bytes >= facts.system_bytes / 10 * 8).then(|| {
         let total = human(facts.system_bytes);
         format!("Little free memory: the process takes most of the host's {total}. Lower memory.max or add a drone.")
     })
 }
 
-fn overhead(facts: &Facts) -> Option<String> {
+fn overhead(facts: &NodeStats) -> Option<String> {
     let unexplained = facts.rss_bytes.saturating_sub(facts.used_bytes + facts.client_bytes);
     let cause = match facts.peak_bytes > facts.used_bytes + facts.used_bytes / 2 {
         true => format!("The data took {} at its peak, and new keys will reuse that memory.", human(facts.peak_bytes)),
@@ -47,7 +47,7 @@ fn overhead(facts: &Facts) -> Option<String> {
         .then(|| format!("High resident memory: {} is neither data nor client buffers. {cause}", human(unexplained)))
 }
 
-fn backlog(facts: &Facts) -> Option<String> {
+fn backlog(facts: &NodeStats) -> Option<String> {
     let backlog = facts.used_bytes.saturating_sub(facts.held_bytes);
     (backlog > NOTABLE_BYTES.max(facts.held_bytes)).then(|| {
         let backlog = human(backlog);
@@ -55,7 +55,7 @@ fn backlog(facts: &Facts) -> Option<String> {
     })
 }
 
-fn clients(facts: &Facts) -> Option<String> {
+fn clients(facts: &NodeStats) -> Option<String> {
     (facts.client_bytes > NOTABLE_BYTES || facts.clients_evicted > 0).then(|| {
         let (bytes, evicted) = (human(facts.client_bytes), facts.clients_evicted);
         format!(
@@ -65,7 +65,7 @@ fn clients(facts: &Facts) -> Option<String> {
     })
 }
 
-fn archive(facts: &Facts) -> Option<String> {
+fn archive(facts: &NodeStats) -> Option<String> {
     (facts.unarchived_bytes > NOTABLE_BYTES / 2).then(|| {
         format!("Slow archive: {} of changes wait to be written. Check its storage.", human(facts.unarchived_bytes))
     })

@@ -20,9 +20,9 @@ use super::spec::{Flags, Join, Route, Spec, Work, keys};
 use keyval_engine::commands::scan::{self, Scan};
 use keyval_engine::commands::slot_stats::Query;
 use keyval_engine::commands::{Args, arg_list, execute, flush, slot};
-use keyval_engine::keyspace::{Keyspace, PLACE_BITS};
+use keyval_engine::keyspace::{CURSOR_BITS, Keyspace};
 use keyval_engine::resp::{Limits, ProtocolError};
-use keyval_messages::client::{Reply, Request, WordList, Words};
+use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply, Request};
 use keyval_types::{Now, RangeId, Slot};
 
 /// The most ranges that one `SCAN` step queries.
@@ -83,7 +83,7 @@ enum Strategy {
 ///
 /// # Errors
 /// The error reply, if the command cannot be run.
-pub fn plan(spec: &Spec, arguments: WordList, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
+pub fn plan(spec: &Spec, arguments: CommandArgsVec, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
     let (route, max_arguments) = match spec.work {
         Work::Connection(_) | Work::Subcommands | Work::Transaction(_) | Work::Scripting(_) | Work::PubSub(_) => {
             return Ok(Plan::Connection);
@@ -117,7 +117,7 @@ pub fn plan(spec: &Spec, arguments: WordList, ranges: usize, reach: Reach<'_>) -
     }
 }
 
-pub(super) fn one(spec: &Spec, arguments: WordList, range: RangeId) -> Plan {
+pub(super) fn one(spec: &Spec, arguments: CommandArgsVec, range: RangeId) -> Plan {
     Plan::One(Request { range, words: arguments.into(), write: spec.writes(), session: 0 })
 }
 
@@ -129,7 +129,7 @@ fn shared_slot(spec: &Spec, arguments: &[Bytes]) -> Result<Slot, Reply> {
     if slots.all(|slot| slot == first) { Ok(first) } else { Err(errors::cross_slot()) }
 }
 
-fn split(spec: &Spec, arguments: WordList, ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {
+fn split(spec: &Spec, arguments: CommandArgsVec, ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {
     let step = spec.keys.step as usize;
     if !(arguments.len() - 1).is_multiple_of(step) {
         return Err(errors::wrong_number(spec.name));
@@ -156,8 +156,8 @@ fn split(spec: &Spec, arguments: WordList, ranges: usize, reach: Reach<'_>, join
 }
 
 /// One request for each range that has some of the keys, with the indexes of those keys in the command.
-fn parts(spec: &Spec, arguments: WordList, ranges: usize) -> impl Iterator<Item = (Request, Vec<usize>)> {
-    let mut parts: BTreeMap<RangeId, (WordList, Vec<usize>)> = BTreeMap::new();
+fn parts(spec: &Spec, arguments: CommandArgsVec, ranges: usize) -> impl Iterator<Item = (Request, Vec<usize>)> {
+    let mut parts: BTreeMap<RangeId, (CommandArgsVec, Vec<usize>)> = BTreeMap::new();
     let mut arguments = arguments.into_iter();
     let (name, mut place) = (arguments.next().expect("an admitted command has a name"), 0);
     while let Some(key) = arguments.next() {
@@ -172,7 +172,7 @@ fn parts(spec: &Spec, arguments: WordList, ranges: usize) -> impl Iterator<Item 
     })
 }
 
-fn every(spec: &Spec, arguments: &Words, ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {
+fn every(spec: &Spec, arguments: &CommandArgs, ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {
     if spec.writes() {
         flush::check_options(Args(&arg_list(arguments)))?;
     }
@@ -189,7 +189,7 @@ fn every(spec: &Spec, arguments: &Words, ranges: usize, reach: Reach<'_>, join: 
     Ok(Plan::Many(requests, Merge { strategy, writes: spec.writes(), skips_moved: matches!(reach, Reach::Node(_)) }))
 }
 
-fn slot_stats(arguments: &Words, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
+fn slot_stats(arguments: &CommandArgs, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
     let query = Query::parse(Args(&arg_list(arguments)))?;
     let [first, last] = [query.slots.start(), query.slots.end()].map(|slot| Slot(*slot).range(ranges).0);
     let is_covered = |range: &RangeId| !matches!(reach, Reach::Node(headed) if !headed.contains(range));
@@ -200,10 +200,10 @@ fn slot_stats(arguments: &Words, ranges: usize, reach: Reach<'_>) -> Result<Plan
     Ok(Plan::Many(requests, Merge { strategy: Strategy::SlotStats(query, slots), writes: false, skips_moved }))
 }
 
-fn scan(spec: &Spec, arguments: WordList, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
+fn scan(spec: &Spec, arguments: CommandArgsVec, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
     let args = arg_list(&arguments);
     let whole @ Scan { cursor, count, .. } = Scan::parse(Args(&args))?;
-    let (from, place) = ((cursor >> PLACE_BITS) as usize, cursor & ((1 << PLACE_BITS) - 1));
+    let (from, place) = ((cursor >> CURSOR_BITS) as usize, cursor & ((1 << CURSOR_BITS) - 1));
     let all: Vec<RangeId> = match reach {
         Reach::Mesh => (from..ranges.min(from + MAX_SCAN_RANGES + 1)).map(|range| RangeId(range as u16)).collect(),
         Reach::Node(headed) => {
@@ -328,6 +328,6 @@ fn scanned(steps: Vec<(RangeId, Reply)>, next: Option<RangeId>, count: usize) ->
         }
     }
     assert!(next_position != Some((RangeId(0), 0)), "a scan does not go back to its start");
-    let cursor = next_position.map_or(0, |(range, place)| u64::from(range.0) << PLACE_BITS | place);
+    let cursor = next_position.map_or(0, |(range, place)| u64::from(range.0) << CURSOR_BITS | place);
     Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)])
 }

@@ -5,12 +5,12 @@ use keyval_messages::client::Reply;
 use keyval_messages::ownership::Member;
 use keyval_types::{FeatureLevel, NodeId};
 
-use super::action::Ran;
+use super::action::CommandOutcome;
 pub use super::action::ServerAction;
 use super::connection::{Need, need};
 use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
-use super::view::{Door, Facts, View};
+use super::view::{NodeStats, PortKind, View};
 
 const ADMIN: Flags = Flags::ADMIN.and(Flags::NOSCRIPT);
 const PERSISTENCE: Spec = Spec { flags: ADMIN.and(Flags::NO_ASYNC_LOADING), ..DEFAULTS };
@@ -22,20 +22,20 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: PERSISTENCE.flags.and(Flags::NO_MULTI),
         summary: "Waits until every drone has synced all earlier writes to its archive.",
         complexity: "O(N) in the size of the unarchived writes",
-        work: Work::Connection(|_, view, _| save(view).unwrap_or_else(Ran::from)),
+        work: Work::Connection(|_, view, _| save(view).unwrap_or_else(CommandOutcome::from)),
         ..PERSISTENCE
     },
     Spec {
         name: "bgsave",
         arity: -1,
         summary: "Starts a SAVE in the background.",
-        work: Work::Connection(|_, view, args| bgsave(view, &args[1..]).unwrap_or_else(Ran::from)),
+        work: Work::Connection(|_, view, args| bgsave(view, &args[1..]).unwrap_or_else(CommandOutcome::from)),
         ..PERSISTENCE
     },
     Spec {
         name: "bgrewriteaof",
         summary: "Starts a full compaction of every drone's archive.",
-        work: Work::Connection(|_, view, _| bgrewriteaof(view).unwrap_or_else(Ran::from)),
+        work: Work::Connection(|_, view, _| bgrewriteaof(view).unwrap_or_else(CommandOutcome::from)),
         ..PERSISTENCE
     },
     Spec {
@@ -54,7 +54,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -1,
         flags: ADMIN.and(Flags::LOADING).and(Flags::STALE).and(Flags::NO_MULTI).and(Flags::ALLOW_BUSY),
         summary: "Stops this node as SIGTERM does.",
-        work: Work::Connection(|_, view, args| shutdown(view, &args[1..]).unwrap_or_else(Ran::from)),
+        work: Work::Connection(|_, view, args| shutdown(view, &args[1..]).unwrap_or_else(CommandOutcome::from)),
         ..DEFAULTS
     },
 ];
@@ -73,7 +73,7 @@ pub(super) fn require_feature_level(view: &View, name: &str, level: FeatureLevel
     level.map_err(|why| Reply::error(format!("ERR '{name}' {why}")))
 }
 
-fn is(view: &View, flag: fn(&Facts) -> bool) -> bool {
+fn is(view: &View, flag: fn(&NodeStats) -> bool) -> bool {
     view.facts.as_deref().is_some_and(flag)
 }
 
@@ -81,7 +81,7 @@ fn is(view: &View, flag: fn(&Facts) -> bool) -> bool {
 fn archives(view: &View, name: &str) -> Result<Vec<NodeId>, Reply> {
     require_feature_level(view, name, FeatureLevel::TRANSACTIONS)?;
     let drones = view.published.iter().flat_map(|published| published.dictionary.drones());
-    let covered = drones.filter(|it| it.node.id == view.me.node || view.door == Door::Plain && it.serves());
+    let covered = drones.filter(|it| it.node.id == view.me.node || view.door == PortKind::Plain && it.serves());
     let id = |Member { node, .. }: &Member| match node.archives {
         true => Ok(node.id),
         false => Err(Reply::error(format!("ERR {} has no archive: its archive.mode is off", node.name))),
@@ -90,12 +90,12 @@ fn archives(view: &View, name: &str) -> Result<Vec<NodeId>, Reply> {
 }
 
 /// SAVE
-fn save(view: &View) -> Result<Ran, Reply> {
+fn save(view: &View) -> Result<CommandOutcome, Reply> {
     Ok(ServerAction::Save(archives(view, "save")?).then(Reply::ok()))
 }
 
 /// `BGSAVE [SCHEDULE | CANCEL]`
-fn bgsave(view: &View, options: &[Bytes]) -> Result<Ran, Reply> {
+fn bgsave(view: &View, options: &[Bytes]) -> Result<CommandOutcome, Reply> {
     let cancels = match options {
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"SCHEDULE") => false,
@@ -114,7 +114,7 @@ fn bgsave(view: &View, options: &[Bytes]) -> Result<Ran, Reply> {
 }
 
 /// BGREWRITEAOF
-fn bgrewriteaof(view: &View) -> Result<Ran, Reply> {
+fn bgrewriteaof(view: &View) -> Result<CommandOutcome, Reply> {
     if is(view, |facts| facts.is_compacting) {
         return Err(Reply::error("ERR Background append only file rewriting already in progress"));
     }
@@ -123,7 +123,7 @@ fn bgrewriteaof(view: &View) -> Result<Ran, Reply> {
 }
 
 /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER]` or `SHUTDOWN ABORT`
-fn shutdown(view: &View, options: &[Bytes]) -> Result<Ran, Reply> {
+fn shutdown(view: &View, options: &[Bytes]) -> Result<CommandOutcome, Reply> {
     const OPTIONS: [&str; 7] = ["ABORT", "NOSAVE", "SAVE", "FORCE", "SAFE", "NOW", "FAILOVER"];
     let mut given = [false; OPTIONS.len()];
     for option in options {

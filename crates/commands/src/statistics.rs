@@ -1,6 +1,6 @@
 //! What a session needs to record commands for `INFO commandstats`, `SLOWLOG`, `COMMANDLOG`, `LATENCY` and `MONITOR`.
 //!
-//! The node measures and stores. A handler sees a copy in [`Facts`](crate::view::Facts).
+//! The node measures and stores. A handler sees a copy in [`NodeStats`](crate::view::NodeStats).
 
 mod command_id;
 mod excerpt;

@@ -14,16 +14,18 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::connection::{need, run};
-use super::view::{ConnectionState, Door, Identity, View};
+use super::view::{ConnectionState, Identity, PortKind, View};
 use super::*;
 use keyval_engine::keyspace::Keyspace;
 use keyval_engine::resp::{Protocol, encode_flat};
-use keyval_machines::dictionary::{Dictionary, Gone};
+use keyval_machines::dictionary::{Dictionary, RemovedNode};
 use keyval_machines::election::Published;
 use keyval_messages::chain::{Change, Value};
 use keyval_messages::client::{Reply, Request};
-use keyval_messages::election::Seats;
-use keyval_messages::ownership::{Addresses, Candidate, Chain, Holder, HolderState, MeshSettings, Role, Standing};
+use keyval_messages::election::Membership;
+use keyval_messages::ownership::{
+    Addresses, Chain, MemberState, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
+};
 use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, RangeId, Slot, Term, Version};
 
 const RANGES: usize = 64;
@@ -224,9 +226,9 @@ fn stored_data_does_not_keep_the_input_buffer_alive() {
     assert!(!buffer.as_ptr_range().contains(&key.as_ptr()) && !buffer.as_ptr_range().contains(&value.data.as_ptr()));
 }
 
-pub(crate) fn candidate(number: u64, host: &str) -> Candidate {
+pub(crate) fn candidate(number: u64, host: &str) -> NodeDescriptor {
     let address = |port: u16| if host.is_empty() { String::new() } else { format!("{host}:{port}") };
-    Candidate {
+    NodeDescriptor {
         id: NodeId(number),
         incarnation: Incarnation(1),
         name: format!("n{number}"),
@@ -246,13 +248,13 @@ pub(crate) fn candidate(number: u64, host: &str) -> Candidate {
 
 pub(crate) fn published(change: impl FnOnce(&mut Published, &mut Dictionary)) -> Option<Arc<Published>> {
     let settings = MeshSettings { ranges: 16, factor: 1, ..MeshSettings::default() };
-    let mut dictionary = Dictionary::found(MeshId(5), settings, candidate(1, "[::1]"));
+    let mut dictionary = Dictionary::bootstrap(MeshId(5), settings, candidate(1, "[::1]"));
     let mut published = Published {
         dictionary: Arc::new(dictionary.clone()),
         term: Term(2),
         commander: Some(NodeId(1)),
         commanding: true,
-        seats: Seats::default(),
+        seats: Membership::default(),
     };
     change(&mut published, &mut dictionary);
     published.dictionary = Arc::new(dictionary);
@@ -272,7 +274,7 @@ pub(crate) fn view() -> View {
         password: None,
         settings: Default::default(),
     };
-    View { me: Arc::new(me), published: None, door: Door::Plain, now: Now::default(), clients: vec![], facts: None }
+    View { me: Arc::new(me), published: None, door: PortKind::Plain, now: Now::default(), clients: vec![], facts: None }
 }
 
 fn with_password(password: &str) -> View {
@@ -354,9 +356,9 @@ fn hello_answers_in_every_state() {
         }
     };
     let state = |reply: &Reply| field(reply, "state");
-    assert_eq!(state(&hello(published(stand(Standing::Up)))), Reply::text("serving"));
-    assert_eq!(state(&hello(published(stand(Standing::Draining)))), Reply::text("draining"));
-    assert_eq!(state(&hello(published(stand(Standing::Joining)))), Reply::text("joining"));
+    assert_eq!(state(&hello(published(stand(MemberState::Up)))), Reply::text("serving"));
+    assert_eq!(state(&hello(published(stand(MemberState::Draining)))), Reply::text("draining"));
+    assert_eq!(state(&hello(published(stand(MemberState::Joining)))), Reply::text("joining"));
 
     let reply = hello(published(|published, _| published.commander = None));
     assert_eq!((state(&reply), field(&reply, "commander")), (Reply::text("no commander"), Reply::Null));
@@ -367,31 +369,31 @@ fn hello_answers_in_every_state() {
 
     let reply = hello(published(|_, dictionary| {
         dictionary.roster.clear();
-        dictionary.gone.insert(NodeId(1), Gone { incarnation: Incarnation(1), version: Version(1) });
+        dictionary.gone.insert(NodeId(1), RemovedNode { incarnation: Incarnation(1), version: Version(1) });
     }));
     assert_eq!((state(&reply), field(&reply, "commander")), (Reply::text("gone"), Reply::Null));
 }
 
 #[test]
 fn slot_maps_list_only_nodes_with_an_address() {
-    let give = |dictionary: &mut Dictionary, place: usize, holders: Vec<Holder>| {
+    let give = |dictionary: &mut Dictionary, place: usize, holders: Vec<Replica>| {
         let chain = Chain { holders, ..(*dictionary.chains[place]).clone() };
         dictionary.chains[place] = Arc::new(chain);
     };
-    let holder = |node, state| Holder { node: NodeId(node), incarnation: Incarnation(1), state };
+    let holder = |node, state| Replica { node: NodeId(node), incarnation: Incarnation(1), state };
     let view = View {
         published: published(|_, dictionary| {
             for (number, host) in [(2, ""), (3, "ten")] {
                 let member = dictionary.roster[&NodeId(1)].clone();
-                let standing = if number == 3 { Standing::Suspect } else { Standing::Up };
+                let standing = if number == 3 { MemberState::Suspect } else { MemberState::Up };
                 let member = keyval_messages::ownership::Member { node: candidate(number, host), standing, ..member };
                 dictionary.roster.insert(NodeId(number), member);
             }
             give(dictionary, 1, vec![]);
-            give(dictionary, 2, vec![holder(1, HolderState::Loading)]);
-            give(dictionary, 3, vec![holder(2, HolderState::Serving)]);
-            give(dictionary, 4, vec![holder(3, HolderState::Leaving), holder(1, HolderState::Serving)]);
-            give(dictionary, 5, vec![holder(9, HolderState::Serving)]);
+            give(dictionary, 2, vec![holder(1, ReplicaState::Loading)]);
+            give(dictionary, 3, vec![holder(2, ReplicaState::Serving)]);
+            give(dictionary, 4, vec![holder(3, ReplicaState::Leaving), holder(1, ReplicaState::Serving)]);
+            give(dictionary, 5, vec![holder(9, ReplicaState::Serving)]);
         }),
         ..view()
     };
@@ -436,14 +438,14 @@ fn the_cluster_is_ok_while_every_slot_is_served_or_failing_over() {
     let is_ok = |holders: &[u64], has_commander: bool, commander_lease_expired: bool| {
         let published = published(|published, dictionary| {
             published.commander = published.commander.filter(|_| has_commander);
-            let suspect = keyval_messages::ownership::Member::new(1, candidate(2, "two"), Standing::Suspect);
+            let suspect = keyval_messages::ownership::Member::new(1, candidate(2, "two"), MemberState::Suspect);
             dictionary.roster.insert(NodeId(2), suspect);
             let holder =
-                |node: &u64| Holder { node: NodeId(*node), incarnation: Incarnation(1), state: HolderState::Serving };
+                |node: &u64| Replica { node: NodeId(*node), incarnation: Incarnation(1), state: ReplicaState::Serving };
             let holders = holders.iter().map(holder).collect();
             dictionary.chains[0] = Arc::new(Chain { holders, ..(*dictionary.chains[0]).clone() });
         });
-        let facts = Some(Arc::new(view::Facts { commander_lease_expired, ..Default::default() }));
+        let facts = Some(Arc::new(view::NodeStats { commander_lease_expired, ..Default::default() }));
         let view = View { published, facts, ..view() };
         let Reply::Verbatim(text) = run_line(&mut ConnectionState::new(1, false), &view, "CLUSTER INFO") else {
             panic!("text")

@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use keyval_engine::resp::{self, Protocol};
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Chain, HolderState, Member};
+use keyval_messages::ownership::{Chain, Member, ReplicaState};
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
 use super::action::ran;
@@ -179,7 +179,7 @@ fn address(member: &Member) -> Option<Arc<str>> {
 
 /// Whether the head is leaving or has failed.
 fn may_move(chain: &Chain, dictionary: &Dictionary) -> bool {
-    let head = chain.head().filter(|head| head.state == HolderState::Serving);
+    let head = chain.head().filter(|head| head.state == ReplicaState::Serving);
     !head.and_then(|head| dictionary.member(head.node)).is_some_and(Member::serves)
 }
 
@@ -198,13 +198,13 @@ fn slot_list(ranges: impl IntoIterator<Item = RangeId>, dictionary: &Dictionary)
 
 #[cfg(test)]
 mod tests {
-    use keyval_messages::ownership::{Addresses, Candidate, MeshSettings, Role, Standing};
+    use keyval_messages::ownership::{Addresses, MemberState, MeshSettings, NodeDescriptor, Role};
     use keyval_types::{Incarnation, MeshId};
 
     use super::*;
 
-    fn candidate(id: u64) -> Candidate {
-        Candidate {
+    fn candidate(id: u64) -> NodeDescriptor {
+        NodeDescriptor {
             id: NodeId(id),
             incarnation: Incarnation(1),
             name: format!("n{id}"),
@@ -221,8 +221,8 @@ mod tests {
     fn start() -> (Announcer, Dictionary) {
         let settings = MeshSettings { ranges: 16, ..MeshSettings::default() };
         let (mut announcer, mut dictionary) =
-            (Announcer::default(), Dictionary::found(MeshId(1), settings, candidate(1)));
-        dictionary.roster.insert(NodeId(2), Member::new(1, candidate(2), Standing::Up));
+            (Announcer::default(), Dictionary::bootstrap(MeshId(1), settings, candidate(1)));
+        dictionary.roster.insert(NodeId(2), Member::new(1, candidate(2), MemberState::Up));
         assert_eq!(announcer.step(Instant(0), &dictionary), []);
         (announcer, dictionary)
     }
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn a_suspicion_that_passes_is_ended_only_on_the_connections_that_saw_it_start() {
         let (mut announcer, mut dictionary) = start();
-        let [started, ended] = [Standing::Suspect, Standing::Up].map(|standing| {
+        let [started, ended] = [MemberState::Suspect, MemberState::Up].map(|standing| {
             dictionary.roster.get_mut(&NodeId(1)).expect("the founder").standing = standing;
             announcer.step(Instant(0), &dictionary).remove(0)
         });

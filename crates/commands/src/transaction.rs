@@ -16,7 +16,7 @@ mod watches;
 use bytes::Bytes;
 use keyval_engine::commands::transaction::watch_request;
 use keyval_machines::dictionary::Dictionary;
-use keyval_messages::client::{Reply, Request, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
 
 use super::database::Layout;
@@ -118,7 +118,7 @@ impl Transaction {
     pub fn revise(
         &mut self,
         mut database: Database,
-        mut revise: impl FnMut(&'static Spec, &mut WordList, Database) -> Result<(), Reply>,
+        mut revise: impl FnMut(&'static Spec, &mut CommandArgsVec, Database) -> Result<(), Reply>,
     ) {
         for command in self.queue.iter_mut().flat_map(|queue| &mut queue.commands) {
             if let Err(Reply::Error(text)) = revise(command.0, &mut command.1, database) {
@@ -151,7 +151,7 @@ impl Transaction {
     }
 
     /// Handles a transaction command, or one that the transaction [queues](Self::queues).
-    pub fn step(&mut self, spec: &'static Spec, arguments: WordList, routing: &Routing<'_>) -> Step {
+    pub fn step(&mut self, spec: &'static Spec, arguments: CommandArgsVec, routing: &Routing<'_>) -> Step {
         let result = match (spec.work, &mut self.queue) {
             (_, Some(_)) if spec.flags.has(Flags::NO_MULTI) => Err(errors::not_in_transaction(spec.name)),
             (Work::Transaction(Control::Exec), _) => Ok(self.exec(routing)),

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 
-use super::action::Ran;
+use super::action::CommandOutcome;
 use super::help::{HELP, help};
 use super::memory_doctor::doctor;
 use super::spec::{DEFAULTS, Spec, Work, data_subcommand};
-use super::view::{ConnectionState, Facts, View};
+use super::view::{ConnectionState, NodeStats, View};
 
 const REPORT: Spec = Spec {
     arity: 2,
@@ -63,14 +63,16 @@ const MEMORY: &[Spec] = &[
     Spec {
         name: "memory|doctor",
         summary: "Reports this node's memory problems.",
-        work: Work::Connection(|_, view, _| doctor(view, view.facts.as_deref().unwrap_or(&Facts::default())).into()),
+        work: Work::Connection(|_, view, _| {
+            doctor(view, view.facts.as_deref().unwrap_or(&NodeStats::default())).into()
+        }),
         ..REPORT
     },
     Spec { name: "memory|help", since: "4.0.0", work: Work::Connection(|_, _, _| help(MEMORY)), ..HELP },
 ];
 
-fn stats(_: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
-    let none = Facts::default();
+fn stats(_: &mut ConnectionState, view: &View, _: &[Bytes]) -> CommandOutcome {
+    let none = NodeStats::default();
     let facts = view.facts.as_deref().unwrap_or(&none);
     let number = |name: &str, value: u64| (Reply::text(name), Reply::Integer(value as i64));
     let part = |name: &str, value: f64| (Reply::text(name), Reply::Double(value));

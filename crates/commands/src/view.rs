@@ -6,12 +6,14 @@ use std::sync::Arc;
 use keyval_engine::resp::Protocol;
 use keyval_machines::election::Published;
 use keyval_messages::config::RuntimeConfig;
-use keyval_messages::ownership::{Addresses, Member, Role, Standing};
+use keyval_messages::ownership::{Addresses, Member, MemberState, Role};
 use keyval_messages::statistics::Config;
 use keyval_types::{Database, Eviction, Incarnation, MeshId, NodeId, Now, RangeId};
 
 use super::measurements::{CommandLog, CommandStats, LatencyEvents};
 use super::state::{PauseMode, ReplyMode, Subscriptions, Tracking};
+
+pub use crate::deprecated::view::*;
 
 /// The Redis version that keyval reports. Client libraries decide by it which commands they may use.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -20,7 +22,7 @@ pub const KEYVAL_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The port that a client connected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Door {
+pub enum PortKind {
     /// The client port, which accepts any key and forwards it.
     Plain,
     /// The cluster port, which answers `MOVED` for the keys of other nodes.
@@ -112,13 +114,13 @@ pub struct View {
     /// The committed state, corrected by what this node observes; none before a mesh is known.
     pub published: Option<Arc<Published>>,
     /// The port that this client connected to.
-    pub door: Door,
+    pub door: PortKind,
     /// The current time.
     pub now: Now,
     /// The clients of this node, if [`need`](super::connection::need) requests them. Otherwise empty.
     pub clients: Vec<ClientInfo>,
     /// The counters and gauges of this process, if `need` requests them.
-    pub facts: Option<Arc<Facts>>,
+    pub facts: Option<Arc<NodeStats>>,
 }
 
 /// A client, as `CLIENT LIST` reports it.
@@ -144,7 +146,7 @@ pub struct ClientInfo {
 
 /// The counters and gauges of a process, for `INFO`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Facts {
+pub struct NodeStats {
     /// Seconds since the process started.
     pub uptime_s: u64,
     /// The resident memory of the process.
@@ -262,7 +264,7 @@ pub struct Facts {
     pub pause: Option<(PauseMode, u64)>,
 }
 
-impl Facts {
+impl NodeStats {
     /// These facts with the counters that `CONFIG RESETSTAT` resets reduced by their values in `earlier`.
     pub fn since(mut self, earlier: &Self) -> Self {
         for (counter, before) in [
@@ -336,11 +338,11 @@ impl View {
         let standing = self.member().map(|member| member.standing);
         match standing {
             None if published.dictionary.gone.contains_key(&self.me.node) => "gone",
-            None | Some(Standing::Joining) => "joining",
+            None | Some(MemberState::Joining) => "joining",
             Some(_) if published.commander.is_none() => "no commander",
-            Some(Standing::Draining) => "draining",
-            Some(Standing::Suspect) => "suspect",
-            Some(Standing::Up) => "serving",
+            Some(MemberState::Draining) => "draining",
+            Some(MemberState::Suspect) => "suspect",
+            Some(MemberState::Up) => "serving",
         }
     }
 }
@@ -349,7 +351,7 @@ impl View {
 ///
 /// Ranges headed by an earlier incarnation are included, because clients still ask this node for them. Such a command waits
 /// for the new head, whereas leaving the ranges out would report them as empty.
-pub fn headed(published: &Published, node: NodeId) -> Vec<RangeId> {
+pub fn headed_ranges(published: &Published, node: NodeId) -> Vec<RangeId> {
     let ranges = published.dictionary.ranges();
     ranges.filter(|(_, chain)| chain.head().is_some_and(|head| head.node == node)).map(|(range, _)| range).collect()
 }

@@ -9,12 +9,12 @@ use keyval_engine::commands::CommandError;
 use keyval_engine::resp;
 use keyval_machines::availability::Availability;
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Chain, Holder};
+use keyval_messages::ownership::{Chain, Replica};
 
 use super::action::ran;
 use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
-use super::view::{Door, View};
+use super::view::{PortKind, View};
 
 const WAIT: Spec = Spec {
     flags: Flags::BLOCKING,
@@ -91,7 +91,7 @@ fn check_timeout(view: &View, text: &[u8]) -> Result<(), Reply> {
 fn fewest_copies(view: &View, needs_archive: bool) -> i64 {
     let Some(published) = &view.published else { return 0 };
     let (dictionary, availability) = (&published.dictionary, Availability::new(published, false));
-    let archives = |holder: &Holder| dictionary.member(holder.node).is_some_and(|member| member.node.archives);
+    let archives = |holder: &Replica| dictionary.member(holder.node).is_some_and(|member| member.node.archives);
     let copies = |chain: &Chain| {
         chain
             .serving()
@@ -99,7 +99,7 @@ fn fewest_copies(view: &View, needs_archive: bool) -> i64 {
             .count()
     };
     let is_own =
-        |chain: &&Chain| view.door == Door::Cluster && chain.head().is_some_and(|head| head.node == view.me.node);
+        |chain: &&Chain| view.door == PortKind::Cluster && chain.head().is_some_and(|head| head.node == view.me.node);
     let chains = dictionary.chains.iter().map(|chain| &**chain);
     chains.clone().filter(is_own).map(copies).min().or_else(|| chains.map(copies).min()).unwrap_or(0) as i64
 }

@@ -8,14 +8,14 @@ use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 use keyval_messages::scripts::{ScriptChange, Scripts};
 
-use crate::action::Ran;
+use crate::action::CommandOutcome;
 use crate::view::{ConnectionState, View};
 
 /// What executes a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Work {
     /// The client's session, without touching any data.
-    Connection(fn(&mut ConnectionState, &View, &[Bytes]) -> Ran),
+    Connection(fn(&mut ConnectionState, &View, &[Bytes]) -> CommandOutcome),
     /// The heads of ranges, by a handler of the data engine.
     Data(Route, &'static DataCommand),
     /// The heads of ranges, from their replication state (`machines::chain::follow`).

@@ -3,6 +3,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod commands;
+pub mod deprecated;
 pub mod keyspace;
 pub mod rdb;
 pub mod resp;

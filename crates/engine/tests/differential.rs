@@ -25,7 +25,7 @@ use keyval_engine::commands::{
 };
 use keyval_engine::keyspace::{Amount, Keyspace};
 use keyval_engine::resp::{Protocol, encode};
-use keyval_messages::chain::COPIED;
+use keyval_messages::chain::MAX_COPIED_BYTES;
 use keyval_types::{Database, KeyspaceEvents, Now};
 
 use crate::generator::{Random, generate};
@@ -34,9 +34,9 @@ use crate::runner::Subject;
 use crate::template::Family;
 
 /// Longer strings make the encoding writer fall back to a value.
-const MAX_COPIED_BYTES: usize = 1000;
+const MAX_ENCODED_VALUE_BYTES: usize = 1000;
 /// Small limits make large collections of a few elements.
-const PACKED_BYTES: [usize; 4] = [0, 24, 100, COPIED];
+const PACKED_BYTES: [usize; 4] = [0, 24, 100, MAX_COPIED_BYTES];
 /// So little is swept after each command that commands run beside the elements of deleted collections.
 const SWEEP: Amount = Amount { keys: 2, bytes: usize::MAX };
 
@@ -91,7 +91,7 @@ impl Engine {
     fn run(&mut self, call: Call<'_>, encodes_in_place: bool) -> Option<BytesMut> {
         let mut output = BytesMut::new();
         let mut reply = match encodes_in_place {
-            true => ReplyWriter::encoding(&mut output, self.protocol, MAX_COPIED_BYTES),
+            true => ReplyWriter::encoding(&mut output, self.protocol, MAX_ENCODED_VALUE_BYTES),
             false => ReplyWriter::building(),
         };
         let now = Now { wall_ms: runner::wall_ms(), ..Now::default() };

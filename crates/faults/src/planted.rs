@@ -23,7 +23,7 @@ macro_rules! bugs {
             }
 
             /// Describes the faulty behaviour, and the guard that the bug disables.
-            pub const fn wrong(self) -> &'static str {
+            pub const fn description(self) -> &'static str {
                 match self { $(Self::$bug => $wrong,)* }
             }
         }

@@ -8,6 +8,8 @@
 
 use std::cell::Cell;
 
+pub use crate::deprecated::sites::*;
+
 macro_rules! sites {
     ($($site:ident $name:literal $what:literal,)*) => {
         /// A fault site. Each variant describes what happens when it fires.
@@ -48,22 +50,22 @@ const COUNT: usize = Site::ALL.len();
 
 /// The fault state of one incarnation: which sites are enabled, the random generator, and how often each site has fired.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Luck {
+pub struct SiteState {
     on: u32,
     state: u64,
     fired: [u32; COUNT],
 }
 
-impl Luck {
+impl SiteState {
     /// Chooses the enabled sites from a seed.
-    pub fn of(seed: u64) -> Self {
+    pub fn from_seed(seed: u64) -> Self {
         let mut sites = Self { state: seed, ..Self::default() };
         sites.on = (0..COUNT).filter(|_| sites.one_in_four()).fold(0, |on, site| on | 1 << site);
         sites
     }
 
     /// Disables all sites, and keeps the counts.
-    pub fn calm(&mut self) {
+    pub fn disable_all(&mut self) {
         self.on = 0;
     }
 
@@ -84,7 +86,7 @@ impl Luck {
 
 thread_local! {
     static ENABLED: Cell<u32> = const { Cell::new(0) };
-    static STATE: Cell<Luck> = const { Cell::new(Luck { on: 0, state: 0, fired: [0; COUNT] }) };
+    static STATE: Cell<SiteState> = const { Cell::new(SiteState { on: 0, state: 0, fired: [0; COUNT] }) };
 }
 
 /// Whether the site's fault should happen now.
@@ -103,7 +105,7 @@ fn toss(site: Site) -> bool {
 }
 
 /// Calls `run` with an incarnation's fault sites enabled on this thread.
-pub fn with<T>(sites: &mut Luck, run: impl FnOnce() -> T) -> T {
+pub fn with<T>(sites: &mut SiteState, run: impl FnOnce() -> T) -> T {
     /// Disables all sites when dropped, even if `run` panics.
     struct Off;
     impl Drop for Off {
@@ -132,7 +134,7 @@ mod tests {
         assert!(!Site::ALL.iter().any(|site| fires(*site)), "outside of a run all are off");
         let (mut on, mut fired) = (0, 0);
         for seed in 0..1_000 {
-            let mut sites = Luck::of(seed);
+            let mut sites = SiteState::from_seed(seed);
             on += sites.on.count_ones();
             fired += with(&mut sites, || (0..40).filter(|_| fires(Site::ALL[0])).count());
             assert_eq!(sites.fired().map(|(_, times)| times as usize).sum::<usize>() > 0, sites.fired[0] > 0);
@@ -144,16 +146,16 @@ mod tests {
 
     #[test]
     fn the_same_seed_fires_the_same_faults_and_disabled_sites_never_fire() {
-        let play = |sites: &mut Luck| with(sites, || (0..100).map(|_| fires(Site::NoRoom)).collect::<Vec<_>>());
-        assert_eq!(play(&mut Luck::of(3)), play(&mut Luck::of(3)));
-        let mut calm = Luck::of(3);
-        calm.calm();
+        let play = |sites: &mut SiteState| with(sites, || (0..100).map(|_| fires(Site::NoRoom)).collect::<Vec<_>>());
+        assert_eq!(play(&mut SiteState::from_seed(3)), play(&mut SiteState::from_seed(3)));
+        let mut calm = SiteState::from_seed(3);
+        calm.disable_all();
         assert!(!play(&mut calm).contains(&true));
     }
 
     #[test]
     fn a_run_that_panics_leaves_all_sites_off() {
-        let mut sites = Luck { on: u32::MAX, ..Luck::default() };
+        let mut sites = SiteState { on: u32::MAX, ..SiteState::default() };
         let panics = std::panic::AssertUnwindSafe(|| with(&mut sites, || panic!("a failed assertion")));
         std::panic::catch_unwind(panics).unwrap_err();
         assert!((0..100).all(|_| !fires(Site::NoRoom)));

@@ -105,7 +105,7 @@ pub fn lay_out(count: u16, port: u16, dir: &Path) -> Result<Vec<Node>, String> {
 }
 
 /// Makes the nodes dial each other at these proxy addresses.
-pub fn behind(nodes: &mut [Node], proxies: &[String]) {
+pub fn route_through_proxies(nodes: &mut [Node], proxies: &[String]) {
     let called: BTreeMap<String, &String> = nodes.iter().map(|node| node.peer.clone()).zip(proxies).collect();
     for node in nodes {
         node.announced.clone_from(called[&node.peer]);
@@ -186,7 +186,7 @@ mod tests {
     fn nodes_behind_proxies_dial_the_proxies() {
         let dir = tempfile::tempdir().unwrap();
         let mut nodes = lay_out(3, 6234, dir.path()).unwrap();
-        behind(&mut nodes, &["p:1", "p:2", "p:3"].map(str::to_owned));
+        route_through_proxies(&mut nodes, &["p:1", "p:2", "p:3"].map(str::to_owned));
         assert_eq!((nodes[1].peer.as_str(), nodes[1].announced.as_str()), ("127.0.0.1:16235", "p:2"));
         assert_eq!(nodes[1].join, ["p:1", "p:3"]);
     }

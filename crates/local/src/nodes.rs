@@ -91,7 +91,7 @@ pub fn arguments(node: &Node, copies: Option<u8>) -> Vec<String> {
 
 impl Running {
     /// Restarts the nodes that are not running, with the same directories and ports. Returns their names.
-    pub fn start_again(&mut self, all: &[Node], copies: Option<u8>) -> Result<Vec<String>, String> {
+    pub fn restart_stopped(&mut self, all: &[Node], copies: Option<u8>) -> Result<Vec<String>, String> {
         let runs = |node: &&Node| self.children.iter().any(|(running, _)| running.name == node.name);
         let ended: Vec<&Node> = all.iter().filter(|node| !runs(node)).collect();
         for node in &ended {
@@ -105,7 +105,7 @@ impl Running {
     }
 
     /// Updates the process ids in `nodes`.
-    pub fn number(&self, nodes: &mut [NodeInfo]) {
+    pub fn update_pids(&self, nodes: &mut [NodeInfo]) {
         for node in nodes {
             let running = self.children.iter().find(|(running, _)| running.name == node.name);
             node.pid = running.map_or(node.pid, |(_, child)| child.id());
@@ -148,7 +148,7 @@ impl Running {
     }
 
     /// Sends SIGTERM to all nodes, then SIGCONT so that paused ones handle it.
-    pub fn ask_to_end(&self) {
+    pub fn terminate(&self) {
         for (_, child) in &self.children {
             // The child is not reaped yet, so its pid cannot have been reused. Signalling one that has just exited is harmless.
             let pid = Pid::from_child(child);

@@ -26,7 +26,7 @@ const LONG_MOVE_BYTES: u64 = 16 << 20;
 const BALANCED: &str = "nothing would move";
 
 /// A progress report from [`watch`].
-pub enum News {
+pub enum ReadyEvent {
     /// All nodes have reported their ids. Sent again if a node rejoins under a new id.
     Known(Vec<NodeInfo>),
     /// Every node sees all others as up and passes `keyval ctl status`, and the ranges are spread evenly.
@@ -36,11 +36,11 @@ pub enum News {
 }
 
 /// Polls the nodes on a new thread until the mesh is ready or the receiver is dropped.
-pub fn watch(nodes: Vec<NodeInfo>, tell: UnboundedSender<News>) {
+pub fn watch(nodes: Vec<NodeInfo>, tell: UnboundedSender<ReadyEvent>) {
     thread::spawn(move || look_until_ready(nodes, &tell));
 }
 
-fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<News>) {
+fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<ReadyEvent>) {
     // The nodes inherit this environment, so they have the same password.
     let password = keyval_client::password_from_environment();
     let password = password.as_deref();
@@ -51,24 +51,24 @@ fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<News>) {
             .or_else(|| ask_each(&nodes, password, serious_problem));
         if known != nodes && nodes.iter().all(|node| !node.id.is_empty()) {
             known.clone_from(&nodes);
-            if tell.send(News::Known(nodes.clone())).is_err() {
+            if tell.send(ReadyEvent::Known(nodes.clone())).is_err() {
                 return;
             }
         }
         let Some(missing) = missing else {
-            let _ = tell.send(News::Ready);
+            let _ = tell.send(ReadyEvent::Ready);
             return;
         };
         if Instant::now() > late {
             late += REPORT_INTERVAL;
-            if tell.send(News::Late(missing)).is_err() {
+            if tell.send(ReadyEvent::Late(missing)).is_err() {
                 return;
             }
         }
         if tell.is_closed() {
             return;
         }
-        thread::sleep(POLL_INTERVAL); // between looks
+        thread::sleep(POLL_INTERVAL); // polling interval
     }
 }
 
@@ -94,7 +94,7 @@ fn serious_problem(client: &mut Client) -> Result<Option<String>, ClientError> {
 /// The moves that are worth waiting for. The commander is asked too, because progress is reported only with the next heartbeat.
 fn pending_moves(client: &mut Client) -> Result<Option<String>, ClientError> {
     if let Some(progress) = client.json::<Status>(&["MESH", "STATUS"])?.progress {
-        return Ok((progress.bytes < LONG_MOVE_BYTES).then(|| progress.moved()));
+        return Ok((progress.bytes < LONG_MOVE_BYTES).then(|| progress.describe_moved()));
     }
     let planned: OrderDone = client.json(&["MESH", "REBALANCE", "DRYRUN"])?;
     Ok(planned.lines.into_iter().next().filter(|summary| summary != BALANCED))

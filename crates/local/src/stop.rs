@@ -55,7 +55,7 @@ impl Stop {
     pub fn wait(&self, span: Duration) {
         let start = Instant::now();
         while !self.is_requested() && start.elapsed() < span {
-            thread::sleep(POLL_INTERVAL.min(span.saturating_sub(start.elapsed()))); // between looks
+            thread::sleep(POLL_INTERVAL.min(span.saturating_sub(start.elapsed()))); // polling interval
         }
     }
 }

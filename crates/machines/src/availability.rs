@@ -3,7 +3,7 @@
 use crate::dictionary::Dictionary;
 use crate::election::Published;
 use crate::heartbeat::Leases;
-use keyval_messages::ownership::{Chain, Holder, Standing};
+use keyval_messages::ownership::{Chain, MemberState, Replica};
 use keyval_types::Instant;
 
 /// One node's knowledge of the mesh.
@@ -25,7 +25,7 @@ impl<'a> Availability<'a> {
     pub fn new(observed: &'a Published, commander_lease_expired: bool) -> Self {
         let dictionary = &*observed.dictionary;
         let commander = observed.commander.and_then(|node| dictionary.member(node));
-        let has_commander = commander.is_some_and(|member| member.standing != Standing::Suspect);
+        let has_commander = commander.is_some_and(|member| member.standing != MemberState::Suspect);
         Self { dictionary, has_commander, commander_lease_expired }
     }
 
@@ -61,7 +61,7 @@ impl<'a> Availability<'a> {
 
     /// The number of nodes on the roster that this node or the commander has lost contact with.
     pub fn unreachable_nodes(&self) -> usize {
-        self.dictionary.roster.values().filter(|member| member.standing == Standing::Suspect).count()
+        self.dictionary.roster.values().filter(|member| member.standing == MemberState::Suspect).count()
     }
 
     fn reachable_replicas(&self, chain: &Chain) -> usize {
@@ -69,7 +69,7 @@ impl<'a> Availability<'a> {
     }
 
     /// Whether this node and the commander are in contact with a replica.
-    pub fn is_reachable(&self, replica: &Holder) -> bool {
+    pub fn is_reachable(&self, replica: &Replica) -> bool {
         let member = self.dictionary.member(replica.node);
         member.is_some_and(|member| member.serves()) && !self.dictionary.is_dead(replica.node, replica.incarnation)
     }

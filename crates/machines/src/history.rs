@@ -13,10 +13,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::chronicle::Recorded;
 use crate::dictionary::Dictionary;
+use crate::event_log::RecordedEvent;
 use keyval_messages::events::{Event, EventKind, Observations};
-use keyval_messages::ownership::{Cause, Chain, Command, Holder};
+use keyval_messages::ownership::{Cause, Chain, Command, Replica};
 use keyval_types::{Incarnation, NodeId};
 
 /// Longer event texts are truncated.
@@ -90,7 +90,7 @@ pub enum ChainChange {
 impl ChainChange {
     /// Compares two states of a chain, which may be several steps apart. `dictionary` is the newer one.
     pub fn between(old: &Chain, new: &Chain, dictionary: &Dictionary) -> Option<Self> {
-        let process = |holder: &Holder| (holder.node, holder.incarnation);
+        let process = |holder: &Replica| (holder.node, holder.incarnation);
         if let Some(head) = old.head().filter(|head| Some(process(head)) != new.head().map(process)) {
             let is_suspect = dictionary.member(head.node).is_none_or(|member| !member.serves());
             let has_failed = is_failure(&new.cause) || is_suspect || dictionary.is_dead(head.node, head.incarnation);
@@ -107,7 +107,7 @@ pub struct History {
     /// The number of the newest event.
     last: u64,
     /// Oldest first.
-    events: VecDeque<Arc<Recorded>>,
+    events: VecDeque<Arc<RecordedEvent>>,
     /// The size of each topic's events.
     bytes: BTreeMap<Topic, usize>,
     /// The newest observation that was taken from each node.
@@ -121,7 +121,7 @@ impl History {
     }
 
     /// The events that are kept, oldest first. Their numbers have gaps where older events of a topic were dropped.
-    pub fn events(&self) -> &VecDeque<Arc<Recorded>> {
+    pub fn events(&self) -> &VecDeque<Arc<RecordedEvent>> {
         &self.events
     }
 
@@ -167,7 +167,7 @@ impl History {
     }
 
     fn push(&mut self, wall_ms: u64, topic: Topic, mut event: Event) {
-        shorten(&mut event);
+        truncate_text(&mut event);
         let bytes = self.bytes.entry(topic).or_default();
         *bytes += size(&event);
         while *bytes > topic.max_bytes()
@@ -177,12 +177,12 @@ impl History {
             *bytes = bytes.saturating_sub(size(&oldest.event));
         }
         self.last += 1;
-        self.events.push_back(Arc::new(Recorded { number: self.last, wall_ms, topic, event }));
+        self.events.push_back(Arc::new(RecordedEvent { number: self.last, wall_ms, topic, event }));
     }
 }
 
 /// Cuts an event's text to the length that the history keeps.
-pub(crate) fn shorten(event: &mut Event) {
+pub(crate) fn truncate_text(event: &mut Event) {
     let end = (0..=MAX_TEXT_BYTES).rev().find(|end| event.text.is_char_boundary(*end));
     event.text.truncate(end.unwrap_or(0));
 }
@@ -218,7 +218,7 @@ mod tests {
     }
 
     fn observe(history: &mut History, (node, incarnation): (u64, u64), sequence: u64, event: Event) {
-        let mut dictionary = Dictionary::found(MeshId(1), MeshSettings::default(), candidate(1, 1));
+        let mut dictionary = Dictionary::bootstrap(MeshId(1), MeshSettings::default(), candidate(1, 1));
         dictionary.apply(&Command::Admit(candidate(2, 1)));
         let events = vec![Observation { sequence, age_ms: 300, event }];
         let batch = Observations { observer: NodeId(node), incarnation: Incarnation(incarnation), events };

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::Machine;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::ownership::{Candidate, MeshSettings};
+use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
 use keyval_types::{Instant, MeshId, Now, Term};
 
 /// How long a founder looks for an existing mesh before it creates one.
@@ -80,7 +80,7 @@ pub struct Joining {
     /// Whether `mesh.found` is set.
     found: bool,
     /// This node, as it applies for admission.
-    me: Candidate,
+    me: NodeDescriptor,
     /// The duration of the current round.
     round: Duration,
     /// The index in `join` of the next address to ask.
@@ -136,7 +136,7 @@ impl AddressStatus {
 
 impl Joining {
     /// Creates a machine that asks the addresses in `join`. It founds a mesh if there are none, or if `found` is set and it finds no mesh.
-    pub fn new(join: Vec<String>, found: bool, me: Candidate, now: Now) -> Self {
+    pub fn new(join: Vec<String>, found: bool, me: NodeDescriptor, now: Now) -> Self {
         Self {
             join,
             found,
@@ -351,8 +351,8 @@ mod tests {
 
     const MESH: MeshId = MeshId(9);
 
-    fn candidate(id: u64) -> Candidate {
-        Candidate {
+    fn candidate(id: u64) -> NodeDescriptor {
+        NodeDescriptor {
             id: NodeId(id),
             incarnation: Incarnation(1),
             name: format!("n{id}"),

@@ -10,11 +10,11 @@ use keyval_types::{Instant, Now};
 pub mod availability;
 pub mod broker;
 pub mod chain;
-pub mod chronicle;
 pub mod coordinator;
+pub mod deprecated;
 pub mod dictionary;
-pub mod door;
 pub mod election;
+pub mod event_log;
 pub mod heartbeat;
 pub mod history;
 pub mod joining;
@@ -24,6 +24,7 @@ mod mailbox;
 pub mod ownership;
 pub mod placement;
 pub mod preview;
+pub mod router;
 pub mod store;
 
 /// Lets a session execute commands on a store between its steps.
@@ -35,8 +36,8 @@ pub mod direct {
 
 /// The router's timeout and errors, which also apply to commands that are forwarded in batches.
 pub mod forwarding {
-    pub use crate::door::deadlines::GRACE;
-    pub use crate::door::refusals::{life_ended, link_broke, overtaken, unanswered};
+    pub use crate::router::deadlines::GRACE;
+    pub use crate::router::refusals::{head_lost, link_broke, overtaken, unanswered};
 }
 
 /// A pure state machine.

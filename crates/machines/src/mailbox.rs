@@ -9,7 +9,7 @@ macro_rules! messages {
 }
 
 messages!(
-    crate::door::Input,
+    crate::router::Input,
     crate::election::Input,
     crate::heartbeat::Input,
     crate::joining::Input,

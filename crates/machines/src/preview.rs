@@ -3,10 +3,10 @@
 //! They use the commander's placement, so on a settled mesh they list exactly the moves that follow. During a repair the commander also
 //! knows which failed drones may return, and may choose other ranges.
 
-use keyval_messages::ownership::{Member, Part};
+use keyval_messages::ownership::{Member, PlacementOverrides};
 use keyval_types::NodeId;
 
-use crate::dictionary::{Dictionary, may_assign};
+use crate::dictionary::{Dictionary, check_placement_overrides};
 use crate::election::Published;
 use crate::ownership::{current_replicas, describe_moves, may_step_down, place};
 use crate::placement::Drone;
@@ -17,8 +17,8 @@ use crate::placement::Drone;
 /// Why the commander would refuse the weight.
 pub fn weight(dictionary: &Dictionary, node: NodeId, weight: Option<u32>) -> Result<Vec<String>, String> {
     let member = member(dictionary, node)?;
-    let part = Part { weight, ..member.part.clone() };
-    may_assign(member, &part)?;
+    let part = PlacementOverrides { weight, ..member.part.clone() };
+    check_placement_overrides(member, &part)?;
     Ok(moves_with(dictionary, &Member { part, ..member.clone() }))
 }
 

@@ -10,7 +10,6 @@
 
 mod config;
 mod databases;
-pub(crate) mod deprecated;
 pub(crate) mod direct;
 mod eviction;
 mod interface;
@@ -26,10 +25,8 @@ use std::sync::Arc;
 use fixedbitset::FixedBitSet;
 
 use crate::Machine;
-use crate::chain::{Context, PendingRequest, RangeReplica, StoreContext, place_in};
+use crate::chain::{Context, PendingRequest, RangeReplica, StoreContext, position_in};
 use crate::heartbeat::{Adoption, Leases};
-#[allow(deprecated)]
-pub use deprecated::{Group, Told, Written};
 use eviction::Evictor;
 pub use interface::{Config, Effect, Input, Outcomes};
 use keyval_engine::keyspace::Keyspace;
@@ -39,14 +36,17 @@ use keyval_messages::changes::Changes;
 use keyval_messages::client::Request;
 use keyval_messages::ownership::Chain;
 use keyval_messages::pool::Pool;
-use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Version, near};
-pub use prefetch::{GROUP, Way};
+use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Version};
+pub use prefetch::{KeyLocation, PREFETCH_GROUP};
 pub use recovery::Lookup;
 use recovery::{PendingLoads, SharedLookup};
 
 pub use crate::chain::{
-    Archiving, FULL, Gone, Inspect, Limits, Progress, RECEIPT_LIFETIME, ScriptJob, Transfers, kill_request,
+    Archiving, FULL_LEVEL, Limits, Progress, RECEIPT_LIFETIME, RemovedKeys, ReplicaSnapshot, ScriptJob,
+    TransferCounters, kill_request,
 };
+
+pub use crate::deprecated::store::*;
 
 /// The total backlog of all ranges of a store, in bytes. A returning replica catches up from the backlog.
 const BACKLOG_BYTES: usize = 256 << 20;
@@ -57,7 +57,7 @@ const ARCHIVE_BUFFER_BYTES: usize = 64 << 10;
 /// The ranges of one worker.
 #[derive(Clone, Debug)]
 pub struct Store {
-    config: Config,
+    pub(crate) config: Config,
     /// Indexed by range. None where this node neither is a member nor keeps a copy, and for the ranges of other workers.
     replicas: Vec<Option<Box<RangeReplica>>>,
     /// The newest dictionary adopted, with the leases that this node had granted by then.
@@ -188,7 +188,7 @@ impl Store {
     }
 
     /// A snapshot of a replica's state. None if this node neither is a member nor keeps a copy.
-    pub fn inspect(&self, range: RangeId, now: Now) -> Option<Inspect> {
+    pub fn inspect(&self, range: RangeId, now: Now) -> Option<ReplicaSnapshot> {
         self.replica(range).map(|replica| replica.inspect(now, &self.shared))
     }
 
@@ -208,12 +208,12 @@ impl Store {
     }
 
     /// Whether this node may reply as the head of a range at this instant. That holds for at most one node of the mesh.
-    pub fn answers(&self, range: RangeId, now: Now) -> bool {
+    pub fn may_reply(&self, range: RangeId, now: Now) -> bool {
         self.replica(range).is_some_and(|replica| replica.may_reply_at(now.instant, &self.shared))
     }
 
     /// Whether this node may serve reads of a range at this instant without being its head.
-    pub fn is_read(&self, range: RangeId, now: Now) -> bool {
+    pub fn serves_replica_reads(&self, range: RangeId, now: Now) -> bool {
         self.replica(range).is_some_and(|replica| replica.serves_replica_reads_at(now.instant, &self.shared))
     }
 
@@ -247,7 +247,7 @@ impl Store {
     }
 
     /// Counters of what was sent to other replicas.
-    pub fn transfers(&self) -> Transfers {
+    pub fn transfers(&self) -> TransferCounters {
         self.shared.transfers
     }
 
@@ -277,12 +277,12 @@ impl Store {
     }
 
     /// The numbers of expired and evicted keys.
-    pub fn gone(&self) -> Gone {
+    pub fn removed_keys(&self) -> RemovedKeys {
         self.shared.memory.gone()
     }
 
     /// The bytes that count toward the memory limit: all keys and values in this store.
-    pub fn held(&self) -> usize {
+    pub fn used_bytes(&self) -> usize {
         self.shared.memory.held()
     }
 
@@ -367,7 +367,7 @@ impl Store {
         let mut refused: Vec<(u64, RangeId)> = Vec::new();
         let mut requests = requests.into_iter();
         for place in 0..count {
-            if place % GROUP == 0 {
+            if place % PREFETCH_GROUP == 0 {
                 self.prefetch_requests(requests.as_slice());
             }
             let request = requests.next().expect("the loop runs once per request");
@@ -442,7 +442,7 @@ impl Store {
             return;
         }
         let slot = &mut self.replicas[usize::from(range.0)];
-        if slot.is_none() && place_in(chain, self.config.me, self.config.incarnation).is_none() {
+        if slot.is_none() && position_in(chain, self.config.me, self.config.incarnation).is_none() {
             return;
         }
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
@@ -519,11 +519,11 @@ impl Store {
         let mut records: Vec<Record> =
             gone.into_iter().map(|range| Record { range, copy: None, changes: Changes::default() }).collect();
         let (mut copies, mut snapshot_bytes) = (Vec::with_capacity(changed.len()), 0);
-        self.archive_buffers.make_room(self.shared.archive.unflushed_bytes());
+        self.archive_buffers.reserve(self.shared.archive.unflushed_bytes());
         records.reserve(changed.len());
         for (place, range) in changed.iter().copied().enumerate() {
             let ahead = |by| changed.get(place + by).and_then(|range| self.replica(*range));
-            ahead(3).into_iter().for_each(near::all);
+            ahead(3).into_iter().for_each(keyval_types::prefetch::value);
             ahead(2).into_iter().for_each(RangeReplica::prefetch_backlog);
             ahead(1).into_iter().for_each(RangeReplica::prefetch_unflushed);
             // A replica that was dropped since it changed already has a deletion record.

@@ -7,6 +7,8 @@ use std::hint::black_box;
 use std::time::Duration;
 use std::{io, thread};
 
+pub use crate::deprecated::allocator::*;
+
 /// The interval between two prompts to release memory.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -14,7 +16,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 const SEGMENT_PROBE_BYTES: usize = 20 << 20;
 
 /// Disables transparent huge pages for this process. The first touch of one stalls a thread while 2 MiB are cleared.
-pub fn take_small_pages() {
+pub fn disable_huge_pages() {
     // Only a seccomp filter can refuse this. The host's setting then stays in effect.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -24,10 +26,10 @@ pub fn take_small_pages() {
 ///
 /// # Errors
 /// If the thread cannot be started.
-pub fn keep_giving_back() -> io::Result<()> {
+pub fn spawn_memory_releaser() -> io::Result<()> {
     let look = || {
         loop {
-            thread::sleep(RELEASE_INTERVAL); // not a guess: between two looks
+            thread::sleep(RELEASE_INTERVAL); // polling interval
             let mut piece = Vec::<u8>::new();
             // If this allocation fails, the next round tries again.
             let _ = piece.try_reserve_exact(SEGMENT_PROBE_BYTES);

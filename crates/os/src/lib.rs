@@ -2,6 +2,7 @@
 
 pub mod allocator;
 pub mod clock;
+mod deprecated;
 pub mod files;
 pub mod limits;
 pub mod output;

@@ -8,7 +8,7 @@ use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 ///
 /// # Errors
 /// If the parent has already exited, or the system does not support this.
-pub fn end_with(parent: i32) -> Result<(), String> {
+pub fn exit_with_parent(parent: i32) -> Result<(), String> {
     set_parent_process_death_signal(Some(Signal::KILL))
         .map_err(|error| format!("cannot be tied to process {parent}: {error}"))?;
     // The parent may have exited before the signal was set.

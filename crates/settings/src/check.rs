@@ -62,8 +62,8 @@ fn check_times(settings: &Settings) -> Verdict {
         "must be at least 0.1%: no two clocks run at the same rate".into()
     })?;
     // A replica that misses two heartbeats must still have its lease when the third arrives.
-    let member = timing.holder(timing.lease());
-    require(settings, member >= timing.beat() * 3, &drift, || {
+    let member = timing.for_lease_holder(timing.lease());
+    require(settings, member >= timing.heartbeat_interval() * 3, &drift, || {
         format!(
             "a lease of {} would expire before it can be renewed after two lost heartbeats; reduce clock_drift",
             member.show()
@@ -71,8 +71,8 @@ fn check_times(settings: &Settings) -> Verdict {
     })?;
     // A sole replica's lease must outlast a commander failover: the longest election on the slowest clock, plus one heartbeat
     // interval since the last renewal and one until the next request.
-    let sole = timing.holder(timing.sole_lease());
-    let election = timing.giver(timeout * 3 / 2) + timing.beat() * 3;
+    let sole = timing.for_lease_holder(timing.sole_lease());
+    let election = timing.for_grantor(timeout * 3 / 2) + timing.heartbeat_interval() * 3;
     require(settings, sole >= election, &drift, || {
         format!(
             "a sole replica's lease of {} would expire during an election, which takes up to {}; reduce clock_drift",
@@ -80,10 +80,10 @@ fn check_times(settings: &Settings) -> Verdict {
             election.show()
         )
     })?;
-    require(settings, settings.times.node_expiry >= timing.seat_timeout(), &["node_expiry", "failure_timeout"], || {
+    require(settings, settings.times.node_expiry >= timing.voter_timeout(), &["node_expiry", "failure_timeout"], || {
         format!(
             "a node can leave the roster only after it has been replaced as a voter: must be at least {}",
-            timing.seat_timeout().show()
+            timing.voter_timeout().show()
         )
     })
 }

@@ -11,6 +11,7 @@
 
 mod address;
 mod check;
+pub mod deprecated;
 mod environment;
 mod file;
 mod keys;
@@ -29,7 +30,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use config::{Config, ConfigError, Map, Source, Value, ValueKind};
-use keyval_messages::ownership::{Addresses, Candidate, GiveUp, MeshSettings, OnTotalLoss, ReplicationMode, Role};
+use keyval_messages::ownership::{Addresses, GiveUp, MeshSettings, NodeDescriptor, OnTotalLoss, ReplicationMode, Role};
 use keyval_messages::statistics::Config as Statistics;
 use keyval_types::{Eviction, Incarnation, NodeId, Timing, Version};
 
@@ -53,13 +54,13 @@ pub struct Settings {
     pub client: ClientSettings,
     pub acl: AclSettings,
     pub sentinel: SentinelSettings,
-    pub cluster: DoorSettings,
-    pub console: DoorSettings,
+    pub cluster: PortSettings,
+    pub console: PortSettings,
     /// `console.api`.
     pub console_api: bool,
-    pub peer: DoorSettings,
+    pub peer: PortSettings,
     pub tls: TlsSettings,
-    pub mesh: MeshDoor,
+    pub mesh: MembershipSettings,
     pub times: TimeSettings,
     pub replication: ReplicationSettings,
     pub databases: DatabaseSettings,
@@ -125,7 +126,7 @@ pub struct AclSettings {
 /// `[cluster]`, `[console]`, `[peer]`: the listening and announced addresses of a port.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "config/default.toml explains each")]
-pub struct DoorSettings {
+pub struct PortSettings {
     pub listen: SocketAddr,
     /// Empty: found by [`Settings::addresses`].
     pub announce: String,
@@ -134,7 +135,7 @@ pub struct DoorSettings {
 /// `[mesh]`: how this node finds and joins its mesh.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "config/default.toml explains each")]
-pub struct MeshDoor {
+pub struct MembershipSettings {
     /// Each as host:port.
     pub join: Vec<String>,
     pub found: bool,
@@ -393,7 +394,7 @@ impl Settings {
     }
 
     /// The inverse of [`Settings::mesh_settings`]: lists a mesh's settings as keys and values.
-    pub fn of_mesh(settings: &MeshSettings) -> Vec<(&'static str, String)> {
+    pub fn mesh_entries(settings: &MeshSettings) -> Vec<(&'static str, String)> {
         let mut all = Self::default();
         all.mesh.ranges = settings.ranges;
         all.times = TimeSettings {
@@ -418,20 +419,20 @@ impl Settings {
     }
 
     /// The local settings that the mesh's own override, each as key, local value and effective value.
-    pub fn overruled(&self, settings: &MeshSettings) -> Vec<(&'static str, String, String)> {
-        let (own, usual) = (Self::of_mesh(&self.mesh_settings()), Self::of_mesh(&MeshSettings::default()));
-        let all = own.into_iter().zip(usual).zip(Self::of_mesh(settings));
+    pub fn overridden_by_mesh(&self, settings: &MeshSettings) -> Vec<(&'static str, String, String)> {
+        let (own, usual) = (Self::mesh_entries(&self.mesh_settings()), Self::mesh_entries(&MeshSettings::default()));
+        let all = own.into_iter().zip(usual).zip(Self::mesh_entries(settings));
         let differs = all.filter(|((own, usual), holds)| own != usual && own != holds);
         differs.map(|(((key, said), _), (_, holds))| (key, said, holds)).collect()
     }
 
     /// Whether the node listens on a wildcard address, but no address was found that other hosts could dial.
-    pub fn is_out_of_reach(&self) -> bool {
+    pub fn announces_only_loopback(&self) -> bool {
         address::is_out_of_reach(self.peer.listen, &self.peer.announce, &self.addresses().peer)
     }
 
     /// Whether `mesh.join` or the given known peers include an address on another host.
-    pub fn has_others(&self, known: &[String]) -> bool {
+    pub fn has_remote_peers(&self, known: &[String]) -> bool {
         self.mesh.join.iter().chain(known).any(|address| !address::is_loopback_address(address))
     }
 
@@ -441,8 +442,8 @@ impl Settings {
     }
 
     /// The description of this node that is sent to a mesh when joining.
-    pub fn candidate(&self, id: NodeId, incarnation: Incarnation) -> Candidate {
-        Candidate {
+    pub fn candidate(&self, id: NodeId, incarnation: Incarnation) -> NodeDescriptor {
+        NodeDescriptor {
             id,
             incarnation,
             name: self.name(id),
@@ -587,19 +588,19 @@ fn flatten(name: String, value: Value, found: &mut Vec<(String, Written)>) {
 impl Default for Settings {
     fn default() -> Self {
         let statistics = Statistics::default();
-        let door = |port| DoorSettings { listen: on_all(port), announce: String::new() };
+        let listen_on = |port| PortSettings { listen: on_all(port), announce: String::new() };
         Self {
             node: NodeSettings::default(),
             client: ClientSettings::default(),
             acl: AclSettings::default(),
             sentinel: SentinelSettings::default(),
-            cluster: door(7234),
-            console: door(8234),
+            cluster: listen_on(7234),
+            console: listen_on(8234),
             console_api: true,
             // Without a secret the peer port is open to anyone, so it does not appear on a host's public IPv6 address unasked.
-            peer: DoorSettings { listen: (Ipv4Addr::UNSPECIFIED, 16234).into(), announce: String::new() },
+            peer: PortSettings { listen: (Ipv4Addr::UNSPECIFIED, 16234).into(), announce: String::new() },
             tls: TlsSettings::default(),
-            mesh: MeshDoor::default(),
+            mesh: MembershipSettings::default(),
             times: TimeSettings::default(),
             replication: ReplicationSettings::default(),
             databases: DatabaseSettings::default(),
@@ -650,7 +651,7 @@ impl Default for ClientSettings {
     }
 }
 
-impl Default for MeshDoor {
+impl Default for MembershipSettings {
     fn default() -> Self {
         Self {
             join: Vec::new(),

@@ -220,14 +220,14 @@ fn an_unresponsive_replica_is_given_up_only_at_replication_factor_1() {
 #[test]
 fn mesh_settings_are_reported_as_they_were_set() {
     let founder = with(&[("replication.factor", "3"), ("failure_timeout", "800ms"), ("mesh.ranges", "64")]).unwrap();
-    let told = Settings::of_mesh(&founder.mesh_settings());
+    let told = Settings::mesh_entries(&founder.mesh_settings());
     let own = founder.entries();
     assert!(told.iter().all(|entry| own.contains(entry)), "{told:?}");
     assert!(told.contains(&("replication.factor", "3".into())) && !told.iter().any(|(key, _)| *key == "node.name"));
     // A joining node is warned only about differing values that it has set explicitly.
     let later = with(&[("replication.factor", "2"), ("replication.min_copies", "2")]).unwrap();
     let usual = Settings::default();
-    let overruled = later.overruled(&founder.mesh_settings());
+    let overruled = later.overridden_by_mesh(&founder.mesh_settings());
     assert_eq!(overruled, [("replication.min_copies", "2".to_owned(), usual.replication.min_copies.to_string())]);
-    assert_eq!(usual.overruled(&founder.mesh_settings()), []);
+    assert_eq!(usual.overridden_by_mesh(&founder.mesh_settings()), []);
 }

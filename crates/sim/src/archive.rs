@@ -12,7 +12,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::clock::Time;
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::archive::{Archived, Record};
+use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::Change;
 use keyval_types::RangeId;
 
@@ -20,9 +20,9 @@ use keyval_types::RangeId;
 #[derive(Debug, Default)]
 pub struct Archive {
     /// The durable position and data of each range.
-    copies: BTreeMap<RangeId, (Archived, Keyspace)>,
+    copies: BTreeMap<RangeId, (ArchivedCopy, Keyspace)>,
     /// The writes that are not durable yet, oldest first.
-    waiting: VecDeque<PendingWrite>,
+    pending: VecDeque<PendingWrite>,
     /// How many of the pending writes the running sync makes durable.
     pub syncing: usize,
 }
@@ -38,42 +38,42 @@ struct PendingWrite {
 
 impl Archive {
     /// The durable copy of each range.
-    pub fn copies(&self) -> impl Iterator<Item = (RangeId, Archived, &Keyspace)> {
+    pub fn copies(&self) -> impl Iterator<Item = (RangeId, ArchivedCopy, &Keyspace)> {
         self.copies.iter().map(|(range, (archived, keyspace))| (*range, *archived, keyspace))
     }
 
     /// The durable copy of one range.
-    pub fn copy(&self, range: RangeId) -> Option<&(Archived, Keyspace)> {
+    pub fn copy(&self, range: RangeId) -> Option<&(ArchivedCopy, Keyspace)> {
         self.copies.get(&range)
     }
 
     /// The number of writes that are not durable yet.
-    pub fn waiting(&self) -> usize {
-        self.waiting.len()
+    pub fn pending(&self) -> usize {
+        self.pending.len()
     }
 
     /// When the oldest pending write was submitted.
-    pub fn waiting_since(&self) -> Option<Time> {
-        self.waiting.front().map(|waiting| waiting.since)
+    pub fn pending_since(&self) -> Option<Time> {
+        self.pending.front().map(|waiting| waiting.since)
     }
 
     /// Queues a write from the store of `worker`.
     pub fn write(&mut self, since: Time, worker: usize, number: u64, records: Vec<Record>) {
-        self.waiting.push_back(PendingWrite { since, worker, number, records });
+        self.pending.push_back(PendingWrite { since, worker, number, records });
     }
 
     /// Completes the running sync. Returns the worker and number of each write that became durable.
     pub fn sync(&mut self) -> Vec<(usize, u64)> {
         let count = std::mem::take(&mut self.syncing);
-        let stable: Vec<PendingWrite> = self.waiting.drain(..count).collect();
+        let stable: Vec<PendingWrite> = self.pending.drain(..count).collect();
         stable.into_iter().map(|waiting| self.apply(waiting)).collect()
     }
 
     /// Simulates a crash: a random prefix of the pending writes survives, and so does part of the next write. Nothing survives if
     /// the disk `refuses` writes.
     pub fn crash(&mut self, refuses: bool, random: &mut ChaCha8Rng) {
-        let kept = if refuses { 0 } else { random.gen_range(0..=self.waiting.len()) };
-        let mut waiting = std::mem::take(&mut self.waiting).into_iter();
+        let kept = if refuses { 0 } else { random.gen_range(0..=self.pending.len()) };
+        let mut waiting = std::mem::take(&mut self.pending).into_iter();
         for whole in waiting.by_ref().take(kept) {
             self.apply(whole);
         }
@@ -100,7 +100,7 @@ impl Archive {
             let (known, keyspace) = self.copies.entry(range).or_default();
             assert!(known.epoch <= archived.epoch, "range {range} went back from {known:?} to {archived:?}");
             *known = archived;
-            if changes.is_anew() {
+            if changes.starts_with_clear() {
                 *keyspace = Keyspace::new();
             }
             changes.iter().filter(|change| *change != Change::Clear).for_each(|change| keyspace.apply(&change));
@@ -122,7 +122,7 @@ mod tests {
         let epochs_after_crash = |seed, refuses| {
             let mut archive = Archive::default();
             for epoch in 1..=3 {
-                let copy = Some(Archived { epoch: Epoch(epoch), ..Archived::default() });
+                let copy = Some(ArchivedCopy { epoch: Epoch(epoch), ..ArchivedCopy::default() });
                 let record = |range| Record { range: RangeId(range), copy, changes: Changes::default() };
                 archive.write(Time(0), 0, epoch, vec![record(0), record(1)]);
             }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
-use keyval_messages::election::{Recovered, Save};
+use keyval_messages::election::{JournalWrite, Recovered};
 use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, MeshId, NodeId, Term};
 
@@ -60,11 +60,11 @@ pub struct Disk {
     /// The durable Raft state.
     journal: Recovered,
     /// The writes that are not durable yet, oldest first.
-    waiting: VecDeque<Save>,
+    pending: VecDeque<JournalWrite>,
     /// The number of writes that have become durable.
     synced: u64,
     /// The last durable log index as of each term. A slow disk may be many terms behind its node.
-    reached: BTreeMap<Term, u64>,
+    last_index_in_term: BTreeMap<Term, u64>,
 }
 
 impl Disk {
@@ -74,7 +74,7 @@ impl Disk {
     }
 
     /// Stores an identity, which is durable at once.
-    pub fn keep_identity(&mut self, identity: Identity) {
+    pub fn store_identity(&mut self, identity: Identity) {
         self.identity = Some(identity);
     }
 
@@ -91,13 +91,13 @@ impl Disk {
     /// The contents of the journal once all pending writes are durable.
     pub fn written(&self) -> Recovered {
         let mut written = self.journal.clone();
-        self.waiting.iter().for_each(|save| written.absorb(save));
+        self.pending.iter().for_each(|save| written.apply(save));
         written
     }
 
     /// The number of writes that are not durable yet.
-    pub fn waiting(&self) -> usize {
-        self.waiting.len()
+    pub fn pending(&self) -> usize {
+        self.pending.len()
     }
 
     /// The number of writes that have become durable.
@@ -106,8 +106,8 @@ impl Disk {
     }
 
     /// Queues a write. [`Disk::sync`] makes it durable.
-    pub fn write(&mut self, save: Save) {
-        self.waiting.push_back(save);
+    pub fn write(&mut self, save: JournalWrite) {
+        self.pending.push_back(save);
     }
 
     /// How long the next sync takes.
@@ -128,7 +128,7 @@ impl Disk {
     /// Makes the first `count` pending writes durable together. Returns the number of the last one.
     pub fn sync(&mut self, count: usize) -> Option<u64> {
         let mut last = None;
-        for save in self.waiting.drain(..count).collect::<Vec<_>>() {
+        for save in self.pending.drain(..count).collect::<Vec<_>>() {
             last = Some(save.number);
             self.apply(save);
         }
@@ -137,8 +137,8 @@ impl Disk {
 
     /// Simulates a crash: a random prefix of the pending writes survives, or none if the disk refuses writes.
     pub fn crash(&mut self, random: &mut ChaCha8Rng) {
-        let kept = if self.health.refusal().is_some() { 0 } else { random.gen_range(0..=self.waiting.len()) };
-        for save in std::mem::take(&mut self.waiting).into_iter().take(kept) {
+        let kept = if self.health.refusal().is_some() { 0 } else { random.gen_range(0..=self.pending.len()) };
+        for save in std::mem::take(&mut self.pending).into_iter().take(kept) {
             self.apply(save);
         }
     }
@@ -149,14 +149,14 @@ impl Disk {
     }
 
     /// The last durable log index before the disk stored a term later than `term`.
-    pub fn reached(&self, term: Term) -> u64 {
-        self.reached.range(..=term).next_back().map_or(0, |(_, last)| *last)
+    pub fn last_index_in_term(&self, term: Term) -> u64 {
+        self.last_index_in_term.range(..=term).next_back().map_or(0, |(_, last)| *last)
     }
 
-    fn apply(&mut self, save: Save) {
+    fn apply(&mut self, save: JournalWrite) {
         self.synced += 1;
-        self.journal.absorb(&save);
-        self.reached.insert(self.journal.hard.term, self.journal.last());
+        self.journal.apply(&save);
+        self.last_index_in_term.insert(self.journal.hard.term, self.journal.last_index());
     }
 }
 
@@ -165,11 +165,11 @@ mod tests {
     use rand::SeedableRng;
 
     use super::*;
-    use keyval_messages::election::{Entry, HardState, Payload, Seats, Snapshot};
+    use keyval_messages::election::{Entry, HardState, Membership, Payload, Snapshot};
 
-    fn save(number: u64, indexes: std::ops::RangeInclusive<u64>) -> Save {
+    fn save(number: u64, indexes: std::ops::RangeInclusive<u64>) -> JournalWrite {
         let entries = indexes.map(|index| Entry { index, term: Term(number), payload: Payload::Empty }).collect();
-        Save { number, entries, ..Save::default() }
+        JournalWrite { number, entries, ..JournalWrite::default() }
     }
 
     fn indexes(disk: &Disk) -> Vec<(u64, u64)> {
@@ -190,8 +190,8 @@ mod tests {
         for (index, left) in [(2, vec![(3, 1)]), (9, vec![])] {
             let mut disk = Disk::default();
             disk.write(save(1, 1..=3));
-            let snapshot = Snapshot { index, term: Term(1), seats: Seats::default(), data: vec![] };
-            disk.write(Save { number: 2, snapshot: Some(snapshot), ..Save::default() });
+            let snapshot = Snapshot { index, term: Term(1), seats: Membership::default(), data: vec![] };
+            disk.write(JournalWrite { number: 2, snapshot: Some(snapshot), ..JournalWrite::default() });
             disk.sync(2);
             assert_eq!(indexes(&disk), left);
         }
@@ -205,7 +205,7 @@ mod tests {
             disk.write(save(1, 1..=1));
             disk.sync(1);
             disk.write(save(2, 2..=2));
-            disk.write(Save {
+            disk.write(JournalWrite {
                 number: 3,
                 hard: Some(HardState { term: Term(7), vote: None, commit: 0 }),
                 ..save(3, 3..=3)
@@ -221,22 +221,22 @@ mod tests {
     #[test]
     fn the_last_index_of_an_older_term_is_remembered() {
         let mut disk = Disk::default();
-        let in_term = |term, indexes| Save {
+        let in_term = |term, indexes| JournalWrite {
             hard: Some(HardState { term: Term(term), vote: None, commit: 0 }),
             ..save(term, indexes)
         };
         disk.write(in_term(1, 1..=4));
         disk.write(in_term(3, 2..=2));
         disk.sync(2);
-        assert_eq!([1, 2, 3, 4].map(|term| disk.reached(Term(term))), [4, 4, 2, 2]);
+        assert_eq!([1, 2, 3, 4].map(|term| disk.last_index_in_term(Term(term))), [4, 4, 2, 2]);
         disk.wipe();
-        assert_eq!(disk.reached(Term(1)), 0);
+        assert_eq!(disk.last_index_in_term(Term(1)), 0);
     }
 
     #[test]
     fn a_lost_directory_is_empty() {
         let mut disk = Disk::default();
-        disk.keep_identity(Identity { node: NodeId(1), incarnation: Incarnation(3), mesh: None });
+        disk.store_identity(Identity { node: NodeId(1), incarnation: Incarnation(3), mesh: None });
         disk.write(save(1, 1..=1));
         disk.sync(1);
         disk.wipe();

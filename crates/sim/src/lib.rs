@@ -13,6 +13,7 @@ pub mod archive;
 pub mod checker;
 pub mod client;
 pub mod clock;
+mod deprecated;
 pub mod disk;
 pub mod network;
 pub mod node;

@@ -24,11 +24,16 @@ use rand::Rng;
 use super::clock::Time;
 use keyval_messages::peer::{Lane, PeerRefusal};
 use keyval_types::{Incarnation, NodeId};
-pub use types::{BACK, Context, Event, Greeting, Host, Kind, News, Parcel, Side, THERE, Weather, between};
+pub use types::{
+    Context, DialResult, Event, FramePayload, Host, Kind, NetworkConditions, Notification, Side, TO_CALLEE, TO_CALLER,
+    between,
+};
+
+pub use crate::deprecated::network::*;
 
 /// The most frames that a connection may have in flight, or a link may queue while dialling. Further frames are dropped, and an
 /// ordered one breaks its connection.
-pub const FRAMES: usize = 4096;
+pub const MAX_FRAMES: usize = 4096;
 
 /// How many broken connections are kept, because their frames may still arrive.
 const MAX_BROKEN_CONNECTIONS: usize = 100;
@@ -44,7 +49,7 @@ struct Connection {
     lane: Lane,
     /// The caller and the callee.
     ends: [Side; 2],
-    /// The state of each direction, indexed by [`THERE`] and [`BACK`].
+    /// The state of each direction, indexed by [`TO_CALLEE`] and [`TO_CALLER`].
     directions: [Direction; 2],
     broken: bool,
 }
@@ -52,7 +57,7 @@ struct Connection {
 #[derive(Debug, Default)]
 struct Direction {
     /// The frames that were sent and have not arrived, oldest first.
-    in_flight: VecDeque<Parcel>,
+    in_flight: VecDeque<FramePayload>,
     /// The latest scheduled arrival. Later frames arrive after it, which keeps them in order.
     last_arrival: Time,
     /// How many arrivals fell due during a cut or hold, and must be rescheduled.
@@ -84,14 +89,14 @@ struct Link {
     /// The number of consecutive failed dials, which sets the backoff.
     failures: u32,
     /// The frames to send once the dial succeeds.
-    waiting: VecDeque<(Parcel, Kind)>,
+    waiting: VecDeque<(FramePayload, Kind)>,
 }
 
 /// The simulated network between all hosts.
 #[derive(Debug, Default)]
 pub struct Network {
     /// The delays and random failures of the network, apart from cuts.
-    pub weather: Weather,
+    pub weather: NetworkConditions,
     /// The outgoing links, by caller, peer and lane.
     links: BTreeMap<(Host, NodeId, Lane), Link>,
     /// The id of the newest incoming connection, by callee, peer and lane.
@@ -158,7 +163,7 @@ impl Network {
     }
 
     /// Makes `from` keep a link to `node` at host `to`, and dial until it connects.
-    pub fn want(&mut self, from: Host, to: Host, node: NodeId, lane: Lane, context: &mut Context<'_>) {
+    pub fn ensure_link(&mut self, from: Host, to: Host, node: NodeId, lane: Lane, context: &mut Context<'_>) {
         let link = self.links.entry((from, node, lane)).or_insert_with(|| Link::to(to));
         if link.host != to {
             link.host = to;
@@ -172,7 +177,7 @@ impl Network {
     }
 
     /// Closes the links of `from` to all nodes for which `is_kept` is false.
-    pub fn keep_links(&mut self, from: Host, is_kept: impl Fn(NodeId) -> bool, context: &mut Context<'_>) {
+    pub fn retain_links(&mut self, from: Host, is_kept: impl Fn(NodeId) -> bool, context: &mut Context<'_>) {
         let ends = |(host, node, _): &&(Host, NodeId, Lane)| *host == from && !is_kept(*node);
         for key in self.links.keys().filter(ends).copied().collect::<Vec<_>>() {
             let Some(link) = self.links.remove(&key) else { continue };
@@ -181,7 +186,7 @@ impl Network {
             }
             let (_, peer, lane) = key;
             not_sent(from, peer, link.waiting, context);
-            context.news.push(News::Down { host: from, peer, lane });
+            context.news.push(Notification::Down { host: from, peer, lane });
         }
     }
 
@@ -198,7 +203,7 @@ impl Network {
     }
 
     /// Breaks the connections of a process that has exited. If `silently`, the host lost power and peers notice only by timeout.
-    pub fn end(&mut self, host: Host, silently: bool, context: &mut Context<'_>) {
+    pub fn on_process_exit(&mut self, host: Host, silently: bool, context: &mut Context<'_>) {
         let how = if silently { Break::Silent } else { Break::Closed };
         let has_end = |it: &Connection| it.ends.iter().any(|end| end.host == host);
         let ids: Vec<u64> = self.connections.iter().filter(|(_, it)| has_end(it)).map(|(id, _)| *id).collect();
@@ -209,7 +214,7 @@ impl Network {
         self.accepted.retain(|(to, ..), _| *to != host);
         // Drop the frames in flight to the dead process.
         for connection in self.connections.values_mut() {
-            for way in [THERE, BACK] {
+            for way in [TO_CALLEE, TO_CALLER] {
                 if connection.ends[1 - way].host == host {
                     connection.directions[way].in_flight.clear();
                 }
@@ -223,16 +228,16 @@ impl Network {
         from: Host,
         to: (Host, NodeId),
         lane: Lane,
-        frame: (Parcel, Kind),
+        frame: (FramePayload, Kind),
         context: &mut Context<'_>,
     ) {
         let link = self.links.entry((from, to.1, lane)).or_insert_with(|| Link::to(to.0));
         link.host = to.0;
         match link.state {
-            State::Open(id) => self.transmit(id, THERE, frame, context),
+            State::Open(id) => self.transmit(id, TO_CALLEE, frame, context),
             State::Backoff => not_sent(from, to.1, [frame], context),
             State::Idle | State::Dialling { .. } => {
-                if link.waiting.len() >= FRAMES || frame.1 == Kind::InOrder {
+                if link.waiting.len() >= MAX_FRAMES || frame.1 == Kind::InOrder {
                     not_sent(from, to.1, [frame], context);
                 } else {
                     link.waiting.push_back(frame);
@@ -250,25 +255,25 @@ impl Network {
         from: Host,
         to: NodeId,
         lane: Lane,
-        frame: (Parcel, Kind),
+        frame: (FramePayload, Kind),
         context: &mut Context<'_>,
     ) {
         match self.accepted.get(&(from, to, lane)).copied() {
-            Some(id) => self.transmit(id, BACK, frame, context),
+            Some(id) => self.transmit(id, TO_CALLER, frame, context),
             None => not_sent(from, to, [frame], context),
         }
     }
 
     /// Sends a reply on the connection of its request. Drops it if that connection is gone.
-    pub fn send_back(&mut self, connection: u64, parcel: Parcel, context: &mut Context<'_>) {
-        self.transmit(connection, BACK, (parcel, Kind::InOrder), context);
+    pub fn send_back(&mut self, connection: u64, parcel: FramePayload, context: &mut Context<'_>) {
+        self.transmit(connection, TO_CALLER, (parcel, Kind::InOrder), context);
     }
 
     /// Handles a network event that is due. `greet` runs the handshake of a dial.
     pub fn on_event(
         &mut self,
         event: Event,
-        greet: impl FnOnce(Host, (Host, NodeId), Lane) -> Greeting,
+        greet: impl FnOnce(Host, (Host, NodeId), Lane) -> DialResult,
         context: &mut Context<'_>,
     ) {
         match event {
@@ -299,7 +304,7 @@ impl Network {
         assert!(parcel.is_some() || connection.broken, "one frame for each arrival");
         let Some(parcel) = parcel else { return };
         let (from, lane) = (connection.ends[way], connection.lane);
-        context.news.push(News::Frame { to, from, connection: id, lane, parcel });
+        context.news.push(Notification::Frame { to, from, connection: id, lane, parcel });
     }
 
     fn on_cut_timeout(&mut self, id: u64, way: usize, cut: u64, context: &mut Context<'_>) {
@@ -321,14 +326,14 @@ impl Network {
             let key = (called.host, caller.node, lane);
             if self.accepted.get(&key) == Some(&id) {
                 self.accepted.remove(&key);
-                context.news.push(News::HungUp { host: called.host, caller, lane });
+                context.news.push(Notification::HungUp { host: called.host, caller, lane });
             }
             return;
         }
         let Some(link) = self.links.get_mut(&(host, called.node, lane)) else { return };
         if matches!(link.state, State::Open(open) if open == id) {
             link.state = State::Idle;
-            context.news.push(News::Down { host, peer: called.node, lane });
+            context.news.push(Notification::Down { host, peer: called.node, lane });
             self.dial(host, (called.node, lane), true, context);
         }
     }
@@ -339,7 +344,7 @@ impl Network {
         link: (NodeId, Lane),
         attempt: u64,
         timed_out: bool,
-        greet: impl FnOnce(Host, (Host, NodeId), Lane) -> Greeting,
+        greet: impl FnOnce(Host, (Host, NodeId), Lane) -> DialResult,
         context: &mut Context<'_>,
     ) {
         let Some(known) = self.links.get(&(from, link.0, link.1)).filter(|it| it.attempt == attempt) else { return };
@@ -349,12 +354,12 @@ impl Network {
             return self.on_dial_failed(from, link, (after_break, false, None), context);
         }
         let blocked = self.is_cut(from, to) || self.is_cut(to, from);
-        match if blocked { Greeting::Silent } else { greet(from, (to, link.0), link.1) } {
-            Greeting::Welcome(caller, called) => self.open(caller, called, link.1, context),
-            Greeting::Refused(refusal) => {
+        match if blocked { DialResult::Silent } else { greet(from, (to, link.0), link.1) } {
+            DialResult::Welcome(caller, called) => self.open(caller, called, link.1, context),
+            DialResult::Refused(refusal) => {
                 self.on_dial_failed(from, link, (after_break, refusal.is_none(), refusal), context)
             }
-            Greeting::Silent => {
+            DialResult::Silent => {
                 let known = self.links.get_mut(&(from, link.0, link.1)).expect("a dialled link exists");
                 known.state = State::Dialling { after_break, lost: true };
                 let event = Event::Dialled { from, link, attempt, timed_out: true };
@@ -378,13 +383,13 @@ impl Network {
         let directions = [way(caller, called), way(called, caller)];
         self.connections.insert(id, Connection { lane, ends: [caller, called], directions, broken: false });
         self.accepted.insert((called.host, caller.node, lane), id);
-        context.news.push(News::Called { host: called.host, caller, lane });
-        context.news.push(News::Up { host: caller.host, peer: called.node, lane });
+        context.news.push(Notification::Called { host: called.host, caller, lane });
+        context.news.push(Notification::Up { host: caller.host, peer: called.node, lane });
         let link = self.links.get_mut(&(caller.host, called.node, lane)).expect("a dialled link exists");
         link.state = State::Open(id);
         link.failures = 0;
         for frame in std::mem::take(&mut link.waiting) {
-            self.transmit(id, THERE, frame, context);
+            self.transmit(id, TO_CALLEE, frame, context);
         }
         // The caller is evidently up, so links to it skip their backoff.
         for lane in [Lane::Control, Lane::Data, Lane::Bulk] {
@@ -413,7 +418,7 @@ impl Network {
         let at = context.now + pause + between(context.random, (Duration::ZERO, pause / 4));
         context.later.push((at, Event::Redial { from, link, attempt: known.attempt }));
         let (peer, lane) = link;
-        context.news.push(News::Unreached { host: from, peer, lane, after_break, port_closed, refusal });
+        context.news.push(Notification::Unreached { host: from, peer, lane, after_break, port_closed, refusal });
         not_sent(from, peer, waiting, context);
     }
 
@@ -429,13 +434,13 @@ impl Network {
         context.later.push((at, Event::Dialled { from, link, attempt, timed_out: false }));
     }
 
-    fn transmit(&mut self, id: u64, way: usize, frame: (Parcel, Kind), context: &mut Context<'_>) {
+    fn transmit(&mut self, id: u64, way: usize, frame: (FramePayload, Kind), context: &mut Context<'_>) {
         let delay = self.weather.draw(context.random);
         // A frame is lost silently if the sender has not noticed the break yet.
         let Some(connection) = self.connections.get_mut(&id).filter(|it| !it.broken) else { return };
         let (from, to) = (connection.ends[way], connection.ends[1 - way]);
         let on = &mut connection.directions[way];
-        if on.in_flight.len() >= FRAMES {
+        if on.in_flight.len() >= MAX_FRAMES {
             match frame.1 {
                 Kind::InOrder => self.break_connection(id, Break::Closed, context),
                 Kind::Word | Kind::Carry(_) => not_sent(from.host, to.node, [frame], context),
@@ -500,7 +505,7 @@ impl Link {
 
 impl Connection {
     fn direction(&self, from: Host, to: Host) -> Option<usize> {
-        [THERE, BACK].into_iter().find(|way| (self.ends[*way].host, self.ends[1 - way].host) == (from, to))
+        [TO_CALLEE, TO_CALLER].into_iter().find(|way| (self.ends[*way].host, self.ends[1 - way].host) == (from, to))
     }
 }
 
@@ -510,10 +515,15 @@ enum Break {
     Silent,
 }
 
-fn not_sent(host: Host, peer: NodeId, frames: impl IntoIterator<Item = (Parcel, Kind)>, context: &mut Context<'_>) {
+fn not_sent(
+    host: Host,
+    peer: NodeId,
+    frames: impl IntoIterator<Item = (FramePayload, Kind)>,
+    context: &mut Context<'_>,
+) {
     let carry = |(_, kind)| if let Kind::Carry(id) = kind { Some(id) } else { None };
     let carries: Vec<u64> = frames.into_iter().filter_map(carry).collect();
     if !carries.is_empty() {
-        context.news.push(News::NotSent { host, peer, carries });
+        context.news.push(Notification::NotSent { host, peer, carries });
     }
 }

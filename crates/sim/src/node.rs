@@ -1,6 +1,6 @@
 //! One simulated process: the production state machines, wired together as `actors` wires them.
 //!
-//! [`Mail`] is an input for one of the machines. `routes` turns each effect into mail for another machine, or into an [`Out`] that
+//! [`MachineInput`] is an input for one of the machines. `routes` turns each effect into mail for another machine, or into an [`Out`] that
 //! leaves the process. Mail is delivered in order and takes no simulated time. A machine can be stalled, and its mail then queues
 //! up as it does for an actor on a busy thread.
 
@@ -11,9 +11,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::network::FRAMES;
+use crate::network::MAX_FRAMES;
 use keyval_engine::keyspace::Keyspace;
-use keyval_faults::sites::{self, Luck};
+use keyval_faults::sites::{self, SiteState};
 use keyval_machines::coordinator::{self, Coordinator};
 use keyval_machines::election::{Election, Published};
 use keyval_machines::heartbeat::{Adoption, Heartbeat};
@@ -21,19 +21,21 @@ use keyval_machines::history::History;
 use keyval_machines::joining::Joining;
 use keyval_machines::ownership::Ownership;
 use keyval_machines::store::{Limits, Store};
-use keyval_machines::{Machine, door, election, heartbeat, joining, ownership, store};
+use keyval_machines::{Machine, election, heartbeat, joining, ownership, router, store};
 use keyval_messages::archive::Record;
 use keyval_messages::chain::Change;
 use keyval_messages::client::{RelayMessage, Reply, Request};
-use keyval_messages::election::{Recovered, Save};
+use keyval_messages::election::{JournalWrite, Recovered};
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::monitoring::MonitoringMessage;
-use keyval_messages::ownership::{Candidate, Chain, Command, MeshSettings};
+use keyval_messages::ownership::{Chain, Command, MeshSettings, NodeDescriptor};
 use keyval_messages::peer::{Lane, PeerMessage};
 use keyval_messages::pubsub::Announcement;
 use keyval_messages::status::Verification;
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
+
+pub use crate::deprecated::node::*;
 
 /// The most bytes that a simulated client writes at once. Limits may be exceeded by one such write.
 const MAX_WRITE_BYTES: usize = 3 << 10;
@@ -43,7 +45,7 @@ const MAX_STORE_BYTES: usize = 4 << 20;
 
 /// An input for one of the machines of a process.
 #[derive(Clone, Debug)]
-pub enum Mail {
+pub enum MachineInput {
     /// For the joining machine, which looks for a mesh.
     Joining(joining::Input),
     /// For the election machine, which runs Raft.
@@ -55,7 +57,7 @@ pub enum Mail {
     /// For the store of the worker with this index.
     Store(usize, store::Input),
     /// For the router.
-    Door(door::Input),
+    Door(router::Input),
 }
 
 /// An effect that leaves the process, or that the simulator observes.
@@ -66,7 +68,7 @@ pub enum Out {
     /// Sends a reply on the connection with this id.
     SendBack(u64, PeerMessage),
     /// Writes to the Raft journal.
-    Persist(Save),
+    Persist(JournalWrite),
     /// Writes to the archive: the worker, the number of the write, and its records.
     Archive(usize, u64, Vec<Record>),
     /// Loads these ranges from the node's archive for a worker's store.
@@ -119,7 +121,7 @@ pub struct Setup {
     /// Whether its observations never reach the commander, so that recording them causes no messages or disk writes.
     pub loses_observations: bool,
     /// The identity that the node presents when it joins.
-    pub candidate: Candidate,
+    pub candidate: NodeDescriptor,
     /// The settings with which the node would found a mesh. They also apply until it joins one.
     pub settings: MeshSettings,
     /// The addresses to which it sends join requests.
@@ -135,7 +137,7 @@ pub struct Setup {
     /// The seed for the machines' random generators.
     pub seed: u64,
     /// The fault injection sites that are enabled in this process.
-    pub luck: Luck,
+    pub luck: SiteState,
 }
 
 /// Where the outcomes of a store's batch must be sent.
@@ -192,11 +194,11 @@ pub struct Node {
     /// The last ticket given to a batch.
     tickets: u64,
     /// The inputs that have yet to be delivered at this instant.
-    mail: VecDeque<Mail>,
+    mail: VecDeque<MachineInput>,
     buffers: EffectBuffers,
     /// The queued inputs of each stalled machine.
-    stalled: BTreeMap<Room, VecDeque<Mail>>,
-    /// Each machine's next deadline, by `Room::index`. Refreshed after the machine has handled an input.
+    stalled: BTreeMap<MachineId, VecDeque<MachineInput>>,
+    /// Each machine's next deadline, by `MachineId::index`. Refreshed after the machine has handled an input.
     deadlines: Vec<Option<Instant>>,
     /// One bit for each entry of `deadlines` that must be refreshed.
     stale_deadlines: u32,
@@ -209,12 +211,12 @@ struct EffectBuffers {
     heartbeat: Vec<heartbeat::Effect>,
     ownership: Vec<ownership::Effect>,
     store: Vec<store::Effect>,
-    router: Vec<door::Effect>,
+    router: Vec<router::Effect>,
 }
 
 /// Identifies one machine of a process, for example to stall it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Room {
+pub enum MachineId {
     /// The joining machine.
     Joining,
     /// The election machine.
@@ -229,15 +231,15 @@ pub enum Room {
     Door,
 }
 
-impl Mail {
-    fn recipient(&self) -> Room {
+impl MachineInput {
+    fn recipient(&self) -> MachineId {
         match self {
-            Self::Joining(_) => Room::Joining,
-            Self::Election(_) => Room::Election,
-            Self::Heartbeat(_) => Room::Heartbeat,
-            Self::Ownership(_) => Room::Ownership,
-            Self::Store(worker, _) => Room::Store(*worker),
-            Self::Door(_) => Room::Door,
+            Self::Joining(_) => MachineId::Joining,
+            Self::Election(_) => MachineId::Election,
+            Self::Heartbeat(_) => MachineId::Heartbeat,
+            Self::Ownership(_) => MachineId::Ownership,
+            Self::Store(worker, _) => MachineId::Store(*worker),
+            Self::Door(_) => MachineId::Door,
         }
     }
 }
@@ -245,7 +247,7 @@ impl Mail {
 /// The number of machines in a node besides its stores.
 const NON_STORE_MACHINES: usize = 5;
 
-impl Room {
+impl MachineId {
     /// The machine's index in `Node::deadlines`.
     fn index(self) -> usize {
         match self {
@@ -291,7 +293,7 @@ impl Node {
         now: Now,
         out: &mut Vec<Out>,
     ) -> Self {
-        let Candidate { id: me, incarnation, .. } = setup.candidate;
+        let NodeDescriptor { id: me, incarnation, .. } = setup.candidate;
         let store = |worker| {
             let config = store::Config { me, incarnation, worker, workers: setup.workers, park: setup.park };
             Store::with_limits(config, setup.limits)
@@ -306,7 +308,7 @@ impl Node {
             ownership: Ownership::new(setup.candidate.clone(), setup.seed ^ 2),
             stores: (0..setup.workers).map(store).collect(),
             router: Coordinator::new(coordinator::Config {
-                router: door::Config { me, incarnation, park: setup.park },
+                router: router::Config { me, incarnation, park: setup.park },
                 worker: 0,
                 clock: None,
                 confinement: Arc::default(),
@@ -321,7 +323,7 @@ impl Node {
             feature_level,
             setup,
         };
-        node.stores.iter_mut().for_each(|store| store.expect(archived.iter().copied()));
+        node.stores.iter_mut().for_each(|store| store.expect_archived(archived.iter().copied()));
         match known {
             Some((mesh, settings, recovered)) => node.enter(mesh, &settings, recovered, now),
             None => {
@@ -335,12 +337,12 @@ impl Node {
 
     /// Enters a mesh, and starts Raft from the state on the disk.
     pub fn enter(&mut self, mesh: MeshId, settings: &MeshSettings, recovered: Recovered, now: Now) {
-        let Candidate { id: me, role, .. } = self.setup.candidate;
+        let NodeDescriptor { id: me, role, .. } = self.setup.candidate;
         let config =
             election::Config { me, role, timing: settings.timing, voters: settings.voters, seed: self.setup.seed ^ 3 };
         self.mesh = Some(mesh);
         self.joining = None;
-        self.ownership = Ownership::new(self.setup.candidate.clone(), self.setup.seed ^ 2).of_mesh(mesh);
+        self.ownership = Ownership::new(self.setup.candidate.clone(), self.setup.seed ^ 2).with_mesh(mesh);
         let election = Election::new(config, recovered, now).with_incarnation(self.me().1);
         self.election = Some(election.with_feature_level(self.feature_level));
         self.stale_deadlines = u32::MAX;
@@ -362,7 +364,7 @@ impl Node {
     }
 
     /// Delivers an input, and all the mail between machines that it causes.
-    pub fn hear(&mut self, mail: Mail, now: Now, out: &mut Vec<Out>) {
+    pub fn handle(&mut self, mail: MachineInput, now: Now, out: &mut Vec<Out>) {
         self.mail.push_back(mail);
         self.deliver(now, out);
     }
@@ -373,12 +375,12 @@ impl Node {
         for index in 0..self.deadlines.len() {
             let due = |deadline: &Instant| *deadline <= now.instant;
             let Some(deadline) = self.deadlines[index].filter(due) else { continue };
-            let machine_id = Room::from_index(index);
-            if machine_id == Room::Heartbeat {
+            let machine_id = MachineId::from_index(index);
+            if machine_id == MachineId::Heartbeat {
                 let streamed = self.stores.iter().map(|store| store.transfers().bytes_streamed).sum();
-                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Streamed(streamed)));
+                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Streamed(streamed)));
             }
-            self.hear(self.timer_of(machine_id), now, out);
+            self.handle(self.timer_of(machine_id), now, out);
             if let Some(next) = self.deadlines[index].filter(due) {
                 assert!(
                     next > deadline,
@@ -388,28 +390,28 @@ impl Node {
         }
     }
 
-    fn timer_of(&self, machine_id: Room) -> Mail {
+    fn timer_of(&self, machine_id: MachineId) -> MachineInput {
         match machine_id {
-            Room::Joining => Mail::Joining(joining::Input::Timer),
-            Room::Election => Mail::Election(election::Input::Timer),
-            Room::Heartbeat => Mail::Heartbeat(heartbeat::Input::Timer),
-            Room::Ownership => Mail::Ownership(ownership::Input::Timer),
-            Room::Store(worker) => Mail::Store(worker, store::Input::Timer),
-            Room::Door => Mail::Door(door::Input::Timer),
+            MachineId::Joining => MachineInput::Joining(joining::Input::Timer),
+            MachineId::Election => MachineInput::Election(election::Input::Timer),
+            MachineId::Heartbeat => MachineInput::Heartbeat(heartbeat::Input::Timer),
+            MachineId::Ownership => MachineInput::Ownership(ownership::Input::Timer),
+            MachineId::Store(worker) => MachineInput::Store(worker, store::Input::Timer),
+            MachineId::Door => MachineInput::Door(router::Input::Timer),
         }
     }
 
-    fn deadline_of(&self, machine_id: Room) -> Option<Instant> {
+    fn deadline_of(&self, machine_id: MachineId) -> Option<Instant> {
         if !self.stalled.is_empty() && self.stalled.contains_key(&machine_id) {
             return None;
         }
         match machine_id {
-            Room::Joining => self.joining.as_ref().and_then(Machine::deadline),
-            Room::Election => self.election.as_ref().and_then(Machine::deadline),
-            Room::Heartbeat => self.heartbeat.deadline(),
-            Room::Ownership => self.ownership.deadline(),
-            Room::Store(worker) => self.stores[worker].deadline(),
-            Room::Door => self.router.deadline(),
+            MachineId::Joining => self.joining.as_ref().and_then(Machine::deadline),
+            MachineId::Election => self.election.as_ref().and_then(Machine::deadline),
+            MachineId::Heartbeat => self.heartbeat.deadline(),
+            MachineId::Ownership => self.ownership.deadline(),
+            MachineId::Store(worker) => self.stores[worker].deadline(),
+            MachineId::Door => self.router.deadline(),
         }
     }
 
@@ -421,7 +423,7 @@ impl Node {
     fn refresh_deadlines(&mut self) {
         let stale = std::mem::take(&mut self.stale_deadlines);
         for index in (0..self.deadlines.len()).filter(|index| stale & (1 << index) != 0) {
-            self.deadlines[index] = self.deadline_of(Room::from_index(index));
+            self.deadlines[index] = self.deadline_of(MachineId::from_index(index));
         }
     }
 
@@ -446,19 +448,19 @@ impl Node {
     ) {
         let (peer, incarnation) = from;
         let mail = match message {
-            PeerMessage::Election(message) => Mail::Election(election::Input::Peer { from: peer, message }),
+            PeerMessage::Election(message) => MachineInput::Election(election::Input::Peer { from: peer, message }),
             PeerMessage::Heartbeat(message) => {
-                Mail::Heartbeat(heartbeat::Input::Peer { from: peer, incarnation, message })
+                MachineInput::Heartbeat(heartbeat::Input::Peer { from: peer, incarnation, message })
             }
             PeerMessage::Ownership(message) => {
-                Mail::Ownership(ownership::Input::Peer { from: peer, incarnation, message })
+                MachineInput::Ownership(ownership::Input::Peer { from: peer, incarnation, message })
             }
             PeerMessage::Chain(frame) => {
                 let worker = self.worker(frame.range);
-                Mail::Store(worker, store::Input::Peer { from: peer, incarnation, frame })
+                MachineInput::Store(worker, store::Input::Peer { from: peer, incarnation, frame })
             }
             PeerMessage::Monitoring(MonitoringMessage::Observed(observations)) => {
-                Mail::Election(election::Input::Observed { from: peer, observations })
+                MachineInput::Election(election::Input::Observed { from: peer, observations })
             }
             PeerMessage::Monitoring(_) => unreachable!("simulated nodes ask for no reports"),
             PeerMessage::Batch(_) => unreachable!("simulated nodes forward through their routers"),
@@ -468,10 +470,10 @@ impl Node {
                 return self.deliver(now, out);
             }
             PeerMessage::Relay(RelayMessage::Carried { id, from, outcomes }) => {
-                Mail::Door(door::Input::Carried { peer, id, from, outcomes })
+                MachineInput::Door(router::Input::Carried { peer, id, from, outcomes })
             }
         };
-        self.hear(mail, now, out);
+        self.handle(mail, now, out);
     }
 
     /// Reports that an outgoing link has connected or broken.
@@ -480,41 +482,41 @@ impl Node {
             return;
         }
         if lane == Lane::Data {
-            let input = if up { door::Input::LinkUp(peer) } else { door::Input::LinkDown(peer) };
-            self.hear(Mail::Door(input), now, out);
+            let input = if up { router::Input::LinkUp(peer) } else { router::Input::LinkDown(peer) };
+            self.handle(MachineInput::Door(input), now, out);
         }
         for worker in 0..self.stores.len() {
             let input = if up { store::Input::LinkUp(peer) } else { store::Input::LinkDown(peer) };
-            self.hear(Mail::Store(worker, input), now, out);
+            self.handle(MachineInput::Store(worker, input), now, out);
         }
     }
 
     /// Reports that an incoming data connection has opened or closed. Either way, frames from the peer may have been lost.
-    pub fn on_call(&mut self, peer: NodeId, up: bool, now: Now, out: &mut Vec<Out>) {
+    pub fn on_incoming_connection(&mut self, peer: NodeId, up: bool, now: Now, out: &mut Vec<Out>) {
         for worker in 0..self.stores.len() {
             let input = if up { store::Input::LinkUp(peer) } else { store::Input::LinkDown(peer) };
-            self.hear(Mail::Store(worker, input), now, out);
+            self.handle(MachineInput::Store(worker, input), now, out);
         }
     }
 
     /// Queues a machine's inputs from now on, instead of delivering them.
-    pub fn stall(&mut self, machine_id: Room) {
+    pub fn stall(&mut self, machine_id: MachineId) {
         self.stalled.entry(machine_id).or_default();
         self.stale_deadlines |= 1 << machine_id.index();
         self.refresh_deadlines();
     }
 
     /// Ends a stall and delivers the queued inputs.
-    pub fn unstall(&mut self, machine_id: Room, now: Now, out: &mut Vec<Out>) {
+    pub fn unstall(&mut self, machine_id: MachineId, now: Now, out: &mut Vec<Out>) {
         self.mail.extend(self.stalled.remove(&machine_id).unwrap_or_default());
         self.stale_deadlines |= 1 << machine_id.index();
         self.deliver(now, out);
     }
 
     /// Describes the ownership machine's work in progress and the stalled machines, for failure reports.
-    pub fn doing(&self) -> String {
-        let stalled: Vec<&Room> = self.stalled.keys().collect();
-        format!("{:?}, stalled {stalled:?}", self.ownership.doing())
+    pub fn describe_activity(&self) -> String {
+        let stalled: Vec<&MachineId> = self.stalled.keys().collect();
+        format!("{:?}, stalled {stalled:?}", self.ownership.activity())
     }
 
     /// The store machines, for checkers.
@@ -549,9 +551,9 @@ impl Node {
         let Limits { backlog_bytes, dirty_bytes, streaming_bytes, chunk_bytes, .. } = self.setup.limits;
         let max_backlog = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + MAX_WRITE_BYTES;
         vec![
-            ("batches asked of stores", self.batches.len(), FRAMES),
-            ("letters to one machine", stalled, FRAMES),
-            ("commands and answers waiting in stores", held, FRAMES),
+            ("batches asked of stores", self.batches.len(), MAX_FRAMES),
+            ("letters to one machine", stalled, MAX_FRAMES),
+            ("commands and answers waiting in stores", held, MAX_FRAMES),
             (
                 "bytes of recent writes of a range",
                 self.stores.iter().map(Store::largest_backlog).max().unwrap_or(0),
@@ -600,15 +602,15 @@ impl Node {
         }
     }
 
-    fn step(&mut self, mail: Mail, now: Now, out: &mut Vec<Out>) {
+    fn step(&mut self, mail: MachineInput, now: Now, out: &mut Vec<Out>) {
         match mail {
-            Mail::Joining(input) => {
+            MachineInput::Joining(input) => {
                 let Some(machine) = &mut self.joining else { return };
                 let mut effects = Vec::new();
                 machine.step(now, input, &mut effects);
                 effects.into_iter().for_each(|effect| self.route_joining(effect, out));
             }
-            Mail::Election(input) => {
+            MachineInput::Election(input) => {
                 // Drop Raft inputs until the node has joined a mesh. Their senders retry.
                 let Some(machine) = &mut self.election else { return };
                 let mut effects = std::mem::take(&mut self.buffers.election);
@@ -616,19 +618,19 @@ impl Node {
                 effects.drain(..).for_each(|effect| self.route_election(effect, out));
                 self.buffers.election = effects;
             }
-            Mail::Heartbeat(input) => {
+            MachineInput::Heartbeat(input) => {
                 let mut effects = std::mem::take(&mut self.buffers.heartbeat);
                 self.heartbeat.step(now, input, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_heartbeat(effect, out));
                 self.buffers.heartbeat = effects;
             }
-            Mail::Ownership(input) => {
+            MachineInput::Ownership(input) => {
                 let mut effects = std::mem::take(&mut self.buffers.ownership);
                 self.ownership.step(now, input, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_ownership(effect, out));
                 self.buffers.ownership = effects;
             }
-            Mail::Store(worker, input) => {
+            MachineInput::Store(worker, input) => {
                 if let store::Input::Adopt(adoption) = &input {
                     self.adopted = Some(adoption.clone());
                 }
@@ -637,7 +639,7 @@ impl Node {
                 effects.drain(..).for_each(|effect| self.route_store(worker, effect, out));
                 self.buffers.store = effects;
             }
-            Mail::Door(input) => {
+            MachineInput::Door(input) => {
                 let mut effects = std::mem::take(&mut self.buffers.router);
                 self.router.step(now, input, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_router(effect, out));

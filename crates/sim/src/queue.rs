@@ -68,7 +68,7 @@ impl<E> Queue<E> {
     }
 
     /// Advances the time to `at`. Panics if an event is scheduled before then.
-    pub fn pass(&mut self, at: Time) {
+    pub fn advance_to(&mut self, at: Time) {
         assert!(self.next_at().is_none_or(|next| next >= at), "the time must not skip a scheduled event");
         self.now = self.now.max(at);
     }

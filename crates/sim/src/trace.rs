@@ -10,18 +10,20 @@ use twox_hash::XxHash3_64;
 use super::clock::Time;
 use keyval_messages::peer::PeerMessage;
 
+pub use crate::deprecated::trace::*;
+
 /// An entry of the readable log.
 #[derive(Clone, Debug)]
-pub struct Happening {
+pub struct TraceEntry {
     /// The true time of the event.
     pub at: Time,
     /// The event.
-    pub what: What,
+    pub what: TraceEvent,
 }
 
 /// The content of a log entry.
 #[derive(Clone, Debug)]
-pub enum What {
+pub enum TraceEvent {
     /// A node has received a message.
     Heard {
         /// The sender's name.
@@ -42,19 +44,19 @@ pub enum What {
     Detail(String),
 }
 
-impl fmt::Display for Happening {
+impl fmt::Display for TraceEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.what {
-            What::Heard { from, to, message } => write!(f, "{} {to} hears {from}: {message:?}", self.at),
-            What::Told { place: Some(place), text } => write!(f, "{} {place} {text}", self.at),
-            What::Told { place: None, text } | What::Detail(text) => write!(f, "{} {text}", self.at),
+            TraceEvent::Heard { from, to, message } => write!(f, "{} {to} hears {from}: {message:?}", self.at),
+            TraceEvent::Told { place: Some(place), text } => write!(f, "{} {place} {text}", self.at),
+            TraceEvent::Told { place: None, text } | TraceEvent::Detail(text) => write!(f, "{} {text}", self.at),
         }
     }
 }
 
 /// The level of detail of a trace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Keep {
+pub enum TraceLevel {
     /// Only the digest.
     #[default]
     Nothing,
@@ -69,8 +71,8 @@ pub enum Keep {
 pub struct Trace {
     digest: XxHash3_64,
     events: u64,
-    keep: Keep,
-    kept: Vec<Happening>,
+    level: TraceLevel,
+    kept: Vec<TraceEntry>,
 }
 
 impl fmt::Debug for Trace {
@@ -80,18 +82,18 @@ impl fmt::Debug for Trace {
 }
 
 impl Trace {
-    /// Raises the level of detail to at least `keep`.
-    pub fn keep(&mut self, keep: Keep) {
-        self.keep = self.keep.max(keep);
+    /// Raises the level of detail to at least `level`.
+    pub fn raise_level(&mut self, level: TraceLevel) {
+        self.level = self.level.max(level);
     }
 
     /// Whether all events are logged. Check this before building an expensive entry.
-    pub fn keeps_all(&self) -> bool {
-        self.keep == Keep::All
+    pub fn logs_all(&self) -> bool {
+        self.level == TraceLevel::All
     }
 
     /// Hashes one event into the digest.
-    pub fn fold(&mut self, at: Time, kind: u8, who: u64, what: u64) {
+    pub fn hash_event(&mut self, at: Time, kind: u8, who: u64, what: u64) {
         let mut record = [0; 25];
         record[..8].copy_from_slice(&at.0.to_le_bytes());
         record[8] = kind;
@@ -102,30 +104,30 @@ impl Trace {
     }
 
     /// Logs a low-level event, if all events are logged.
-    pub fn line(&mut self, at: Time, text: impl FnOnce() -> String) {
-        if self.keeps_all() {
-            self.kept.push(Happening { at, what: What::Detail(text()) });
+    pub fn log_detail(&mut self, at: Time, text: impl FnOnce() -> String) {
+        if self.logs_all() {
+            self.kept.push(TraceEntry { at, what: TraceEvent::Detail(text()) });
         }
     }
 
     /// Logs an event of interest to an operator, about one host or the whole mesh.
-    pub fn tell(&mut self, at: Time, place: Option<&str>, text: impl FnOnce() -> String) {
-        if self.keep >= Keep::Told {
+    pub fn log(&mut self, at: Time, place: Option<&str>, text: impl FnOnce() -> String) {
+        if self.level >= TraceLevel::Told {
             let place = place.map(str::to_owned);
-            self.kept.push(Happening { at, what: What::Told { place, text: text() } });
+            self.kept.push(TraceEntry { at, what: TraceEvent::Told { place, text: text() } });
         }
     }
 
     /// Logs a received message, if all events are logged.
-    pub fn heard(&mut self, at: Time, from: &str, to: &str, message: &PeerMessage) {
-        if self.keeps_all() {
+    pub fn log_message(&mut self, at: Time, from: &str, to: &str, message: &PeerMessage) {
+        if self.logs_all() {
             let (from, to, message) = (from.to_owned(), to.to_owned(), Box::new(message.clone()));
-            self.kept.push(Happening { at, what: What::Heard { from, to, message } });
+            self.kept.push(TraceEntry { at, what: TraceEvent::Heard { from, to, message } });
         }
     }
 
     /// Takes the entries that were logged since the last call.
-    pub fn take(&mut self) -> Vec<Happening> {
+    pub fn take(&mut self) -> Vec<TraceEntry> {
         std::mem::take(&mut self.kept)
     }
 
@@ -153,7 +155,7 @@ pub fn fingerprint(bytes: &[u8]) -> u64 {
 }
 
 /// The name of a message's variant, taken from its `Debug` output.
-pub fn first_word(message: &impl fmt::Debug) -> String {
+pub fn variant_name(message: &impl fmt::Debug) -> String {
     let text = format!("{message:?}");
     text.split([' ', '(', '{']).next().unwrap_or_default().to_owned()
 }
@@ -167,7 +169,7 @@ mod tests {
         let run = |steps: &[(u64, u64)]| {
             let mut trace = Trace::default();
             for (at, what) in steps {
-                trace.fold(Time(*at), 1, 2, *what);
+                trace.hash_event(Time(*at), 1, 2, *what);
             }
             trace.digest()
         };

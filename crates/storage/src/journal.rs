@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crc::{CRC_32_ISO_HDLC, Crc};
-use keyval_messages::election::{Entry, Recovered, Save};
+use keyval_messages::election::{Entry, JournalWrite, Recovered};
 use keyval_os::clock;
 use keyval_types::{Incarnation, MeshId, NodeId};
 use keyval_wire::codec;
@@ -27,8 +27,10 @@ use redb::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::doubt;
+use super::corruption;
 use super::preallocated::Preallocated;
+
+pub use crate::deprecated::journal::*;
 
 /// The file in the data directory.
 pub const FILE: &str = "node.redb";
@@ -99,7 +101,7 @@ type Outcome<T> = Result<T, JournalError>;
 ///
 /// # Errors
 /// When the file cannot be deleted, or the directory cannot be synced.
-pub fn forget(directory: &Path) -> Result<(), JournalError> {
+pub fn remove(directory: &Path) -> Result<(), JournalError> {
     let path = directory.join(FILE);
     fs::remove_file(&path)
         .and_then(|()| File::open(directory))
@@ -109,7 +111,7 @@ pub fn forget(directory: &Path) -> Result<(), JournalError> {
 
 /// The contents of a stopped node's journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct JournalContents {
     /// The node's id and its last incarnation.
     pub identity: Identity,
     /// The mesh it belongs to, if it belongs to one.
@@ -122,7 +124,7 @@ pub struct Kept {
 ///
 /// # Errors
 /// When the journal is missing, in use or corrupt.
-pub fn look(directory: &Path) -> Outcome<Kept> {
+pub fn inspect(directory: &Path) -> Outcome<JournalContents> {
     let path = directory.join(FILE);
     if let Err(DatabaseError::DatabaseAlreadyOpen) = ReadOnlyDatabase::open(&path) {
         return Err(JournalError::InUse { path: directory.into() });
@@ -141,7 +143,7 @@ pub fn look(directory: &Path) -> Outcome<Kept> {
         node: journal.meta("node")?.ok_or_else(missing)?,
         incarnation: journal.meta("incarnation")?.ok_or_else(missing)?,
     };
-    Ok(Kept { identity, mesh: journal.meta("mesh")?, recovered: journal.recover()? })
+    Ok(JournalContents { identity, mesh: journal.meta("mesh")?, recovered: journal.recover()? })
 }
 
 /// The open journal of one node. It locks the file against other processes.
@@ -165,7 +167,7 @@ impl Journal {
         let exists = path.metadata().is_ok_and(|file| file.len() > 0);
         let store = match doubting(&path, || open_store(&path, exists)) {
             // A node that crashed while creating its journal has not announced its id yet, so it can safely start over.
-            Err(JournalError::Damaged { .. }) if exists && doubt::is_unfinished(&path) => {
+            Err(JournalError::Damaged { .. }) if exists && corruption::is_unfinished(&path) => {
                 fs::remove_file(&path).map_err(|error| io_error(&path, &error))?;
                 return Self::open(directory);
             }
@@ -185,7 +187,7 @@ impl Journal {
     /// # Errors
     /// When the journal is corrupt.
     #[cfg(any(test, feature = "test-util"))]
-    pub fn open_made_up(disk: impl StorageBackend, new: NodeId, wall_ms: u64) -> Outcome<Self> {
+    pub fn open_simulated(disk: impl StorageBackend, new: NodeId, wall_ms: u64) -> Outcome<Self> {
         let path = PathBuf::from("made up");
         let store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(disk);
         Self::begin(path.clone(), store.map_err(|error| open_error(&path, error))?, new, wall_ms)
@@ -236,7 +238,7 @@ impl Journal {
     ///
     /// # Errors
     /// When the disk fails. Earlier writes remain valid, but the journal must be reopened before further use.
-    pub fn write(&mut self, saves: &[Save]) -> Outcome<()> {
+    pub fn write(&mut self, saves: &[JournalWrite]) -> Outcome<()> {
         self.change(|transaction| saves.iter().try_for_each(|save| put(transaction, save)))
     }
 
@@ -244,7 +246,7 @@ impl Journal {
     ///
     /// # Errors
     /// When the disk still fails, or the file is gone.
-    pub fn open_again(&mut self) -> Outcome<()> {
+    pub fn reopen(&mut self) -> Outcome<()> {
         if !self.path.exists() {
             return Err(self.damaged("it no longer exists"));
         }
@@ -345,7 +347,7 @@ impl Journal {
     }
 }
 
-fn put(transaction: &WriteTransaction, save: &Save) -> Result<(), redb::Error> {
+fn put(transaction: &WriteTransaction, save: &JournalWrite) -> Result<(), redb::Error> {
     if let Some(hard) = &save.hard {
         put_meta(transaction, "hard", hard)?;
     }
@@ -427,7 +429,7 @@ fn open_store(path: &Path, exists: bool) -> Outcome<Database> {
 /// Runs `open`, and turns a panic of redb into [`JournalError::Damaged`].
 fn doubting<T>(path: &Path, open: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
     let damaged = JournalError::Damaged { path: path.into(), what: "its pages are inconsistent".into() };
-    doubt::doubting(&damaged, open).unwrap_or(Err(damaged))
+    corruption::catch_corruption(&damaged, open).unwrap_or(Err(damaged))
 }
 
 fn open_error(path: &Path, error: DatabaseError) -> JournalError {

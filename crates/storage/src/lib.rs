@@ -3,8 +3,9 @@
 //! Every call blocks. The actors make them from threads of their own.
 
 pub mod archive;
+pub mod corruption;
+pub mod deprecated;
 #[cfg(any(test, feature = "test-util"))]
 pub mod disk;
-pub mod doubt;
 pub mod journal;
 mod preallocated;

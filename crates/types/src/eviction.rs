@@ -49,7 +49,7 @@ impl Eviction {
     }
 
     /// Whether the policy evicts only keys that have an expiry.
-    pub fn spares_lasting(self) -> bool {
+    pub fn is_volatile(self) -> bool {
         matches!(self, Self::EndingFirst | Self::EndingIdlest | Self::EndingRarest | Self::EndingRandom)
     }
 }

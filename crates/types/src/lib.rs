@@ -3,17 +3,20 @@
 //! They are newtypes, so that a term is never compared with an epoch.
 
 mod database;
+mod deprecated;
 mod eviction;
 mod feature_level;
 pub mod glob;
 mod ids;
 mod keyspace_events;
-pub mod near;
+pub mod prefetch;
 mod slot;
 pub mod span;
 mod time;
 
 pub use database::Database;
+#[allow(deprecated)]
+pub use deprecated::near;
 pub use eviction::Eviction;
 pub use feature_level::FeatureLevel;
 pub use ids::{Epoch, Generation, Incarnation, MeshId, NodeId, Sequence, Stamp, Term, Version};

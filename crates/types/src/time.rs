@@ -40,7 +40,7 @@ impl Default for Timing {
 
 impl Timing {
     /// T/5: the interval between heartbeats, and the timeout of a probe.
-    pub fn beat(&self) -> Duration {
+    pub fn heartbeat_interval(&self) -> Duration {
         self.failure_timeout / 5
     }
 
@@ -55,17 +55,17 @@ impl Timing {
     }
 
     /// 10 T: how long a voter may be silent before a learner replaces it.
-    pub fn seat_timeout(&self) -> Duration {
+    pub fn voter_timeout(&self) -> Duration {
         self.failure_timeout * 10
     }
 
     /// A lease's duration as its holder must count it: shorter, in case the holder's clock runs slow.
-    pub fn holder(&self, span: Duration) -> Duration {
+    pub fn for_lease_holder(&self, span: Duration) -> Duration {
         span - self.margin(span)
     }
 
     /// A lease's duration as its grantor must count it: longer, in case the grantor's clock runs fast.
-    pub fn giver(&self, span: Duration) -> Duration {
+    pub fn for_grantor(&self, span: Duration) -> Duration {
         span + self.margin(span)
     }
 

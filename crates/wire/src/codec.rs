@@ -149,13 +149,13 @@ mod tests {
 
     use super::*;
     use keyval_messages::client::{Outcome, RelayMessage, Reply, Request};
-    use keyval_messages::election::{ElectionMessage, Entry, MessageKind, Payload, Save};
-    use keyval_messages::heartbeat::{Beacon, HeartbeatMessage, Progress};
+    use keyval_messages::election::{ElectionMessage, Entry, JournalWrite, MessageKind, Payload};
+    use keyval_messages::heartbeat::{HeartbeatMessage, HeartbeatPayload, Progress};
     use keyval_messages::joining::JoinAnswer;
     use keyval_messages::ownership::{
         Cause, Command, GiveUp, MeshSettings, OnTotalLoss, OwnershipMessage, ReplicationMode, SetChain,
     };
-    use keyval_messages::peer::{Answer, Greeting, PeerMessage};
+    use keyval_messages::peer::{Greeting, HandshakeReply, PeerMessage};
     use keyval_types::{Epoch, MeshId, NodeId, RangeId, Term, Timing};
 
     #[test]
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn messages_round_trip() {
-        let beacon = Beacon {
+        let beacon = HeartbeatPayload {
             term: Term(3),
             commander: None,
             version: Default::default(),
@@ -279,7 +279,7 @@ mod tests {
             wall_ms: Some(u64::MAX),
             skewed_clocks: vec![(NodeId(2), i64::MIN)],
         };
-        assert_round_trip(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(Beacon {
+        assert_round_trip(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(HeartbeatPayload {
             progress: Some(Progress { done: 1, left: 2, bytes: u64::MAX, rate: 3, remaining_s: None }),
             ..beacon.clone()
         })));
@@ -292,10 +292,10 @@ mod tests {
         assert_round_trip(OwnershipMessage::Ordered { id: 1, result: Err("no".into()) });
         assert_round_trip(JoinAnswer::Admitted { mesh: MeshId(u128::MAX), settings: MeshSettings::default() });
         assert_round_trip(Command::Configure { key: "a".into(), value: "b".into() });
-        assert_round_trip(Save {
+        assert_round_trip(JournalWrite {
             number: 4,
             entries: vec![Entry { index: 1, term: Term(1), payload: Payload::Command(vec![1, 2, 3]) }],
-            ..Save::default()
+            ..JournalWrite::default()
         });
         let settings = MeshSettings { give_up: GiveUp::After(Duration::from_millis(2500)), ..MeshSettings::default() };
         assert_round_trip(settings);
@@ -336,8 +336,8 @@ mod tests {
         fn any_bytes_are_an_error_or_a_value(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             assert_error_or_round_trip::<PeerMessage>(&bytes);
             assert_error_or_round_trip::<Greeting>(&bytes);
-            assert_error_or_round_trip::<Answer>(&bytes);
-            assert_error_or_round_trip::<Save>(&bytes);
+            assert_error_or_round_trip::<HandshakeReply>(&bytes);
+            assert_error_or_round_trip::<JournalWrite>(&bytes);
             assert_error_or_round_trip::<Reply>(&bytes);
             assert_error_or_round_trip::<Vec<Option<f64>>>(&bytes);
         }

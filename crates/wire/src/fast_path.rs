@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use keyval_messages::chain::{COPIED, ChainFrame, ChainMessage, Value};
+use keyval_messages::chain::{ChainFrame, ChainMessage, MAX_COPIED_BYTES, Value};
 use keyval_messages::peer::PeerMessage;
 use keyval_messages::writes::Writes;
 use keyval_types::{Epoch, RangeId, Sequence, Stamp};
@@ -100,7 +100,7 @@ fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buffer: &mut B
     };
     match message {
         ChainMessage::Forward { previous, writes } => {
-            let Some(text) = writes.text_alone() else { return false };
+            let Some(text) = writes.inline_bytes() else { return false };
             begin(buffer, FORWARD, 2);
             put_stamp(buffer, *previous);
             buffer.put_slice(&[1, MAP + 1, 0]);
@@ -214,7 +214,7 @@ impl Reader<'_> {
 
     fn entry(&mut self) -> Option<(Bytes, Value)> {
         // The keyspace stores a large key or value without copying it, so a slice would keep the whole frame alive.
-        let detach = |bytes: Bytes| if bytes.len() > COPIED { Bytes::copy_from_slice(&bytes) } else { bytes };
+        let detach = |bytes: Bytes| if bytes.len() > MAX_COPIED_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
         self.expect(&[ARRAY + 2])?;
         let key = detach(self.slice()?);
         self.expect(&[MAP + 2, 0])?;
@@ -435,9 +435,11 @@ mod tests {
 
     #[test]
     fn large_keys_and_values_are_copied_out_of_the_frame() {
-        for (key, data, shares) in
-            [(COPIED, COPIED, (true, true)), (COPIED + 1, 1, (false, true)), (1, COPIED + 1, (true, false))]
-        {
+        for (key, data, shares) in [
+            (MAX_COPIED_BYTES, MAX_COPIED_BYTES, (true, true)),
+            (MAX_COPIED_BYTES + 1, 1, (false, true)),
+            (1, MAX_COPIED_BYTES + 1, (true, false)),
+        ] {
             let entry = (Bytes::from(vec![1; key]), Value { data: vec![2; data].into(), expires_ms: None });
             let frame = Bytes::from(codec::encode(&entry));
             let read = Reader { bytes: &frame, offset: 0 }.entry().expect("a valid encoding");

@@ -111,7 +111,7 @@ impl Frames {
     }
 
     /// How many bytes are missing from the first frame in the buffer, or from its length prefix if that is incomplete.
-    pub fn wanting(self, buffer: &BytesMut) -> usize {
+    pub fn missing_bytes(self, buffer: &BytesMut) -> usize {
         let length = buffer.first_chunk::<PREFIX>().map_or(0, |prefix| u32::from_be_bytes(*prefix) as usize);
         (PREFIX + length.min(self.limit)).saturating_sub(buffer.len())
     }

@@ -7,6 +7,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod codec;
+mod deprecated;
 mod fast_path;
 pub mod frame;
 pub mod handshake;

@@ -91,7 +91,7 @@ fn owner(directory: &Path, node: NodeId) -> std::io::Result<Owner> {
         }
         // The folder may be an empty mount point.
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            Ok(if Embedded::is_in(directory) { Owner::OtherNode } else { Owner::None })
+            Ok(if Embedded::exists_in(directory) { Owner::OtherNode } else { Owner::None })
         }
         Err(error) => Err(error),
     }

@@ -55,14 +55,14 @@ fn run(node: &Node, archive: &dyn Archive) {
     let (mut first_seen, mut round) = (BTreeMap::new(), 0);
     loop {
         if node.published().is_none() {
-            thread::sleep(INTERVAL / 20); // not a guess: polls for the mesh
+            thread::sleep(INTERVAL / 20); // deliberate delay: polls for the mesh
             continue;
         }
         if round == 0 {
             find_idle_meshes(node, archive, &mut first_seen);
         }
         round = (round + 1) % MESH_LOOKUP_PERIOD;
-        thread::sleep(INTERVAL); // not a guess: the polling interval
+        thread::sleep(INTERVAL); // polling interval
         repair(node, archive);
     }
 }

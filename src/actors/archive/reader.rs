@@ -8,9 +8,9 @@ use std::thread;
 
 use keyval_engine::keyspace::Keyspace;
 use keyval_machines::store;
-use keyval_messages::archive::Archived;
+use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::Change;
-use keyval_messages::status::{ArchiveChecked, ArchiveDamage};
+use keyval_messages::status::{ArchiveCheck, ArchiveDamage};
 use keyval_storage::archive::{Archive, ArchiveError};
 use keyval_types::{Instant, RangeId};
 use rustix::process::nice;
@@ -30,7 +30,7 @@ const MAX_CONSECUTIVE_FAILURES: usize = 3;
 const READER_NICENESS: i32 = 10;
 
 /// Checks the whole archive while writes continue, and rewrites damaged ranges. Returns `None` without an archive.
-pub fn check(node: &Arc<Node>) -> Option<oneshot::Receiver<Result<ArchiveChecked, String>>> {
+pub fn check(node: &Arc<Node>) -> Option<oneshot::Receiver<Result<ArchiveCheck, String>>> {
     let handle = node.archive()?;
     let (answer, result) = oneshot::channel();
     if handle.is_checking.swap(true, Ordering::SeqCst) {
@@ -82,9 +82,9 @@ fn spawn_reader(
     spawned.map(drop)
 }
 
-fn check_all(archive: &dyn Archive) -> Result<ArchiveChecked, ArchiveError> {
+fn check_all(archive: &dyn Archive) -> Result<ArchiveCheck, ArchiveError> {
     let damage = |(range, what): (RangeId, String)| ArchiveDamage { range: range.0, what };
-    Ok(ArchiveChecked {
+    Ok(ArchiveCheck {
         archives: true,
         ranges: archive.ranges()?.len(),
         bytes: archive.volume().stored,
@@ -107,7 +107,7 @@ pub fn recover(node: &Arc<Node>, worker: usize, lookups: Vec<store::Lookup>) {
                     }
                     Err(error) => {
                         tracing::debug!("range {range} is waiting for the archive: {error}");
-                        thread::sleep(RETRY_DELAY); // not a guess: retry delay
+                        thread::sleep(RETRY_DELAY); // deliberate delay: before a retry
                     }
                 }
             };
@@ -156,7 +156,7 @@ fn load_range(
     archive: &dyn Archive,
     range: RangeId,
     now: Instant,
-) -> Result<Option<Box<(Archived, Keyspace)>>, ArchiveError> {
+) -> Result<Option<Box<(ArchivedCopy, Keyspace)>>, ArchiveError> {
     match with_retries(|| build_keyspace(now, |each| archive.read(range, each))) {
         Ok(copy) => Ok(Some(Box::new(copy))),
         Err(ArchiveError::Missing(_)) => Ok(None),
@@ -172,7 +172,7 @@ fn load_range(
 pub fn with_retries<T>(mut attempt: impl FnMut() -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
     for _ in 0..MAX_RETRIES {
         match attempt() {
-            Err(ArchiveError::Unavailable { .. } | ArchiveError::InUse { .. }) => thread::sleep(RETRY_DELAY), // not a guess: retry delay
+            Err(ArchiveError::Unavailable { .. } | ArchiveError::InUse { .. }) => thread::sleep(RETRY_DELAY), // deliberate delay: before a retry
             other => return other,
         }
     }
@@ -182,8 +182,8 @@ pub fn with_retries<T>(mut attempt: impl FnMut() -> Result<T, ArchiveError>) -> 
 /// Builds a keyspace from archived changes. Keys count as last used `now`, since access times are not archived.
 pub fn build_keyspace(
     now: Instant,
-    read_changes: impl FnOnce(&mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError>,
-) -> Result<(Archived, Keyspace), ArchiveError> {
+    read_changes: impl FnOnce(&mut dyn FnMut(Vec<Change>)) -> Result<ArchivedCopy, ArchiveError>,
+) -> Result<(ArchivedCopy, Keyspace), ArchiveError> {
     let mut keyspace = Keyspace::new();
     keyspace.tick(now.seconds());
     let archived = read_changes(&mut |changes| {
@@ -227,11 +227,11 @@ mod tests {
             self.inner.append(records)
         }
 
-        fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError> {
+        fn ranges(&self) -> Result<BTreeMap<RangeId, ArchivedCopy>, ArchiveError> {
             self.check_available().and_then(|()| self.inner.ranges())
         }
 
-        fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
+        fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<ArchivedCopy, ArchiveError> {
             self.check_available().and_then(|()| self.inner.read(range, each))
         }
 
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn a_briefly_unavailable_archive_is_not_treated_as_empty() {
         let (archive, range) = (Flaky::default(), RangeId(3));
-        let copy = Archived { epoch: Epoch(1), whole: true, ..Archived::default() };
+        let copy = ArchivedCopy { epoch: Epoch(1), whole: true, ..ArchivedCopy::default() };
         let value = Value { data: Bytes::from_static(b"blue"), expires_ms: None };
         let changes = vec![Change::Put(Bytes::from_static(b"color"), value)];
         archive.append(&[Record { range, copy: Some(copy), changes: changes.into() }]).unwrap();

@@ -263,7 +263,7 @@ impl Writer {
             has_failed = true;
             // The disk may be full of uncompacted data. Compact to the end, because a partial run frees nothing.
             while self.compact(true) {}
-            thread::sleep(RETRY_DELAY); // not a guess: retry delay
+            thread::sleep(RETRY_DELAY); // deliberate delay: before a retry
         }
         if has_failed {
             tracing::info!("the archive has recovered");

@@ -14,10 +14,10 @@ use keyval_acl::file::{self, MAX_FILE_BYTES};
 use keyval_acl::{User, UserChange, UserEdit};
 use keyval_commands::acl::{AclAction, describe_log, find_name};
 use keyval_commands::client_control::Action;
-use keyval_commands::connection::{self, Ran};
+use keyval_commands::connection::{self, CommandOutcome};
 use keyval_commands::view::{ConnectionState, View};
 use keyval_commands::{Spec, errors};
-use keyval_messages::client::{Reply, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::ownership::Order;
 use keyval_types::FeatureLevel;
 
@@ -39,7 +39,7 @@ pub(super) struct AclCommand {
     pub state: ConnectionState,
     pub view: View,
     pub spec: &'static Spec,
-    pub arguments: WordList,
+    pub arguments: CommandArgsVec,
 }
 
 impl AclCommand {
@@ -80,7 +80,8 @@ impl AclCommand {
 
     async fn perform(&mut self) -> Result<Reply, Reply> {
         self.view.published = self.node.observed();
-        let Ran { reply, action, .. } = connection::run(&mut self.state, &self.view, self.spec, &self.arguments);
+        let CommandOutcome { reply, action, .. } =
+            connection::run(&mut self.state, &self.view, self.spec, &self.arguments);
         let Some(Action::Acl(action)) = action else { return Ok(reply) };
         let (node, revision) = (&self.node, self.view.users().revision());
         match action {
@@ -110,7 +111,7 @@ pub(super) async fn load_at_start(node: Arc<Node>) {
         match commit(&node, 0, UserEdit::Replace(users.clone())).await {
             Ok(()) => return tracing::info!(users = users.len(), "loaded acl.file"),
             Err(Reply::Error(why)) if why.starts_with("ERR") => return node.fail(format!("acl.file: {why}")),
-            Err(_) => sleep(RETRY_PAUSE).await, // not a guess: retry delay
+            Err(_) => sleep(RETRY_PAUSE).await, // deliberate delay: before a retry
         }
     }
     tracing::info!("acl.file is not loaded, because the mesh has its users already; ACL LOAD replaces them");

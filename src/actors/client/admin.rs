@@ -11,7 +11,7 @@ use bytes::Bytes;
 use keyval_commands::mesh;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Order;
-use keyval_messages::status::ArchiveChecked;
+use keyval_messages::status::ArchiveCheck;
 use keyval_types::RangeId;
 use tokio::sync::oneshot;
 
@@ -68,15 +68,15 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
 
 async fn send_order(node: Arc<Node>, order: Order) -> Reply {
     if let Err(why) = pin_zero::check(&node, &order).await {
-        return mesh::ordered(Err(why));
+        return mesh::order_reply(Err(why));
     }
     let (answer, result) = oneshot::channel();
     if !offer(&node.actors().orders, OrderRequest { order, answer }) {
-        return mesh::ordered(Err("this node is overloaded; try again".into()));
+        return mesh::order_reply(Err("this node is overloaded; try again".into()));
     }
     match timeout(ORDER_TIMEOUT, result).await {
-        Ok(Ok(result)) => mesh::ordered(result),
-        Ok(Err(_)) => mesh::ordered(Err("this node cannot send the order to a commander".into())),
+        Ok(Ok(result)) => mesh::order_reply(result),
+        Ok(Err(_)) => mesh::order_reply(Err("this node cannot send the order to a commander".into())),
         Err(_) => Reply::error(format!(
             "UNCERTAIN the commander did not reply within {ORDER_TIMEOUT:?}; check before retrying"
         )),
@@ -88,16 +88,16 @@ async fn verify(node: Arc<Node>, range: Option<RangeId>) -> Reply {
     let (answer, result) = oneshot::channel();
     let ranges = range.map(|range| range.0..range.0 + 1);
     if !offer(&node.actors().verifications, VerifyRequest { ranges, answer }) {
-        return mesh::verified(Err("this node is overloaded; try again".into()));
+        return mesh::verify_reply(Err("this node is overloaded; try again".into()));
     }
-    mesh::verified(result.await.unwrap_or_else(|_| Err("this node is shutting down".into())))
+    mesh::verify_reply(result.await.unwrap_or_else(|_| Err("this node is shutting down".into())))
 }
 
 /// Has no timeout, because the whole archive must be read.
 async fn check(node: Arc<Node>) -> Reply {
     match reader::check(&node) {
-        Some(checked) => mesh::checked(checked.await.unwrap_or_else(|_| Err("this node is shutting down".into()))),
-        None => mesh::checked(Ok(ArchiveChecked::default())),
+        Some(checked) => mesh::check_reply(checked.await.unwrap_or_else(|_| Err("this node is shutting down".into()))),
+        None => mesh::check_reply(Ok(ArchiveCheck::default())),
     }
 }
 
@@ -106,12 +106,12 @@ async fn watch(node: Arc<Node>, after: u64) -> Reply {
         loop {
             // Created before the check, so that no event is missed in between.
             let recorded = node.event_recorded.notified();
-            if with_view(&node, |view| mesh::has_news(view, after)) {
+            if with_view(&node, |view| mesh::has_new_events(view, after)) {
                 return;
             }
             recorded.await;
         }
     };
-    let _ = timeout(mesh::WATCH_PATIENCE, news).await;
-    with_view(&node, |view| mesh::watched(view, after))
+    let _ = timeout(mesh::WATCH_TIMEOUT, news).await;
+    with_view(&node, |view| mesh::watch_reply(view, after))
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message, WrapFuture};
 use actix_rt::time::{sleep, timeout};
 use keyval_commands::errors;
-use keyval_commands::view::Door;
+use keyval_commands::view::PortKind;
 use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
 use tokio::io::AsyncWriteExt;
@@ -36,7 +36,7 @@ use crate::actors::state::messages::{Close, Evict, Unblock, UsersChanged};
 use crate::actors::state::node::Node;
 use crate::actors::state::tls::{Port, Tls};
 use crate::actors::store::worker::Worker;
-use crate::io::streams::{Listener, Parcel, Stream};
+use crate::io::streams::{DetachedStream, Listener, Stream};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -51,7 +51,7 @@ const TLS_REQUIRED: &[u8] = b"-ERR this port requires TLS; connect with --tls or
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Accepted {
-    stream: Parcel,
+    stream: DetachedStream,
     client: Arc<Client>,
     /// The stream is one end of a socket pair, which has no TCP options.
     is_in_process: bool,
@@ -61,7 +61,7 @@ struct Accepted {
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Open {
-    listeners: Vec<(Listener, Door)>,
+    listeners: Vec<(Listener, PortKind)>,
     gateways: Vec<Addr<Gateway>>,
 }
 
@@ -110,7 +110,7 @@ impl Gateway {
             users_changed: gateway.clone().recipient(),
         };
         node.set_gateways(gateways.iter().map(address).collect());
-        let listeners = vec![(client, Door::Plain), (cluster, Door::Cluster)];
+        let listeners = vec![(client, PortKind::Plain), (cluster, PortKind::Cluster)];
         deliver(&gateways[0], Open { listeners, gateways: gateways.clone() });
         gateways
     }
@@ -136,7 +136,7 @@ impl Gateway {
 async fn listen(
     node: Arc<Node>,
     listener: Listener,
-    port: Door,
+    port: PortKind,
     gateways: Rc<[Addr<Gateway>]>,
     handshakes: Rc<Handshakes>,
 ) {
@@ -150,7 +150,7 @@ async fn listen(
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a client connection");
-                // Not a guess: retry delay.
+                // Deliberate delay: retry delay.
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
@@ -178,7 +178,7 @@ async fn accept_tls(
     tls: Arc<Tls>,
     stream: Stream,
     from: SocketAddr,
-    port: Door,
+    port: PortKind,
     gateways: Rc<[Addr<Gateway>]>,
 ) {
     let Ok(stream) = tls.accept(stream, Port::Client, TLS_REQUIRED).await else { return };
@@ -190,9 +190,9 @@ async fn accept_tls(
 }
 
 /// Registers a client, and passes its connection to the gateway of its worker.
-fn hand_over(node: &Node, stream: Stream, from: SocketAddr, port: Door, gateways: &[Addr<Gateway>]) {
+fn hand_over(node: &Node, stream: Stream, from: SocketAddr, port: PortKind, gateways: &[Addr<Gateway>]) {
     let local = stream.local_addr().unwrap_or(from);
-    let Ok(stream) = stream.pack() else { return };
+    let Ok(stream) = stream.detach() else { return };
     let client = node.clients.register(from, local, port, node.now().wall_ms);
     deliver(for_client(gateways, client.id), Accepted { stream, client, is_in_process: false });
 }
@@ -215,9 +215,9 @@ pub fn connect_in_process(
     }
     let pair = UnixStream::pair().and_then(|(ours, theirs)| Ok((ours, OwnedFd::from(theirs.into_std()?))));
     let (ours, theirs) = pair.map_err(|error| Reply::error(format!("TRYAGAIN cannot open a session: {error}")))?;
-    let client = node.clients.register(from, local, Door::Plain, node.now().wall_ms);
+    let client = node.clients.register(from, local, PortKind::Plain, node.now().wall_ms);
     // A session only reads, writes and closes its socket, which works for any address family.
-    let stream = Parcel::Socket(theirs.into());
+    let stream = DetachedStream::Socket(theirs.into());
     deliver(for_client(gateways, client.id), Accepted { stream, client, is_in_process: true });
     Ok(ours)
 }
@@ -281,7 +281,7 @@ impl Handler<Accepted> for Gateway {
     fn handle(&mut self, accepted: Accepted, context: &mut Context<Self>) {
         let Accepted { stream, client, is_in_process } = accepted;
         let tune = |stream: Stream| if is_in_process { Ok(stream) } else { stream.tune_client().map(|()| stream) };
-        let stream = stream.unpack().and_then(tune);
+        let stream = stream.attach().and_then(tune);
         let stream = match stream {
             Ok(stream) => stream,
             Err(error) => {
@@ -343,7 +343,7 @@ impl Handler<Announce> for Gateway {
     type Result = ();
 
     fn handle(&mut self, announce: Announce, _context: &mut Context<Self>) {
-        for (_, session) in self.sessions.values().filter(|(client, _)| client.door == Door::Cluster) {
+        for (_, session) in self.sessions.values().filter(|(client, _)| client.port == PortKind::Cluster) {
             deliver(session, announce.clone());
         }
     }

@@ -1,4 +1,4 @@
-//! The actor around the routing machine (`machines::door`) and its transaction coordinator. Each worker has one, for the sessions of its thread.
+//! The actor around the routing machine (`machines::router`) and its transaction coordinator. Each worker has one, for the sessions of its thread.
 //!
 //! A session submits the commands of one read as a batch. The machine decides which go to this node's stores and which
 //! are forwarded to other nodes. The replies that a batch gains in one turn return to the session as one message.
@@ -11,11 +11,11 @@ use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
 use bytes::Bytes;
 use keyval_commands::blocking::WaiterId;
 use keyval_machines::coordinator::{self, Coordinator};
-use keyval_machines::door::{self, Effect, Input};
+use keyval_machines::router::{self, Effect, Input};
 use keyval_machines::{heartbeat, ownership};
 use keyval_messages::client::{RelayMessage, Reply, Request};
 use keyval_messages::cross_range::Report;
-use keyval_messages::heartbeat::Silence;
+use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{NodeId, Version};
 use tokio::sync::mpsc::UnboundedSender;
@@ -40,9 +40,9 @@ pub struct Submit {
     pub client: u64,
     pub requests: Vec<Request>,
     /// Whether to forward commands for other nodes, as the client port does, instead of replying MOVED.
-    pub passes_on: bool,
+    pub forwards: bool,
     /// Whether this node may serve reads for ranges that another node heads.
-    pub reads_here: bool,
+    pub accepts_replica_reads: bool,
 }
 
 /// Requests on behalf of a client whose replies nobody waits for. They are not ordered with the client's commands.
@@ -81,7 +81,7 @@ pub struct Coordinated(pub u32, pub Report);
 pub struct SubmitBlocking {
     pub request: Request,
     /// As in [`Submit`].
-    pub passes_on: bool,
+    pub forwards: bool,
     /// The session and its command, if they want the reply.
     pub reply_to: Option<(Addr<Session>, WaiterId)>,
 }
@@ -123,7 +123,8 @@ pub struct Router {
 
 impl Router {
     pub fn new(node: Arc<Node>, stores: Stores, worker: usize, address: Addr<Self>) -> Self {
-        let config = door::Config { me: node.me.id, incarnation: node.me.incarnation, park: node.settings.client.park };
+        let config =
+            router::Config { me: node.me.id, incarnation: node.me.incarnation, park: node.settings.client.park };
         let confinement = node.scripts.confinement.clone();
         let machine =
             Coordinator::new(coordinator::Config { router: config, worker, clock: Some(script_clock), confinement });
@@ -185,12 +186,12 @@ impl Router {
     }
 
     fn send_to_stores(&self, ticket: u64, requests: Vec<Request>) {
-        let asker = Requester::Router { door: self.reply_to.clone(), ticket };
-        for (store, batch) in split(requests, self.node.workers, &asker) {
+        let requester = Requester::Router { router: self.reply_to.clone(), ticket };
+        for (store, batch) in split(requests, self.node.workers, &requester) {
             // A store with an older dictionary might deny being the head, so queue the batch behind its update.
             let is_up_to_date = |worker: &Rc<Worker>| worker.store().version() >= self.version;
-            match Worker::beside(&self.node, Some(self.worker), store).filter(is_up_to_date) {
-                Some(worker) => worker.carry_out(batch),
+            match Worker::on_this_thread(&self.node, Some(self.worker), store).filter(is_up_to_date) {
+                Some(worker) => worker.execute_batch(batch),
                 // Bounded by the number of clients.
                 None => deliver(&self.stores[store], batch),
             }
@@ -211,7 +212,7 @@ impl Handler<Submit> for Router {
             ticket,
             PendingBatch { reply_to: ReplyTo::Session(submit.session.clone()), unanswered: submit.requests.len() },
         );
-        let Submit { client: session, requests, passes_on, reads_here, .. } = submit;
+        let Submit { client: session, requests, forwards: passes_on, accepts_replica_reads: reads_here, .. } = submit;
         self.node.record_progress(requests.iter().flat_map(|request| request.words.iter()).map(Bytes::len).sum());
         let input = Input::Submit { ticket, session, requests, passes_on, reads_here };
         self.step(input, context);
@@ -245,7 +246,11 @@ impl Handler<Query> for Router {
 impl Handler<SubmitBlocking> for Router {
     type Result = ();
 
-    fn handle(&mut self, SubmitBlocking { request, passes_on, reply_to }: SubmitBlocking, context: &mut Context<Self>) {
+    fn handle(
+        &mut self,
+        SubmitBlocking { request, forwards: passes_on, reply_to }: SubmitBlocking,
+        context: &mut Context<Self>,
+    ) {
         self.last_ticket += 1;
         let (ticket, session) = (self.last_ticket, request.session);
         if let Some((session, id)) = reply_to {
@@ -313,7 +318,7 @@ impl MachineActor for Router {
                 offer(&self.node.actors().ownership, ownership::Input::CreateRange(range));
             }
             Effect::Unreachable(peer) => {
-                let input = heartbeat::Input::Unreachable(peer, Silence::Unreachable);
+                let input = heartbeat::Input::Unreachable(peer, FailureReason::Unreachable);
                 offer(&self.node.actors().heartbeat, input);
             }
         }

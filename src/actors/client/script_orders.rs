@@ -61,7 +61,7 @@ async fn commit_cache(node: Arc<Node>) {
             }
             Err(_) => RETRY_PAUSE,
         };
-        sleep(pause + CACHE_PAUSE_PER_BYTE * bytes as u32).await; // not a guess: the rate limit
+        sleep(pause + CACHE_PAUSE_PER_BYTE * bytes as u32).await; // deliberate delay: the rate limit
     }
 }
 

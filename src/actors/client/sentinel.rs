@@ -50,7 +50,7 @@ pub(super) async fn record_primary(node: Arc<Node>) {
         if let Some(change) = needed_change(&node) {
             // The next round finds out whether it was committed.
             let _ = timeout(RECORD_TIMEOUT, send_order(&node, Order::Config(vec![change]))).await;
-            sleep(RETRY_PAUSE).await; // not a guess: retry delay
+            sleep(RETRY_PAUSE).await; // deliberate delay: before a retry
             continue;
         }
         tokio::select! {

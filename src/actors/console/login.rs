@@ -36,7 +36,7 @@ pub async fn require(request: ServiceRequest, next: Next<BoxBody>) -> actix_web:
             request.extensions_mut().insert(credentials);
             return next.call(request).await;
         }
-        Some(_) => sleep(FAILED_LOGIN_DELAY).await, // not a guess: it slows guessing down
+        Some(_) => sleep(FAILED_LOGIN_DELAY).await, // deliberate delay: it slows guessing down
         None => {}
     }
     let challenge = (header::WWW_AUTHENTICATE, "Basic realm=\"keyval\"");

@@ -31,7 +31,7 @@ pub async fn run(node: Arc<Node>) {
     }
     let mut interval = MIN_INTERVAL;
     loop {
-        // Not a guess: poll interval.
+        // Deliberate delay: poll interval.
         sleep(interval).await;
         if unreachable_peers(&node) == 0 {
             interval = MIN_INTERVAL;

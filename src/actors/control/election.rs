@@ -8,7 +8,7 @@ use std::sync::Arc;
 use actix::{Addr, Context};
 use keyval_machines::election::{self, Effect, Input};
 use keyval_machines::{heartbeat, ownership};
-use keyval_messages::election::Save;
+use keyval_messages::election::JournalWrite;
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_storage::journal::Journal;
@@ -24,7 +24,7 @@ use crate::actors::state::node::Node;
 pub struct Election {
     node: Arc<Node>,
     driver: Driver<election::Election>,
-    journal_queue: UnboundedSender<Save>,
+    journal_queue: UnboundedSender<JournalWrite>,
 }
 
 impl Election {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler};
 use keyval_machines::heartbeat::{self, Effect, Input};
-use keyval_machines::{door, election, ownership, store};
+use keyval_machines::{election, ownership, router, store};
 use keyval_messages::heartbeat::ARCHIVE_FAILED;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::Instant;
@@ -76,7 +76,7 @@ impl Heartbeat {
         let archive_problem = self.node.archive_problem();
         // Moving ranges is no remedy if all nodes write to the same database.
         let is_disk_failing = archive_problem.is_some() && !self.node.me.shares;
-        let has_failed = self.archive_outage.update(now, is_disk_failing, timing.seat_timeout());
+        let has_failed = self.archive_outage.update(now, is_disk_failing, timing.voter_timeout());
         let problems: Vec<String> = self
             .last_reply
             .iter()
@@ -91,7 +91,7 @@ impl Heartbeat {
             }))
             .chain(self.node.health.journal_error.get())
             .collect();
-        let mut all = self.driver.machine().others_ailing(now);
+        let mut all = self.driver.machine().peer_health_problems(now);
         all.insert(self.node.me.id, problems.clone());
         self.node.health.problems.set(all);
         // The texts contain durations, so compare only their number.
@@ -159,7 +159,7 @@ impl MachineActor for Heartbeat {
                     deliver(store, store::Input::Adopt(adoption.clone()));
                 }
                 for router in &actors.routers {
-                    deliver(router, door::Input::Adopt(adoption.clone()));
+                    deliver(router, router::Input::Adopt(adoption.clone()));
                 }
                 node.adopt(&adoption, self.driver.machine().observed(&adoption.published));
                 deliver(&actors.ownership, ownership::Input::Adopt(adoption));

@@ -10,7 +10,7 @@ use std::time::Duration;
 use actix::Recipient;
 use keyval_commands::statistics::LatencyEvent;
 use keyval_machines::election::Input;
-use keyval_messages::election::Save;
+use keyval_messages::election::JournalWrite;
 use keyval_storage::journal::{Journal, JournalError};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -26,13 +26,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub struct JournalWriter {
     node: Arc<Node>,
     journal: Journal,
-    queue: UnboundedReceiver<Save>,
+    queue: UnboundedReceiver<JournalWrite>,
     election: Recipient<Input>,
 }
 
 impl JournalWriter {
     /// Starts the writer and returns its queue. It runs until the queue is dropped or the disk fails.
-    pub fn start(node: &Arc<Node>, journal: Journal, election: Recipient<Input>) -> UnboundedSender<Save> {
+    pub fn start(node: &Arc<Node>, journal: Journal, election: Recipient<Input>) -> UnboundedSender<JournalWrite> {
         let (sender, queue) = unbounded_channel();
         let writer = Self { node: node.clone(), journal, queue, election };
         match &node.environment {
@@ -58,7 +58,7 @@ impl JournalWriter {
     #[cfg(test)]
     async fn run_simulated(mut self, simulated: Arc<dyn Simulated>) {
         while let Some(first) = self.queue.recv().await {
-            actix_rt::time::sleep(simulated.sync_latency()).await; // not a guess: the simulated latency
+            actix_rt::time::sleep(simulated.sync_latency()).await; // deliberate delay: the simulated latency
             if !self.write(first) {
                 return;
             }
@@ -66,7 +66,7 @@ impl JournalWriter {
     }
 
     /// Writes everything queued and reports to the election actor. Returns false if the disk has failed.
-    fn write(&mut self, first: Save) -> bool {
+    fn write(&mut self, first: JournalWrite) -> bool {
         let mut batch = vec![first];
         batch.extend(std::iter::from_fn(|| self.queue.try_recv().ok()));
         let highest = batch.iter().map(|save| save.number).max().expect("the batch is not empty");
@@ -80,7 +80,7 @@ impl JournalWriter {
 
     /// Retries while the disk is full or read-only, because exiting would lose the data in memory. Any other error is
     /// final, since the disk may have lost earlier writes.
-    fn retry(&mut self, mut error: JournalError, batch: &[Save]) -> Result<(), JournalError> {
+    fn retry(&mut self, mut error: JournalError, batch: &[JournalWrite]) -> Result<(), JournalError> {
         let is_temporary =
             |error: &JournalError| matches!(error, JournalError::Full { .. } | JournalError::Permission { .. });
         if is_temporary(&error) {
@@ -88,8 +88,8 @@ impl JournalWriter {
             self.node.health.journal_error.set(Some(error.to_string()));
         }
         while is_temporary(&error) {
-            thread::sleep(RETRY_DELAY); // not a guess: retry delay
-            match self.journal.open_again().and_then(|()| self.journal.write(batch)) {
+            thread::sleep(RETRY_DELAY); // deliberate delay: before a retry
+            match self.journal.reopen().and_then(|()| self.journal.write(batch)) {
                 Ok(()) => {
                     tracing::info!("the journal is writable again");
                     self.node.health.journal_error.set(None);

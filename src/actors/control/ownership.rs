@@ -41,7 +41,7 @@ pub struct Ownership {
 impl Ownership {
     pub fn new(node: Arc<Node>, seed: u64) -> Self {
         let budget = node.settings.placement.budget as u64;
-        let machine = ownership::Ownership::new(node.me.clone(), seed).within((budget > 0).then_some(budget));
+        let machine = ownership::Ownership::new(node.me.clone(), seed).with_move_budget((budget > 0).then_some(budget));
         let machine = machine.with_peer_key(PeerKey(node.environment.random()));
         Self {
             node,

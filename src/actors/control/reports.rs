@@ -39,7 +39,7 @@ pub async fn collect(node: Arc<Node>, request: ReportRequest) -> Reply {
         let result = result.await.unwrap_or_else(|_| Err("the asked node is shutting down".into()));
         results.push((NodeName { id: member.id.to_string(), name: member.name }, result));
     }
-    mesh::reported(request, results)
+    mesh::reports_reply(request, results)
 }
 
 /// Answers another node's request.

@@ -19,7 +19,7 @@ pub async fn run(node: Arc<Node>) {
             node.transfers.progress.notified().await;
         } else {
             notify_peers(&node, left);
-            sleep(NOTICE_INTERVAL).await; // not a guess: the interval
+            sleep(NOTICE_INTERVAL).await; // deliberate delay: the interval
         }
     }
 }

@@ -102,7 +102,7 @@ async fn read(
         if buffer.is_empty() && (std::mem::take(&mut has_grown) || !buffer.try_reclaim(INITIAL_BUFFER_BYTES)) {
             buffer = BytesMut::with_capacity(INITIAL_BUFFER_BYTES);
         }
-        let missing = Frames::of(remote.lane).wanting(&buffer);
+        let missing = Frames::of(remote.lane).missing_bytes(&buffer);
         let frame_bytes = buffer.len() + missing;
         reserve_for_read(&mut buffer, missing);
         has_grown |= buffer.capacity() > TRUSTED_BYTES;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actix::prelude::SendError;
 use actix_rt::time::sleep;
-use keyval_machines::{door, store};
+use keyval_machines::{router, store};
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::client::{NotApplied, Outcome, RelayMessage};
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch};
@@ -47,8 +47,8 @@ impl Dispatcher {
     /// Reports a link change to all stores, on the same path as the connection's frames so that the order is kept.
     pub fn notify_stores(&self, input: impl Fn() -> store::Input) {
         for (number, store) in self.node.actors().stores.iter().enumerate() {
-            match Worker::beside(&self.node, self.worker, number) {
-                Some(worker) => worker.tell([input()]),
+            match Worker::on_this_thread(&self.node, self.worker, number) {
+                Some(worker) => worker.process([input()]),
                 None => deliver(store, input()),
             }
         }
@@ -56,7 +56,7 @@ impl Dispatcher {
 
     /// Reports what became of a worker's forwarded bundles, on the same path as their replies so that the order is kept.
     pub fn notify_sender(&self, sender: usize, event: BatchEvent) {
-        match Worker::beside(&self.node, self.worker, sender) {
+        match Worker::on_this_thread(&self.node, self.worker, sender) {
             Some(worker) => worker.on_batch_event(event),
             None => deliver(&self.stores[sender], event),
         }
@@ -98,14 +98,14 @@ impl Dispatcher {
             return true;
         }
         if self.node.workers == 1
-            && let Some(worker) = Worker::beside(&self.node, self.worker, 0)
+            && let Some(worker) = Worker::on_this_thread(&self.node, self.worker, 0)
         {
-            worker.hear(peer, incarnation, frames);
+            worker.process_frames(peer, incarnation, frames);
             return true;
         }
         for (store, mut frames) in by_store(frames, self.node.workers) {
-            if let Some(worker) = Worker::beside(&self.node, self.worker, store) {
-                worker.hear(peer, incarnation, &mut frames);
+            if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
+                worker.process_frames(peer, incarnation, &mut frames);
                 continue;
             }
             if !send_or_wait(&self.node, &self.stores[store], PeerFrames { from: peer, incarnation, frames }).await {
@@ -117,7 +117,7 @@ impl Dispatcher {
 
     async fn on_commands(&self, batch: &CommandBatch, replies: &Arc<Outbox>) -> bool {
         for (store, bundle) in self.bundles_of(batch, replies) {
-            if let Some(worker) = Worker::beside(&self.node, self.worker, store) {
+            if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
                 bundle.execute(&worker, self.node.now());
                 continue;
             }
@@ -140,7 +140,7 @@ impl Dispatcher {
     async fn on_replies(&self, peer: NodeId, replies: BatchReplies) -> bool {
         let sender = sender_of(replies.id, self.node.workers);
         let event = BatchEvent::Replies(peer, replies);
-        if let Some(worker) = Worker::beside(&self.node, self.worker, sender) {
+        if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, sender) {
             worker.on_batch_event(event);
             return true;
         }
@@ -154,14 +154,14 @@ impl Dispatcher {
                 // The peer is not reading its replies fast enough, so it must retry.
                 if !replies.has_room() {
                     let busy = Outcome::NotApplied(NotApplied::Busy);
-                    Requester::Peer { node: from.node, back: replies.clone(), id }
+                    Requester::Peer { node: from.node, outbox: replies.clone(), id }
                         .answer([(0, vec![busy; requests.len()].into())]);
                     return true;
                 }
-                let asker = Requester::Peer { node: from.node, back: replies.clone(), id };
-                for (store, batch) in split(requests, workers, &asker) {
-                    if let Some(worker) = Worker::beside(&self.node, self.worker, store) {
-                        worker.carry_out(batch);
+                let requester = Requester::Peer { node: from.node, outbox: replies.clone(), id };
+                for (store, batch) in split(requests, workers, &requester) {
+                    if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
+                        worker.execute_batch(batch);
                         continue;
                     }
                     if !send_or_wait(&self.node, &self.stores[store], batch).await {
@@ -173,7 +173,7 @@ impl Dispatcher {
             RelayMessage::Carried { id, from: place, outcomes } => {
                 let router = &self.node.actors().routers[(id % workers as u64) as usize];
                 let id = id / workers as u64;
-                send_or_wait(&self.node, router, door::Input::Carried { peer: from.node, id, from: place, outcomes })
+                send_or_wait(&self.node, router, router::Input::Carried { peer: from.node, id, from: place, outcomes })
                     .await
             }
         }
@@ -202,7 +202,7 @@ async fn send_or_wait<M>(node: &Node, to: &impl Mailbox<M>, mut message: M) -> b
             }
             Err(SendError::Full(_)) => return false,
         }
-        sleep(POLL_INTERVAL).await; // not a guess: poll interval
+        sleep(POLL_INTERVAL).await; // polling interval
         waited += POLL_INTERVAL;
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use bytes::BytesMut;
-use keyval_messages::peer::{Answer, Lane, MAGIC, PeerRefusal};
+use keyval_messages::peer::{HandshakeReply, Lane, MAGIC, PeerRefusal};
 use keyval_types::NodeId;
 use keyval_wire::frame;
 use keyval_wire::handshake::{Called, Caller, Peer, Refused, Side, TIME_LIMIT};
@@ -126,7 +126,7 @@ async fn initiate(
         if stream.read_buf(&mut input).await? == 0 {
             return Err(ConnectError::Closed);
         }
-        let result = caller.hear(&known, &mut input, &mut output);
+        let result = caller.receive(&known, &mut input, &mut output);
         if let Some(peer) = result? {
             node.note_key_demand(&peer);
             stream.write_all_buf(&mut output).await?;
@@ -145,7 +145,8 @@ pub async fn accept(node: &Arc<Node>, stream: Stream) -> Result<Established, Con
 fn tls_required() -> BytesMut {
     let refusal = PeerRefusal::Malformed("this node requires TLS; set tls.cert, tls.key and tls.ca".into());
     let mut output = BytesMut::from(&MAGIC[..]);
-    frame::push(&Answer::Refused(refusal), frame::HANDSHAKE_LIMIT, &mut output).expect("a refusal fits in a frame");
+    frame::push(&HandshakeReply::Refused(refusal), frame::HANDSHAKE_LIMIT, &mut output)
+        .expect("a refusal fits in a frame");
     output
 }
 
@@ -162,7 +163,7 @@ async fn respond(node: &Arc<Node>, mut stream: Stream) -> Result<Established, Co
         if stream.read_buf(&mut input).await? == 0 {
             return Err(ConnectError::Closed);
         }
-        let result = called.hear(&known, &mut input, &mut output);
+        let result = called.receive(&known, &mut input, &mut output);
         stream.write_all_buf(&mut output).await?;
         match result {
             Ok(None) => {}

@@ -13,7 +13,7 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use actix_rt::time::sleep;
 use keyval_machines::broker::Broker;
-use keyval_machines::{door, election, heartbeat, store};
+use keyval_machines::{election, heartbeat, router, store};
 use keyval_messages::peer::Lane;
 use keyval_types::{FeatureLevel, NodeId};
 use tokio::sync::Notify;
@@ -189,7 +189,7 @@ impl LinkTask {
 
     /// Completes when the peer has connected to this node although its answer to the dial is overdue.
     async fn peer_dialled_in(&self) {
-        let redial = sleep(REDIAL_AFTER); // not a guess: the time allowed for an answer
+        let redial = sleep(REDIAL_AFTER); // deliberate delay: the time allowed for an answer
         self.peer_seen.notified().await;
         redial.await;
     }
@@ -244,7 +244,7 @@ impl LinkTask {
     /// Completes when a bulk connection is idle. Never completes on other lanes.
     async fn idle(&self) {
         loop {
-            sleep(BULK_IDLE_TIMEOUT).await; // not a guess: the idle timeout
+            sleep(BULK_IDLE_TIMEOUT).await; // deliberate delay: the idle timeout
             if self.lane == Lane::Bulk && self.outbox.was_idle() {
                 return;
             }
@@ -283,7 +283,7 @@ impl LinkTask {
             biased;
             () = self.address.changed_from(&self.dialled) => {}
             () = self.peer_seen.notified() => {}
-            () = sleep(backoff) => {} // not a guess: backoff
+            () = sleep(backoff) => {} // deliberate delay: backoff
         }
     }
 
@@ -294,7 +294,7 @@ impl LinkTask {
             match kind {
                 FrameKind::Forward(number) => {
                     let router = &self.node.actors().routers[(number % workers) as usize];
-                    deliver(router, door::Input::NotSent { peer: self.peer, id: number / workers });
+                    deliver(router, router::Input::NotSent { peer: self.peer, id: number / workers });
                 }
                 FrameKind::Batch(id) => {
                     self.dispatcher.notify_sender(sender_of(id, self.node.workers), BatchEvent::NotSent(id));
@@ -319,7 +319,7 @@ impl LinkTask {
             self.node.lost_peers.link_up(self.peer);
             self.node.pubsub.link_up(self.node.now().instant, self.peer, &self.outbox);
             for router in &self.node.actors().routers {
-                deliver(router, door::Input::LinkUp(self.peer));
+                deliver(router, router::Input::LinkUp(self.peer));
             }
         }
     }
@@ -337,7 +337,7 @@ impl LinkTask {
             self.node.lost_peers.link_down(self.peer, self.node.now().instant);
             self.node.pubsub.link_down(self.peer);
             for router in &self.node.actors().routers {
-                deliver(router, door::Input::LinkDown(self.peer));
+                deliver(router, router::Input::LinkDown(self.peer));
             }
             for worker in 0..self.node.workers {
                 self.dispatcher.notify_sender(worker, BatchEvent::LinkDown(self.peer));

@@ -142,7 +142,7 @@ fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established) {
         actix_rt::spawn(serve(node, dispatcher, remote, peer.shares_key, stream, input));
         return;
     }
-    let stream = match stream.pack() {
+    let stream = match stream.detach() {
         Ok(stream) => stream,
         Err(error) => return tracing::warn!(%error, "cannot move a peer connection to a worker"),
     };
@@ -150,7 +150,7 @@ fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established) {
     let worker = (remote.node.0 % threads.len() as u64) as usize;
     let dispatcher = Dispatcher::new(node.clone(), stores, Some(worker));
     threads[worker].clone().spawn(async move {
-        match stream.unpack() {
+        match stream.attach() {
             Ok(stream) => serve(node, dispatcher, remote, peer.shares_key, stream, input).await,
             Err(error) => tracing::warn!(%error, "cannot move a peer connection to a worker"),
         }

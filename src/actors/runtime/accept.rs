@@ -100,7 +100,7 @@ pub async fn accept_loop<F: Future<Output = ()> + 'static>(
             }
             Err(error) => {
                 on_error(error);
-                sleep(ACCEPT_RETRY_DELAY).await; // not a guess: retry delay
+                sleep(ACCEPT_RETRY_DELAY).await; // deliberate delay: before a retry
             }
         }
     }

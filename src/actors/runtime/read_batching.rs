@@ -78,7 +78,7 @@ pub fn suspend(now: Instant) {
 pub fn runtime() -> Runtime {
     let on_park = || {
         if ACTIVITY.with(|activity| activity.should_delay_read(clock::now().instant)) {
-            thread::sleep(BATCHING_SLEEP); // not a guess: the batching delay
+            thread::sleep(BATCHING_SLEEP); // deliberate delay: the batching delay
         }
     };
     let on_unpark = || {

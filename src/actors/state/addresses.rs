@@ -4,7 +4,7 @@
 //! `store::addresses`.
 
 use actix::Recipient;
-use keyval_machines::{door, heartbeat, ownership, store};
+use keyval_machines::{heartbeat, ownership, router, store};
 
 use crate::actors::runtime::environment::Thread;
 use crate::actors::state::messages::{
@@ -31,7 +31,7 @@ pub struct Actors {
     pub stores: Vec<Recipient<store::Input>>,
     /// The stores, for health checks.
     pub health_checks: Vec<Recipient<HealthCheck>>,
-    pub routers: Vec<Recipient<door::Input>>,
+    pub routers: Vec<Recipient<router::Input>>,
     pub threads: Vec<Thread>,
 }
 

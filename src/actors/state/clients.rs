@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use keyval_commands::statistics::error_code;
-use keyval_commands::view::{ClientInfo, ConnectionState, Door};
+use keyval_commands::view::{ClientInfo, ConnectionState, PortKind};
 use keyval_types::Instant;
 
 use crate::actors::runtime::sync::lock;
@@ -28,7 +28,7 @@ pub struct Client {
     /// The local address of the connection.
     pub local: SocketAddr,
     /// The port to which the client connected.
-    pub door: Door,
+    pub port: PortKind,
     pub pushes: PushQueue,
     since_ms: u64,
     active_ms: AtomicU64,
@@ -98,7 +98,7 @@ impl Client {
 }
 
 impl Clients {
-    pub fn register(&self, from: SocketAddr, local: SocketAddr, door: Door, since_ms: u64) -> Arc<Client> {
+    pub fn register(&self, from: SocketAddr, local: SocketAddr, port: PortKind, since_ms: u64) -> Arc<Client> {
         // A dual-stack socket reports an IPv4 address as `::ffff:a.b.c.d`.
         let [from, local] = [from, local].map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
@@ -109,7 +109,7 @@ impl Clients {
             id,
             from,
             local,
-            door,
+            port,
             pushes: PushQueue::default(),
             since_ms,
             active_ms,

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use keyval_machines::heartbeat::{Clocks, Leases};
-use keyval_messages::heartbeat::{Full, Progress};
+use keyval_messages::heartbeat::{FullNodes, Progress};
 use keyval_types::{Instant, MeshId, NodeId};
 
 use crate::actors::runtime::sync::lock;
@@ -33,7 +33,7 @@ pub struct Health {
     /// The progress of range moves, if any are known to be under way.
     pub progress: Latest<Option<Progress>>,
     /// The nodes that are out of memory, with their fill level in thousandths.
-    pub full: Latest<Arc<Full>>,
+    pub full: Latest<Arc<FullNodes>>,
     /// How wall clocks compare with the commander's. `offset_ms` is this node's.
     pub clocks: Latest<Clocks>,
     /// Other meshes that have keys in the shared archive and are not writing to it.

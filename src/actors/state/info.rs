@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use keyval_commands::connection::Need;
 use keyval_commands::statistics::LogKind;
-use keyval_commands::view::Facts;
+use keyval_commands::view::NodeStats;
 use keyval_machines::availability::commander_lease_expired;
 
 use crate::actors::runtime::sync::lock;
@@ -14,14 +14,14 @@ use crate::actors::state::activity::command_stats;
 use crate::actors::state::node::Node;
 use crate::actors::state::stats::WorkerStats;
 
-pub fn facts(node: &Node) -> Facts {
+pub fn facts(node: &Node) -> NodeStats {
     let (commands, bytes_in, bytes_out) = node.clients.traffic();
     let (connections, connections_refused) = node.clients.connection_counts();
     let [commands_per_second, bytes_in_per_second, bytes_out_per_second] = node.clients.rates();
     let (hits, misses) = node.activity.lookups();
     let (process, server) = (process_usage(), &node.server);
     let sum = |counter: fn(&WorkerStats) -> &AtomicU64| node.sum(counter);
-    Facts {
+    NodeStats {
         uptime_s: node.now().instant.since(node.started).as_secs(),
         rss_bytes: process.rss_bytes,
         cpu_user_s: process.user_s,
@@ -75,12 +75,12 @@ pub fn facts(node: &Node) -> Facts {
         recipes_refused: sum(|stats| &stats.recipes_refused),
         errors: node.clients.errors(),
         commander_lease_expired: commander_lease_expired(&node.health.leases.get(), node.now().instant),
-        ..Facts::default()
+        ..NodeStats::default()
     }
 }
 
 /// The facts that a command needs. Their counters start at the last `CONFIG RESETSTAT`, whereas metrics never go back.
-pub fn facts_since_reset(node: &Node, need: Need) -> Facts {
+pub fn facts_since_reset(node: &Node, need: Need) -> NodeStats {
     let (mut facts, logs) = (facts(node), &node.activity.logs);
     match need {
         Need::Statistics => facts.command_stats = command_stats(node),

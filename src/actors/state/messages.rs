@@ -8,7 +8,7 @@ use keyval_commands::blocking::Interruption;
 use keyval_machines::election::Published;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::monitoring::ReportRequest;
-use keyval_messages::ownership::{Candidate, Order};
+use keyval_messages::ownership::{NodeDescriptor, Order};
 use keyval_messages::status::Verification;
 use keyval_types::NodeId;
 use tokio::sync::oneshot;
@@ -44,7 +44,7 @@ pub struct RosterChanged(pub Arc<Published>);
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct JoinRequest {
-    pub candidate: Candidate,
+    pub candidate: NodeDescriptor,
     pub answer: oneshot::Sender<JoinAnswer>,
 }
 

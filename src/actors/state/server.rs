@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use keyval_commands::view::Facts;
+use keyval_commands::view::NodeStats;
 use keyval_messages::config::RuntimeConfig;
 use keyval_settings::Settings;
 use keyval_types::{Instant, NodeId, Now};
@@ -31,7 +31,7 @@ pub struct ServerState {
     /// Zero for never.
     idle_timeout_ms: AtomicU64,
     /// The counters at the last `CONFIG RESETSTAT`.
-    pub stats_at_reset: Mutex<Facts>,
+    pub stats_at_reset: Mutex<NodeStats>,
     /// In Unix seconds.
     pub last_save_s: AtomicU64,
     pub is_saving: AtomicBool,

@@ -158,7 +158,7 @@ impl Tls {
 fn watch(tls: &Weak<Tls>, mut previous: Vec<Result<Vec<u8>, FileError>>) {
     let mut has_changed = false;
     loop {
-        thread::sleep(WATCH_INTERVAL); // between looks
+        thread::sleep(WATCH_INTERVAL); // polling interval
         let Some(tls) = tls.upgrade() else { return };
         let contents = tls.files.contents();
         if contents != previous {

@@ -28,7 +28,7 @@ use crate::actors::store::worker::{Shared, Worker};
 #[rtype(result = "()")]
 pub struct Batch {
     /// The sender.
-    pub asker: Requester,
+    pub requester: Requester,
     /// The commands, all of this store's ranges.
     pub requests: Vec<Request>,
     /// The commands' positions in the requester's batch, if that was split between several stores.
@@ -64,7 +64,7 @@ pub struct Store {
 impl Store {
     /// Creates the store actor of a worker.
     pub fn new(node: Arc<Node>, stores: Stores, worker: usize, machine: store::Store) -> Self {
-        let shared = Worker::begin(&node, stores, worker, machine);
+        let shared = Worker::create(&node, stores, worker, machine);
         let driver = Driver::new(Shared(shared.clone()));
         Self { node, worker, shared, driver }
     }
@@ -88,7 +88,7 @@ impl Handler<Batch> for Store {
     type Result = ();
 
     fn handle(&mut self, batch: Batch, context: &mut Context<Self>) {
-        let input = self.shared.enter(batch);
+        let input = self.shared.register_batch(batch);
         self.step(input, context);
         self.yield_if_busy(context);
     }
@@ -128,7 +128,7 @@ impl Handler<Settle> for Store {
     type Result = ();
 
     fn handle(&mut self, _: Settle, context: &mut Context<Self>) {
-        self.shared.heard();
+        self.shared.on_settle();
         self.step(Input::Timer, context);
     }
 }

@@ -17,9 +17,9 @@ pub struct Runs {
 }
 
 /// Returns one batch for each worker that owns any of the requests' ranges.
-pub fn split(requests: Vec<Request>, workers: usize, asker: &Requester) -> Vec<(usize, Batch)> {
+pub fn split(requests: Vec<Request>, workers: usize, requester: &Requester) -> Vec<(usize, Batch)> {
     if workers == 1 {
-        return vec![(0, Batch { asker: asker.clone(), requests, places: None })];
+        return vec![(0, Batch { requester: requester.clone(), requests, places: None })];
     }
     let mut parts: Vec<(Vec<Request>, Vec<u32>)> = (0..workers).map(|_| (Vec::new(), Vec::new())).collect();
     for (place, request) in requests.into_iter().enumerate() {
@@ -31,6 +31,8 @@ pub fn split(requests: Vec<Request>, workers: usize, asker: &Requester) -> Vec<(
         .into_iter()
         .enumerate()
         .filter(|(_, (requests, _))| !requests.is_empty())
-        .map(|(store, (requests, places))| (store, Batch { asker: asker.clone(), requests, places: Some(places) }))
+        .map(|(store, (requests, places))| {
+            (store, Batch { requester: requester.clone(), requests, places: Some(places) })
+        })
         .collect()
 }

@@ -13,8 +13,8 @@ use keyval_engine::commands::ReplyWriter;
 use keyval_engine::commands::tally::Lookups;
 use keyval_engine::resp::Protocol;
 use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead};
-use keyval_machines::store::{GROUP, Store};
-use keyval_messages::chain::COPIED;
+use keyval_machines::store::{PREFETCH_GROUP, Store};
+use keyval_messages::chain::MAX_COPIED_BYTES;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_types::{Database, Now};
@@ -123,7 +123,7 @@ impl Bundle {
         }
         match self.answers.iter().filter(|(answer, _)| matches!(answer, Answer::Waiting)).count() {
             0 => return Some(self),
-            waiting => worker.waiting.enter_bundle(ticket, self, waiting),
+            waiting => worker.waiting.register_bundle(ticket, self, waiting),
         }
         None
     }
@@ -144,7 +144,7 @@ impl Bundle {
         let returns_lookups = !matches!(&self.origin, Origin::Peer(peer) if !peer.counts_lookups);
         let (mut lookahead, mut consumed) = (Lookahead::default(), 0);
         let (waiting_before, mut value_bytes) = (store.waiting_reply_bytes(), 0);
-        'commands: while lookahead.fill(&commands[consumed..], store, self.client.database, GROUP) > 0 {
+        'commands: while lookahead.fill(&commands[consumed..], store, self.client.database, PREFETCH_GROUP) > 0 {
             lookahead.prefetch(store);
             for (call, length) in lookahead.calls() {
                 let reply_bytes = self.encoded.len() + value_bytes + store.waiting_reply_bytes() - waiting_before;
@@ -156,7 +156,7 @@ impl Bundle {
                 let Some(answer) = self.execute_one(&call, store, now, ticket) else { break 'commands };
                 let nanos = start.map_or(0, |start| clock.instant().0.saturating_sub(start.0));
                 if let Answer::Value(reply) = &answer {
-                    value_bytes += reply.weight().max(reply.footprint());
+                    value_bytes += reply.bulk_bytes().max(reply.footprint());
                 }
                 let lookups = if returns_lookups { store.tally().take_lookups() } else { Lookups::default() };
                 self.answers.push_back((answer, Cost { nanos, lookups }));
@@ -170,7 +170,7 @@ impl Bundle {
     #[inline]
     fn execute_one(&mut self, call: &DirectCall<'_>, store: &mut Store, now: Now, ticket: u64) -> Option<Answer> {
         let client = Client { replica_reads: self.client.replica_reads, ticket, place: self.answers.len() as u32 };
-        let max_copied = if matches!(self.origin, Origin::Peer(_)) { MAX_ENCODED_BYTES } else { COPIED };
+        let max_copied = if matches!(self.origin, Origin::Peer(_)) { MAX_ENCODED_BYTES } else { MAX_COPIED_BYTES };
         let start = self.encoded.len();
         let mut reply = ReplyWriter::encoding(&mut self.encoded, self.client.protocol, max_copied);
         match call.execute(store, now, client, &mut reply) {

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyval_engine::keyspace::Keyspace;
-use keyval_machines::store::{Gone, Store, Transfers};
+use keyval_machines::store::{RemovedKeys, Store, TransferCounters};
 use keyval_types::{Database, Instant, RangeId};
 
 use crate::actors::store::worker::Worker;
@@ -39,7 +39,7 @@ impl Worker {
 
     fn count_if_older_than(&self, max_age: Duration) {
         let Counted { at, held } = self.counted.get();
-        let has_changed = held != self.store().held();
+        let has_changed = held != self.store().used_bytes();
         if has_changed || self.node.now().instant.since(at) >= max_age {
             self.count();
         }
@@ -47,7 +47,7 @@ impl Worker {
 
     fn count_transfers(&self) {
         let stats = &self.node.stats[self.number];
-        let Transfers { entries_streamed, writes_repaired, streamings, recipes_sent, recipes_refused, .. } =
+        let TransferCounters { entries_streamed, writes_repaired, streamings, recipes_sent, recipes_refused, .. } =
             self.store().transfers();
         stats.entries_streamed.store(entries_streamed, Ordering::Relaxed);
         stats.writes_repaired.store(writes_repaired, Ordering::Relaxed);
@@ -59,7 +59,7 @@ impl Worker {
     fn count(&self) {
         let Some(published) = self.node.published() else { return };
         let machine = self.store();
-        self.counted.set(Counted { at: self.node.now().instant, held: machine.held() });
+        self.counted.set(Counted { at: self.node.now().instant, held: machine.used_bytes() });
         let me = (self.node.me.id, self.node.me.incarnation);
         let heads = |range: &RangeId| {
             let chain = published.dictionary.chains.get(usize::from(range.0));
@@ -80,10 +80,10 @@ impl Worker {
         }
         stats.bytes.store(machine.memory() as u64, Ordering::Relaxed);
         stats.dataset.store(machine.dataset() as u64, Ordering::Relaxed);
-        stats.held.store(machine.held() as u64, Ordering::Relaxed);
+        stats.held.store(machine.used_bytes() as u64, Ordering::Relaxed);
         let held_keys = machine.ranges().map(|range| machine.keys(range)).sum::<usize>();
         stats.held_keys.store(held_keys as u64, Ordering::Relaxed);
-        let Gone { expired, evicted } = machine.gone();
+        let RemovedKeys { expired, evicted } = machine.removed_keys();
         stats.expired.store(expired, Ordering::Relaxed);
         stats.evicted.store(evicted, Ordering::Relaxed);
         self.sample_lags(&machine, machine.ranges().filter(heads));

@@ -16,12 +16,12 @@ use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::tally::Lookups;
 use keyval_engine::resp::Protocol;
 use keyval_machines::dictionary::Dictionary;
-use keyval_machines::forwarding::{GRACE, life_ended, link_broke, unanswered};
+use keyval_machines::forwarding::{GRACE, head_lost, link_broke, unanswered};
 use keyval_machines::heartbeat;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
-use keyval_messages::heartbeat::Silence;
-use keyval_messages::ownership::Standing;
+use keyval_messages::heartbeat::FailureReason;
+use keyval_messages::ownership::MemberState;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{Instant, NodeId, Version};
 use rustc_hash::FxHashMap;
@@ -165,7 +165,7 @@ impl Worker {
             let (cause, peer) = (cause(&outstanding).expect("it was just found"), outstanding.peer.node);
             if matches!(cause, Cause::LinkDown | Cause::Timeout) && !unreachable.contains(&peer) {
                 unreachable.push(peer);
-                offer(&self.node.actors().heartbeat, heartbeat::Input::Unreachable(peer, Silence::Unreachable));
+                offer(&self.node.actors().heartbeat, heartbeat::Input::Unreachable(peer, FailureReason::Unreachable));
             }
             self.lose(outstanding, cause);
         }
@@ -175,7 +175,7 @@ impl Worker {
         let name = self.node.name_of(peer.node);
         let uncertain = match cause {
             Cause::LinkDown | Cause::InvalidReplies => link_broke(&name),
-            Cause::PeerDead => life_ended(&name),
+            Cause::PeerDead => head_lost(&name),
             Cause::NewDictionary | Cause::Timeout => unanswered(&name),
         };
         bundle.loss = Some(Box::new(Loss { uncertain, may_resend_reads: cause != Cause::Timeout }));
@@ -187,7 +187,7 @@ impl Outstanding {
     /// The deadline is suspended during a large transfer, unless the peer is suspected.
     fn cause_to_give_up(&self, dictionary: &Dictionary, now: Instant, has_large_transfer: bool) -> Option<Cause> {
         let Peer { node, incarnation } = self.peer;
-        let is_suspect = || dictionary.member(node).is_none_or(|member| member.standing == Standing::Suspect);
+        let is_suspect = || dictionary.member(node).is_none_or(|member| member.standing == MemberState::Suspect);
         match () {
             () if dictionary.is_dead(node, incarnation) => Some(Cause::PeerDead),
             () if is_suspect() && self.is_peer_replaced(dictionary) => Some(Cause::PeerDead),

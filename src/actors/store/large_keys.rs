@@ -66,7 +66,7 @@ fn start_scan(node: &Arc<Node>, worker: usize) -> oneshot::Receiver<Vec<LargeKey
     let mut scan = Scan { node: node.clone(), worker, range: 0, cursor: 0, largest: Vec::new() };
     node.actors().threads[worker].spawn(async move {
         while scan.step().is_some() {
-            sleep(PAUSE_BETWEEN_STEPS).await; // not a guess: pacing
+            sleep(PAUSE_BETWEEN_STEPS).await; // deliberate delay: pacing
         }
         let _ = done.send(scan.largest);
     });
@@ -99,7 +99,7 @@ impl Scan {
                 let database = dictionary.pinned_database(range).map_or(0, |database| database.number() as u8);
                 let page = keyspace.scan(self.cursor, budget);
                 budget = budget.saturating_sub(page.entries.len().max(MIN_KEYS_PER_RANGE));
-                let live = page.entries.into_iter().filter(|entry| !entry.is_over(wall_ms));
+                let live = page.entries.into_iter().filter(|entry| !entry.is_expired(wall_ms));
                 live.for_each(|entry| self.examine(keyspace, entry, database));
                 next = page.next;
             }

@@ -119,14 +119,14 @@ impl PeerOrigin {
             });
         }
         // The values are about to be copied into a frame.
-        node.record_progress(values.iter().map(|reply| reply.weight().max(reply.footprint())).sum());
+        node.record_progress(values.iter().map(|reply| reply.bulk_bytes().max(reply.footprint())).sum());
         let Self { outbox, id, positions, .. } = self;
         send(&outbox, BatchReplies { id, positions, replies, encoded: output.finish(), values });
     }
 }
 
 fn is_relayed_as_bytes(reply: &Reply) -> bool {
-    !matches!(reply, Reply::Error(_)) && reply.weight().max(reply.footprint()) <= MAX_ENCODED_BYTES
+    !matches!(reply, Reply::Error(_)) && reply.bulk_bytes().max(reply.footprint()) <= MAX_ENCODED_BYTES
 }
 
 /// Inserts the replies that had to wait between those that were encoded in place. Copies nothing if there are none.
@@ -167,7 +167,7 @@ impl Interleaved {
 
 /// After any other error than an oversized frame the connection is gone, and the peer reports the outcome as unknown.
 fn send(outbox: &Outbox, replies: BatchReplies) {
-    let may_fit = replies.values.iter().map(Reply::weight).sum::<usize>() <= DATA_LIMIT;
+    let may_fit = replies.values.iter().map(Reply::bulk_bytes).sum::<usize>() <= DATA_LIMIT;
     let message = PeerMessage::Batch(BatchMessage::Replies(replies));
     if may_fit && connections::push(outbox, &message) != Err(SendError::TooLong) {
         return;

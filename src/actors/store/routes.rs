@@ -3,7 +3,7 @@
 //! A route is a guess from the dictionary. The store that receives the command decides whether it may run it.
 
 use keyval_machines::dictionary::Dictionary;
-use keyval_messages::ownership::Holder;
+use keyval_messages::ownership::Replica;
 use keyval_types::{FeatureLevel, Incarnation, NodeId, RangeId, Version};
 
 /// The receiver of a bundle.
@@ -75,7 +75,7 @@ impl Routes {
     #[cold]
     fn compute(&mut self, range: RangeId, dictionary: &Dictionary) -> Route {
         let (chain, worker) = (dictionary.chain(range), range.worker(self.workers) as u16);
-        let serves_here = |replica: &Holder| replica.node == self.me && replica.state.serves();
+        let serves_here = |replica: &Replica| replica.node == self.me && replica.state.serves();
         let is_readable = dictionary.settings.read_any.is_some() && chain.holders.iter().skip(1).any(serves_here);
         let head = chain.head().and_then(|head| match head.node == self.me {
             true => Some(worker),
@@ -84,8 +84,8 @@ impl Routes {
         *self.by_range[usize::from(range.0)].insert(Route { head, replica: is_readable.then_some(worker) })
     }
 
-    fn index_of_peer(&mut self, head: &Holder, dictionary: &Dictionary) -> Option<u16> {
-        let Holder { node, incarnation, .. } = *head;
+    fn index_of_peer(&mut self, head: &Replica, dictionary: &Dictionary) -> Option<u16> {
+        let Replica { node, incarnation, .. } = *head;
         if dictionary.feature_level() < FeatureLevel::BATCHED_FORWARDING || dictionary.is_dead(node, incarnation) {
             return None;
         }

@@ -30,7 +30,7 @@ pub enum Requester {
     /// A router of this node.
     Router {
         /// The router's address.
-        door: Arc<Recipient<Runs>>,
+        router: Arc<Recipient<Runs>>,
         /// The router's id for the batch.
         ticket: u64,
     },
@@ -39,7 +39,7 @@ pub enum Requester {
         /// The peer's id.
         node: NodeId,
         /// The outbox of that connection.
-        back: Arc<Outbox>,
+        outbox: Arc<Outbox>,
         /// The peer's id for the batch.
         id: u64,
     },
@@ -88,28 +88,28 @@ impl Waiting {
     }
 
     /// Registers a requester's batch of `count` commands. `places` are their positions in the original batch, if that was split.
-    pub fn enter(&self, ticket: u64, requester: Requester, places: Option<Vec<u32>>, count: usize) {
+    pub fn register(&self, ticket: u64, requester: Requester, places: Option<Vec<u32>>, count: usize) {
         self.batches
             .borrow_mut()
             .insert(ticket, PendingBatch { waiter: Waiter::Requester(requester, places), left: count });
     }
 
     /// Registers `count` direct writes of a session on this thread.
-    pub fn enter_session(&self, ticket: u64, reply_inbox: &Rc<ReplyInbox>, count: usize) {
+    pub fn register_session(&self, ticket: u64, reply_inbox: &Rc<ReplyInbox>, count: usize) {
         self.batches
             .borrow_mut()
             .insert(ticket, PendingBatch { waiter: Waiter::Session(reply_inbox.clone()), left: count });
     }
 
     /// Registers `count` writes of a bundle. The bundle is sent back when the last of them has its outcome.
-    pub fn enter_bundle(&self, ticket: u64, bundle: Bundle, count: usize) {
+    pub fn register_bundle(&self, ticket: u64, bundle: Bundle, count: usize) {
         self.batches
             .borrow_mut()
             .insert(ticket, PendingBatch { waiter: Waiter::Bundle(Box::new(bundle)), left: count });
     }
 
     /// Buffers outcomes until the end of the turn, merging consecutive ones into one run.
-    pub fn keep(&self, ticket: u64, from: u32, outcomes: Outcomes) {
+    pub fn buffer_outcomes(&self, ticket: u64, from: u32, outcomes: Outcomes) {
         let mut runs = self.runs.borrow_mut();
         match runs.last_mut() {
             Some((last, (place, run))) if *last == ticket && *place as usize + run.len() == from as usize => {
@@ -176,7 +176,7 @@ impl ReplyInbox {
 }
 
 fn reply_bytes(outcome: &Outcome) -> usize {
-    if let Outcome::Replied(reply) = outcome { reply.weight().max(reply.footprint()) } else { 0 }
+    if let Outcome::Replied(reply) = outcome { reply.bulk_bytes().max(reply.footprint()) } else { 0 }
 }
 
 /// Turns the outcomes of direct writes into replies. These writes are numbered, so a failure means "uncertain".
@@ -204,11 +204,11 @@ impl Requester {
     /// Sends outcomes.
     pub fn answer(&self, runs: impl IntoIterator<Item = Run>) {
         match self {
-            Self::Router { door, ticket } => {
-                deliver(&**door, Runs { ticket: *ticket, runs: runs.into_iter().collect() })
+            Self::Router { router, ticket } => {
+                deliver(&**router, Runs { ticket: *ticket, runs: runs.into_iter().collect() })
             }
-            Self::Peer { back, id, .. } => {
-                runs.into_iter().for_each(|(from, outcomes)| send_to_peer(back, *id, from, outcomes.into_vec()));
+            Self::Peer { outbox, id, .. } => {
+                runs.into_iter().for_each(|(from, outcomes)| send_to_peer(outbox, *id, from, outcomes.into_vec()));
             }
         }
     }
@@ -219,12 +219,12 @@ pub(super) fn reply_too_long() -> Reply {
 }
 
 /// Sends outcomes to a peer, split over several messages if they are too long for one.
-fn send_to_peer(back: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
-    let weight = |outcome: &Outcome| if let Outcome::Replied(reply) = outcome { reply.weight() } else { 0 };
+fn send_to_peer(outbox: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
+    let weight = |outcome: &Outcome| if let Outcome::Replied(reply) = outcome { reply.bulk_bytes() } else { 0 };
     let may_fit = outcomes.iter().map(weight).sum::<usize>() <= DATA_LIMIT;
     let message = PeerMessage::Relay(RelayMessage::Carried { id, from, outcomes });
     // After any other error the connection is gone, and the requester reports the outcome as unknown.
-    if may_fit && connections::push(back, &message) != Err(SendError::TooLong) {
+    if may_fit && connections::push(outbox, &message) != Err(SendError::TooLong) {
         return;
     }
     let PeerMessage::Relay(RelayMessage::Carried { mut outcomes, .. }) = message else { return };
@@ -233,9 +233,9 @@ fn send_to_peer(back: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
         outcomes = vec![Outcome::Replied(reply_too_long())];
     }
     let rest = outcomes.split_off(half.max(1));
-    send_to_peer(back, id, from, outcomes);
+    send_to_peer(outbox, id, from, outcomes);
     if !rest.is_empty() {
-        send_to_peer(back, id, from + half as u32, rest);
+        send_to_peer(outbox, id, from + half as u32, rest);
     }
 }
 

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
-use keyval_machines::store::{Effect, GROUP, Input, Store, Way};
-use keyval_machines::{Machine, door, heartbeat, ownership};
+use keyval_machines::store::{Effect, Input, KeyLocation, PREFETCH_GROUP, Store};
+use keyval_machines::{Machine, heartbeat, ownership, router};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{Database, Incarnation, Instant, NodeId, Now, RangeId};
@@ -67,7 +67,7 @@ pub struct Worker {
     /// The machine's deadline as its actor saw it last: the timer fires no later.
     armed_deadline: Cell<Option<Instant>>,
     /// The keys that sessions have announced, to be prefetched together.
-    expected: RefCell<Vec<Way>>,
+    prefetch_queue: RefCell<Vec<KeyLocation>>,
     /// One input and one output buffer, lent to the session whose turn it is.
     buffers: [Cell<BytesMut>; 2],
     /// When the worker last counted its keys and memory.
@@ -114,7 +114,7 @@ impl Drop for StoreGuard<'_> {
 
 /// What a buffer is borrowed for.
 #[derive(Clone, Copy, Debug)]
-pub enum Use {
+pub enum BufferKind {
     /// Input from a client.
     Input,
     /// Replies to a client.
@@ -123,7 +123,7 @@ pub enum Use {
 
 impl Worker {
     /// Creates a worker around its store machine, and registers it on the current thread.
-    pub fn begin(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
+    pub fn create(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
         store.allow_script_jobs(script_clock);
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
         store.tally().enable(node.pubsub.has_monitors.clone());
@@ -139,7 +139,7 @@ impl Worker {
             unsent_frames: RefCell::default(),
             is_settle_pending: Cell::new(false),
             armed_deadline: Cell::default(),
-            expected: RefCell::default(),
+            prefetch_queue: RefCell::default(),
             buffers: Default::default(),
             counted: Cell::default(),
             command_ids: CommandIds::default(),
@@ -159,7 +159,7 @@ impl Worker {
     }
 
     /// The worker with index `store`, if it runs on the current thread. `own` is this thread's worker index, if it has one.
-    pub fn beside(node: &Node, own: Option<usize>, store: usize) -> Option<Rc<Self>> {
+    pub fn on_this_thread(node: &Node, own: Option<usize>, store: usize) -> Option<Rc<Self>> {
         if own == Some(store) { Self::find(node, store) } else { None }
     }
 
@@ -172,17 +172,17 @@ impl Worker {
     }
 
     /// Steps the machine and performs the effects. Wakes the store actor if its timer must fire earlier.
-    pub fn tell(&self, inputs: impl IntoIterator<Item = Input>) {
+    pub fn process(&self, inputs: impl IntoIterator<Item = Input>) {
         self.step(inputs);
         self.follow_up();
     }
 
-    /// Like [`Worker::tell`], for consecutive chain frames from one peer. Drains `frames`.
-    pub fn hear(&self, from: NodeId, incarnation: Incarnation, frames: &mut Vec<ChainFrame>) {
+    /// Like [`Worker::process`], for consecutive chain frames from one peer. Drains `frames`.
+    pub fn process_frames(&self, from: NodeId, incarnation: Incarnation, frames: &mut Vec<ChainFrame>) {
         let mut frames = frames.drain(..);
         while !frames.as_slice().is_empty() {
-            self.store().approach_frames(frames.as_slice());
-            self.step(frames.by_ref().take(GROUP).map(|frame| Input::Peer { from, incarnation, frame }));
+            self.store().prefetch_frames(frames.as_slice());
+            self.step(frames.by_ref().take(PREFETCH_GROUP).map(|frame| Input::Peer { from, incarnation, frame }));
         }
         self.follow_up();
     }
@@ -224,11 +224,11 @@ impl Worker {
     }
 
     /// Announces a key that a session is about to use. Returns false if this store will not get the command.
-    pub fn expect(&self, database: Database, key: &[u8], writes: bool) -> bool {
+    pub fn queue_prefetch(&self, database: Database, key: &[u8], writes: bool) -> bool {
         let store = self.store();
         let map = store.key_map(database).filter(|map| !self.routes_elsewhere(&store, || Some(map.range_of(key))));
-        let Some(way) = map.and_then(|map| store.way_by(map, key, writes)) else { return false };
-        self.expected.borrow_mut().push(way);
+        let Some(way) = map.and_then(|map| store.locate_with(map, key, writes)) else { return false };
+        self.prefetch_queue.borrow_mut().push(way);
         true
     }
 
@@ -251,15 +251,15 @@ impl Worker {
     }
 
     /// Prefetches all announced keys together.
-    pub fn approach_expected(&self) {
-        let mut expected = self.expected.borrow_mut();
-        expected.chunks_mut(GROUP).for_each(|ways| self.store().approach(ways));
+    pub fn prefetch_queued(&self) {
+        let mut expected = self.prefetch_queue.borrow_mut();
+        expected.chunks_mut(PREFETCH_GROUP).for_each(|ways| self.store().prefetch(ways));
         expected.clear();
     }
 
     /// Settles the ranges of direct writes: now, or after the other sessions' turns if there are several.
     pub fn settle(&self) {
-        if read_batching::has_several_clients() { self.settle_soon() } else { self.tell([Input::Timer]) }
+        if read_batching::has_several_clients() { self.settle_soon() } else { self.process([Input::Timer]) }
     }
 
     /// Asks the store actor for a step, unless that is already pending.
@@ -270,19 +270,19 @@ impl Worker {
     }
 
     /// Executes a batch from this thread.
-    pub fn carry_out(&self, batch: Batch) {
-        let input = self.enter(batch);
-        self.tell([input]);
+    pub fn execute_batch(&self, batch: Batch) {
+        let input = self.register_batch(batch);
+        self.process([input]);
     }
 
     /// Registers the batch's requester, and returns the machine's input.
-    pub fn enter(&self, batch: Batch) -> Input {
+    pub fn register_batch(&self, batch: Batch) -> Input {
         let ticket = self.waiting.next_ticket();
-        let from = match &batch.asker {
+        let from = match &batch.requester {
             Requester::Router { .. } => self.node.me.id,
             Requester::Peer { node, .. } => *node,
         };
-        self.waiting.enter(ticket, batch.asker, batch.places, batch.requests.len());
+        self.waiting.register(ticket, batch.requester, batch.places, batch.requests.len());
         Input::Batch { ticket, from, requests: batch.requests }
     }
 
@@ -296,7 +296,7 @@ impl Worker {
 
     fn perform_one(&self, effect: Effect) {
         match effect {
-            Effect::Outcomes { ticket, from, outcomes } => self.waiting.keep(ticket, from, outcomes),
+            Effect::Outcomes { ticket, from, outcomes } => self.waiting.buffer_outcomes(ticket, from, outcomes),
             Effect::Send { to, frame } => {
                 assert_ne!(to, self.node.me.id, "a node forwards nothing to itself");
                 if let ChainMessage::Forward { writes, .. } = &frame.message {
@@ -335,7 +335,7 @@ impl Worker {
             Effect::Announce(_, all) => self.node.pubsub.announce(&all),
             Effect::Overdue(overdue) => {
                 // The store reports it again if the router is too busy.
-                offer(&self.node.actors().routers[self.number], door::Input::Overdue(overdue));
+                offer(&self.node.actors().routers[self.number], router::Input::Overdue(overdue));
             }
             Effect::Recall(ranges) => reader::load(&self.node, self.number, ranges),
             Effect::Salvage(lookups) => reader::recover(&self.node, self.number, lookups),
@@ -346,12 +346,12 @@ impl Worker {
     }
 
     /// The store actor has received `Settle`.
-    pub fn heard(&self) {
+    pub fn on_settle(&self) {
         self.is_settle_pending.set(false);
     }
 
     /// Lends an empty buffer with a capacity of at least `room` bytes.
-    pub fn borrow(&self, usage: Use, room: usize) -> BytesMut {
+    pub fn borrow(&self, usage: BufferKind, room: usize) -> BytesMut {
         let mut buffer = self.buffers[usage as usize].take();
         buffer.clear();
         buffer.reserve(room);
@@ -359,7 +359,7 @@ impl Worker {
     }
 
     /// Returns a borrowed buffer to the worker.
-    pub fn give_back(&self, usage: Use, buffer: BytesMut) {
+    pub fn give_back(&self, usage: BufferKind, buffer: BytesMut) {
         self.buffers[usage as usize].set(buffer);
     }
 }

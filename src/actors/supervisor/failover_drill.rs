@@ -12,7 +12,7 @@ pub async fn run(node: Arc<Node>, max_heartbeats: u32) {
     loop {
         node.wait_until(Node::is_commander).await;
         let heartbeats = 1 + (node.environment.seed() % u64::from(max_heartbeats)) as u32;
-        sleep(node.timing().beat() * heartbeats).await; // not a guess: the time in office
+        sleep(node.timing().heartbeat_interval() * heartbeats).await; // deliberate delay: the time in office
         step_down(&node).await;
     }
 }

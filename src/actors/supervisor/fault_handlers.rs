@@ -21,7 +21,7 @@ macro_rules! handle_faults {
                 match fault {
                     Fault::Panic => panic!("{PLANTED}"),
                     Fault::Stop => context.stop(),
-                    Fault::Stall(span) => context.wait(sleep(span).into_actor(self)), // not a guess: the injected stall
+                    Fault::Stall(span) => context.wait(sleep(span).into_actor(self)), // deliberate delay: the injected stall
                 }
             }
         }

@@ -86,10 +86,10 @@ impl Supervisor {
         }
         let mesh = MeshId(u128::from_be_bytes(node.environment.random()));
         let level = node.environment.feature_level();
-        let mut dictionary = Dictionary::found_at(level, mesh, node.settings.mesh_settings(), node.me.clone());
+        let mut dictionary = Dictionary::bootstrap_at(level, mesh, node.settings.mesh_settings(), node.me.clone());
         dictionary.peer_key = Some(PeerKey(node.environment.random()));
         let journal = self.journal();
-        let first = election::founding(&dictionary);
+        let first = election::founding_save(&dictionary);
         journal.write(&[first]).and_then(|()| journal.set_mesh(mesh)).map_err(|error| error.to_string())?;
         tracing::info!(%mesh, "created a new mesh");
         Ok(mesh)
@@ -165,7 +165,7 @@ impl Handler<Shutdown> for Supervisor {
         }
         // A node that has left stores nothing, but it may still be forwarding commands.
         self.node.close_client_ports();
-        let drained = sleep(CLIENT_DRAIN_TIME).into_actor(self); // not a guess: the grace period for replies
+        let drained = sleep(CLIENT_DRAIN_TIME).into_actor(self); // deliberate delay: the grace period for replies
         context.spawn(drained.map(move |(), supervisor, _| supervisor.exit(&reason, exit)));
     }
 }

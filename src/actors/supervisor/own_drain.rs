@@ -62,6 +62,6 @@ pub async fn cancel_interrupted(node: Arc<Node>) {
             Ok(()) => tracing::info!("cancelled the drain that began when this node was last stopped"),
             Err(reason) => tracing::debug!("cannot cancel the interrupted drain yet: {reason}"),
         }
-        sleep(RETRY_DELAY).await; // not a guess: retry delay
+        sleep(RETRY_DELAY).await; // deliberate delay: before a retry
     }
 }

@@ -39,7 +39,7 @@ pub async fn close_when_drained(node: Arc<Node>) {
     loop {
         let changed = node.changed();
         if node.is_drained() {
-            sleep(node.timing().failure_timeout).await; // not a guess: the redirection period
+            sleep(node.timing().failure_timeout).await; // deliberate delay: the redirection period
             if node.is_drained() {
                 return node.close_client_ports();
             }
@@ -98,7 +98,7 @@ async fn shut_down(node: &Arc<Node>) -> Exit {
         withdraw_replicas(node).await;
     }
     node.close_client_ports();
-    sleep(CLIENT_DRAIN_TIME).await; // not a guess: the grace period for replies
+    sleep(CLIENT_DRAIN_TIME).await; // deliberate delay: the grace period for replies
     // The service manager may kill the process when the grace period ends.
     let remaining = node.settings.node.grace.saturating_sub(node.now().instant.since(started));
     let limit = remaining.clamp(MIN_FLUSH_TIMEOUT, MAX_FLUSH_TIMEOUT);
@@ -133,13 +133,13 @@ async fn withdraw_replicas(node: &Node) {
         // The handover may outlast a single order.
         while let Err(reason) = order(node, Order::Rest { node: node.me.id, incarnation: node.me.incarnation }).await {
             tracing::debug!("other nodes still depend on this node: {reason}");
-            sleep(POLL_INTERVAL).await; // not a guess: retry delay
+            sleep(POLL_INTERVAL).await; // deliberate delay: before a retry
         }
     };
     let budget = handover_budget(node);
     tokio::select! {
         result = timeout(budget, withdrawn) => match result {
-            Ok(()) => sleep(node.timing().failure_timeout.min(budget)).await, // not a guess: the redirection period
+            Ok(()) => sleep(node.timing().failure_timeout.min(budget)).await, // deliberate delay: the redirection period
             Err(_) => tracing::warn!("exiting while other nodes depend on this node: the handover took over {budget:?}"),
         },
         () = isolated(node) => tracing::info!("no commander or no peer is reachable; the whole mesh seems to be stopping"),
@@ -156,7 +156,7 @@ async fn isolated(node: &Node) {
     let mut polls = 0;
     while polls < required {
         polls = if is_isolated() { polls + 1 } else { 0 };
-        sleep(POLL_INTERVAL).await; // not a guess: poll interval
+        sleep(POLL_INTERVAL).await; // polling interval
     }
 }
 
@@ -166,7 +166,7 @@ pub async fn step_down(node: &Node) {
     deliver(election, election::Input::StepDown { to: None });
     let handed_over = async {
         while node.is_commander() {
-            sleep(Duration::from_millis(5)).await; // not a guess: poll interval
+            sleep(Duration::from_millis(5)).await; // polling interval
         }
     };
     if timeout(HANDOVER_TIMEOUT, handed_over).await.is_err() {
@@ -193,7 +193,7 @@ async fn drain(node: &Node) -> bool {
         Ok(Ok(())) => return true,
         Ok(Err(reason)) => tracing::warn!("cannot drain this node: {reason}"),
         Err(_) => {
-            let ranges = node.published().map_or(0, |published| published.dictionary.tally(node.me.id).held);
+            let ranges = node.published().map_or(0, |published| published.dictionary.replica_counts(node.me.id).held);
             tracing::warn!(
                 "{ranges} ranges were not moved within {budget:?} (node.grace); only their replicas on other nodes remain"
             );

@@ -144,7 +144,7 @@ fn store_machine(node: &Node, worker: usize, archive: Option<&dyn Archive>) -> s
     let mut machine = store::Store::with_limits(config, store_limits(node, archive.is_some()));
     if let Some(archive) = archive {
         match reader::with_retries(|| archive.ranges()) {
-            Ok(archived) => machine.expect(archived.into_keys()),
+            Ok(archived) => machine.expect_archived(archived.into_keys()),
             Err(error) => {
                 tracing::error!("cannot start without the archive: {error}");
                 std::process::exit(1);

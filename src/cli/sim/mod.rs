@@ -19,8 +19,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use keyval_os::output::{self, hexadecimal};
 use keyval_sim::script;
-use keyval_sim::swarm::{Harm, Options, Outcome};
-use keyval_sim::trace::Keep;
+use keyval_sim::swarm::{Fault, Options, Outcome};
+use keyval_sim::trace::TraceLevel;
 
 /// Run a mesh in the deterministic simulator
 #[derive(Debug, Args)]
@@ -92,7 +92,7 @@ pub struct MeshArgs {
     clients: usize,
     /// Inject only these faults, comma-separated, as in kill,pause; by default each seed picks about half of all faults
     #[arg(long, value_delimiter = ',')]
-    faults: Option<Vec<Harm>>,
+    faults: Option<Vec<Fault>>,
     /// Do not force rare but valid code paths to run more often
     #[arg(long)]
     no_sites: bool,
@@ -104,7 +104,7 @@ pub struct MeshArgs {
 
 impl MeshArgs {
     /// The simulator's options. As a side effect, this activates the planted bug, if one was requested.
-    fn options(&self, keep: Keep) -> Options {
+    fn options(&self, keep: TraceLevel) -> Options {
         #[cfg(feature = "planted")]
         keyval_faults::planted::plant(self.plant);
         Options {
@@ -126,7 +126,7 @@ impl MeshArgs {
         args.extend(self.copies.iter().flat_map(|copies| ["--copies".into(), copies.to_string()]));
         if let Some(faults) = &self.faults {
             let names: Vec<String> = faults.iter().map(ToString::to_string).collect();
-            let names = if names.is_empty() { vec![Harm::Peace.to_string()] } else { names };
+            let names = if names.is_empty() { vec![Fault::Peace.to_string()] } else { names };
             args.extend(["--faults".into(), names.join(",")]);
         }
         args.extend(self.no_sites.then(|| "--no-sites".into()));
@@ -158,7 +158,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
 }
 
 fn run_scenario(args: &StoryArgs) -> ExitCode {
-    let transcript = std::fs::read_to_string(&args.file).and_then(|text| script::tell(&text));
+    let transcript = std::fs::read_to_string(&args.file).and_then(|text| script::generate(&text));
     let done = transcript.and_then(|transcript| match args.record {
         true => std::fs::write(&args.file, transcript),
         false => write!(std::io::stdout(), "{transcript}"),
@@ -172,7 +172,7 @@ fn report_file_error(file: &Path, error: &std::io::Error) -> ExitCode {
 }
 
 fn replay(args: &ReplayArgs) -> ExitCode {
-    let keep = if args.trace { Keep::All } else { Keep::Told };
+    let keep = if args.trace { TraceLevel::All } else { TraceLevel::Told };
     let outcome = run::run_single_seed(args.seed, &args.mesh.options(keep), &args.mesh);
     let mut out = std::io::stdout().lock();
     let result = outcome.happenings.iter().try_for_each(|happening| writeln!(out, "{happening}"));
@@ -201,7 +201,7 @@ fn summary(outcome: &Outcome) -> String {
 mod tests {
     use clap::{Command, FromArgMatches};
     use keyval_faults::planted::{Bug, plant_in_thread};
-    use keyval_sim::swarm::play;
+    use keyval_sim::swarm::run_seed;
 
     use super::*;
 
@@ -220,7 +220,7 @@ mod tests {
         let none = MeshArgs { faults: Some(vec![]), ..defaults };
         assert_eq!(
             read(&none.to_args()).faults,
-            Some(vec![Harm::Peace]),
+            Some(vec![Fault::Peace]),
             "an empty fault list is printed as the no-op fault"
         );
     }
@@ -239,7 +239,7 @@ mod tests {
         ];
         let first_violation = |(bug, _)| {
             plant_in_thread(Some(bug));
-            let violation = (1..=5).find_map(|seed| play(seed, &options).violation);
+            let violation = (1..=5).find_map(|seed| run_seed(seed, &options).violation);
             plant_in_thread(None);
             (bug, violation.map_or("none", |violation| violation.checker))
         };

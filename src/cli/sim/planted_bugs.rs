@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use keyval_faults::planted::{Bug, plant};
-use keyval_sim::swarm::{Options, play};
+use keyval_sim::swarm::{Options, run_seed};
 
 use super::run::{run_seeds, seeds};
 
@@ -31,7 +31,7 @@ pub struct TeethArgs {
 /// Lists the bugs.
 pub fn list() -> ExitCode {
     let mut out = std::io::stdout().lock();
-    let result = Bug::ALL.iter().try_for_each(|bug| writeln!(out, "{:20} {}", bug.name(), bug.wrong()));
+    let result = Bug::ALL.iter().try_for_each(|bug| writeln!(out, "{:20} {}", bug.name(), bug.description()));
     result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
@@ -63,7 +63,7 @@ fn table(bugs: &[Bug], args: &TeethArgs, out: &mut impl Write) -> std::io::Resul
         all &= row.is_ok();
         let row = row.unwrap_or_else(|why| format!("{why} |"));
         let took = began.elapsed().as_secs_f64();
-        writeln!(out, "| {} | {} | {row} | {took:.0} s |", bug.name(), bug.wrong())?;
+        writeln!(out, "| {} | {} | {row} | {took:.0} s |", bug.name(), bug.description())?;
         out.flush()?;
     }
     Ok(all)
@@ -76,7 +76,7 @@ fn find_bug(bug: Bug, args: &TeethArgs) -> Result<String, String> {
     plant(Some(bug));
     let total = run_seeds(args.seeds, args.threads, &options);
     let broken = total.broken.ok_or_else(|| format!("not in {}", total.counts.seeds))?;
-    let replay = play(broken.seed, &options);
+    let replay = run_seed(broken.seed, &options);
     let violation = broken.violation.ok_or("a seed breaks no rule")?;
     eprintln!("{}: seed {} breaks a rule: {violation}", bug.name(), broken.seed);
     if replay.violation.as_ref() != Some(&violation) || replay.digest != broken.digest {

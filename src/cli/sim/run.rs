@@ -17,8 +17,8 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use keyval_os::output;
 use keyval_os::output::hexadecimal;
-use keyval_sim::swarm::{Options, Outcome, play};
-use keyval_sim::trace::Keep;
+use keyval_sim::swarm::{Options, Outcome, run_seed};
+use keyval_sim::trace::TraceLevel;
 use sha2::{Digest, Sha256};
 
 use super::MeshArgs;
@@ -59,7 +59,7 @@ thread_local! {
 
 pub(super) fn run(args: &RunArgs) -> ExitCode {
     report_seed_on_panic(&args.mesh, !args.no_shrink);
-    let options = args.mesh.options(Keep::Nothing);
+    let options = args.mesh.options(TraceLevel::Nothing);
     let opened =
         args.tally.as_deref().map(|path| Ok((path, Tally::open(path, &args.mesh.to_args().join(" "), args.seeds)?)));
     let tally = match opened.transpose() {
@@ -94,7 +94,7 @@ pub(super) fn run_seeds((first, end): (u64, u64), threads: Option<usize>, option
 pub(super) fn run_single_seed(seed: u64, options: &Options, mesh: &MeshArgs) -> Outcome {
     report_seed_on_panic(mesh, false);
     CURRENT_SEED.set(Some(seed));
-    let outcome = play(seed, options);
+    let outcome = run_seed(seed, options);
     CURRENT_SEED.set(None);
     outcome
 }
@@ -106,7 +106,7 @@ fn run_worker(next: &AtomicU64, stop: &AtomicU64, options: &Options, sender: &Se
             return;
         }
         CURRENT_SEED.set(Some(seed));
-        let outcome = play(seed, options);
+        let outcome = run_seed(seed, options);
         CURRENT_SEED.set(None);
         if sender.send(outcome).is_err() {
             return;

@@ -4,8 +4,8 @@ use std::io::{BufRead, IsTerminal, Write};
 use std::process::ExitCode;
 
 use keyval_os::output;
-use keyval_sim::script::ByHand;
-use keyval_sim::trace::Keep;
+use keyval_sim::script::InteractiveScenario;
+use keyval_sim::trace::TraceLevel;
 
 const GREETING: &str =
     "A simulated mesh. Start with `mesh nodes=3 copies=2`; `help` lists the commands, and `quit` exits.";
@@ -23,7 +23,7 @@ pub(super) fn run() -> ExitCode {
 
 /// Runs lines until the end of the input or `quit`. Returns whether all of them succeeded.
 fn run_lines(input: &mut impl BufRead, output: &mut impl Write, is_interactive: bool) -> std::io::Result<bool> {
-    let mut scenario = ByHand::new(Keep::Told);
+    let mut scenario = InteractiveScenario::new(TraceLevel::Told);
     let mut all_succeeded = true;
     loop {
         if is_interactive {
@@ -42,7 +42,7 @@ fn run_lines(input: &mut impl BufRead, output: &mut impl Write, is_interactive: 
         if !is_interactive {
             writeln!(output, "> {line}")?;
         }
-        let result = scenario.say(line);
+        let result = scenario.run_line(line);
         for happening in &result.happenings {
             writeln!(output, "  {happening}")?;
         }

@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use clap::Args;
 use keyval_os::output;
-use keyval_sim::swarm::{Harm, harms, most_nodes};
+use keyval_sim::swarm::{Fault, all_faults, max_initial_nodes};
 
 use super::MeshArgs;
 
@@ -114,10 +114,10 @@ impl Search {
     }
 
     fn remove_faults(&mut self) {
-        let mut known: Vec<Harm> = self.mesh.faults.clone().unwrap_or_else(|| harms().collect());
+        let mut known: Vec<Fault> = self.mesh.faults.clone().unwrap_or_else(|| all_faults().collect());
         let mut index = 0;
         while index < known.len() {
-            let remaining: Vec<Harm> = known.iter().copied().filter(|harm| *harm != known[index]).collect();
+            let remaining: Vec<Fault> = known.iter().copied().filter(|harm| *harm != known[index]).collect();
             if self.attempt(|mesh| mesh.faults = Some(remaining.clone())) { known = remaining } else { index += 1 }
         }
     }
@@ -133,7 +133,7 @@ impl Search {
     }
 
     fn remove_nodes(&mut self) {
-        let most = self.mesh.nodes.unwrap_or_else(most_nodes);
+        let most = self.mesh.nodes.unwrap_or_else(max_initial_nodes);
         for nodes in 1..most {
             if self.attempt(|mesh| mesh.nodes = Some(nodes)) {
                 return;

@@ -12,9 +12,9 @@ use keyval_messages::election::MessageKind;
 use keyval_messages::heartbeat::HeartbeatMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_os::output;
-use keyval_sim::script::ByHand;
-use keyval_sim::swarm::play;
-use keyval_sim::trace::{Happening, Keep, What, first_word};
+use keyval_sim::script::InteractiveScenario;
+use keyval_sim::swarm::run_seed;
+use keyval_sim::trace::{TraceEntry, TraceEvent, TraceLevel, variant_name};
 
 use super::{MeshArgs, report_file_error};
 
@@ -59,22 +59,23 @@ enum Language {
 
 pub(super) fn draw(args: &TraceArgs) -> ExitCode {
     let happenings = match args.what.parse::<u64>() {
-        Ok(seed) => play(seed, &args.mesh.options(Keep::All)).happenings,
+        Ok(seed) => run_seed(seed, &args.mesh.options(TraceLevel::All)).happenings,
         Err(_) => {
             let path = Path::new(&args.what);
-            let result = std::fs::read_to_string(path)
-                .and_then(|text| ByHand::new(Keep::All).tell(&text).map_err(std::io::Error::other));
+            let result = std::fs::read_to_string(path).and_then(|text| {
+                InteractiveScenario::new(TraceLevel::All).run_script(&text).map_err(std::io::Error::other)
+            });
             match result {
                 Ok(happenings) => happenings,
                 Err(error) => return report_file_error(path, &error),
             }
         }
     };
-    let is_selected = |happening: &&Happening| {
+    let is_selected = |happening: &&TraceEntry| {
         let at = Duration::from_nanos(happening.at.0);
         at >= args.from && args.to.is_none_or(|to| at <= to) && is_between(happening, &args.between)
     };
-    let chosen: Vec<&Happening> = happenings.iter().filter(is_selected).collect();
+    let chosen: Vec<&TraceEntry> = happenings.iter().filter(is_selected).collect();
     match args.language {
         Language::Lines if !args.mermaid => chosen.iter().for_each(output::say),
         _ => output::say(mermaid(&chosen, args.all).trim_end()),
@@ -82,33 +83,33 @@ pub(super) fn draw(args: &TraceArgs) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn is_between(happening: &Happening, nodes: &[String]) -> bool {
+fn is_between(happening: &TraceEntry, nodes: &[String]) -> bool {
     let is_named = |name: &String| nodes.is_empty() || nodes.contains(name);
     match &happening.what {
-        What::Heard { from, to, .. } => is_named(from) && is_named(to),
-        What::Told { place: Some(place), .. } => is_named(place),
-        What::Told { place: None, .. } => true,
-        What::Detail(_) => nodes.is_empty(),
+        TraceEvent::Heard { from, to, .. } => is_named(from) && is_named(to),
+        TraceEvent::Told { place: Some(place), .. } => is_named(place),
+        TraceEvent::Told { place: None, .. } => true,
+        TraceEvent::Detail(_) => nodes.is_empty(),
     }
 }
 
-fn mermaid(happenings: &[&Happening], all: bool) -> String {
+fn mermaid(happenings: &[&TraceEntry], all: bool) -> String {
     let mut lines = Vec::new();
     let mut names = BTreeSet::new();
     let mut left_out = 0;
     for happening in happenings {
         let at = happening.at;
         let line = match &happening.what {
-            What::Heard { from, to, message } => {
+            TraceEvent::Heard { from, to, message } => {
                 let Some(label) = label(message, all) else { continue };
                 names.extend([from, to]);
                 format!("{from}->>{to}: {at} {label}")
             }
-            What::Told { place: Some(place), text } => {
+            TraceEvent::Told { place: Some(place), text } => {
                 names.insert(place);
                 format!("Note over {place}: {at} {}", escape(text))
             }
-            What::Told { .. } | What::Detail(_) => continue,
+            TraceEvent::Told { .. } | TraceEvent::Detail(_) => continue,
         };
         if lines.len() < MAX_ARROWS { lines.push(line) } else { left_out += 1 }
     }
@@ -156,23 +157,23 @@ fn label(message: &PeerMessage, all: bool) -> Option<String> {
             };
             format!("{:?} (term {}{more})", message.kind, message.term)
         }
-        PeerMessage::Heartbeat(message) => first_word(message),
-        PeerMessage::Ownership(message) => first_word(message),
+        PeerMessage::Heartbeat(message) => variant_name(message),
+        PeerMessage::Ownership(message) => variant_name(message),
         PeerMessage::Chain(frame) => {
             let more = match &frame.message {
                 ChainMessage::Hello { applied, .. } => format!(" with {applied}"),
                 ChainMessage::Forward { previous, writes } => {
-                    writes.behind(*previous).last().map_or(String::new(), |(stamp, _)| format!(" of {stamp}"))
+                    writes.iter_after(*previous).last().map_or(String::new(), |(stamp, _)| format!(" of {stamp}"))
                 }
                 ChainMessage::Ack { sequence, .. } => format!(" of {sequence}"),
                 _ => String::new(),
             };
-            format!("{}{more} (range {}, epoch {})", first_word(&frame.message), frame.range, frame.epoch)
+            format!("{}{more} (range {}, epoch {})", variant_name(&frame.message), frame.range, frame.epoch)
         }
-        PeerMessage::Relay(message) => first_word(message),
-        PeerMessage::Monitoring(message) => first_word(message),
-        PeerMessage::Batch(message) => first_word(message),
-        PeerMessage::PubSub(message) => first_word(message),
+        PeerMessage::Relay(message) => variant_name(message),
+        PeerMessage::Monitoring(message) => variant_name(message),
+        PeerMessage::Batch(message) => variant_name(message),
+        PeerMessage::PubSub(message) => variant_name(message),
     })
 }
 
@@ -188,7 +189,7 @@ mod tests {
     #[test]
     fn a_write_is_drawn_on_its_way_along_the_chain() {
         let text = "mesh nodes=3 copies=3\nn1: set color blue\n---\n";
-        let happenings = ByHand::new(Keep::All).tell(text).expect("the scenario runs");
+        let happenings = InteractiveScenario::new(TraceLevel::All).run_script(text).expect("the scenario runs");
         let diagram = mermaid(&happenings.iter().rev().take(60).rev().collect::<Vec<_>>(), false);
         assert!(diagram.starts_with("sequenceDiagram\n    participant n1\n"), "{diagram}");
         let forward = diagram.lines().position(|line| line.contains("Forward of"));

@@ -97,7 +97,7 @@ fn the_roles_statement_timeout_does_not_stop_the_archive() {
     let Some(server) = Server::start() else { return };
     server.execute("CREATE ROLE hasty LOGIN SUPERUSER; ALTER ROLE hasty SET statement_timeout = '300ms'");
     let mut mesh = single_node(&format!("{}?user=hasty", server.url()), "through");
-    server.before_each_put("PERFORM pg_sleep(0.4)"); // not a guess: a slow statement
+    server.before_each_put("PERFORM pg_sleep(0.4)"); // deliberate delay: a slow statement
     assert_archives(&mut mesh, numbered("key", 1));
 }
 

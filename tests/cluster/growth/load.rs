@@ -234,7 +234,7 @@ impl Client {
         self.state.borrow_mut().latencies.clear();
         self.shared.filled.fetch_add(1, Ordering::Relaxed);
         while !self.shared.pace.load(Ordering::Relaxed) && !self.shared.bell.has_rung() {
-            tokio::time::sleep(TICK).await; // not a guess: between two looks
+            tokio::time::sleep(TICK).await; // polling interval
         }
         self.go_on_at_the_rate().await;
         self.each_of_its_keys(false).await;
@@ -287,7 +287,7 @@ impl Client {
         if self.state.borrow().is_outdated && self.refreshed.elapsed() >= REFRESH {
             self.state.borrow_mut().is_outdated = false;
             self.refreshed = Instant::now();
-            let (route, edition) = (Arc::clone(&self.route), self.route.door(0).0);
+            let (route, edition) = (Arc::clone(&self.route), self.route.address_of(0).0);
             // What it costs to read a map is not what the mesh makes others wait.
             drop(tokio::task::spawn_blocking(move || route.refresh(edition, None)));
         }
@@ -305,7 +305,7 @@ impl Client {
             }
         }
         self.shared.note(std::mem::take(&mut self.state.borrow_mut().latencies));
-        tokio::time::sleep(TICK).await; // not a guess: between two looks
+        tokio::time::sleep(TICK).await; // polling interval
     }
 
     async fn dispatch(&mut self) {
@@ -313,7 +313,7 @@ impl Client {
         for _ in 0..waiting {
             let Some(deed) = self.state.borrow_mut().waiting.pop_front() else { return };
             let name = format!("key:{:08}", deed.key);
-            let (edition, door) = self.route.door(Slot::of_key(name.as_bytes()).0);
+            let (edition, door) = self.route.address_of(Slot::of_key(name.as_bytes()).0);
             let line = match &door {
                 Some(door) => self.line(door, deed.key % self.shared.plan.connections).await,
                 None => None,
@@ -410,7 +410,7 @@ impl Ear {
             self.complain(&deed, &format!("lost: {why}"));
             self.state.borrow_mut().end(&deed);
         }
-        let (edition, _) = self.route.door(0);
+        let (edition, _) = self.route.address_of(0);
         self.route.refresh(edition, Some(&self.door));
     }
 

@@ -39,7 +39,7 @@ impl Story {
         let connections = number_from_environment("KEYVAL_CONNECTIONS", 1) as u32;
         let load = Load::fill(&doors, Plan { keys, rate, value_bytes: 100, clients: 2, connections });
         load.begin();
-        std::thread::sleep(CALM); // not a guess: the first of it is not measured
+        std::thread::sleep(CALM); // deliberate delay: the first of it is not measured
         let story = Self { mesh, load };
         let (before, calm) = (story.mesh.cpu(), story.calm());
         let each = (story.mesh.cpu() - before) / calm.answered as u32;
@@ -50,7 +50,7 @@ impl Story {
     /// How clients fare while nothing moves.
     fn calm(&self) -> Window {
         self.load.forget();
-        std::thread::sleep(CALM); // not a guess: what is measured
+        std::thread::sleep(CALM); // deliberate delay: what is measured
         self.load.window()
     }
 
@@ -62,7 +62,7 @@ impl Story {
         let (start, before) = (Instant::now(), self.mesh.cpu());
         act(self);
         let took = start.elapsed();
-        std::thread::sleep(CALM.saturating_sub(took)); // not a guess: as long as the calm at least
+        std::thread::sleep(CALM.saturating_sub(took)); // deliberate delay: as long as the calm at least
         let window = self.load.window();
         let wrong = self.load.take_wrong();
         // Of the nodes that are still there.
@@ -165,7 +165,7 @@ fn drones_come_and_go_while_clients_work() {
     until("its ranges are served by others", Duration::from_secs(10), || {
         story.mesh.ctl(0, &["status"]).is_some_and(|status| status["ranges"]["served"] == 1024)
     });
-    std::thread::sleep(Duration::from_secs(1)); // not a guess: what was asked of the killed one is answered or lost by then
+    std::thread::sleep(Duration::from_secs(1)); // deliberate delay: what was asked of the killed one is answered or lost by then
     assert_only_lost("the third was killed", &killed, &story.load.take_wrong());
     story.while_it("the third was killed, and expires", Some(&killed), |story| story.until_even(2));
     let moved = story.load.moved();

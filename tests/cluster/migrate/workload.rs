@@ -91,7 +91,7 @@ impl Workload {
                 if clients.run(&step_text.replace('%', &format!("{{{}}}", if is_cluster { first } else { second }))) {
                     untried.remove(step);
                 }
-                thread::sleep(Duration::from_millis(1)); // not a guess: it bounds the rate
+                thread::sleep(Duration::from_millis(1)); // deliberate delay: it bounds the rate
             }
         });
         Self { is_stopped, thread: Some(thread) }

@@ -37,7 +37,7 @@ impl Load {
                 Some(Err(ClientError::Refused(_))) => {}
                 _ => {
                     connection = None;
-                    thread::sleep(POLL); // not a guess: the pause between connection attempts
+                    thread::sleep(POLL); // deliberate delay: the pause between connection attempts
                 }
             }
         }

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use bytes::BytesMut;
 use keyval_messages::peer::{Lane, PROTOCOL, PeerRefusal};
 use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
-use keyval_wire::handshake::{Caller, Known, key_of_password};
+use keyval_wire::handshake::{Caller, LocalState, key_of_password};
 
 use super::*;
 use crate::upgrade::builds;
@@ -24,7 +24,7 @@ fn start(mesh: &mut Mesh, password: &str) {
 /// Connects to the first node as a member that was admitted by a newer dictionary.
 fn pose_as_member(mesh: &Mesh, password: Option<&str>) -> Result<TcpStream, PeerRefusal> {
     let id = PLAIN.status(mesh, 0).and_then(|status| status.mesh).expect("a mesh id");
-    let known = Known {
+    let known = LocalState {
         versions: PROTOCOL,
         mesh: Some(MeshId(u128::from_str_radix(&id, 16).expect("hexadecimal"))),
         node: NodeId(7),
@@ -42,7 +42,7 @@ fn pose_as_member(mesh: &Mesh, password: Option<&str>) -> Result<TcpStream, Peer
     socket.set_read_timeout(Some(TIMEOUT)).expect("a socket");
     let (mut input, mut output, mut piece) = (BytesMut::new(), BytesMut::new(), [0; 512]);
     let mut caller = Caller::new(&known, None, Lane::Control, [1; 16], &mut output);
-    while caller.hear(&known, &mut input, &mut output).map_err(|refused| refused.why)?.is_none() {
+    while caller.receive(&known, &mut input, &mut output).map_err(|refused| refused.why)?.is_none() {
         socket.write_all(&output.split()).expect("an open connection");
         let count = socket.read(&mut piece).expect("an answer");
         assert!(count > 0, "closed without an answer");

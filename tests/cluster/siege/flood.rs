@@ -115,7 +115,7 @@ impl Spout {
         let mut shares: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         let mut edition = 0;
         for number in numbers {
-            let (known, door) = self.route.door(Slot::of_key(name(number).as_bytes()).0);
+            let (known, door) = self.route.address_of(Slot::of_key(name(number).as_bytes()).0);
             edition = known;
             if let Some(door) = door {
                 shares.entry(door).or_default().push(number);

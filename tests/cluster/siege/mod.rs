@@ -46,7 +46,7 @@ impl Siege {
         let prefix = format!("siege:{}", SIEGES.fetch_add(1, Ordering::Relaxed));
         let ttl = Duration::from_secs(3600);
         let load = Load { prefix, registers: keys, readers: READERS.min(keys), counters: 0, pace: PACE, ttl };
-        let siege = Self(siege::Siege::lay(route(mesh), &load));
+        let siege = Self(siege::Siege::start(route(mesh), &load));
         siege.until_written_after(Time(0));
         siege
     }
@@ -58,7 +58,7 @@ impl Siege {
 
     /// Ends, and gives account of all.
     pub fn lift(self) -> Account {
-        Account(self.0.lift())
+        Account(self.0.finish())
     }
 }
 
@@ -84,7 +84,7 @@ impl Account {
         let findings = Verdict::of(&self.0).findings;
         let told = findings.iter().map(|finding| {
             let excerpt: Vec<String> = finding.excerpt.iter().map(|deed| format!("\n  {deed}")).collect();
-            format!("{}: {}: {}{}", finding.rule.named(), finding.key, finding.what, excerpt.concat())
+            format!("{}: {}: {}{}", finding.rule.label(), finding.key, finding.what, excerpt.concat())
         });
         let told: Vec<String> = told.collect();
         assert!(told.is_empty(), "{} findings:\n{}", told.len(), told.join("\n"));

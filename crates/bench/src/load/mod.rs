@@ -194,6 +194,6 @@ impl Load {
 fn pass(span: Duration, over: impl Fn() -> bool) {
     let began = Instant::now();
     while !over() && began.elapsed() < span {
-        std::thread::sleep(Duration::from_millis(5).min(span.saturating_sub(began.elapsed()))); // between looks
+        std::thread::sleep(Duration::from_millis(5).min(span.saturating_sub(began.elapsed()))); // polling interval
     }
 }

@@ -58,7 +58,7 @@ impl Teller {
             if history.len().is_multiple_of(TRANSFERS_PER_CONNECTION) {
                 self.client = None;
             }
-            thread::sleep(pace); // not a guess: the pace itself
+            thread::sleep(pace); // deliberate delay: limits the rate
         }
         history
     }
@@ -71,7 +71,7 @@ impl Teller {
                 audits.push(balances.iter().map(integer).collect());
                 *self.bank.audited.lock().unwrap_or_else(PoisonError::into_inner) = Some(started);
             }
-            thread::sleep(pace); // not a guess: the pace itself
+            thread::sleep(pace); // deliberate delay: limits the rate
         }
         audits
     }

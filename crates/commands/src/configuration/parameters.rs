@@ -5,7 +5,7 @@ use keyval_messages::statistics::{Config, Percentiles};
 
 use super::values;
 use crate::measurements::LogKind;
-use crate::view::{Door, Facts, View};
+use crate::view::{NodeStats, PortKind, View};
 
 pub(super) const IMMUTABLE: &str = "can't set immutable config";
 
@@ -131,7 +131,7 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     remembered("zset-max-listpack-value", "64", size),
     read_only("appendfsync", |_| "no".into()),
     read_only("appendonly", |_| "no".into()),
-    read_only("cluster-enabled", |view| yes_or_no(view.door == Door::Cluster)),
+    read_only("cluster-enabled", |view| yes_or_no(view.door == PortKind::Cluster)),
     read_only("databases", |_| keyval_types::Database::COUNT.to_string()),
     read_only("dir", |view| setting(view, "node.data_dir").into()),
     read_only("lazyfree-lazy-expire", |_| "no".into()),
@@ -199,7 +199,7 @@ fn size(text: &[u8]) -> Result<String, String> {
     Ok(values::within(values::memory(text)?.into(), 0..=i64::MAX)?.to_string())
 }
 
-fn fact(view: &View, read: fn(&Facts) -> u64) -> String {
+fn fact(view: &View, read: fn(&NodeStats) -> u64) -> String {
     view.facts.as_deref().map_or(0, read).to_string()
 }
 

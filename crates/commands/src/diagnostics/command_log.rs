@@ -4,7 +4,7 @@ use bytes::Bytes;
 use keyval_engine::resp;
 use keyval_messages::client::Reply;
 
-use crate::action::{Ran, ServerAction};
+use crate::action::{CommandOutcome, ServerAction};
 use crate::measurements::{LogEntry, LogKind};
 use crate::view::View;
 
@@ -44,6 +44,6 @@ pub(super) fn len(view: &View, kind: LogKind) -> Reply {
 }
 
 /// COMMANDLOG RESET type
-pub(super) fn reset(kind: LogKind) -> Ran {
+pub(super) fn reset(kind: LogKind) -> CommandOutcome {
     ServerAction::ResetCommandLog(kind).then(Reply::ok())
 }

@@ -6,9 +6,9 @@ use std::fmt::Write;
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 
-use crate::action::{Ran, ServerAction};
+use crate::action::{CommandOutcome, ServerAction};
 use crate::measurements::{CommandStats, LatencyEvent, Series};
-use crate::view::{Facts, View};
+use crate::view::{NodeStats, View};
 
 const GRAPH_COLUMNS: usize = 80;
 const GRAPH_ROWS: u64 = 4;
@@ -64,7 +64,7 @@ pub(super) fn history(view: &View, name: &[u8]) -> Reply {
 }
 
 /// `LATENCY RESET [event ...]`
-pub(super) fn reset(view: &View, names: &[Bytes]) -> Ran {
+pub(super) fn reset(view: &View, names: &[Bytes]) -> CommandOutcome {
     let is_named = |event: &LatencyEvent| names.is_empty() || names.iter().any(|name| name == event.name());
     let events: Vec<_> = all_series(view).map(|(event, _)| event).filter(is_named).collect();
     let reply = integer(events.len() as u64);
@@ -162,7 +162,7 @@ fn cumulative(stats: &CommandStats) -> Reply {
     Reply::Map(vec![(Reply::text("calls"), integer(calls)), (Reply::text("histogram_usec"), Reply::Map(buckets))])
 }
 
-impl Facts {
+impl NodeStats {
     /// The commands that have a latency histogram. None do while `latency-tracking` is off.
     pub(crate) fn timed_commands(&self) -> impl Iterator<Item = (&'static str, &CommandStats)> {
         let all = self.command_stats.iter().map(|(name, stats)| (*name, stats));

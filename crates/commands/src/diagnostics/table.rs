@@ -1,7 +1,7 @@
 //! The table entries of `SLOWLOG`, `COMMANDLOG`, `LATENCY` and `MONITOR`.
 
 use super::{command_log, latency};
-use crate::action::{Ran, ran};
+use crate::action::{CommandOutcome, ran};
 use crate::help::{HELP, help};
 use crate::measurements::LogKind;
 use crate::spec::{DEFAULTS, Flags, Spec, Work};
@@ -107,7 +107,9 @@ const COMMANDLOG: &[Spec] = &[
         arity: 3,
         since: "8.1.0",
         summary: "Empties a log.",
-        work: Work::Connection(|_, _, args| LogKind::parse(&args[2]).map_or_else(Ran::from, command_log::reset)),
+        work: Work::Connection(|_, _, args| {
+            LogKind::parse(&args[2]).map_or_else(CommandOutcome::from, command_log::reset)
+        }),
         ..RESET
     },
     Spec { name: "commandlog|help", since: "8.1.0", work: Work::Connection(|_, _, _| help(COMMANDLOG)), ..HELP },

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use keyval_machines::election::Published;
 use keyval_messages::config::ConfigChange;
-use keyval_messages::ownership::{Member, Role, Standing};
+use keyval_messages::ownership::{Member, MemberState, Role};
 use keyval_types::{FeatureLevel, NodeId};
 
 use crate::cluster::host_and_port;
@@ -65,15 +65,15 @@ fn recorded(published: &Published) -> Option<&String> {
 }
 
 fn is_healthy(member: &Member) -> bool {
-    let is_up = member.standing == Standing::Up && !member.drains && !member.is_over();
+    let is_up = member.standing == MemberState::Up && !member.drains && !member.is_dead();
     is_up && member.node.role == Role::Drone && host_and_port(&member.node.addresses.client).is_some()
 }
 
 /// Whether the node is admitted and reaches a majority of the voters, so that its dictionary is current.
 fn is_informed(published: &Published, me: NodeId) -> bool {
     let member = |node| published.dictionary.member(node);
-    let is_admitted = member(me).is_some_and(|me| me.serves() && me.standing != Standing::Joining);
-    let is_reachable = |voter: &&NodeId| member(**voter).is_some_and(|it| it.standing != Standing::Suspect);
+    let is_admitted = member(me).is_some_and(|me| me.serves() && me.standing != MemberState::Joining);
+    let is_reachable = |voter: &&NodeId| member(**voter).is_some_and(|it| it.standing != MemberState::Suspect);
     let voters = &published.seats.voters;
     is_admitted && voters.iter().filter(is_reachable).count() * 2 > voters.len()
 }

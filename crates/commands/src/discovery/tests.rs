@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keyval_machines::dictionary::Dictionary;
-use keyval_messages::ownership::{Role, Standing};
+use keyval_messages::ownership::{MemberState, Role};
 use keyval_types::NodeId;
 
 use super::*;
@@ -23,7 +23,7 @@ const SENTINEL_FIELDS: &str = "last-hello-message voted-leader voted-leader-epoc
 fn mesh(change: impl FnOnce(&mut Dictionary)) -> Arc<Published> {
     let state = published(|published, dictionary| {
         for number in 1..=3 {
-            let member = Member::new(number as u16, candidate(number, &format!("[::{number}]")), Standing::Up);
+            let member = Member::new(number as u16, candidate(number, &format!("[::{number}]")), MemberState::Up);
             dictionary.roster.insert(NodeId(number), member);
         }
         (published.commander, published.commanding) = (Some(NodeId(3)), false);
@@ -52,9 +52,9 @@ fn only_a_healthy_drone_is_named() {
     assert_eq!(primary_of(&mesh(|_| {})), Some(1));
     let flaws: [fn(&mut Member); 6] = [
         |member| member.node.role = Role::Witness,
-        |member| member.standing = Standing::Suspect,
-        |member| member.standing = Standing::Joining,
-        |member| member.standing = Standing::Draining,
+        |member| member.standing = MemberState::Suspect,
+        |member| member.standing = MemberState::Joining,
+        |member| member.standing = MemberState::Draining,
         |member| member.drains = true,
         |member| member.dead = Some(member.node.incarnation),
     ];
@@ -67,7 +67,7 @@ fn only_a_healthy_drone_is_named() {
 
 #[test]
 fn a_recorded_primary_stays_when_an_earlier_one_returns() {
-    let mut state = (*mesh(|dictionary| member(dictionary, 1).standing = Standing::Suspect)).clone();
+    let mut state = (*mesh(|dictionary| member(dictionary, 1).standing = MemberState::Suspect)).clone();
     let mut propose = |commanding, was_asked| {
         state.commanding = commanding;
         let change = pending_record(&state, &state.dictionary.roster[&NodeId(2)], was_asked)?;
@@ -87,7 +87,7 @@ fn a_recorded_primary_stays_when_an_earlier_one_returns() {
 fn a_nodes_own_suspicions_do_not_change_the_primary() {
     let answer = |missing: &[u64]| {
         let observed =
-            mesh(|dictionary| missing.iter().for_each(|it| member(dictionary, *it).standing = Standing::Suspect));
+            mesh(|dictionary| missing.iter().for_each(|it| member(dictionary, *it).standing = MemberState::Suspect));
         primary_of(&basis(mesh(|_| {}), observed, NodeId(3)))
     };
     assert_eq!((answer(&[1]), answer(&[1, 2])), (Some(1), None));
@@ -95,7 +95,7 @@ fn a_nodes_own_suspicions_do_not_change_the_primary() {
 
 #[test]
 fn a_node_without_a_majority_or_a_mesh_knows_no_service() {
-    let cut_off = mesh(|dictionary| (2..=3).for_each(|it| member(dictionary, it).standing = Standing::Suspect));
+    let cut_off = mesh(|dictionary| (2..=3).for_each(|it| member(dictionary, it).standing = MemberState::Suspect));
     for state in [Some(cut_off), None] {
         assert_eq!(reply(state.clone(), "SENTINEL GET-MASTER-ADDR-BY-NAME a"), Reply::NullArray);
         assert_eq!(reply(state.clone(), "SENTINEL MASTERS"), Reply::Array(Vec::new()));

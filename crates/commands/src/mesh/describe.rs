@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use super::View;
 use keyval_machines::availability::{Availability, commander_lease_expired};
-use keyval_machines::chronicle::Recorded;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
-use keyval_messages::election::Seats;
-use keyval_messages::ownership::{Chain, HolderState, Member, Role, Standing};
+use keyval_machines::event_log::RecordedEvent;
+use keyval_messages::election::Membership;
+use keyval_messages::ownership::{Chain, Member, MemberState, ReplicaState, Role};
 use keyval_messages::status::{
-    Commander, EventStatus, FeatureLevelStatus, Head, HolderStatus, Location, Map, NodeCounts, NodeName, NodeStatus,
-    Nodes, PinnedDatabase, RangeCounts, Run,
+    Commander, EventStatus, FeatureLevelStatus, Head, Location, Map, NodeCounts, NodeName, NodeStatus, Nodes,
+    PinnedDatabase, RangeCounts, ReplicaStatus, Run,
 };
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId, Slot};
 
@@ -49,12 +49,12 @@ fn state(view: &View<'_>, member: &Member) -> &'static str {
     if is_earlier_incarnation(view, member) { "joining" } else { standing(member.standing) }
 }
 
-pub(super) fn standing(standing: Standing) -> &'static str {
+pub(super) fn standing(standing: MemberState) -> &'static str {
     match standing {
-        Standing::Joining => "joining",
-        Standing::Up => "up",
-        Standing::Suspect => "suspect",
-        Standing::Draining => "draining",
+        MemberState::Joining => "joining",
+        MemberState::Up => "up",
+        MemberState::Suspect => "suspect",
+        MemberState::Draining => "draining",
     }
 }
 
@@ -78,7 +78,7 @@ pub(super) fn count_nodes(view: &View<'_>, agreed: &Published) -> NodeCounts {
         roster: roster.len(),
         up: roster
             .values()
-            .filter(|member| member.standing == Standing::Up && !is_earlier_incarnation(view, member))
+            .filter(|member| member.standing == MemberState::Up && !is_earlier_incarnation(view, member))
             .count(),
         drones: roster.values().filter(|member| member.node.role == Role::Drone).count(),
         voters: agreed.seats.voters.len(),
@@ -91,23 +91,23 @@ pub(super) fn count_ranges(view: &View<'_>, agreed: &Published) -> RangeCounts {
     let (total, unserved) = (dictionary.chains.len(), availability(view, agreed).unserved_ranges());
     let mut counts = RangeCounts { total, unserved, served: total - unserved, ..RangeCounts::default() };
     for (_, chain) in dictionary.ranges() {
-        counts.loading += usize::from(has(chain, HolderState::Loading));
-        counts.leaving += usize::from(has(chain, HolderState::Leaving));
+        counts.loading += usize::from(has(chain, ReplicaState::Loading));
+        counts.leaving += usize::from(has(chain, ReplicaState::Leaving));
     }
     counts
 }
 
-pub(super) fn has(chain: &Chain, state: HolderState) -> bool {
+pub(super) fn has(chain: &Chain, state: ReplicaState) -> bool {
     chain.holders.iter().any(|holder| holder.state == state)
 }
 
 /// `MESH NODES`. A node without a dictionary lists itself alone.
 pub fn nodes(view: &View<'_>) -> Nodes {
     let Some(agreed) = view.published else {
-        let me = Member::new(0, view.me.clone(), Standing::Joining);
+        let me = Member::new(0, view.me.clone(), MemberState::Joining);
         return Nodes {
             version: 0,
-            nodes: vec![node_status(view, &me, Share::default(), &Seats::default(), false)],
+            nodes: vec![node_status(view, &me, Share::default(), &Membership::default(), false)],
             feature_level: None,
         };
     };
@@ -155,15 +155,15 @@ fn shares(dictionary: &Dictionary) -> BTreeMap<NodeId, Share> {
         for holder in &chain.holders {
             let share = shares.entry(holder.node).or_default();
             share.holds += 1;
-            share.loading += usize::from(holder.state == HolderState::Loading);
+            share.loading += usize::from(holder.state == ReplicaState::Loading);
         }
     }
     shares
 }
 
-fn node_status(view: &View<'_>, member: &Member, share: Share, seats: &Seats, commander: bool) -> NodeStatus {
+fn node_status(view: &View<'_>, member: &Member, share: Share, seats: &Membership, commander: bool) -> NodeStatus {
     let node = &member.node;
-    let seat = if seats.votes(node.id) {
+    let seat = if seats.is_voter(node.id) {
         "voter"
     } else if seats.learners.contains(&node.id) {
         "learner"
@@ -263,8 +263,8 @@ pub(super) fn existing(dictionary: &Dictionary, range: RangeId) -> Result<RangeI
     }
 }
 
-fn holders(dictionary: &Dictionary, chain: &Chain) -> Vec<HolderStatus> {
-    let status = |holder: &keyval_messages::ownership::Holder| HolderStatus {
+fn holders(dictionary: &Dictionary, chain: &Chain) -> Vec<ReplicaStatus> {
+    let status = |holder: &keyval_messages::ownership::Replica| ReplicaStatus {
         id: holder.node.to_string(),
         name: dictionary.name_of(holder.node),
         state: holder.state.to_string(),
@@ -272,7 +272,7 @@ fn holders(dictionary: &Dictionary, chain: &Chain) -> Vec<HolderStatus> {
     chain.holders.iter().map(status).collect()
 }
 
-pub(super) fn event(view: &View<'_>, recorded: &Recorded) -> EventStatus {
+pub(super) fn event(view: &View<'_>, recorded: &RecordedEvent) -> EventStatus {
     let event = &recorded.event;
     let name = |node| match view.published {
         Some(agreed) => node_name(&agreed.dictionary, node),

@@ -102,7 +102,7 @@ fn explain_range(view: &View<'_>, agreed: &Published, range: RangeId) -> Explana
         Some(member) => format!("served by {} ({})", member.node.name, member.node.addresses.client),
         None => "not served; MESH STATUS shows what the mesh is doing about it".to_owned(),
     });
-    now.push(format!("last change: {}", dictionary.words(&chain.cause)));
+    now.push(format!("last change: {}", dictionary.describe_cause(&chain.cause)));
     // Also show elections, since no repair happens without a commander, and failures of nodes that may have been replicas.
     let members: BTreeSet<NodeId> =
         chain.holders.iter().map(|holder| holder.node).chain(chain.former.iter().map(|former| former.node)).collect();

@@ -18,24 +18,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use keyval_machines::chronicle::Chronicle;
 use keyval_machines::election::Published;
+use keyval_machines::event_log::EventLog;
 use keyval_machines::heartbeat::Leases;
 use keyval_messages::client::Reply;
-use keyval_messages::heartbeat::{Full, Progress};
+use keyval_messages::heartbeat::{FullNodes, Progress};
 use keyval_messages::monitoring::ReportRequest;
-use keyval_messages::ownership::{Candidate, Order};
-use keyval_messages::status::{ArchiveChecked, Problem, Status, TlsStatus, Verification};
+use keyval_messages::ownership::{NodeDescriptor, Order};
+use keyval_messages::status::{ArchiveCheck, Problem, Status, TlsStatus, Verification};
 use keyval_types::{MeshId, NodeId, Now, RangeId, Version};
 
 pub use describe::{locate, map, nodes};
 pub use explain::explain;
-pub use reports::{MAX_REPORT_ENTRIES, reported};
+pub use reports::{MAX_REPORT_ENTRIES, reports_reply};
 pub(super) use table::COMMANDS;
-pub use watch::{has_news, watched};
+pub use watch::{has_new_events, watch_reply};
+
+pub use crate::deprecated::mesh::*;
 
 /// How long a `MESH WATCH` may be held until something happens.
-pub const WATCH_PATIENCE: Duration = Duration::from_secs(1);
+pub const WATCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of a node from which it answers `MESH` commands.
 #[derive(Clone, Copy)]
@@ -43,7 +45,7 @@ pub struct View<'a> {
     /// The current time.
     pub now: Now,
     /// This node, as it announces itself.
-    pub me: &'a Candidate,
+    pub me: &'a NodeDescriptor,
     /// The committed state, corrected by what this node observes; none before this node knows a dictionary.
     pub published: Option<&'a Published>,
     /// The leases that this node holds, if it tracks any.
@@ -53,7 +55,7 @@ pub struct View<'a> {
     /// The last reported progress of range moves.
     pub progress: Option<Progress>,
     /// The nodes that have reported reaching their memory limit, and their usage in thousandths.
-    pub full: &'a Full,
+    pub full: &'a FullNodes,
     /// Whether the eviction policy evicts keys at the memory limit.
     pub evicts: bool,
     /// The peer addresses through which this node is trying to join, while it has no mesh.
@@ -67,7 +69,7 @@ pub struct View<'a> {
     /// The nodes whose wall clocks are far from the commander's, and by how many milliseconds each is ahead.
     pub skewed_clocks: &'a BTreeMap<NodeId, i64>,
     /// The event history.
-    pub chronicle: &'a Chronicle,
+    pub chronicle: &'a EventLog,
 }
 
 /// What the caller must do for a `MESH` command.
@@ -75,16 +77,16 @@ pub struct View<'a> {
 pub enum Answer {
     /// Send this reply.
     Reply(Reply),
-    /// Pass this to the ownership machine (`Input::Order`), and reply with [`ordered`] of its result.
+    /// Pass this to the ownership machine (`Input::Order`), and reply with [`order_reply`] of its result.
     Order(Order),
     /// Have the ownership machine (`Input::Verify`) compare the replicas of this range, or of all ranges, and reply with
-    /// [`verified`] of its result.
+    /// [`verify_reply`] of its result.
     Verify(Option<RangeId>),
-    /// Read this node's whole archive, and reply with [`checked`] of the result.
+    /// Read this node's whole archive, and reply with [`check_reply`] of the result.
     Check,
-    /// Collect this report from every node, and reply with [`reported`].
+    /// Collect this report from every node, and reply with [`reports_reply`].
     Collect(ReportRequest),
-    /// Wait for an event or for [`WATCH_PATIENCE`], and then reply with [`watched`].
+    /// Wait for an event or for [`WATCH_TIMEOUT`], and then reply with [`watch_reply`].
     Watch {
         /// The client's cursor, after which there is no event yet.
         after: u64,
@@ -240,7 +242,7 @@ pub fn status(view: &View<'_>) -> Status {
 }
 
 /// The reply for the result of an order.
-pub fn ordered(result: Result<Vec<String>, String>) -> Reply {
+pub fn order_reply(result: Result<Vec<String>, String>) -> Reply {
     match result {
         Ok(lines) => json_reply(&keyval_messages::status::OrderDone { lines }),
         Err(why) => Reply::error(format!("REFUSED {why}")),
@@ -248,7 +250,7 @@ pub fn ordered(result: Result<Vec<String>, String>) -> Reply {
 }
 
 /// The reply for the result of `MESH VERIFY`.
-pub fn verified(result: Result<Verification, String>) -> Reply {
+pub fn verify_reply(result: Result<Verification, String>) -> Reply {
     match result {
         Ok(verification) => json_reply(&verification),
         Err(why) => Reply::error(format!("REFUSED {why}")),
@@ -256,7 +258,7 @@ pub fn verified(result: Result<Verification, String>) -> Reply {
 }
 
 /// The reply for the result of `MESH CHECK`.
-pub fn checked(result: Result<ArchiveChecked, String>) -> Reply {
+pub fn check_reply(result: Result<ArchiveCheck, String>) -> Reply {
     match result {
         Ok(checked) => json_reply(&checked),
         Err(why) => Reply::error(format!("REFUSED {why}")),
@@ -285,7 +287,7 @@ fn is_dry_run(word: &[u8]) -> bool {
 }
 
 fn watch(view: &View<'_>, after: u64) -> Answer {
-    if has_news(view, after) { Answer::Reply(watched(view, after)) } else { Answer::Watch { after } }
+    if has_new_events(view, after) { Answer::Reply(watch_reply(view, after)) } else { Answer::Watch { after } }
 }
 
 fn order(view: &View<'_>, node: &[u8], order: impl FnOnce(NodeId) -> Order) -> Answer {

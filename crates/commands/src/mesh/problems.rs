@@ -10,7 +10,7 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_machines::heartbeat::describe_skew;
 use keyval_messages::heartbeat::Progress;
-use keyval_messages::ownership::{Chain, HolderState, Member, OnTotalLoss, Role, Standing};
+use keyval_messages::ownership::{Chain, Member, MemberState, OnTotalLoss, ReplicaState, Role};
 use keyval_messages::status::Problem;
 use keyval_types::{MeshId, NodeId, RangeId};
 
@@ -115,28 +115,28 @@ fn nodes(agreed: &Published, found: &mut Vec<Problem>) {
     for member in dictionary.roster.values() {
         let name = &member.node.name;
         match member.standing {
-            Standing::Suspect => found.push(problem(
+            MemberState::Suspect => found.push(problem(
                 true,
                 "node-suspect",
                 format!("{name} does not answer ({})", member.node.addresses.peer),
                 suspect_doing(agreed, member),
             )),
-            Standing::Joining => found.push(problem(
+            MemberState::Joining => found.push(problem(
                 false,
                 "node-joining",
                 format!("{name} is admitted but has not sent a heartbeat yet"),
                 "the commander is waiting for its first heartbeat",
             )),
-            Standing::Draining => found.push(problem(
+            MemberState::Draining => found.push(problem(
                 false,
                 "node-draining",
                 format!(
                     "{name} is draining and will then leave: {} ranges are left",
-                    dictionary.tally(member.node.id).held
+                    dictionary.replica_counts(member.node.id).held
                 ),
                 "its ranges are moving to other drones; `keyval ctl abort` cancels the drain",
             )),
-            Standing::Up => {}
+            MemberState::Up => {}
         }
     }
 }
@@ -154,8 +154,8 @@ fn suspect_doing(agreed: &Published, member: &Member) -> String {
     }
     let settings = &agreed.dictionary.settings;
     let mut doing = Vec::new();
-    if agreed.seats.votes(member.node.id) {
-        doing.push(format!("a learner replaces it as a voter after {}", span(settings.timing.seat_timeout())));
+    if agreed.seats.is_voter(member.node.id) {
+        doing.push(format!("a learner replaces it as a voter after {}", span(settings.timing.voter_timeout())));
     }
     doing.push(format!(
         "it is removed from the roster after {}, or immediately by `keyval ctl drop`",
@@ -187,7 +187,7 @@ fn unserved_doing(agreed: &Published, head: Option<NodeId>) -> String {
         return "nothing until a commander is elected".into();
     }
     let member = head.and_then(|node| dictionary.roster.get(&node));
-    let silent = member.is_some_and(|member| member.standing == Standing::Suspect);
+    let silent = member.is_some_and(|member| member.standing == MemberState::Suspect);
     match (silent, settings.give_up_after(), settings.on_total_loss) {
         (true, Some(after), _) => {
             format!("they are reassigned once it has been silent for {}; commands are held meanwhile", span(after))
@@ -207,8 +207,12 @@ fn unserved_doing(agreed: &Published, head: Option<NodeId>) -> String {
 fn few_copies(agreed: &Published, availability: Availability<'_>, found: &mut Vec<Problem>) {
     let dictionary = &agreed.dictionary;
     let settings = &dictionary.settings;
-    let drones =
-        dictionary.roster.values().filter(|m| m.node.role == Role::Drone && m.standing == Standing::Up).count().max(1);
+    let drones = dictionary
+        .roster
+        .values()
+        .filter(|m| m.node.role == Role::Drone && m.standing == MemberState::Up)
+        .count()
+        .max(1);
     let wanted = usize::from(settings.factor).min(drones);
     // A node that has restarted stays in its chains for a moment, without its data.
     let serving =
@@ -242,7 +246,7 @@ fn few_copies(agreed: &Published, availability: Availability<'_>, found: &mut Ve
 
 /// Describes what the mesh is doing about under-replicated ranges.
 fn repair_of_few(dictionary: &Dictionary) -> String {
-    let silent = |member: &&Member| member.node.role == Role::Drone && member.standing == Standing::Suspect;
+    let silent = |member: &&Member| member.node.role == Role::Drone && member.standing == MemberState::Suspect;
     let silent: Vec<&str> = dictionary.roster.values().filter(silent).map(|member| &*member.node.name).collect();
     match silent.is_empty() {
         true => "new replicas are being created on other drones".into(),
@@ -256,8 +260,8 @@ fn repair_of_few(dictionary: &Dictionary) -> String {
 }
 
 fn moving(progress: Progress) -> Problem {
-    let what = format!("ranges are being moved: {}", progress.moved());
-    let doing = format!("{:.1} MB/s, {}", progress.rate as f64 / 1e6, progress.end());
+    let what = format!("ranges are being moved: {}", progress.describe_moved());
+    let doing = format!("{:.1} MB/s, {}", progress.rate as f64 / 1e6, progress.describe_remaining());
     problem(false, "ranges-moving", what, doing)
 }
 
@@ -265,17 +269,17 @@ fn under_way(dictionary: &Dictionary, found: &mut Vec<Problem>) {
     let with = |state| -> Vec<RangeId> {
         dictionary.ranges().filter(|(_, chain)| has(chain, state)).map(|(range, _)| range).collect()
     };
-    let loading = with(HolderState::Loading);
+    let loading = with(ReplicaState::Loading);
     if !loading.is_empty() {
         let joiners = |(_, chain): (RangeId, &std::sync::Arc<Chain>)| {
-            chain.holders.iter().find(|holder| holder.state == HolderState::Loading).map(|holder| holder.node)
+            chain.holders.iter().find(|holder| holder.state == ReplicaState::Loading).map(|holder| holder.node)
         };
         let to: BTreeSet<NodeId> = dictionary.ranges().filter_map(joiners).collect();
         let to: Vec<String> = to.iter().map(|node| dictionary.name_of(*node)).collect();
         let what = format!("{}: being copied to {}", count(&loading), to.join(", "));
         found.push(problem(false, "ranges-loading", what, "the current replicas serve them meanwhile"));
     }
-    let leaving = with(HolderState::Leaving);
+    let leaving = with(ReplicaState::Leaving);
     if !leaving.is_empty() {
         let what = format!("{}: a replica is about to be removed", count(&leaving));
         found.push(problem(false, "ranges-leaving", what, "another replica takes over first"));
@@ -302,7 +306,7 @@ fn seats(agreed: &Published, found: &mut Vec<Problem>) {
             "it completes once a majority of both the old and the new voters has it",
         ));
     }
-    let up = |node: &NodeId| dictionary.roster.get(node).is_some_and(|member| member.standing != Standing::Suspect);
+    let up = |node: &NodeId| dictionary.roster.get(node).is_some_and(|member| member.standing != MemberState::Suspect);
     let reachable = agreed.seats.voters.iter().filter(|node| up(node)).count();
     if reachable < voters / 2 + 1 {
         found.push(problem(
@@ -340,9 +344,9 @@ fn addresses(view: &View<'_>, dictionary: &Dictionary, found: &mut Vec<Problem>)
 fn full(view: &View<'_>, found: &mut Vec<Problem>) {
     let Some(agreed) = view.published else { return };
     // The last report of a silent node may be stale, and its silence is a separate problem.
-    let is_heard = |node| agreed.dictionary.member(node).is_some_and(|member| member.standing != Standing::Suspect);
+    let is_heard = |node| agreed.dictionary.member(node).is_some_and(|member| member.standing != MemberState::Suspect);
     for (node, levels) in view.full.iter().filter(|(node, _)| is_heard(**node)) {
-        let (name, percent) = (agreed.dictionary.name_of(*node), levels.most() / 10);
+        let (name, percent) = (agreed.dictionary.name_of(*node), levels.highest() / 10);
         let what = match levels.0.len() {
             1 => format!("{name} uses {percent}% of its memory.max"),
             workers => format!("one of {workers} workers of {name} uses {percent}% of its equal share of memory.max"),

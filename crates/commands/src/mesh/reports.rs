@@ -38,7 +38,7 @@ fn with_count(arguments: &[Bytes], request: impl FnOnce(u16) -> ReportRequest) -
 }
 
 /// The reply to a request, from each node's report in JSON or the reason why there is none.
-pub fn reported(request: ReportRequest, results: Vec<(NodeName, Result<String, String>)>) -> Reply {
+pub fn reports_reply(request: ReportRequest, results: Vec<(NodeName, Result<String, String>)>) -> Reply {
     match request {
         ReportRequest::Activity => join::<Activity>(results),
         ReportRequest::SlowCommands { .. } => join::<Vec<SlowCommand>>(results),

@@ -6,35 +6,40 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 use keyval_machines::dictionary::Dictionary;
-use keyval_messages::election::Seats;
+use keyval_messages::election::Membership;
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::heartbeat::Full;
+use keyval_messages::heartbeat::FullNodes;
 use keyval_messages::ownership::{
-    Addresses, Cause, Chain, GiveUp, Holder, HolderState, Member, MeshSettings, Role, Standing,
+    Addresses, Cause, Chain, GiveUp, Member, MemberState, MeshSettings, Replica, ReplicaState, Role,
 };
-use keyval_messages::status::{EventStatus, Explanation, Location, Map, Nodes, Watched};
+use keyval_messages::status::{EventStatus, Explanation, Location, Map, Nodes, WatchReply};
 use keyval_types::{Epoch, Generation, Incarnation, Instant, MeshId, RangeId, Slot, Term, Version};
 
 const RANGES: u16 = 16;
 
 struct World {
-    me: Candidate,
+    me: NodeDescriptor,
     published: Option<Published>,
     leases: Leases,
     ailing: BTreeMap<NodeId, Vec<String>>,
     progress: Option<Progress>,
-    full: Full,
+    full: FullNodes,
     skewed_clocks: BTreeMap<NodeId, i64>,
-    chronicle: Chronicle,
+    chronicle: EventLog,
 }
 
-fn candidate(number: u64) -> Candidate {
-    let door = |base: u64| format!("127.0.0.1:{}", base + number);
-    Candidate {
+fn candidate(number: u64) -> NodeDescriptor {
+    let address = |base: u64| format!("127.0.0.1:{}", base + number);
+    NodeDescriptor {
         id: NodeId(0xabcd_0000_0000_0000 + number),
         incarnation: Incarnation(5),
         name: format!("node-{number}"),
-        addresses: Addresses { peer: door(16_233), client: door(6_233), cluster: door(7_233), console: door(8_233) },
+        addresses: Addresses {
+            peer: address(16_233),
+            client: address(6_233),
+            cluster: address(7_233),
+            console: address(8_233),
+        },
         zone: String::new(),
         weight: 100,
         role: Role::Drone,
@@ -47,25 +52,25 @@ fn id(number: u64) -> NodeId {
     candidate(number).id
 }
 
-fn holder(number: u64, state: HolderState) -> Holder {
-    Holder { node: id(number), incarnation: Incarnation(5), state }
+fn holder(number: u64, state: ReplicaState) -> Replica {
+    Replica { node: id(number), incarnation: Incarnation(5), state }
 }
 
 impl World {
     /// Three healthy nodes, each of which heads a contiguous third of the ranges.
     fn well() -> Self {
-        let member = |number: u64| Member::new(number as u16, candidate(number), Standing::Up);
+        let member = |number: u64| Member::new(number as u16, candidate(number), MemberState::Up);
         let chain = |range: u64| Chain {
             epoch: Epoch(4),
             generation: Generation(1),
             changed: Version(9),
-            holders: vec![holder(1 + range * 3 / u64::from(RANGES), HolderState::Serving)],
+            holders: vec![holder(1 + range * 3 / u64::from(RANGES), ReplicaState::Serving)],
             former: Vec::new(),
             revived: None,
             begun: Epoch(0),
             cause: Cause::Placement,
         };
-        let dictionary = Dictionary::assembled(
+        let dictionary = Dictionary::from_parts(
             MeshId(7),
             Version(9),
             MeshSettings { factor: 1, ranges: RANGES, ..MeshSettings::default() },
@@ -77,7 +82,7 @@ impl World {
             term: Term(3),
             commander: Some(id(2)),
             commanding: false,
-            seats: Seats { voters: vec![id(1), id(2), id(3)], ..Seats::default() },
+            seats: Membership { voters: vec![id(1), id(2), id(3)], ..Membership::default() },
         };
         Self {
             me: candidate(1),
@@ -87,7 +92,7 @@ impl World {
             progress: None,
             full: BTreeMap::new(),
             skewed_clocks: BTreeMap::new(),
-            chronicle: Chronicle::new(10),
+            chronicle: EventLog::new(10),
         }
     }
 
@@ -106,10 +111,10 @@ impl World {
     /// Recomputes the derived counts after a test has edited the dictionary directly.
     fn recount(&mut self) {
         let Dictionary { mesh, version, settings, roster, chains, .. } = self.dictionary().clone();
-        *self.dictionary() = Dictionary::assembled(mesh, version, settings, roster, chains);
+        *self.dictionary() = Dictionary::from_parts(mesh, version, settings, roster, chains);
     }
 
-    fn stand(&mut self, number: u64, standing: Standing) {
+    fn stand(&mut self, number: u64, standing: MemberState) {
         self.dictionary().roster.get_mut(&id(number)).unwrap().standing = standing;
     }
 
@@ -195,7 +200,7 @@ fn a_node_without_a_mesh_says_what_it_waits_for() {
 #[test]
 fn a_lost_drone_is_reported_with_its_ranges_and_their_repair() {
     let mut world = World::well();
-    world.stand(3, Standing::Suspect);
+    world.stand(3, MemberState::Suspect);
     assert_eq!(world.codes(), "node-suspect ranges-unserved | ");
     assert!(world.doing("ranges-unserved").contains("silent for 2s"), "{}", world.doing("ranges-unserved"));
     assert!(world.doing("node-suspect").contains("a learner replaces it as a voter after 5s"));
@@ -233,11 +238,11 @@ fn a_restarted_node_with_a_stale_dictionary_does_not_report_itself_up() {
 #[test]
 fn changes_in_progress_are_reported_but_not_serious() {
     let mut world = World::well();
-    world.chain(0).holders.push(holder(2, HolderState::Loading));
-    world.chain(1).holders[0].state = HolderState::Leaving;
-    world.stand(2, Standing::Joining);
-    world.chain(1).holders.push(holder(1, HolderState::Serving));
-    world.agreed().seats = Seats { voters: vec![id(1)], outgoing: vec![id(2)], ..Seats::default() };
+    world.chain(0).holders.push(holder(2, ReplicaState::Loading));
+    world.chain(1).holders[0].state = ReplicaState::Leaving;
+    world.stand(2, MemberState::Joining);
+    world.chain(1).holders.push(holder(1, ReplicaState::Serving));
+    world.agreed().seats = Membership { voters: vec![id(1)], outgoing: vec![id(2)], ..Membership::default() };
     world.me.addresses.client = "10.0.0.9:6234".into();
     world.dictionary().chains.truncate(2);
     world.recount();
@@ -263,7 +268,7 @@ fn the_replica_of_a_node_that_has_restarted_counts_as_missing() {
     let mut world = World::well();
     world.dictionary().settings.factor = 2;
     for range in 0..usize::from(RANGES) {
-        world.chain(range).holders = vec![holder(1, HolderState::Serving), holder(2, HolderState::Serving)];
+        world.chain(range).holders = vec![holder(1, ReplicaState::Serving), holder(2, ReplicaState::Serving)];
     }
     assert!(!world.codes().contains("few-copies"), "{}", world.codes());
     world.chain(0).holders[1].incarnation = Incarnation(4);
@@ -282,15 +287,15 @@ fn missing_replicas_lost_majorities_and_node_faults_are_reported() {
     world.leases.silent_after = Some(Instant(999));
     assert_eq!(world.codes(), "silenced node-ailing | ");
     let mut world = World::well();
-    world.stand(2, Standing::Suspect);
-    world.stand(3, Standing::Suspect);
+    world.stand(2, MemberState::Suspect);
+    world.stand(3, MemberState::Suspect);
     assert!(world.codes().contains("majority-at-risk"), "{}", world.codes());
 }
 
 #[test]
 fn the_roster_shows_votes_and_shares() {
     let mut world = World::well();
-    world.agreed().seats = Seats { voters: vec![id(1), id(2)], learners: vec![id(3)], ..Seats::default() };
+    world.agreed().seats = Membership { voters: vec![id(1), id(2)], learners: vec![id(3)], ..Membership::default() };
     let nodes: Nodes = world.json("mesh nodes");
     let told: Vec<_> =
         nodes.nodes.iter().map(|node| (node.name.as_str(), node.seat.as_str(), node.heads, node.commander)).collect();
@@ -358,7 +363,7 @@ fn explain_shows_state_cause_and_events() {
 #[test]
 fn explain_shows_a_failure_however_many_moves_have_followed() {
     let mut world = World::well();
-    world.chronicle = Chronicle::default();
+    world.chronicle = EventLog::default();
     for kind in [EventKind::NodeSuspect].into_iter().chain([EventKind::ChainsChanged; 300]) {
         let event =
             Event { kind, term: Term(1), version: Version(1), node: Some(id(3)), ranges: vec![], text: "x".into() };
@@ -408,7 +413,7 @@ fn orders_name_nodes_and_go_to_the_ownership_machine() {
     assert_eq!(world.ask("MESH REBALANCE"), Answer::Order(Order::Rebalance));
     assert_eq!(world.ask("MESH REBALANCE dryrun"), Answer::Order(Order::Preview { drain: None }));
     assert!(world.refusal("MESH DRAIN node-3 SOON").starts_with("ERR "));
-    assert_eq!(ordered(Err("the commander lives".into())), Reply::error("REFUSED the commander lives"));
+    assert_eq!(order_reply(Err("the commander lives".into())), Reply::error("REFUSED the commander lives"));
 }
 
 #[test]
@@ -426,11 +431,11 @@ fn watchers_get_missed_events_and_wait_for_new_ones() {
     for _ in 0..12 {
         world.chronicle.record(Now::default(), event.clone());
     }
-    let watched: Watched = world.json("MESH WATCH 0");
+    let watched: WatchReply = world.json("MESH WATCH 0");
     assert_eq!((watched.missed, watched.events.len(), watched.last), (2, 10, 12));
     assert_eq!(world.ask("MESH WATCH 12"), Answer::Watch { after: 12 });
     // A cursor from an earlier incarnation starts at the beginning.
-    let watched: Watched = world.json("MESH WATCH 500");
+    let watched: WatchReply = world.json("MESH WATCH 500");
     assert_eq!((watched.missed, watched.events[0].number), (2, 3));
 }
 
@@ -452,7 +457,7 @@ fn a_full_node_is_reported_and_is_serious_without_eviction() {
     assert!(found.doing.contains("refused"), "{}", found.doing);
     let status = status(&View { evicts: true, ..world.view() });
     assert!(status.well && status.problems[0].doing.contains("are evicted"));
-    world.stand(2, Standing::Suspect);
+    world.stand(2, MemberState::Suspect);
     assert!(!world.codes().contains("memory-full"), "{}", world.codes());
 }
 

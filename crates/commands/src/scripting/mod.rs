@@ -12,7 +12,7 @@ use bytes::Bytes;
 pub use cache::EvalCache;
 use keyval_engine::commands::DataCommand;
 use keyval_engine::commands::scripting::{Error, ScriptKind, Sha, load_limits, with_revision, with_vm};
-use keyval_messages::client::{Reply, Request, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_types::RangeId;
 pub(super) use table::COMMANDS;
 
@@ -33,7 +33,7 @@ pub enum Preparation {
 impl Catalog<'_> {
     /// Rewrites the arguments of a command that runs a script, so that any head can find the script. They stay as they are if the
     /// node has to catch up, which is not asked for if `is_current`.
-    pub fn prepare(&self, command: &DataCommand, arguments: &mut WordList, is_current: bool) -> Preparation {
+    pub fn prepare(&self, command: &DataCommand, arguments: &mut CommandArgsVec, is_current: bool) -> Preparation {
         let is_known = match ScriptKind::of(command) {
             None => return Preparation::None,
             Some(ScriptKind::Source) => return self.prepare_source(&arguments[1]),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{TABLE, key_specs, lookup};
-use crate::action::{Ran, ran};
+use crate::action::{CommandOutcome, ran};
 use crate::help::help;
 use crate::spec::{DEFAULTS, Flags, KeyPlaces, Spec, Work, movable_keys};
 use crate::view::{ConnectionState, View};
@@ -96,7 +96,7 @@ fn too_many(names: &[Bytes]) -> Option<Reply> {
     (names.len() > MAX_NAMES).then(|| Reply::error(format!("ERR ask about at most {MAX_NAMES} commands at a time")))
 }
 
-fn infos(_: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> Ran {
+fn infos(_: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> CommandOutcome {
     if let Some(refusal) = too_many(&arguments[2..]) {
         return refusal.into();
     }
@@ -139,7 +139,7 @@ fn simple(text: &'static str) -> Reply {
     Reply::Simple(text.into())
 }
 
-fn all_docs(_: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> Ran {
+fn all_docs(_: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> CommandOutcome {
     if let Some(refusal) = too_many(&arguments[2..]) {
         return refusal.into();
     }

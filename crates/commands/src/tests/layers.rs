@@ -46,6 +46,8 @@ fn first_segments(path: &str) -> Vec<&str> {
 /// The names that a module `depth` levels below the crate root takes from the root.
 fn imports(source: &str, depth: usize) -> Vec<String> {
     let lines = source.lines().take_while(|line| *line != "mod tests {");
+    // A re-export of former names is not a dependency.
+    let lines = lines.filter(|line| !line.starts_with("pub use crate::deprecated::"));
     let code: String = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
     let relative = "super::".repeat(depth);
     let paths = code.split("crate::").skip(1).chain(code.split(relative.as_str()).skip(1));

@@ -114,7 +114,7 @@ fn a_long_key_is_matched_unless_that_takes_many_times_its_length() {
     let ranges = holding(["a".repeat(1 << 20) + "b"]);
     let told = |pattern: &str| execute(&ranges[0], Now::default(), &words(&format!("SCAN 0 MATCH {pattern}"))).reply;
     for pattern in ["*", "a*", "*ab", "*[b-z]"] {
-        assert!(told(pattern).weight() > 1 << 20, "{pattern}");
+        assert!(told(pattern).bulk_bytes() > 1 << 20, "{pattern}");
     }
     let refused = told(&format!("*{}b", "a".repeat(1_000)));
     assert!(matches!(&refused, Reply::Error(why) if why.contains("too long for a key of 1048577 bytes")));
@@ -128,7 +128,7 @@ fn a_scan_resumes_at_a_range_that_could_not_answer() {
     let mut replies: Vec<Reply> = requests.iter().map(step).collect();
     replies[5] = errors::try_again();
     let Reply::Array(reply) = merge.clone().finish(replies) else { panic!("cursor and keys") };
-    assert_eq!(reply[0], Reply::text((5u64 << keyval_engine::keyspace::PLACE_BITS).to_string()));
+    assert_eq!(reply[0], Reply::text((5u64 << keyval_engine::keyspace::CURSOR_BITS).to_string()));
     assert_eq!(merge.finish(vec![errors::try_again(); requests.len()]), errors::try_again());
     assert_eq!(scan_step(&ranges, "SCAN 9007199254740991", Reach::Mesh), ("0".into(), vec![]));
 }

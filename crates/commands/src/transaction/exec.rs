@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keyval_engine::commands::transaction::exec_request;
 use keyval_engine::commands::{Args, Call, arg_list, cross_range};
-use keyval_messages::client::{Reply, Request, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_types::RangeId;
 
 use super::queue::{Queue, is_local, selection};
@@ -17,7 +17,7 @@ const MAX_LOCAL_REPLY_BYTES: usize = 64 << 20;
 
 /// The connection commands of a transaction, each with its index among all its commands.
 #[derive(Debug, Default)]
-pub(super) struct LocalCommands(Vec<(usize, &'static Spec, WordList)>);
+pub(super) struct LocalCommands(Vec<(usize, &'static Spec, CommandArgsVec)>);
 
 /// Takes the watched keys if it sends them to their head.
 pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -> Result<Step, Reply> {
@@ -65,7 +65,7 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
 /// The range that can run the whole transaction by itself, or else the spanning range of the connection's database.
 fn choose_range(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> RangeId {
     let (layout, spanning) = (routing.layout, routing.layout.database.spanning_range());
-    let range_of = |(spec, arguments): &(&Spec, WordList)| match spec.work {
+    let range_of = |(spec, arguments): &(&Spec, CommandArgsVec)| match spec.work {
         Work::Data(_, command) => layout.range_for(Call { command, args: Args(&arg_list(arguments)) }),
         Work::Walk(_) => (!layout.map.is_pinned()).then_some(spanning),
         _ => selection(spec, arguments).filter(|database| *database != layout.database).map(|_| spanning),

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use keyval_engine::commands::transaction::MAX_TRANSACTION_BYTES;
 use keyval_engine::resp;
-use keyval_messages::client::{Reply, WordList};
-use keyval_messages::ownership::Standing;
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::ownership::MemberState;
 use keyval_types::{Database, RangeId, Slot};
 
 use super::Routing;
@@ -18,7 +18,7 @@ const MAX_ARGUMENTS: usize = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    pub commands: Vec<(&'static Spec, WordList)>,
+    pub commands: Vec<(&'static Spec, CommandArgsVec)>,
     /// A command was refused. Later ones are checked but not kept.
     pub is_aborted: bool,
     /// The database of the last valid `SELECT`.
@@ -40,7 +40,7 @@ impl Queue {
         *self = Self { is_aborted: true, ..Self::default() };
     }
 
-    pub fn push(&mut self, spec: &'static Spec, arguments: WordList, routing: &Routing<'_>) -> Result<(), Reply> {
+    pub fn push(&mut self, spec: &'static Spec, arguments: CommandArgsVec, routing: &Routing<'_>) -> Result<(), Reply> {
         check(spec, &arguments, routing)?;
         if self.is_aborted {
             return Ok(());
@@ -106,7 +106,7 @@ fn redirection(key: &[u8], range: RangeId, routing: &Routing<'_>) -> Option<Repl
         routing.redirects_from.zip(routing.dictionary).filter(|_| !routing.layout.map.is_pinned())?;
     let head = dictionary.chains.get(usize::from(range.0))?.head().filter(|head| head.node != me)?;
     let member = dictionary.roster.get(&head.node)?;
-    let is_up = member.standing != Standing::Suspect && !dictionary.is_dead(head.node, head.incarnation);
+    let is_up = member.standing != MemberState::Suspect && !dictionary.is_dead(head.node, head.incarnation);
     is_up.then(|| errors::moved(Slot::of_key(key), &member.node.addresses.cluster))
 }
 

@@ -12,7 +12,7 @@ const COORDINATED: Routing<'_> = Routing { layout: Layout { coordinates: true, .
 /// Sends the commands, which `;` separates, and returns the step for the last.
 fn send(transaction: &mut Transaction, routing: &Routing<'_>, lines: &str) -> Step {
     let step = |line: &str| {
-        let arguments: WordList = line.split_whitespace().map(|word| Bytes::from(word.to_owned())).collect();
+        let arguments: CommandArgsVec = line.split_whitespace().map(|word| Bytes::from(word.to_owned())).collect();
         match resolve(&arguments) {
             Ok(spec) => transaction.step(spec, arguments, routing),
             Err(error) => Step::Reply(transaction.refuse(&arguments, error)),

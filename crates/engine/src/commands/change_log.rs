@@ -6,8 +6,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use keyval_messages::chain::{COPIED, Change, ChangeRef, DataRef, RecordKind};
-use keyval_messages::changes::{LARGE, put_change};
+use keyval_messages::chain::{Change, ChangeRef, DataRef, MAX_COPIED_BYTES, RecordKind};
+use keyval_messages::changes::{LARGE_CHANGE_BYTES, put_change};
 use keyval_messages::writes::WriteRef;
 
 use super::outbox::{Mark, Outbox};
@@ -127,7 +127,7 @@ impl ChangeLog {
     /// Prepares [`ChangeLog::as_write`].
     #[inline]
     pub fn pack(&mut self) {
-        if self.staged.len() > 1 && self.changes().all(|change| change.data_bytes() < LARGE) {
+        if self.staged.len() > 1 && self.changes().all(|change| change.data_bytes() < LARGE_CHANGE_BYTES) {
             let mut packed = std::mem::take(&mut self.packed);
             self.changes().for_each(|change| put_change(&mut packed, change));
             self.packed = packed;
@@ -273,8 +273,8 @@ impl ChangeLog {
     #[inline(always)]
     fn put_action(&mut self, kind: RecordKind, data: DataRef<'_>, expiry: Option<u64>) -> Action {
         match data {
-            DataRef::Alone(data) if data.len() > COPIED => Action::PutShared(kind, data.clone(), expiry),
-            DataRef::Among(data) if data.len() >= LARGE => {
+            DataRef::Alone(data) if data.len() > MAX_COPIED_BYTES => Action::PutShared(kind, data.clone(), expiry),
+            DataRef::Among(data) if data.len() >= LARGE_CHANGE_BYTES => {
                 Action::PutShared(kind, Bytes::copy_from_slice(data), expiry)
             }
             data => Action::Put(kind, self.store(data.slice()), expiry),

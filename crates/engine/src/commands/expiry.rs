@@ -5,7 +5,7 @@ use crate::keyspace::Entry;
 
 /// The unit of an expiry argument or reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Unit {
+pub(crate) struct Unit {
     /// Milliseconds rather than seconds.
     millis: bool,
     /// A Unix time rather than a time to live.
@@ -13,13 +13,13 @@ pub(super) struct Unit {
 }
 
 impl Unit {
-    pub(super) const EX: Self = Self { millis: false, absolute: false };
-    pub(super) const PX: Self = Self { millis: true, absolute: false };
+    pub(crate) const EX: Self = Self { millis: false, absolute: false };
+    pub(crate) const PX: Self = Self { millis: true, absolute: false };
     pub(super) const EXAT: Self = Self { millis: false, absolute: true };
     pub(super) const PXAT: Self = Self { millis: true, absolute: true };
 
     /// The unit that an option of `SET` or `GETEX` names.
-    pub(super) fn of_option(option: &[u8]) -> Option<Self> {
+    pub(crate) fn of_option(option: &[u8]) -> Option<Self> {
         let units = [("EX", Self::EX), ("PX", Self::PX), ("EXAT", Self::EXAT), ("PXAT", Self::PXAT)];
         units.into_iter().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(option)).map(|(_, unit)| unit)
     }
@@ -32,7 +32,7 @@ impl Unit {
     }
 
     /// Like [`Unit::to_unix_ms`], for a `time` that must be positive.
-    pub(super) fn positive(self, time: i64, wall_ms: u64, command: &'static str) -> Result<u64, CommandError> {
+    pub(crate) fn positive(self, time: i64, wall_ms: u64, command: &'static str) -> Result<u64, CommandError> {
         if time <= 0 {
             return Err(CommandError::InvalidExpiry(command));
         }
@@ -40,7 +40,7 @@ impl Unit {
     }
 
     /// The expiry of a key that has not expired, in this unit: -1 without one, -2 for a missing key.
-    pub(super) fn expiry_of(self, entry: Option<Entry<'_>>, wall_ms: u64) -> i64 {
+    pub(crate) fn expiry_of(self, entry: Option<Entry<'_>>, wall_ms: u64) -> i64 {
         let Some(entry) = entry else { return -2 };
         entry.expires_ms.map_or(-1, |expiry| self.convert(expiry, wall_ms))
     }

@@ -1,7 +1,7 @@
 //! `KEYS` and `RANDOMKEY` inside a transaction or script of a pinned database. Elsewhere the session runs them as rounds of `SCAN`.
 
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, ReplyWriter, Route, Txn, glob, scan};
-use crate::keyspace::{Entry, Keyspace, PLACE_BITS};
+use crate::keyspace::{CURSOR_BITS, Entry, Keyspace};
 
 /// `KEYS` runs in one step here, so it is refused in a database with more keys than this.
 const MAX_KEYS: usize = 1_000_000;
@@ -16,7 +16,7 @@ const PAGE_KEYS: usize = 64;
 pub(super) fn live_entries(keyspace: &Keyspace, from: u64, wall_ms: u64) -> impl Iterator<Item = Entry<'_>> {
     let first = keyspace.scan(from, PAGE_KEYS);
     let pages = std::iter::successors(Some(first), |page| page.next.map(|next| keyspace.scan(next, PAGE_KEYS)));
-    pages.flat_map(|page| page.entries).filter(move |entry| !entry.is_over(wall_ms))
+    pages.flat_map(|page| page.entries).filter(move |entry| !entry.is_expired(wall_ms))
 }
 
 /// KEYS pattern
@@ -41,7 +41,7 @@ fn keys(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
 
 /// RANDOMKEY
 fn random_key(txn: &mut Txn<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let (wall_ms, position) = (txn.wall_ms(), txn.random() >> (u64::BITS - PLACE_BITS));
+    let (wall_ms, position) = (txn.wall_ms(), txn.random() >> (u64::BITS - CURSOR_BITS));
     let keyspace = txn.keyspace();
     match [position, 0].into_iter().find_map(|from| live_entries(keyspace, from, wall_ms).next()) {
         Some(entry) => reply.key(entry),

@@ -108,9 +108,9 @@ impl<'a> ReplyWriter<'a> {
         self.value.take()
     }
 
-    /// The [weight](Reply::weight) of the reply, if it was built as a value.
+    /// The [bulk bytes](Reply::bulk_bytes) of the reply, if it was built as a value.
     pub(super) fn value_weight(&self) -> usize {
-        self.value.as_ref().map_or(0, Reply::weight)
+        self.value.as_ref().map_or(0, Reply::bulk_bytes)
     }
 
     /// `+OK`.

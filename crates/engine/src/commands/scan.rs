@@ -94,7 +94,7 @@ fn scan(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     let (mut found, mut examined, mut total_steps) = (Vec::new(), 0, 0);
     while let Some(entry) = page.entries.get(examined).copied() {
         examined += 1;
-        if scan.type_name.is_some_and(|name| name != entry.kind().name()) || entry.is_over(wall_ms) {
+        if scan.type_name.is_some_and(|name| name != entry.kind().name()) || entry.is_expired(wall_ms) {
             continue;
         }
         let (is_match, steps) = scan.pattern.map_or(Ok((true, 0)), |pattern| matches(pattern, entry.key()))?;

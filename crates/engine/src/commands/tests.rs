@@ -125,7 +125,7 @@ proptest! {
         let mut reply = ReplyWriter::encoding(&mut output, protocol, 2_000);
         run_in(&mut keyspace, &mut ChangeLog::default(), at(15), &line, &mut reply);
         if let Some(value) = reply.take_value() {
-            prop_assert!(matches!(value, Reply::Error(_)) || value.weight() > 2_000, "{:?}", value);
+            prop_assert!(matches!(value, Reply::Error(_)) || value.bulk_bytes() > 2_000, "{:?}", value);
             resp::encode(&value, protocol, &mut output);
         }
         prop_assert_eq!(output, expected);

@@ -11,7 +11,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use keyval_messages::client::{Reply, WordList, Words};
+use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_types::{Epoch, FeatureLevel};
 
 use super::cross_range::ESCAPE;
@@ -44,17 +44,21 @@ impl fmt::Display for WatchToken {
 }
 
 /// The arguments of a request that watches keys.
-pub fn watch_request(keys: impl IntoIterator<Item = Bytes>) -> Words {
+pub fn watch_request(keys: impl IntoIterator<Item = Bytes>) -> CommandArgs {
     std::iter::once(Bytes::from_static(b"WATCH")).chain(keys).collect()
 }
 
 /// The arguments of a request that releases watched keys.
-pub fn unwatch_request(watched: Vec<(Bytes, WatchToken)>) -> Words {
+pub fn unwatch_request(watched: Vec<(Bytes, WatchToken)>) -> CommandArgs {
     std::iter::once(Bytes::from_static(b"UNWATCH")).chain(flatten(watched)).collect()
 }
 
 /// The arguments of a request that executes commands, unless a watched key has changed. It releases the watched keys too.
-pub fn exec_request(routing_key: Bytes, watched: Vec<(Bytes, WatchToken)>, commands: Vec<WordList>) -> Words {
+pub fn exec_request(
+    routing_key: Bytes,
+    watched: Vec<(Bytes, WatchToken)>,
+    commands: Vec<CommandArgsVec>,
+) -> CommandArgs {
     let header = [Bytes::from_static(b"EXEC"), routing_key, number(watched.len())];
     let commands = commands.into_iter().flat_map(|command| std::iter::once(number(command.len())).chain(command));
     header.into_iter().chain(flatten(watched)).chain(commands).collect()
@@ -142,7 +146,7 @@ fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
             return Err(aborted(&result));
         }
         changed_bytes += txn.changed_bytes_since(start);
-        reply_bytes += result.weight().max(result.footprint());
+        reply_bytes += result.bulk_bytes().max(result.footprint());
         if changed_bytes.max(reply_bytes) > MAX_TRANSACTION_BYTES {
             return Err(aborted(&too_large()));
         }
@@ -184,14 +188,14 @@ mod tests {
     use crate::commands::{CallRules, ChangeLog, arg_list, resolve};
     use crate::keyspace::Keyspace;
 
-    fn request(lines: &[&str]) -> Words {
+    fn request(lines: &[&str]) -> CommandArgs {
         let command = |line: &&str| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
         let watched = vec![(Bytes::from("w"), WatchToken { epoch: Epoch(3), serial: 12 })];
         exec_request("k".into(), watched, lines.iter().map(command).collect())
     }
 
     /// The reply, and the number of changes.
-    fn run(words: &Words, rules: CallRules<'_>) -> (Result<Reply, CommandError>, usize) {
+    fn run(words: &CommandArgs, rules: CallRules<'_>) -> (Result<Reply, CommandError>, usize) {
         let (mut keyspace, mut log, mut reply) = (Keyspace::new(), ChangeLog::default(), ReplyWriter::building());
         let (mut txn, args) = (Txn::new(&mut keyspace, &mut log, Now::default()), arg_list(words));
         txn.set_rules(rules);

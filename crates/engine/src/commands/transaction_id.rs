@@ -8,7 +8,7 @@
 //! have run before.
 
 use bytes::Bytes;
-use keyval_messages::client::Words;
+use keyval_messages::client::CommandArgs;
 use keyval_types::Incarnation;
 
 use super::Args;
@@ -28,7 +28,7 @@ pub struct TransactionId {
 
 impl TransactionId {
     /// The arguments of an `EXEC` request with this id in front, in place of any that it has.
-    pub fn prefix(self, request: &[Bytes]) -> Words {
+    pub fn prefix(self, request: &[Bytes]) -> CommandArgs {
         let exec = match request {
             [name, _id, exec @ ..] if name == "ONCE" => exec,
             _ => request,

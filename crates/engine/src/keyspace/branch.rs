@@ -5,7 +5,7 @@
 
 use super::order::{Hash, partition_point};
 use super::page::Page;
-use keyval_types::near;
+use keyval_types::prefetch;
 
 /// A branch with more pages is split.
 const MAX_PAGES: usize = 256;
@@ -49,7 +49,7 @@ impl Branch {
     /// The page of a key.
     pub fn locate(&self, hash: u64, key: &[u8], hash_of: Hash) -> usize {
         // A page header is read next, and is usually close to the first one. Load it during the search of the bounds.
-        near::all(&self.pages[0]);
+        prefetch::value(&self.pages[0]);
         find_child(&self.lows, hash, |page| self.pages[page].starts_at_or_before(hash, key, hash_of))
     }
 
@@ -57,10 +57,10 @@ impl Branch {
     #[inline]
     pub fn prefetch_bounds(&self) {
         let quarter = self.lows.len() / 4;
-        (1..4).for_each(|part| near::all(&self.lows[part * quarter]));
+        (1..4).for_each(|part| prefetch::value(&self.lows[part * quarter]));
         // With so few pages, fetch every header instead of waiting to learn which one is needed.
         if self.pages.len() <= FEW_PAGES {
-            near::front(&self.pages[0], FEW_PAGES * size_of::<Page>());
+            prefetch::prefix(&self.pages[0], FEW_PAGES * size_of::<Page>());
         }
     }
 

@@ -6,10 +6,10 @@ use super::collection::LargeTable;
 
 /// The memory of a discarded keyspace that is not freed yet.
 #[derive(Clone, Debug)]
-pub struct Remains {
+pub struct DiscardedKeyspace {
     branches: Vec<Branch>,
     large: LargeTable,
-    left: Amount,
+    remaining: Amount,
 }
 
 /// A quantity of data, or a budget for work on it.
@@ -23,7 +23,7 @@ pub struct Amount {
 
 impl Amount {
     /// Whether both the keys and the bytes are above zero.
-    pub fn is_any(self) -> bool {
+    pub fn is_positive(self) -> bool {
         self.keys > 0 && self.bytes > 0
     }
 
@@ -32,26 +32,26 @@ impl Amount {
     }
 }
 
-impl From<Keyspace> for Remains {
+impl From<Keyspace> for DiscardedKeyspace {
     fn from(keyspace: Keyspace) -> Self {
         let elements = keyspace.large.amount();
-        let left = Amount {
+        let remaining = Amount {
             keys: keyspace.len() + elements.keys,
             bytes: keyspace.memory + keyspace.list_memory + elements.bytes,
         };
-        Self { branches: keyspace.branches.into_vec(), large: keyspace.large, left }
+        Self { branches: keyspace.branches.into_vec(), large: keyspace.large, remaining }
     }
 }
 
-impl Remains {
+impl DiscardedKeyspace {
     /// The amount that is not freed yet.
-    pub fn left(&self) -> Amount {
-        self.left
+    pub fn remaining(&self) -> Amount {
+        self.remaining
     }
 
     /// Frees keys until either part of the budget is spent or nothing is left. Returns the unspent budget.
     pub fn free(&mut self, mut budget: Amount) -> Amount {
-        while let Some(branch) = self.branches.last_mut().filter(|_| budget.is_any()) {
+        while let Some(branch) = self.branches.last_mut().filter(|_| budget.is_positive()) {
             let page = branch.pages.last_mut().expect("a branch has pages");
             let mut freed = Amount { keys: page.count(), bytes: page.memory() };
             if freed.keys == 1 || freed.keys <= budget.keys && freed.bytes <= budget.bytes {
@@ -62,12 +62,12 @@ impl Remains {
                 freed = Amount { keys: 1, bytes: freed.bytes - page.memory() };
             }
             freed.bytes += self.branches.pop_if(|branch| branch.pages.is_empty()).map_or(0, |branch| branch.memory());
-            (self.left, budget) = (self.left.saturating_sub(freed), budget.saturating_sub(freed));
+            (self.remaining, budget) = (self.remaining.saturating_sub(freed), budget.saturating_sub(freed));
         }
-        while budget.is_any()
+        while budget.is_positive()
             && let Some(freed) = self.large.free_some()
         {
-            (self.left, budget) = (self.left.saturating_sub(freed), budget.saturating_sub(freed));
+            (self.remaining, budget) = (self.remaining.saturating_sub(freed), budget.saturating_sub(freed));
         }
         budget
     }

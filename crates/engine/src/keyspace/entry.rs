@@ -74,7 +74,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Whether the key has expired.
-    pub fn is_over(&self, wall_ms: u64) -> bool {
+    pub fn is_expired(&self, wall_ms: u64) -> bool {
         self.expires_ms.is_some_and(|expiry| expiry <= wall_ms)
     }
 

@@ -45,20 +45,20 @@ use access::Access;
 use branch::Branch;
 use collection::LargeTable;
 pub use collection::{Collection, Element, ElementPrefetch, Elements, Kind};
-pub use discarded::{Amount, Remains};
+pub use discarded::{Amount, DiscardedKeyspace};
 pub use entry::Entry;
 pub use ledger::Ledger;
 use order::Hash;
 use page::Page;
-pub use prefetch::{Approach, Hint};
+pub use prefetch::{Hint, KeyPrefetch};
 pub use records::{RecordKey, Records};
-pub use scan::{Portion, Sample, Scanned};
+pub use scan::{KeyChunk, Sample, ScanStep};
 
 /// The width of a scan cursor within a range. Together with a range number it fits the 53 bits of a JavaScript integer.
-pub const PLACE_BITS: u32 = 38;
+pub const CURSOR_BITS: u32 = 38;
 
 /// A cursor is the upper bits of a hash.
-const CURSOR_SHIFT: u32 = u64::BITS - PLACE_BITS;
+const CURSOR_SHIFT: u32 = u64::BITS - CURSOR_BITS;
 
 /// The keys of one range.
 #[derive(Clone)]
@@ -133,7 +133,7 @@ impl Keyspace {
 
     /// The entry of a key, unless it has expired by `wall_ms`.
     pub fn get(&self, key: &[u8], wall_ms: u64) -> Option<Entry<'_>> {
-        self.peek(key).filter(|entry| !entry.is_over(wall_ms))
+        self.peek(key).filter(|entry| !entry.is_expired(wall_ms))
     }
 
     /// The entry of a key, even if it has expired.

@@ -14,7 +14,7 @@ use super::external::External;
 use super::order::{Hash, partition_point};
 use super::record::{self, MAX_INLINE_BYTES, Part, Record};
 use keyval_messages::chain::{DataRef, Value};
-use keyval_types::near;
+use keyval_types::prefetch;
 
 /// A page with more entries is split.
 const MAX_ENTRIES: usize = 64;
@@ -122,18 +122,18 @@ impl Page {
 
     #[inline]
     pub fn prefetch_slots(&self) {
-        near::front(&*self.buffer, self.records_start());
+        prefetch::prefix(&*self.buffer, self.records_start());
     }
 
     /// Prefetches the slots and all records.
     pub fn prefetch_all(&self) {
-        near::front(&*self.buffer, self.used.into());
+        prefetch::prefix(&*self.buffer, self.used.into());
     }
 
     /// Prefetches the list of external keys and values. Returns whether there is one.
     #[inline]
     pub fn prefetch_external(&self) -> bool {
-        self.external.as_deref().map(near::all).is_some()
+        self.external.as_deref().map(prefetch::value).is_some()
     }
 
     /// The value in a slot, if the slot exists and its value is external. Does not read the value's bytes.

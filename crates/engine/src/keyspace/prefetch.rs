@@ -5,14 +5,14 @@ use bytes::Bytes;
 use super::branch::{Branch, find_child};
 use super::page::Page;
 use super::{Keyspace, Location, order};
-use keyval_types::near;
+use keyval_types::prefetch;
 
 /// How much of a long value is prefetched. The hardware prefetcher takes over from there.
 const PREFETCHED_VALUE_BYTES: usize = 1_024;
 
 /// Prefetches the start of a long value.
 pub(super) fn prefetch_value(value: &Bytes) {
-    near::front(&**value, PREFETCHED_VALUE_BYTES.min(value.len()));
+    prefetch::prefix(&**value, PREFETCHED_VALUE_BYTES.min(value.len()));
 }
 
 /// A key's hash and probable location. The location may be stale, so a lookup compares the key that it finds there.
@@ -53,17 +53,17 @@ impl Hint {
 
 /// The state of prefetching the path to one key.
 #[derive(Clone, Copy, Debug)]
-pub struct Approach<'a> {
+pub struct KeyPrefetch<'a> {
     keyspace: &'a Keyspace,
     hint: Hint,
     branch: Option<&'a Branch>,
     page: Option<&'a Page>,
 }
 
-impl<'a> Approach<'a> {
+impl<'a> KeyPrefetch<'a> {
     /// Advances all keys level by level. Each step reads what the previous one prefetched, and prefetches for the next.
     #[inline]
-    pub fn go(group: &mut [Option<Self>]) {
+    pub fn run(group: &mut [Option<Self>]) {
         group.iter_mut().flatten().for_each(Self::prefetch_branch);
         group.iter_mut().flatten().for_each(Self::prefetch_bounds);
         group.iter_mut().flatten().for_each(Self::prefetch_page);
@@ -79,7 +79,7 @@ impl<'a> Approach<'a> {
     #[inline(never)]
     fn prefetch_external_values(group: &[Option<Self>]) {
         let values = group.iter().flatten().filter_map(|key| key.page?.external_value(key.hint.slot.into()));
-        values.clone().for_each(near::all);
+        values.clone().for_each(prefetch::value);
         values.for_each(prefetch_value);
     }
 
@@ -89,7 +89,7 @@ impl<'a> Approach<'a> {
         Self { keyspace, hint, branch: None, page: None }
     }
 
-    /// The key's probable location, once [`Approach::go`] has run.
+    /// The key's probable location, once [`KeyPrefetch::run`] has run.
     #[inline]
     pub fn hint(&self) -> Hint {
         self.hint
@@ -100,7 +100,7 @@ impl<'a> Approach<'a> {
         let Keyspace { branches, lows, .. } = self.keyspace;
         let branch = find_child(lows, self.hint.hash, |_| true);
         (self.hint.branch, self.branch) = (branch as u32, branches.get(branch));
-        self.branch.filter(|_| branches.spilled()).into_iter().for_each(near::all);
+        self.branch.filter(|_| branches.spilled()).into_iter().for_each(prefetch::value);
     }
 
     #[inline(always)]
@@ -113,7 +113,7 @@ impl<'a> Approach<'a> {
         let Some(branch) = self.branch else { return };
         let page = branch.probable_page(self.hint.hash);
         (self.hint.page, self.page) = (page as u16, branch.pages.get(page));
-        self.page.into_iter().for_each(near::all);
+        self.page.into_iter().for_each(prefetch::value);
     }
 
     #[inline(always)]
@@ -128,7 +128,7 @@ impl<'a> Approach<'a> {
         let slot = page.probable_slot(self.hint.hash);
         self.hint.slot = slot as u16;
         if slot < page.count() {
-            near::all(page.bytes(slot));
+            prefetch::value(page.bytes(slot));
         }
         page.prefetch_external()
     }

@@ -4,10 +4,10 @@
 //! expiry takes six bytes, or eight if it is after the year 10889.
 
 use super::access::Access;
-use keyval_messages::chain::COPIED;
+use keyval_messages::chain::MAX_COPIED_BYTES;
 
 /// A longer key or value is stored outside its page.
-pub(super) const MAX_INLINE_BYTES: usize = COPIED;
+pub(super) const MAX_INLINE_BYTES: usize = MAX_COPIED_BYTES;
 
 /// The most bytes that a record takes besides its key and value.
 pub(super) const MAX_OVERHEAD_BYTES: usize = ACCESS.end + 2 + 2 + 8;

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
-use super::{CURSOR_SHIFT, Collection, Entry, Keyspace, Location, PLACE_BITS, order, prefetch};
-use keyval_messages::chain::{ChangeRef, Contents, DataRef, Value};
+use super::{CURSOR_BITS, CURSOR_SHIFT, Collection, Entry, Keyspace, Location, order, prefetch};
+use keyval_messages::chain::{ChangeRef, DataRef, IntervalDigest, Value};
 
 /// A step of a scan.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Scanned<'a> {
+pub struct ScanStep<'a> {
     /// The entries of this step, including expired ones.
     pub entries: Vec<Entry<'a>>,
     /// The cursor of the next step. None at the end.
@@ -17,7 +17,7 @@ pub struct Scanned<'a> {
 
 /// Consecutive keys, as [`Keyspace::chunk`] returns them.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Portion {
+pub struct KeyChunk {
     /// The keys and their values.
     pub entries: Vec<(Bytes, Value)>,
     /// Whether no key follows.
@@ -44,27 +44,27 @@ impl Keyspace {
     }
 
     /// The count and digest of the keys from cursor `from` up to, and excluding, cursor `to` or the end.
-    pub fn contents(&self, from: u64, to: Option<u64>) -> Contents {
-        let mut contents = Contents::default();
+    pub fn contents(&self, from: u64, to: Option<u64>) -> IntervalDigest {
+        let mut contents = IntervalDigest::default();
         for (_, entry) in
             self.hashed_entries_from(from).take_while(|(hash, _)| to.is_none_or(|to| order::cursor(*hash) < to))
         {
-            contents.add(Contents { keys: 1, digest: self.digest_of(entry) });
+            contents.add(IntervalDigest { keys: 1, digest: self.digest_of(entry) });
         }
         contents
     }
 
     /// Like [`Keyspace::contents`], but stops after about `keys` keys or `bytes` bytes. Also returns the next cursor, which is
     /// None at the end. Keys with the same cursor stay together, so the limits may be exceeded.
-    pub fn some_contents(&self, from: u64, keys: usize, bytes: usize) -> (Contents, Option<u64>) {
-        let (mut contents, mut size, mut last) = (Contents::default(), 0, None);
+    pub fn bounded_contents(&self, from: u64, keys: usize, bytes: usize) -> (IntervalDigest, Option<u64>) {
+        let (mut contents, mut size, mut last) = (IntervalDigest::default(), 0, None);
         for (hash, entry) in self.hashed_entries_from(from) {
             let here = order::cursor(hash);
             let full = contents.keys >= keys.max(1) as u64 || size >= bytes.max(1);
             if full && last != Some(here) {
                 return (contents, Some(here));
             }
-            contents.add(Contents { keys: 1, digest: self.digest_of(entry) });
+            contents.add(IntervalDigest { keys: 1, digest: self.digest_of(entry) });
             size += entry.key().len() + entry.data().len();
             last = Some(here);
         }
@@ -81,25 +81,25 @@ impl Keyspace {
     }
 
     /// About `count` keys from `cursor` on. A scan starts at 0. Keys with the same cursor stay together, so there may be more.
-    pub fn scan(&self, cursor: u64, count: usize) -> Scanned<'_> {
+    pub fn scan(&self, cursor: u64, count: usize) -> ScanStep<'_> {
         let mut entries = Vec::new();
         let mut last = None;
         for (hash, entry) in self.hashed_entries_from(cursor) {
             let here = order::cursor(hash);
             if entries.len() >= count.max(1) && last != Some(here) {
-                return Scanned { entries, next: Some(here) };
+                return ScanStep { entries, next: Some(here) };
             }
             entries.push(entry);
             last = Some(here);
         }
-        Scanned { entries, next: None }
+        ScanStep { entries, next: None }
     }
 
     /// Like [`Keyspace::records`], for plain strings only. It skips collections.
-    pub fn chunk(&self, after: Option<&Bytes>, limit_bytes: usize) -> Portion {
+    pub fn chunk(&self, after: Option<&Bytes>, limit_bytes: usize) -> KeyChunk {
         let strings = self.keys_after(after.map(|key| &key[..])).filter(|entry| !entry.is_collection);
         let (taken, last) = take_entries(strings, limit_bytes);
-        Portion { entries: to_owned_entries(&taken), last }
+        KeyChunk { entries: to_owned_entries(&taken), last }
     }
 
     /// The entries that follow a key, which need not exist.
@@ -128,7 +128,7 @@ impl Keyspace {
     }
 
     /// Like [`Keyspace::sample`], among the keys with an expiry. Skips pages that have none.
-    pub fn sample_ending(&self, from: u64, count: usize) -> Vec<Sample<'_>> {
+    pub fn sample_expiring(&self, from: u64, count: usize) -> Vec<Sample<'_>> {
         let first = self.location_of(from).unwrap_or_default();
         let round = self.expiring_from(first).chain(self.expiring_from(Location::default()));
         round.take(count.min(self.expiring())).map(|location| self.sample_at(location)).collect()
@@ -203,7 +203,7 @@ impl Keyspace {
 
     /// The location of the first key at or after a cursor. None if the cursor is out of range.
     fn location_of(&self, cursor: u64) -> Option<Location> {
-        let first = (cursor >> PLACE_BITS == 0).then_some(cursor << CURSOR_SHIFT)?;
+        let first = (cursor >> CURSOR_BITS == 0).then_some(cursor << CURSOR_SHIFT)?;
         Some(self.find(first, b"").unwrap_or_else(|location| location))
     }
 

@@ -5,21 +5,21 @@ use smallvec::{Array, SmallVec};
 use super::Limits;
 use super::parser::integer;
 
-/// The most arguments of a [`Glance`], including the command name.
+/// The most arguments of a [`BorrowedCommand`], including the command name.
 const MAX_ARGUMENTS: usize = 5;
 
 /// The arguments of a short command, borrowed from the input buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Glance<'a> {
+pub struct BorrowedCommand<'a> {
     arguments: [&'a [u8]; MAX_ARGUMENTS],
     count: usize,
     /// The command's length in the input, in bytes.
     pub length: usize,
 }
 
-impl<'a> Glance<'a> {
+impl<'a> BorrowedCommand<'a> {
     /// The arguments, starting with the command name.
-    pub fn words(&self) -> &[&'a [u8]] {
+    pub fn arguments(&self) -> &[&'a [u8]] {
         &self.arguments[..self.count]
     }
 }
@@ -27,7 +27,7 @@ impl<'a> Glance<'a> {
 /// The command at the start of `input`, if it is a complete RESP array of a few short arguments. The
 /// [`Parser`](super::Parser) would read the same command. None is not an error: the parser must then read the input.
 #[inline]
-pub fn glance(input: &[u8]) -> Option<Glance<'_>> {
+pub fn borrow_command(input: &[u8]) -> Option<BorrowedCommand<'_>> {
     let (count, mut at) = number(input, 0, b'*')?;
     if !(1..=MAX_ARGUMENTS).contains(&count) {
         return None;
@@ -36,7 +36,7 @@ pub fn glance(input: &[u8]) -> Option<Glance<'_>> {
     for argument in &mut arguments[..count] {
         (*argument, at) = bulk_string(input, at)?;
     }
-    Some(Glance { arguments, count, length: at })
+    Some(BorrowedCommand { arguments, count, length: at })
 }
 
 /// Appends the arguments of the command at the start of `input` to `list`, and returns the command's length in bytes.
@@ -57,10 +57,10 @@ where
     Some(position)
 }
 
-/// Like [`glance`], for one command with a three-letter lowercase `name` and `N` further arguments, whose prefix is therefore
+/// Like [`borrow_command`], for one command with a three-letter lowercase `name` and `N` further arguments, whose prefix is therefore
 /// fixed. Returns those arguments and the command's length in bytes.
 #[inline(always)]
-pub fn glance_for<'a, const N: usize>(input: &'a [u8], name: &[u8; 3]) -> Option<([&'a [u8]; N], usize)> {
+pub fn borrow_fixed_command<'a, const N: usize>(input: &'a [u8], name: &[u8; 3]) -> Option<([&'a [u8]; N], usize)> {
     const LOWERCASE_BIT: u8 = b'a' - b'A';
     let (front, [first, second, third, b'\r', b'\n', ..]) = input.split_first_chunk::<8>()? else { return None };
     let is_named = [first | LOWERCASE_BIT, second | LOWERCASE_BIT, third | LOWERCASE_BIT] == *name;
@@ -74,8 +74,8 @@ pub fn glance_for<'a, const N: usize>(input: &'a [u8], name: &[u8; 3]) -> Option
     Some((arguments, at))
 }
 
-/// Like [`glance_for`], for a command with any name and from 1 to `max_arguments` further arguments.
-pub fn glance_along<'a>(input: &'a [u8], name: &str, max_arguments: usize) -> Option<(Vec<&'a [u8]>, usize)> {
+/// Like [`borrow_fixed_command`], for a command with any name and from 1 to `max_arguments` further arguments.
+pub fn borrow_named_command<'a>(input: &'a [u8], name: &str, max_arguments: usize) -> Option<(Vec<&'a [u8]>, usize)> {
     let (count, at) = number(input, 0, b'*')?;
     let (first, mut at) = bulk_string(input, at)?;
     if !(2..=max_arguments + 1).contains(&count) || !first.eq_ignore_ascii_case(name.as_bytes()) {
@@ -95,7 +95,7 @@ pub fn glance_along<'a>(input: &'a [u8], name: &str, max_arguments: usize) -> Op
 fn bulk_string(input: &[u8], at: usize) -> Option<(&[u8], usize)> {
     let (length, start) = number(input, at, b'$')?;
     let end = start + length;
-    if length > Limits::STRANGER.word || input.get(end..end + 2)? != b"\r\n" {
+    if length > Limits::UNAUTHENTICATED.word || input.get(end..end + 2)? != b"\r\n" {
         return None;
     }
     Some((&input[start..end], end + 2))

@@ -23,7 +23,7 @@ pub use encode::{
     encode, encode_aggregate_header, encode_array, encode_bytes, encode_flat, encode_length, encode_piece,
 };
 pub(crate) use encode::{encode_double, encode_header, encode_integer, format_integer};
-pub use in_place::{Glance, borrow_arguments, glance, glance_along, glance_for};
+pub use in_place::{BorrowedCommand, borrow_arguments, borrow_command, borrow_fixed_command, borrow_named_command};
 pub use parser::Parser;
 pub use parser::integer;
 
@@ -66,7 +66,7 @@ pub struct Limits {
 
 impl Limits {
     /// The limits before a client has authenticated.
-    pub const STRANGER: Self = Self { words: 10, kept: 10, word: 16 << 10, inline: 16 << 10, command: 1 << 20 };
+    pub const UNAUTHENTICATED: Self = Self { words: 10, kept: 10, word: 16 << 10, inline: 16 << 10, command: 1 << 20 };
     /// The limits after authentication. They ensure that a command can be forwarded to another node.
     pub const CLIENT: Self =
         Self { words: 1 << 20, kept: 200_001, word: 512 << 20, inline: 64 << 10, command: 520 << 20 };

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{Limits, ProtocolError, inline};
-use keyval_messages::client::WordList;
+use keyval_messages::client::CommandArgsVec;
 
 /// The longest line with an argument count or a length.
 const MAX_HEADER_BYTES: usize = 64 << 10;
@@ -67,7 +67,7 @@ impl Parser {
     ///
     /// # Errors
     /// If the input violates the protocol or a limit. A [final](ProtocolError::is_final) error is returned by all later calls too.
-    pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<WordList>, ProtocolError> {
+    pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<CommandArgsVec>, ProtocolError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
@@ -78,7 +78,7 @@ impl Parser {
 
     /// The least number of bytes that the current command still needs, for sizing the next read. It comes from a length that the
     /// client announced, so reserve it in bounded steps.
-    pub fn wanting(&self, input: &BytesMut) -> usize {
+    pub fn bytes_needed(&self, input: &BytesMut) -> usize {
         let end = self.offset + self.length.map_or(0, |length| length + 2);
         end.saturating_sub(input.len()).max(1)
     }
@@ -89,12 +89,12 @@ impl Parser {
     }
 
     /// The approximate memory that the parser holds for an incomplete command, besides the input.
-    pub fn held(&self) -> usize {
+    pub fn held_bytes(&self) -> usize {
         let copied = if self.copied.is_empty() { 0 } else { self.offset };
         size_of_val(&self.copied[..]) + size_of_val(&self.arguments[..]) + copied
     }
 
-    fn read(&mut self, input: &mut BytesMut) -> Result<Option<WordList>, ProtocolError> {
+    fn read(&mut self, input: &mut BytesMut) -> Result<Option<CommandArgsVec>, ProtocolError> {
         loop {
             if self.missing == 0 {
                 match input.first() {
@@ -124,7 +124,7 @@ impl Parser {
         }
     }
 
-    fn read_inline(&mut self, input: &mut BytesMut) -> Result<Option<WordList>, ProtocolError> {
+    fn read_inline(&mut self, input: &mut BytesMut) -> Result<Option<CommandArgsVec>, ProtocolError> {
         let limit = self.limits.inline;
         let end = input[self.searched..].iter().position(|byte| *byte == b'\n').map(|index| self.searched + index);
         match end {
@@ -250,16 +250,16 @@ impl Parser {
         }
     }
 
-    fn take(&mut self, input: &mut BytesMut) -> WordList {
+    fn take(&mut self, input: &mut BytesMut) -> CommandArgsVec {
         let whole = input.split_to(self.offset).freeze();
-        let mut arguments = WordList::from(std::mem::take(&mut self.copied));
+        let mut arguments = CommandArgsVec::from(std::mem::take(&mut self.copied));
         arguments.extend(self.arguments.drain(..).map(|argument| whole.slice(argument)));
         self.reset();
         arguments
     }
 
     /// Forgets the incomplete command, after the caller has removed it from the input itself.
-    pub fn begin_anew(&mut self) {
+    pub fn discard_partial(&mut self) {
         self.copied.clear();
         self.arguments.clear();
         self.reset();

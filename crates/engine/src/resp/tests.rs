@@ -40,7 +40,7 @@ fn parse(bytes: &[u8]) -> Commands {
 }
 
 fn parse_unauthenticated(bytes: &[u8]) -> Commands {
-    match parse_in(bytes, &[usize::MAX], Limits::STRANGER) {
+    match parse_in(bytes, &[usize::MAX], Limits::UNAUTHENTICATED) {
         (commands, None) => Ok(commands),
         (_, Some(error)) => Err(error),
     }
@@ -149,7 +149,7 @@ fn an_announced_length_allocates_nothing() {
     let capacity = input.capacity();
     assert_eq!(parser.next(&mut input), Ok(None));
     assert_eq!(input.capacity(), capacity);
-    assert_eq!(parser.wanting(&input), 536_870_912 + 2 - 3);
+    assert_eq!(parser.bytes_needed(&input), 536_870_912 + 2 - 3);
 }
 
 #[test]
@@ -241,7 +241,7 @@ proptest! {
         pieces in vec(1usize..20, 1..6),
         is_unauthenticated in any::<bool>(),
     ) {
-        let limits = if is_unauthenticated { Limits::STRANGER } else { Limits { words: 50, kept: 50, word: 100, inline: 15, command: 60 } };
+        let limits = if is_unauthenticated { Limits::UNAUTHENTICATED } else { Limits { words: 50, kept: 50, word: 100, inline: 15, command: 60 } };
         let bytes = commands.concat();
         let whole = parse_in(&bytes, &[usize::MAX], limits);
         prop_assert_eq!(parse_in(&bytes, &pieces, limits), whole.clone());
@@ -299,16 +299,16 @@ proptest! {
             input[place] = byte;
         }
         if corruption.is_none() {
-            prop_assert_eq!(glance(&input).map(|seen| seen.length), whole.filter(|_| words.len() <= 5));
+            prop_assert_eq!(borrow_command(&input).map(|seen| seen.length), whole.filter(|_| words.len() <= 5));
         }
         let name = String::from_utf8(words[0].to_vec()).unwrap_or_default();
         for input in [&input[..], &input[..cut.index(input.len())]] {
-            let short = glance(input).map(|seen| (seen.words().to_vec(), seen.length));
-            let long = glance_along(input, &name, 6).map(|(rest, length)| {
+            let short = borrow_command(input).map(|seen| (seen.arguments().to_vec(), seen.length));
+            let long = borrow_named_command(input, &name, 6).map(|(rest, length)| {
                 (std::iter::once(&words[0][..]).chain(rest).collect(), length)
             });
             for (seen, length) in short.into_iter().chain(long) {
-                for limits in [Limits::STRANGER, Limits::CLIENT] {
+                for limits in [Limits::UNAUTHENTICATED, Limits::CLIENT] {
                     let mut rest = BytesMut::from(input);
                     let read = Parser::new(limits).next(&mut rest);
                     let same_but_for_case = |read: &[Bytes]| {
@@ -323,7 +323,7 @@ proptest! {
 }
 
 proptest! {
-    /// `glance_for` accepts exactly the commands with that name and arity that `glance` accepts.
+    /// `borrow_fixed_command` accepts exactly the commands with that name and arity that `borrow_command` accepts.
     #[test]
     fn in_place_reading_by_name_agrees_with_the_general_form(
         name in "[sS][eE][tT]|[a-zA-Z]{2,4}",
@@ -338,11 +338,11 @@ proptest! {
             input[place] = byte;
         }
         for input in [&input[..], &input[..cut.index(input.len())]] {
-            let any = glance(input).and_then(|seen| match *seen.words() {
+            let any = borrow_command(input).and_then(|seen| match *seen.arguments() {
                 [name, key, value] if name.eq_ignore_ascii_case(b"set") => Some(([key, value], seen.length)),
                 _ => None,
             });
-            prop_assert_eq!(glance_for(input, b"set"), any);
+            prop_assert_eq!(borrow_fixed_command(input, b"set"), any);
         }
     }
 }
@@ -356,7 +356,7 @@ fn excess_arguments_take_no_memory_and_the_next_command_is_read() {
     let (front, end) = too_many.split_at(too_many.len() - 1);
     for piece in front.as_bytes().chunks(60_000) {
         input.extend_from_slice(piece);
-        assert_eq!((parser.next(&mut input), parser.held()), (Ok(None), 0));
+        assert_eq!((parser.next(&mut input), parser.held_bytes()), (Ok(None), 0));
     }
     input.extend_from_slice((end.to_owned() + &command(most)).as_bytes());
     assert_eq!(parser.next(&mut input), Err(ProtocolError::Words(most)));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use keyval_messages::ownership::Standing;
+use keyval_messages::ownership::MemberState;
 use keyval_messages::pubsub::{Interest, PubSubMessage, Topic};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
 
@@ -24,7 +24,7 @@ pub struct Mesh {
 impl Mesh {
     /// Derives the state from a dictionary.
     pub fn of(dictionary: &Dictionary) -> Self {
-        let up = dictionary.roster.iter().filter(|(_, member)| member.standing != Standing::Suspect);
+        let up = dictionary.roster.iter().filter(|(_, member)| member.standing != MemberState::Suspect);
         Self {
             is_enabled: dictionary.feature_level() >= FeatureLevel::TRANSACTIONS,
             up: up.map(|(node, _)| *node).collect(),

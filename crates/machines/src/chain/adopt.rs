@@ -6,13 +6,13 @@ use std::sync::Arc;
 use crate::chain::handover::Releases;
 use crate::chain::reconcile::{Predecessor, Successor};
 use crate::chain::{CatchUpGate, Context, Handover, RangeReplica};
-use crate::dictionary::is_leap;
+use crate::dictionary::spans_take_over;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::ownership::{Cause, Chain, HolderState};
+use keyval_messages::ownership::{Cause, Chain, ReplicaState};
 use keyval_types::{Incarnation, Instant, NodeId, Sequence};
 
 /// A node's position in a chain. None if the chain does not list this incarnation of the node (G1).
-pub fn place_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> Option<usize> {
+pub fn position_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> Option<usize> {
     let same = |listed| listed == incarnation || planted::is(Bug::OtherLife);
     chain.holders.iter().position(|holder| holder.node == node && same(holder.incarnation))
 }
@@ -20,7 +20,7 @@ pub fn place_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> Option
 /// This replica's role in the previously adopted epoch.
 struct Before {
     chain: Arc<Chain>,
-    role: Option<(usize, HolderState)>,
+    role: Option<(usize, ReplicaState)>,
     was_head: bool,
     /// The head of that epoch had released the range (G21).
     released: bool,
@@ -39,7 +39,7 @@ impl RangeReplica {
             released: self.releases.is_received(),
         };
         let (me, incarnation) = (ctx.shared.me, ctx.shared.incarnation);
-        self.role = place_in(chain, me, incarnation).map(|place| (place, chain.holders[place].state));
+        self.role = position_in(chain, me, incarnation).map(|place| (place, chain.holders[place].state));
         self.serving = chain.serving().count();
         self.sole = self.is_sole();
         self.begin_generation(&before, ctx);
@@ -57,7 +57,7 @@ impl RangeReplica {
 
     /// G23: a higher generation means that the range was restarted. Older copies are discarded, except the one that it restarted from.
     fn begin_generation(&mut self, before: &Before, ctx: &mut Context) {
-        let has_leapt = is_leap(before.chain.epoch, self.epoch);
+        let has_leapt = spans_take_over(before.chain.epoch, self.epoch);
         assert!(has_leapt || self.chain.generation >= before.chain.generation, "{}: {}", self.range, self.describe());
         if self.chain.generation == before.chain.generation || planted::is(Bug::OldCopyKept) && self.whole {
             return;
@@ -73,7 +73,7 @@ impl RangeReplica {
             self.mark_all_dirty();
         } else {
             // A replica that has since dropped its copy must not start empty. After this process restarts, other nodes are asked.
-            let begins = !self.serves() || !is_leap(self.chain.begun, self.epoch);
+            let begins = !self.serves() || !spans_take_over(self.chain.begun, self.epoch);
             assert!(begins, "{}: is listed as serving, but has no copy; {}", self.range, self.describe());
             self.drop_copy(ctx);
             self.whole = self.serves();
@@ -108,7 +108,7 @@ impl RangeReplica {
         self.freeze_clean(&before.chain, has_unknown_grants, promises, ctx);
         if has_unknown_grants && !planted::is(Bug::PromotedFreely) {
             let lease = ctx.shared.mesh.timing().lease();
-            self.leases.extend_wait(ctx.instant() + ctx.shared.mesh.timing().giver(lease));
+            self.leases.extend_wait(ctx.instant() + ctx.shared.mesh.timing().for_grantor(lease));
         }
         // G21: if the previous head has released the range, it never replies again, and it has already waited out its own grants.
         self.releases = Releases::default();

@@ -16,14 +16,14 @@ use std::time::Duration;
 use crate::chain::{Context, Limits, RangeReplica};
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::archive::{Archived, Record};
+use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::Changes;
 use keyval_messages::ownership::Chain;
-use keyval_messages::ownership::{Holder, Standing};
+use keyval_messages::ownership::{MemberState, Replica};
 use keyval_messages::pool::Pool;
 use keyval_messages::writes::WriteRef;
-use keyval_types::{Epoch, Instant, RangeId, Sequence, Stamp, near};
+use keyval_types::{Epoch, Instant, RangeId, Sequence, Stamp, prefetch};
 
 /// Flush early at this size, to bound the size of an archive record.
 const MAX_BATCH_BYTES: usize = 2 << 20;
@@ -209,7 +209,7 @@ impl ArchiveQueue {
 
 impl RangeReplica {
     /// A replica loaded from the archive at startup. It serves nothing until its chain lists it.
-    pub fn from_archive(range: RangeId, archived: Archived, keyspace: Keyspace) -> Self {
+    pub fn from_archive(range: RangeId, archived: ArchivedCopy, keyspace: Keyspace) -> Self {
         let mut replica = Self::new(range);
         // One epoch less, so that the archived epoch is adopted again: this incarnation is not a member in it.
         let (epoch, generation) = (Epoch(archived.epoch.0.saturating_sub(1)), archived.generation);
@@ -221,7 +221,7 @@ impl RangeReplica {
 
     /// Takes another node's archived copy of a range that has lost all serving replicas, unless the local copy is at least as new. It is
     /// then treated like a copy from this node's own archive.
-    pub fn install_shared_copy(&mut self, archived: Archived, keyspace: Keyspace, ctx: &mut Context) {
+    pub fn install_shared_copy(&mut self, archived: ArchivedCopy, keyspace: Keyspace, ctx: &mut Context) {
         if self.serves() || self.whole && archived.applied <= self.applied {
             return;
         }
@@ -234,7 +234,7 @@ impl RangeReplica {
     }
 
     /// Installs a copy that was loaded from an archive.
-    fn install(&mut self, archived: Archived, keyspace: Keyspace) {
+    fn install(&mut self, archived: ArchivedCopy, keyspace: Keyspace) {
         self.keyspace = keyspace;
         self.whole = true;
         self.applied = archived.applied;
@@ -273,7 +273,7 @@ impl RangeReplica {
         if ctx.shared.limits.archiving == Archiving::Off {
             return;
         }
-        if write.is_apart() || write.changes().any(|change| matches!(change, ChangeRef::Clear)) {
+        if write.is_out_of_line() || write.changes().any(|change| matches!(change, ChangeRef::Clear)) {
             // Needed even for a write without changes: earlier writes cannot be read from the backlog past an out-of-line one.
             self.copy_unflushed();
             write.changes().for_each(|change| self.archive_change(change, ctx));
@@ -299,7 +299,7 @@ impl RangeReplica {
     /// Copies the unflushed writes out of the backlog, before another change is queued after them or the backlog drops them.
     pub(super) fn copy_unflushed(&mut self) {
         if let Some(after) = self.archive.unflushed_after.take() {
-            self.backlog.changes_after(after, |some| self.archive.changes.push_written(some));
+            self.backlog.changes_after(after, |some| self.archive.changes.push_encoded(some));
         }
     }
 
@@ -374,12 +374,18 @@ impl RangeReplica {
     /// Builds this replica's archive record in `pool`, which the whole batch shares. Also returns its position and any snapshot's size.
     pub fn take_archive_record(&mut self, limits: &Limits, pool: &mut Pool) -> (Record, Position, usize) {
         self.archive.is_listed = false;
-        let copy =
-            Archived { epoch: self.epoch, generation: self.chain.generation, applied: self.applied, whole: self.whole };
+        let copy = ArchivedCopy {
+            epoch: self.epoch,
+            generation: self.chain.generation,
+            applied: self.applied,
+            whole: self.whole,
+        };
         let snapshot_bytes = self.start_snapshot(limits);
         let changes = match self.archive.unflushed_after.take_if(|_| self.archive.changes.is_empty()) {
-            None if snapshot_bytes.is_some() => Changes::among(pool, |all| self.write_snapshot(all)),
-            Some(after) => Changes::among(pool, |all| self.backlog.changes_after(after, |some| all.push_written(some))),
+            None if snapshot_bytes.is_some() => Changes::build_in(pool, |all| self.write_snapshot(all)),
+            Some(after) => {
+                Changes::build_in(pool, |all| self.backlog.changes_after(after, |some| all.push_encoded(some)))
+            }
             None => {
                 self.copy_unflushed();
                 self.archive.changes.take(pool)
@@ -391,9 +397,9 @@ impl RangeReplica {
 
     /// Prefetches the fields that the archive's confirmation touches.
     pub fn prefetch_durable(&self) {
-        near::all(&self.archive.durable);
-        near::all(&self.applied);
-        near::all(&self.role);
+        prefetch::value(&self.archive.durable);
+        prefetch::value(&self.applied);
+        prefetch::value(&self.role);
     }
 
     /// Records that the copy is durable up to a position.
@@ -423,7 +429,7 @@ impl RangeReplica {
 
     /// The last write of the copy, if the copy is complete and still valid. Retains the copy, since the commander may restart the range from it.
     pub fn offer_copy(&mut self) -> Option<Stamp> {
-        let counts = self.whole && !self.chain.has_lost(self.applied);
+        let counts = self.whole && !self.chain.predates_reset(self.applied);
         if counts {
             self.retain_in(self.epoch);
         }
@@ -438,7 +444,7 @@ impl RangeReplica {
     /// Whether the copy has a write from after the range last restarted empty. A stamp identifies one write across all generations, so
     /// such a copy can be compared with any other.
     pub(super) fn has_valid_writes(&self) -> bool {
-        self.whole && !self.chain.has_lost(self.applied) && self.applied != Stamp::default()
+        self.whole && !self.chain.predates_reset(self.applied) && self.applied != Stamp::default()
     }
 
     /// Whether this copy was loaded from the archive and is no longer needed.
@@ -451,10 +457,10 @@ impl RangeReplica {
     pub(super) fn may_be_needed(&self, ctx: &Context) -> bool {
         let listed = self.chain.holders.iter().any(|holder| holder.node == ctx.shared.me);
         // A suspected replica does not count, because it may turn out to be dead.
-        let serves = |holder: &&Holder| {
+        let serves = |holder: &&Replica| {
             let member = ctx.shared.mesh.dictionary().and_then(|known| known.member(holder.node));
             member.is_some_and(|it| {
-                it.node.incarnation == holder.incarnation && !it.is_over() && it.standing != Standing::Suspect
+                it.node.incarnation == holder.incarnation && !it.is_dead() && it.standing != MemberState::Suspect
             })
         };
         let lacking = self.chain.serving().filter(serves).count() < ctx.shared.mesh.factor();

@@ -9,7 +9,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChangeRef, Write};
 use keyval_messages::pool::Pool;
 use keyval_messages::writes::{WriteRef, Writes, changes_of, put_write};
-use keyval_types::{Epoch, Sequence, Stamp, near};
+use keyval_types::{Epoch, Sequence, Stamp, prefetch};
 
 /// The overhead of a write in the backlog, on top of its encoded bytes.
 const WRITE_BYTES: usize = size_of::<u32>();
@@ -103,7 +103,7 @@ impl Backlog {
 
     /// Appends the next write.
     pub fn push(&mut self, stamp: Stamp, write: WriteRef<'_>) {
-        let needed = write.most_bytes();
+        let needed = write.max_encoded_len();
         let has_room = |segment: &Segment| {
             segment.epoch == stamp.epoch
                 && segment.out_of_line.is_none()
@@ -123,7 +123,7 @@ impl Backlog {
         let segment = self.segments.back_mut().expect("a segment with room was just ensured");
         put_write(&mut segment.text, stamp.epoch.0 - self.last.epoch.0, write);
         segment.ends.push(segment.text.len() as u32);
-        if write.is_apart() {
+        if write.is_out_of_line() {
             let write = write.to_write();
             segment.out_of_line = Some(Box::new((size(&write), write)));
         }
@@ -169,7 +169,7 @@ impl Backlog {
         assert!(self.knows(previous), "recent writes from {} to {} do not reach {previous}", self.base, self.last());
         let (mut last, from) = (previous.sequence, self.cost(previous.sequence));
         let (mut out_of_line, mut until) = (Vec::new(), from);
-        let text = pool.text(|text| {
+        let text = pool.write_buffer(|text| {
             while until - from < limit as u64
                 && let Some(segment) = self.segment(last.next())
             {
@@ -232,15 +232,15 @@ impl Backlog {
     /// Prefetches the header of the newest segment.
     #[inline]
     pub fn prefetch(&self) {
-        self.segments.back().into_iter().for_each(near::all);
+        self.segments.back().into_iter().for_each(prefetch::value);
     }
 
     /// The second stage: prefetches the memory for the next write.
     #[inline]
     pub fn prefetch_end(&self) {
         let Some(segment) = self.segments.back() else { return };
-        near::behind(&segment.text);
-        segment.ends.last().into_iter().for_each(near::all);
+        prefetch::after_end(&segment.text);
+        segment.ends.last().into_iter().for_each(prefetch::value);
     }
 
     /// Prefetches the writes after `sequence` in the two newest segments, assuming that they are about equally long.
@@ -248,8 +248,8 @@ impl Backlog {
         let mut left = (self.last.sequence.0 - sequence.0) as usize;
         for Segment { text, ends, .. } in self.segments.iter().rev().take(2) {
             let before = ends.len().saturating_sub(left);
-            near::all(&ends[before..]);
-            near::all(&text[text.len() * before / ends.len()..]);
+            prefetch::value(&ends[before..]);
+            prefetch::value(&text[text.len() * before / ends.len()..]);
             left = left.saturating_sub(ends.len());
         }
     }
@@ -337,7 +337,7 @@ impl Dirty {
                 self.keys.remove(&hash);
             }
         }
-        near::rewind(&mut self.written);
+        prefetch::rewind(&mut self.written);
         if self.written.is_empty() && self.written.capacity() > MAX_IDLE_CAPACITY {
             self.written = VecDeque::new();
         }
@@ -358,7 +358,7 @@ impl Dirty {
     /// Prefetches the oldest entry, or the slot for it.
     #[inline]
     pub fn prefetch(&self) {
-        near::first(&self.written);
+        prefetch::queue_front(&self.written);
     }
 }
 
@@ -373,8 +373,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use keyval_messages::chain::{Change, DataRef, Recipe, Value};
-    use keyval_messages::changes::LARGE;
+    use keyval_messages::chain::{Change, DataRef, ReplicatedCommand, Value};
+    use keyval_messages::changes::LARGE_CHANGE_BYTES;
 
     fn stamp(epoch: u64, sequence: u64) -> Stamp {
         Stamp { epoch: Epoch(epoch), sequence: Sequence(sequence) }
@@ -398,7 +398,7 @@ mod tests {
         let key = |write: WriteRef<'_>| {
             write.changes().next().and_then(ChangeRef::key).expect("the write has a key").to_vec()
         };
-        run.writes.behind(previous).map(|(stamp, write)| (stamp, key(write))).collect()
+        run.writes.iter_after(previous).map(|(stamp, write)| (stamp, key(write))).collect()
     }
 
     #[test]
@@ -450,15 +450,15 @@ mod tests {
     #[test]
     fn a_large_value_is_shared_and_a_command_is_sent_only_for_replay() {
         let mut backlog = backlog();
-        let data = Bytes::from(vec![7; LARGE]);
+        let data = Bytes::from(vec![7; LARGE_CHANGE_BYTES]);
         backlog.push(stamp(2, 9), WriteRef::One(ChangeRef::Put(b"large", DataRef::Alone(&data), None)));
-        let recipe = Recipe { words: vec![Bytes::from_static(b"incr")], wall_ms: 1, digest: 2 };
+        let recipe = ReplicatedCommand { words: vec![Bytes::from_static(b"incr")], wall_ms: 1, digest: 2 };
         let put = Change::Put(Bytes::from_static(b"n"), Value { data: Bytes::from_static(b"1"), expires_ms: Some(3) });
         let made = Write { changes: vec![put], recipe: Some(recipe.clone()) };
         backlog.push(stamp(3, 10), WriteRef::Apart(&made));
         backlog.push(stamp(3, 11), WriteRef::One(ChangeRef::Clear));
         let writes =
-            |run: WriteBatch| run.writes.behind(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
+            |run: WriteBatch| run.writes.iter_after(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
         let values = writes(backlog.batch_after(stamp(2, 8), usize::MAX, &mut pool()));
         let [Write { changes, .. }, second, third] = &values[..] else { panic!("{values:?}") };
         let [Change::Put(_, value)] = &changes[..] else { panic!("{changes:?}") };
@@ -487,7 +487,8 @@ mod tests {
             [(0, usize::MAX, 2_000), (5, 1, 1), (850, 100 * each, 100), (1_999, 9, 1), (2_000, 9, 0)]
         {
             let run = backlog.batch_after(stamp(1 + from / 900, from), limit, &mut pool());
-            let stamps: Vec<Stamp> = run.writes.behind(stamp(1 + from / 900, from)).map(|(stamp, _)| stamp).collect();
+            let stamps: Vec<Stamp> =
+                run.writes.iter_after(stamp(1 + from / 900, from)).map(|(stamp, _)| stamp).collect();
             let expected: Vec<Stamp> = (from + 1..=from + count).map(|it| stamp(1 + it / 900, it)).collect();
             assert_eq!((stamps, run.bytes), (expected, count as usize * each));
             assert!(run.last == stamp(1 + (from + count) / 900, from + count) && backlog.knows(run.last));
@@ -500,7 +501,8 @@ mod tests {
     #[test]
     fn spare_capacity_stays_within_the_accounted_size() {
         let mut backlog = Backlog::default();
-        let (large, many) = (Bytes::from(vec![7; LARGE]), Write { changes: vec![Change::Clear; 9_000], recipe: None });
+        let (large, many) =
+            (Bytes::from(vec![7; LARGE_CHANGE_BYTES]), Write { changes: vec![Change::Clear; 9_000], recipe: None });
         for round in 0..100 {
             let first = round * 3 + 1;
             backlog.push(stamp(1, first), WriteRef::One(ChangeRef::Delete(b"k")));
@@ -508,7 +510,7 @@ mod tests {
             backlog.push(stamp(1, first + 2), WriteRef::Apart(&many));
         }
         let room = |segment: &Segment| segment.text.capacity() + segment.ends.capacity() * WRITE_BYTES;
-        let room = backlog.segments.iter().map(room).sum::<usize>() + 100 * LARGE;
+        let room = backlog.segments.iter().map(room).sum::<usize>() + 100 * LARGE_CHANGE_BYTES;
         assert!(room < backlog.bytes() + *SEGMENT_BYTES.end(), "{room} for {}", backlog.bytes());
     }
 

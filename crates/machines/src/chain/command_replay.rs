@@ -4,7 +4,7 @@
 //! (G6), so it can run the command again with the head's wall clock. Each replica keeps the resulting values in its backlog. A replica
 //! that missed writes is always sent values, and so is a joiner, which may lack the keys (G9).
 //!
-//! Such a command with its clock is a `Recipe`. Only the string commands of the first feature level have one, and only while they write plain
+//! Such a command with its clock is a `ReplicatedCommand`. Only the string commands of the first feature level have one, and only while they write plain
 //! strings. Other commands may be random, and replicate just the elements that they change anyway.
 //!
 //! A recipe carries a digest of the head's changes. A replica that gets another result, because it runs another version or its copy is
@@ -15,7 +15,7 @@ use twox_hash::XxHash3_64;
 
 use crate::chain::{Context, RangeReplica};
 use keyval_engine::commands::{self, Call, ChangeLog, Options};
-use keyval_messages::chain::{ChangeRef, Recipe, Write};
+use keyval_messages::chain::{ChangeRef, ReplicatedCommand, Write};
 use keyval_messages::ownership::ReplicationMode;
 use keyval_types::{FeatureLevel, Now};
 
@@ -27,18 +27,23 @@ const RECIPE_BYTES: usize = 20;
 impl RangeReplica {
     /// The command to replicate in place of its changes, if the mesh is set to do so, the successor can replay it, and it is shorter.
     #[inline]
-    pub(super) fn recipe(&self, Call { command, args }: Call<'_>, log: &ChangeLog, ctx: &Context) -> Option<Recipe> {
+    pub(super) fn recipe(
+        &self,
+        Call { command, args }: Call<'_>,
+        log: &ChangeLog,
+        ctx: &Context,
+    ) -> Option<ReplicatedCommand> {
         let wanted = ctx.shared.mesh.mode() == ReplicationMode::Command
             && command.work.level == FeatureLevel::BASE
             && !log.changes().any(ChangeRef::needs_data_types)
             && self.successor.as_ref().is_some_and(|successor| successor.serves)
             && size_of_arguments(&args) < log.changes().map(|change| CHANGE_BYTES + change.data_bytes()).sum();
         let copied = || args.iter().map(|argument| Bytes::copy_from_slice(argument)).collect();
-        wanted.then(|| Recipe { words: copied(), wall_ms: ctx.now.wall_ms, digest: digest(log.changes()) })
+        wanted.then(|| ReplicatedCommand { words: copied(), wall_ms: ctx.now.wall_ms, digest: digest(log.changes()) })
     }
 
     /// Replays a replicated command on this copy, and returns the resulting write. None if the result differs from the head's.
-    pub(super) fn replay(&mut self, recipe: &Recipe, ctx: &Context) -> Option<Write> {
+    pub(super) fn replay(&mut self, recipe: &ReplicatedCommand, ctx: &Context) -> Option<Write> {
         if !self.serves() {
             return None;
         }
@@ -52,7 +57,7 @@ impl RangeReplica {
 }
 
 /// The approximate size of a replicated command in bytes.
-pub(super) fn size_of_recipe(recipe: &Recipe) -> usize {
+pub(super) fn size_of_recipe(recipe: &ReplicatedCommand) -> usize {
     size_of_arguments(&recipe.words)
 }
 

@@ -6,15 +6,15 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 
-use crate::chain::{Context, FULL, RangeReplica, StoreContext, memory};
-use keyval_engine::keyspace::{PLACE_BITS, Sample};
+use crate::chain::{Context, FULL_LEVEL, RangeReplica, StoreContext, memory};
+use keyval_engine::keyspace::{CURSOR_BITS, Sample};
 use keyval_types::{Eviction, KeyspaceEvents};
 
 /// An excess below this level is too small to correct.
-const MIN_EXCESS_LEVEL: u16 = FULL + FULL / 100;
+const MIN_EXCESS_LEVEL: u16 = FULL_LEVEL + FULL_LEVEL / 100;
 /// Under a `volatile-*` policy, another full node counts as at least this far over its limit. Heads with evictable keys then keep evicting
 /// until that node has room, which a head without such keys could neither free nor accept writes for.
-const MIN_VOLATILE_EXCESS: u16 = FULL / 100;
+const MIN_VOLATILE_EXCESS: u16 = FULL_LEVEL / 100;
 
 impl RangeReplica {
     /// The bytes that this head could evict, and those that it must evict even without new writes. None if it need not or cannot evict.
@@ -24,16 +24,16 @@ impl RangeReplica {
         }
         let (level, node) = memory::fullest((self.range, &self.chain), shared);
         let all = self.keyspace.bytes();
-        let (may, least) = match shared.limits.eviction.spares_lasting() {
+        let (may, least) = match shared.limits.eviction.is_volatile() {
             true => (
                 all * self.keyspace.expiring() / self.keyspace.len(),
                 if node == shared.me { 0 } else { MIN_VOLATILE_EXCESS },
             ),
             false => (all, 0),
         };
-        let excess = usize::from(if level >= MIN_EXCESS_LEVEL { level - FULL } else { least });
+        let excess = usize::from(if level >= MIN_EXCESS_LEVEL { level - FULL_LEVEL } else { least });
         // The excess is capped at what is evictable here. Other heads must evict the rest.
-        (level >= FULL && may > 0).then(|| (may, (all * excess / usize::from(level)).min(may)))
+        (level >= FULL_LEVEL && may > 0).then(|| (may, (all * excess / usize::from(level)).min(may)))
     }
 
     /// Samples up to `count` eviction candidates, starting at a position given by `random`. Empty if this head cannot write now.
@@ -42,9 +42,9 @@ impl RangeReplica {
             return Vec::new();
         }
         self.keyspace.tick(ctx.instant().seconds());
-        let (policy, place) = (ctx.shared.limits.eviction, random >> (u64::BITS - PLACE_BITS));
-        let sample = match policy.spares_lasting() {
-            true => self.keyspace.sample_ending(place, count),
+        let (policy, place) = (ctx.shared.limits.eviction, random >> (u64::BITS - CURSOR_BITS));
+        let sample = match policy.is_volatile() {
+            true => self.keyspace.sample_expiring(place, count),
             false => self.keyspace.sample(place, count),
         };
         sample

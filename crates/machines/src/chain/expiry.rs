@@ -137,7 +137,7 @@ impl RangeReplica {
         }
         // Keys are overdue after this step: either the head may not write now, or other ranges used up the quota.
         if !self.may_reply_at(now, ctx.shared) || !self.handover.accepts_writes() {
-            return Some(now + ctx.shared.mesh.timing().beat());
+            return Some(now + ctx.shared.mesh.timing().heartbeat_interval());
         }
         // When memory is full, expired keys are deleted at the highest rate.
         let is_full = !ctx.shared.memory.has_room(&ctx.shared.limits);

@@ -17,7 +17,7 @@ use keyval_engine::keyspace::RecordKey;
 use keyval_engine::resp::integer;
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::client::Reply;
-use keyval_messages::follow::{Followed, Headed, Place};
+use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition};
 use keyval_messages::pool::Pool;
 use keyval_types::{Epoch, Sequence, Stamp};
 use keyval_wire::codec;
@@ -31,7 +31,7 @@ impl RangeReplica {
         let is = |index: usize, name: &[u8]| words.get(index).is_some_and(|word| word.eq_ignore_ascii_case(name));
         if is(0, b"mesh") && is(1, b"stamps") {
             let paused = ctx.shared.mesh.paused().map(|pause| (pause.since_ms, pause.by.0));
-            return Some(Reply::bulk(codec::encode(&Headed { applied: self.applied, paused })));
+            return Some(Reply::bulk(codec::encode(&HeadPosition { applied: self.applied, paused })));
         }
         let options = words.get(3..).filter(|_| is(0, b"mesh") && is(1, b"follow"))?;
         Some(parse_options(options).map_or_else(
@@ -43,26 +43,26 @@ impl RangeReplica {
         ))
     }
 
-    fn followed(&self, place: Option<Place>, last: Sequence, limit: usize) -> Followed {
+    fn followed(&self, place: Option<FollowPosition>, last: Sequence, limit: usize) -> FollowReply {
         let Some(place) = place.filter(|place| self.backlog.knows(place.applied)) else {
-            let place = Place { applied: self.applied, after: None, in_elements: false };
-            return self.with_keys(Followed { anew: true, changes: Vec::new(), place, behind: 0 }, limit);
+            let place = FollowPosition { applied: self.applied, after: None, in_elements: false };
+            return self.with_keys(FollowReply { anew: true, changes: Vec::new(), place, behind: 0 }, limit);
         };
         let run = self.backlog.batch_after(place.applied, limit, &mut Pool::new(0));
         let (mut applied, mut changes) = (place.applied, Vec::new());
-        for (stamp, write) in run.writes.behind(place.applied).take_while(|(stamp, _)| stamp.sequence <= last) {
+        for (stamp, write) in run.writes.iter_after(place.applied).take_while(|(stamp, _)| stamp.sequence <= last) {
             applied = stamp;
             changes.extend(write.changes().map(ChangeRef::to_change));
         }
         let behind = self.applied.sequence.0 - applied.sequence.0;
         let sends_keys = place.after.is_some() && behind == 0;
-        let reply = Followed { anew: false, changes, place: Place { applied, ..place }, behind };
+        let reply = FollowReply { anew: false, changes, place: FollowPosition { applied, ..place }, behind };
         // Keys are read as of the last write, so all earlier writes must be sent first.
         if sends_keys { self.with_keys(reply, limit) } else { reply }
     }
 
     /// Adds the next records.
-    fn with_keys(&self, mut reply: Followed, limit: usize) -> Followed {
+    fn with_keys(&self, mut reply: FollowReply, limit: usize) -> FollowReply {
         let after = reply.place.after.take().map(|key| RecordKey { key, is_element: reply.place.in_elements });
         let records = self.keyspace.records(after.as_ref(), limit);
         let last = records.last_key().filter(|_| !records.is_last);
@@ -93,7 +93,7 @@ impl RangeReplica {
 }
 
 /// Parses the arguments of `MESH FOLLOW` after the slot: the follower's position if its copy has started, and the last write it wants.
-fn parse_options(words: &[Bytes]) -> Result<(Option<Place>, Sequence), Reply> {
+fn parse_options(words: &[Bytes]) -> Result<(Option<FollowPosition>, Sequence), Reply> {
     let number = |word: &[u8]| integer(word).and_then(|number| u64::try_from(number).ok());
     let number = |word: &[u8]| number(word).ok_or_else(errors::not_an_integer);
     let every = Sequence(u64::MAX);
@@ -108,5 +108,5 @@ fn parse_options(words: &[Bytes]) -> Result<(Option<Place>, Sequence), Reply> {
         [word, last] if word.eq_ignore_ascii_case(b"until") => (None, Sequence(number(last)?)),
         _ => return Err(errors::syntax()),
     };
-    Ok((Some(Place { applied, after, in_elements }), last))
+    Ok((Some(FollowPosition { applied, after, in_elements }), last))
 }

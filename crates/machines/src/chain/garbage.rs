@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keyval_engine::keyspace::{Amount, Keyspace, Remains};
+use keyval_engine::keyspace::{Amount, DiscardedKeyspace, Keyspace};
 use keyval_types::Instant;
 
 /// The pause between two rounds of freeing.
@@ -17,7 +17,7 @@ pub(super) const BYTES_PER_ROUND: usize = 1 << 20;
 /// The dropped keyspaces that are still to be freed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Garbage {
-    remains: Vec<Remains>,
+    remains: Vec<DiscardedKeyspace>,
     /// When the next round is due.
     due: Option<Instant>,
 }
@@ -31,7 +31,7 @@ impl Garbage {
 
     /// How much memory is still to be freed.
     pub fn bytes(&self) -> usize {
-        self.remains.iter().map(|remains| remains.left().bytes).sum()
+        self.remains.iter().map(|remains| remains.remaining().bytes).sum()
     }
 
     /// Frees `count` keys if a round is due, or more if there is much garbage, so that it cannot grow without bound.
@@ -39,12 +39,12 @@ impl Garbage {
         if self.remains.is_empty() || self.due.is_some_and(|due| now < due) {
             return;
         }
-        let keys = self.remains.iter().map(|remains| remains.left().keys).sum::<usize>();
+        let keys = self.remains.iter().map(|remains| remains.remaining().keys).sum::<usize>();
         let mut most =
             Amount { keys: count.max(keys / MAX_ROUNDS), bytes: BYTES_PER_ROUND.max(self.bytes() / MAX_ROUNDS) };
-        while let Some(remains) = self.remains.last_mut().filter(|_| most.is_any()) {
+        while let Some(remains) = self.remains.last_mut().filter(|_| most.is_positive()) {
             most = remains.free(most);
-            self.remains.pop_if(|remains| remains.left().keys == 0);
+            self.remains.pop_if(|remains| remains.remaining().keys == 0);
         }
         self.due = (!self.remains.is_empty()).then(|| now + ROUND_PAUSE);
     }

@@ -10,7 +10,7 @@ use crate::chain::{Context, RangeReplica};
 use crate::store::Effect;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChainMessage;
-use keyval_messages::ownership::Holder;
+use keyval_messages::ownership::Replica;
 use keyval_types::{Epoch, Incarnation, Instant, NodeId};
 
 /// How far a head has come in handing its range over. Within an epoch it only moves forward.
@@ -63,7 +63,8 @@ impl Handover {
     }
 
     fn is_report_due(self, ctx: &Context) -> bool {
-        !self.accepts_writes() && self.next_report(ctx.shared.mesh.timing().beat()).is_none_or(|at| ctx.instant() >= at)
+        !self.accepts_writes()
+            && self.next_report(ctx.shared.mesh.timing().heartbeat_interval()).is_none_or(|at| ctx.instant() >= at)
     }
 
     fn note_report(&mut self, now: Instant, releases: bool) {
@@ -87,12 +88,12 @@ impl Releases {
     }
 
     /// Records a `Released` message of the current epoch, if it comes from that epoch's head.
-    pub fn receive(&mut self, head: &Holder, from: NodeId, incarnation: Incarnation) {
+    pub fn receive(&mut self, head: &Replica, from: NodeId, incarnation: Incarnation) {
         self.is_received |= (head.node, head.incarnation) == (from, incarnation);
     }
 
     /// Expects a `Released` message from the head of the previous epoch.
-    pub fn expect_from(&mut self, epoch: Epoch, head: &Holder) {
+    pub fn expect_from(&mut self, epoch: Epoch, head: &Replica) {
         self.expected = Some((epoch, head.node, head.incarnation));
     }
 

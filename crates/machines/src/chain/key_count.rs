@@ -1,13 +1,13 @@
 //! The request with which `INFO` asks a head for the size of its range. It needs feature level 7, and no client can send it.
 
-use keyval_messages::client::{Reply, Request, Words};
+use keyval_messages::client::{CommandArgs, Reply, Request};
 
 use crate::chain::RangeReplica;
 
 const NAME: &[u8] = b"KEYCOUNT";
 
 /// The arguments of the request. Its reply is the number of keys, as for `DBSIZE`, and the number of those with an expiry.
-pub fn key_count_request() -> Words {
+pub fn key_count_request() -> CommandArgs {
     std::iter::once(bytes::Bytes::from_static(NAME)).collect()
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::chain::{Context, RangeReplica, StoreContext};
 use crate::heartbeat::{Lease, Leases};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::ownership::{Chain, HolderState};
+use keyval_messages::ownership::{Chain, ReplicaState};
 use keyval_types::Instant;
 
 /// The leases that this node holds, which all ranges of a store share.
@@ -125,7 +125,7 @@ fn lease_expiry(chain: &Chain, is_head: bool, shared: &StoreContext) -> Instant 
     // G24: after this instant the node has been out of touch with the commander for so long that it may be presumed dead.
     let mut until = leases.silent_after.unwrap_or(Instant(u64::MAX));
     // G12: all other members are grantors, including loading and leaving ones.
-    let is_grantor = |state| state == HolderState::Serving || !planted::is(Bug::LoadingGivesNone);
+    let is_grantor = |state| state == ReplicaState::Serving || !planted::is(Bug::LoadingGivesNone);
     for holder in chain.holders.iter().filter(|holder| holder.node != shared.me && is_grantor(holder.state)) {
         let granted = leases.members.get(&holder.node).into_iter().flatten();
         // G1: a lease from another incarnation of the grantor is void.

@@ -18,12 +18,12 @@ use crate::chain::pinned_memory::PinnedMemory;
 use crate::chain::{Limits, StoreContext};
 use keyval_engine::commands::errors;
 use keyval_messages::client::Reply;
-use keyval_messages::heartbeat::Full;
+use keyval_messages::heartbeat::FullNodes;
 use keyval_messages::ownership::Chain;
 use keyval_types::{NodeId, RangeId};
 
 /// The usage level of a node at its memory limit. Levels are in thousandths of the limit.
-pub const FULL: u16 = 1_000;
+pub const FULL_LEVEL: u16 = 1_000;
 /// A full node has room again once its level has dropped to this.
 const ROOM_LEVEL: u16 = 980;
 /// A head refuses growth when its debt exceeds its memory use divided by this, because eviction is not keeping up.
@@ -45,18 +45,18 @@ pub(crate) struct Memory {
     /// The part of the debt for which the last search found no evictable keys.
     unpayable: usize,
     /// The other nodes that are full, with their usage levels.
-    full: Arc<Full>,
+    full: Arc<FullNodes>,
     /// The debt is significant and no key is evictable, so commands that need memory are refused.
     stuck: bool,
     /// The usage level last reported to other nodes.
     reported: u16,
     /// The numbers of expired and evicted keys.
-    gone: Gone,
+    gone: RemovedKeys,
 }
 
 /// Monotonic counters of keys removed by expiry and eviction, for tests and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Gone {
+pub struct RemovedKeys {
     /// Keys that expired.
     pub expired: u64,
     /// Keys that were evicted.
@@ -81,7 +81,7 @@ impl Memory {
     }
 
     /// Records which nodes are full. This node's own entry is ignored, because the store has a fresher figure.
-    pub fn on_full(&mut self, mut full: Arc<Full>, me: NodeId) {
+    pub fn on_full(&mut self, mut full: Arc<FullNodes>, me: NodeId) {
         if full.contains_key(&me) {
             Arc::make_mut(&mut full).remove(&me);
         }
@@ -121,7 +121,7 @@ impl Memory {
 
     /// This store's memory use, in thousandths of its limit.
     fn level(&self, limits: &Limits) -> u16 {
-        let held = (self.charged() as u64).saturating_mul(FULL.into());
+        let held = (self.charged() as u64).saturating_mul(FULL_LEVEL.into());
         u16::try_from(held / limits.memory.max(1) as u64).unwrap_or(u16::MAX)
     }
 
@@ -132,10 +132,10 @@ impl Memory {
         if limits.memory == usize::MAX && self.reported == 0 {
             return None;
         }
-        let (level, was) = (self.level(limits), self.reported >= FULL);
-        let is = level >= FULL || was && level > ROOM_LEVEL;
-        let level = if is { level.max(FULL) } else { level.min(FULL - 1) };
-        (is != was || level.abs_diff(self.reported) >= FULL / 100).then(|| {
+        let (level, was) = (self.level(limits), self.reported >= FULL_LEVEL);
+        let is = level >= FULL_LEVEL || was && level > ROOM_LEVEL;
+        let level = if is { level.max(FULL_LEVEL) } else { level.min(FULL_LEVEL - 1) };
+        (is != was || level.abs_diff(self.reported) >= FULL_LEVEL / 100).then(|| {
             self.reported = level;
             level
         })
@@ -151,7 +151,7 @@ impl Memory {
         self.pinned.set(worker, bytes);
     }
 
-    pub fn gone(&self) -> Gone {
+    pub fn gone(&self) -> RemovedKeys {
         self.gone
     }
 
@@ -188,7 +188,7 @@ impl Memory {
     pub fn finish_search(&mut self, has_evictable_keys: bool, limits: &Limits) {
         if !has_evictable_keys {
             // If the policy may evict any key and none is left, nothing that this store added takes memory any more.
-            if !limits.eviction.spares_lasting() {
+            if !limits.eviction.is_volatile() {
                 self.debt = 0;
             }
             self.unpayable = self.debt;
@@ -215,7 +215,7 @@ impl MemoryCharge {
         }
         if bytes <= before {
             shared.memory.debt = shared.memory.debt.saturating_sub(before - bytes);
-        } else if !shared.memory.has_room(&shared.limits) && fullest((range, chain), shared).0 >= FULL {
+        } else if !shared.memory.has_room(&shared.limits) && fullest((range, chain), shared).0 >= FULL_LEVEL {
             shared.memory.debt += (bytes - before).min(shared.memory.max_new_debt(&shared.limits));
         }
     }
@@ -252,7 +252,7 @@ pub(super) fn fullest((range, chain): RangeRef<'_>, shared: &StoreContext) -> (u
 #[inline]
 pub(super) fn allows_direct_write(range: RangeRef<'_>, shared: &StoreContext) -> bool {
     let StoreContext { memory, limits, .. } = shared;
-    memory.has_room(limits) || memory.can_defer_eviction(limits) || fullest(range, shared).0 < FULL
+    memory.has_room(limits) || memory.can_defer_eviction(limits) || fullest(range, shared).0 < FULL_LEVEL
 }
 
 /// The error for a command that may need memory, if a replica of the range has none to spare.
@@ -263,5 +263,5 @@ pub(super) fn refuse_growth(range: RangeRef<'_>, shared: &StoreContext) -> Optio
         return None;
     }
     let (level, node) = fullest(range, shared);
-    (level >= FULL).then(|| errors::out_of_memory(&shared.mesh.name_of(node)))
+    (level >= FULL_LEVEL).then(|| errors::out_of_memory(&shared.mesh.name_of(node)))
 }

@@ -61,12 +61,10 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChainFrame, ChainMessage, Change, ChangeRef};
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Cause, Chain, Holder, HolderState};
+use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState};
 use keyval_types::{Epoch, Generation, Incarnation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Version};
 
-#[allow(deprecated)]
-pub use crate::store::deprecated::{Told, Written};
-pub use adopt::place_in;
+pub use adopt::position_in;
 use announce::Unannounced;
 use archiving::ArchiveState;
 pub use archiving::Archiving;
@@ -74,7 +72,7 @@ use backlog::{Backlog, Dirty};
 pub use blocking::RECEIPT_LIFETIME;
 use blocking::{Purge, Waiters};
 pub(super) use context::{Context, StoreContext};
-pub use context::{Limits, Transfers};
+pub use context::{Limits, TransferCounters};
 pub(super) use cross_range::DECISION_LIFETIME;
 use cross_range::Locks;
 pub(super) use evict::EvictionRank;
@@ -83,7 +81,7 @@ use handover::{Handover, Releases};
 pub use key_count::key_count_request;
 use lease::LeaseState;
 use memory::MemoryCharge;
-pub use memory::{FULL, Gone};
+pub use memory::{FULL_LEVEL, RemovedKeys};
 pub(super) use prefetch::AccessKind;
 pub(super) use queue::PendingRequest;
 use queue::Queue;
@@ -93,6 +91,8 @@ pub use script::{ScriptJob, kill_request};
 use sweep::Sweep;
 use transfer::{CatchUpGate, Piece};
 
+pub use crate::deprecated::chain::*;
+
 /// This node's replica of one range, and its role in the chain. The field order is the memory layout.
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
@@ -101,7 +101,7 @@ pub(super) struct RangeReplica {
     /// The interval in which the leases allow this replica to reply.
     leases: LeaseState,
     /// This incarnation's position and state in the chain. None if it is not a member (G1).
-    role: Option<(usize, HolderState)>,
+    role: Option<(usize, ReplicaState)>,
     /// The progress of a handover, at the head.
     handover: Handover,
     /// The stamp of the last write applied.
@@ -170,13 +170,13 @@ pub(super) struct RangeReplica {
 
 /// A snapshot of a replica's state, for checkers, `explain` and tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inspect {
+pub struct ReplicaSnapshot {
     /// The newest epoch adopted.
     pub epoch: Epoch,
     /// The generation of the copy.
     pub generation: Generation,
     /// This incarnation's state in the chain. None for a former member that keeps its copy.
-    pub state: Option<HolderState>,
+    pub state: Option<ReplicaState>,
     /// Whether the replica is the head: first in the chain, and serving.
     pub heads: bool,
     /// The last write applied.
@@ -205,7 +205,7 @@ pub struct Inspect {
     pub waiting: usize,
 }
 
-/// The replication progress of a replica: the cheap part of [`Inspect`], for checkers that poll often.
+/// The replication progress of a replica: the cheap part of [`ReplicaSnapshot`], for checkers that poll often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// The newest epoch adopted.
@@ -342,8 +342,8 @@ impl RangeReplica {
     }
 
     /// A snapshot of the replica's state.
-    pub fn inspect(&self, now: Now, shared: &StoreContext) -> Inspect {
-        Inspect {
+    pub fn inspect(&self, now: Now, shared: &StoreContext) -> ReplicaSnapshot {
+        ReplicaSnapshot {
             epoch: self.epoch,
             generation: self.chain.generation,
             state: self.role.map(|(_, state)| state),
@@ -495,7 +495,7 @@ impl RangeReplica {
 
     fn next_alarm(&mut self, ctx: &mut Context) -> Option<Instant> {
         let now = ctx.instant();
-        let beat = ctx.shared.mesh.timing().beat();
+        let beat = ctx.shared.mesh.timing().heartbeat_interval();
         let lease_wait = (self.waits_for_leases() && self.leases.is_waiting(now)).then_some(self.leases.wait_until());
         let unfreeze = self.is_clean_frozen(ctx).then_some(self.clean_frozen_until);
         let hello = self.predecessor.as_ref().and_then(|predecessor| predecessor.next_hello(ctx.shared.mesh.timing()));
@@ -552,7 +552,7 @@ impl RangeReplica {
     }
 
     /// The member at a position of the chain.
-    fn neighbour(&self, place: Option<usize>) -> Option<&Holder> {
+    fn neighbour(&self, place: Option<usize>) -> Option<&Replica> {
         self.chain.holders.get(place?)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::mem::offset_of;
 
-use keyval_types::near;
+use keyval_types::prefetch;
 
 use crate::chain::{PendingRequest, RangeReplica};
 
@@ -22,9 +22,9 @@ impl RangeReplica {
     #[inline(always)]
     pub fn prefetch(&self, touch: AccessKind) {
         match touch {
-            AccessKind::Read => near::front(self, offset_of!(Self, queue) + size_of::<VecDeque<PendingRequest>>()),
-            AccessKind::Write => near::front(self, offset_of!(Self, predecessor)),
-            AccessKind::SharedWrite => near::all(self),
+            AccessKind::Read => prefetch::prefix(self, offset_of!(Self, queue) + size_of::<VecDeque<PendingRequest>>()),
+            AccessKind::Write => prefetch::prefix(self, offset_of!(Self, predecessor)),
+            AccessKind::SharedWrite => prefetch::value(self),
         }
     }
 

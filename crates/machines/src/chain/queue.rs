@@ -16,7 +16,7 @@ use std::time::Duration;
 use crate::chain::{Context, RangeReplica, ReplyTo, StoreContext};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
-use keyval_types::{Epoch, Instant, NodeId, Sequence, near};
+use keyval_types::{Epoch, Instant, NodeId, Sequence, prefetch};
 
 /// A command of a batch.
 #[derive(Clone, Debug)]
@@ -193,7 +193,7 @@ impl Queue {
     /// Prefetches the first waiting reply, or the slot for it.
     #[inline]
     pub fn prefetch(&self) {
-        near::first(&self.replies);
+        prefetch::queue_front(&self.replies);
     }
 
     /// Whether one more reply may wait.
@@ -225,7 +225,7 @@ impl Queue {
             ctx.answer(answer.ticket, answer.place, Outcome::Replied(answer.reply));
         }
         if self.replies.is_empty() {
-            near::rewind(&mut self.replies);
+            prefetch::rewind(&mut self.replies);
             self.reply_deadline = None;
         }
     }

@@ -9,7 +9,7 @@ use crate::chain::{Context, RangeReplica};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::chain::ChainMessage;
-use keyval_messages::ownership::Holder;
+use keyval_messages::ownership::Replica;
 use keyval_messages::writes::{WriteRef, Writes};
 use keyval_types::{Incarnation, Instant, NodeId, Sequence, Stamp, Timing};
 
@@ -64,7 +64,7 @@ pub(super) struct Successor {
 }
 
 impl Predecessor {
-    pub fn new(holder: &Holder) -> Self {
+    pub fn new(holder: &Replica) -> Self {
         Self {
             node: holder.node,
             incarnation: holder.incarnation,
@@ -81,7 +81,9 @@ impl Predecessor {
     pub fn next_hello(&self, timing: &Timing) -> Option<Instant> {
         match self.transfer.is_incomplete() {
             true => self.transfer.stall_deadline(timing),
-            false => self.hello_sent_at.filter(|_| !self.is_synced).map(|sent_at| sent_at + timing.beat()),
+            false => {
+                self.hello_sent_at.filter(|_| !self.is_synced).map(|sent_at| sent_at + timing.heartbeat_interval())
+            }
         }
     }
 
@@ -95,7 +97,7 @@ impl Predecessor {
 }
 
 impl Successor {
-    pub fn new(holder: &Holder) -> Self {
+    pub fn new(holder: &Replica) -> Self {
         Self {
             node: holder.node,
             incarnation: holder.incarnation,
@@ -167,7 +169,8 @@ impl RangeReplica {
         let is_forced = !successor.serves && !self.gate.is_closed() && sites::fires(Site::StreamAnew);
         if self.backlog.knows(applied) && !is_forced && !self.prefers_full_copy(applied, ctx) {
             // Ignore a second Hello that crossed the response to the first. If that response was lost, Hello is repeated in a heartbeat.
-            let is_duplicate = |(from, then)| from == applied && ctx.instant() < then + ctx.shared.mesh.timing().beat();
+            let is_duplicate =
+                |(from, then)| from == applied && ctx.instant() < then + ctx.shared.mesh.timing().heartbeat_interval();
             if !successor.is_synced || !successor.repaired.is_some_and(is_duplicate) {
                 self.repair(applied, ctx);
             }
@@ -245,7 +248,7 @@ impl RangeReplica {
             self.whole = true;
             self.schedule_flush(ctx);
         }
-        for (stamp, write) in writes.behind(previous) {
+        for (stamp, write) in writes.iter_after(previous) {
             let Some(recipe) = write.recipe() else {
                 self.record(stamp, write, ctx);
                 continue;

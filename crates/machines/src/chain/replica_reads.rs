@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use crate::chain::{Archiving, Context, RangeReplica, StoreContext};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::ownership::{Chain, Holder, MeshSettings};
+use keyval_messages::ownership::{Chain, MeshSettings, Replica};
 use keyval_types::{Instant, NodeId, Version};
 
 /// What a store knows about whether replicas other than heads serve reads.
@@ -29,7 +29,7 @@ impl ReplicaReads {
     /// Adopts the mesh's setting. When replica reads are switched off, other nodes may go on serving them for one more lease.
     pub fn adopt(&mut self, now: Instant, settings: &MeshSettings) {
         if self.disabled_in != settings.read_any_until {
-            self.lingering_until = now + settings.timing.giver(settings.timing.lease());
+            self.lingering_until = now + settings.timing.for_grantor(settings.timing.lease());
         }
         (self.enabled_since, self.disabled_in) = (settings.read_any, settings.read_any_until);
     }
@@ -80,14 +80,14 @@ impl RangeReplica {
             return;
         }
         let serves =
-            |node, incarnation| self.chain.holder(node, incarnation).is_some_and(|holder| holder.state.serves());
+            |node, incarnation| self.chain.replica(node, incarnation).is_some_and(|holder| holder.state.serves());
         // G21: a head that has released the range sends no more replies in that epoch.
         let released = before.head().filter(|_| self.releases.is_received()).map(|head| head.node);
-        let is_gone = |holder: &&Holder| !serves(holder.node, holder.incarnation) && released != Some(holder.node);
+        let is_gone = |holder: &&Replica| !serves(holder.node, holder.incarnation) && released != Some(holder.node);
         let gone = before.serving().filter(is_gone);
         let granted_until = gone.filter_map(|holder| promises.get(&holder.node)).max().copied();
         let timing = ctx.shared.mesh.timing();
-        let unknown_until = has_unknown_grants.then(|| ctx.instant() + timing.giver(timing.lease()));
+        let unknown_until = has_unknown_grants.then(|| ctx.instant() + timing.for_grantor(timing.lease()));
         self.clean_frozen_until =
             granted_until.into_iter().chain(unknown_until).fold(self.clean_frozen_until, Instant::max);
     }

@@ -18,7 +18,7 @@ use keyval_engine::commands::{
     Args, Audience, Call, CallRules, ChangeLog, KeyScope, Options, ReplyWriter, Txn, arg_list,
 };
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::client::{Reply, Request, Words};
+use keyval_messages::client::{CommandArgs, Reply, Request};
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Now, RangeId};
 
@@ -30,7 +30,7 @@ const MAX_LONG_SCRIPTS: usize = 4;
 const KILL: [&[u8]; 2] = [b"SCRIPT", b"KILL"];
 
 /// The arguments of the request that stops the long script of a range.
-pub fn kill_request() -> Words {
+pub fn kill_request() -> CommandArgs {
     KILL.into_iter().map(bytes::Bytes::from_static).collect()
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Loan {
 #[derive(Clone, Debug)]
 pub struct ScriptJob {
     pub(crate) range: RangeId,
-    arguments: Words,
+    arguments: CommandArgs,
     keyspace: Keyspace,
     log: ChangeLog,
     now: Now,

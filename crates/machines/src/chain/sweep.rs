@@ -73,7 +73,7 @@ impl RangeReplica {
         let may_write = self.may_reply_at(now, ctx.shared) && self.handover.accepts_writes();
         Some(*self.sweep.turn.get_or_insert_with(|| match may_write {
             true => ctx.shared.expiry.turn(now, Duration::ZERO),
-            false => now + ctx.shared.mesh.timing().beat(),
+            false => now + ctx.shared.mesh.timing().heartbeat_interval(),
         }))
     }
 }

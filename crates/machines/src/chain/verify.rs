@@ -9,7 +9,7 @@
 
 use crate::chain::{Context, RangeReplica};
 use crate::store::Effect;
-use keyval_messages::chain::{ChainMessage, Contents, Counted};
+use keyval_messages::chain::{ChainMessage, IntervalDigest, ReplicaDigest};
 use keyval_types::{Epoch, NodeId};
 
 impl RangeReplica {
@@ -18,7 +18,7 @@ impl RangeReplica {
     pub fn start_verification(&mut self, asker: NodeId, id: u64, epoch: Epoch, from: u64, ctx: &mut Context) {
         if self.is_head() && self.epoch == epoch && !self.is_lent() {
             let (keys, bytes) = ctx.shared.limits.counted_a_step;
-            let (contents, to) = self.keyspace.some_contents(from, keys, bytes);
+            let (contents, to) = self.keyspace.bounded_contents(from, keys, bytes);
             self.report_digest(asker, id, (from, to), contents, ctx);
         }
     }
@@ -37,11 +37,11 @@ impl RangeReplica {
         asker: NodeId,
         id: u64,
         (from, to): (u64, Option<u64>),
-        contents: Contents,
+        contents: IntervalDigest,
         ctx: &mut Context,
     ) {
         let (range, epoch, applied) = (self.range, self.epoch, self.applied);
-        ctx.effects.push(Effect::Counted { asker, id, counted: Counted { range, epoch, applied, to, contents } });
+        ctx.effects.push(Effect::Counted { asker, id, counted: ReplicaDigest { range, epoch, applied, to, contents } });
         self.forward(ctx);
         // A successor that has not been sent every write would digest at another stamp. The mark is dropped, and the requester retries.
         let successor = self.successor.as_ref().filter(|successor| successor.serves && successor.is_synced);

@@ -16,7 +16,7 @@ use super::cleanup::Task;
 use super::program::Stacks;
 use super::transaction::Round;
 use crate::dictionary::Dictionary;
-use crate::door::{Effect, Input};
+use crate::router::{Effect, Input};
 
 /// Marks the tickets of the coordinator's own submissions.
 const OWN_TICKET: u64 = 1 << 63;

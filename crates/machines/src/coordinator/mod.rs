@@ -33,7 +33,7 @@ use self::pipeline::{Origin, Pipeline};
 use self::transaction::Transaction;
 use self::waits::Wait;
 use crate::Machine;
-use crate::door::{self, Door, Effect, Input};
+use crate::router::{self, Effect, Input, Router};
 
 /// How many transactions run at a time. Each has a stack, and the others queue.
 const MAX_RUNNING: usize = 1024;
@@ -45,7 +45,7 @@ const MAX_RUNNING_SCRIPTS: usize = 32;
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The configuration of the coordinator's router.
-    pub router: door::Config,
+    pub router: router::Config,
     /// The index of the coordinator's worker.
     pub worker: usize,
     /// Limits the time of scripts. Without one, only their steps are limited.
@@ -57,7 +57,7 @@ pub struct Config {
 /// The coordinator. Each worker has one.
 #[derive(Debug)]
 pub struct Coordinator {
-    router: Door,
+    router: Router,
     links: Links,
     pipelines: BTreeMap<u64, Pipeline>,
     transactions: BTreeMap<u64, Entry>,
@@ -121,7 +121,7 @@ impl Coordinator {
     /// A coordinator and its router, which know no dictionary yet.
     pub fn new(config: Config) -> Self {
         Self {
-            router: Door::new(config.router),
+            router: Router::new(config.router),
             links: Links::new(config),
             pipelines: BTreeMap::new(),
             transactions: BTreeMap::new(),
@@ -133,7 +133,7 @@ impl Coordinator {
     }
 
     /// The wrapped router.
-    pub fn router(&self) -> &Door {
+    pub fn router(&self) -> &Router {
         &self.router
     }
 
@@ -181,7 +181,7 @@ impl Coordinator {
         match purpose {
             Purpose::Segment { pipeline, first } => self.on_segment_reply(pipeline, (first + place, range), reply),
             Purpose::Attempt { transaction, id, phase } => {
-                let (bytes, reply) = (reply.weight(), decode(reply));
+                let (bytes, reply) = (reply.bulk_bytes(), decode(reply));
                 if self.transactions.get(&transaction).is_some_and(|entry| entry.transaction.attempt() == Some(id)) {
                     self.with_transaction(transaction, |it, links| it.on_reply(phase, range, (reply, bytes), links));
                 } else if let Ok(ParticipantReply::Ran { .. }) = reply {

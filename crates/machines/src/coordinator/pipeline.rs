@@ -15,7 +15,7 @@ use keyval_types::{FeatureLevel, RangeId};
 
 use super::Coordinator;
 use super::links::Purpose;
-use crate::door::Effect;
+use crate::router::Effect;
 
 /// A pipeline, and the position of a command in it.
 pub(super) type Origin = (u64, u32);

@@ -10,7 +10,7 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 use keyval_engine::commands::cross_range::{self, Failure, Layout, Ranges};
 use keyval_engine::commands::scripting::{Scripting, THREAD_STACK_BYTES};
 use keyval_engine::commands::{Args, arg_list};
-use keyval_messages::client::{Reply, Words};
+use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::cross_range::{Step, StepResult};
 use keyval_types::{Database, Now, RangeId};
 
@@ -48,7 +48,7 @@ impl fmt::Debug for Stacks {
 
 /// What a program runs.
 pub(super) struct Job {
-    pub words: Words,
+    pub words: CommandArgs,
     pub database: Database,
     pub has_script: bool,
     pub layout: Layout,

@@ -183,7 +183,7 @@ impl Transaction {
             id: links.next_attempt(),
             run_until: now + MAX_SCRIPT_TIME,
             resumed_at: now,
-            renew_at: now + 2 * links.timing().beat(),
+            renew_at: now + 2 * links.timing().heartbeat_interval(),
             renewing: BTreeSet::new(),
             participants: BTreeMap::new(),
             outstanding: 0,
@@ -229,7 +229,7 @@ impl Transaction {
     pub fn on_timer(&mut self, links: &mut Links) {
         let now = links.now.instant;
         if let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.renew_at <= now) {
-            attempt.renew_at = now + 2 * links.timing().beat();
+            attempt.renew_at = now + 2 * links.timing().heartbeat_interval();
             let locked = attempt.participants.iter().filter(|(_, participant)| participant.token.is_some());
             let due = locked.filter(|(range, _)| attempt.renewing.insert(**range));
             let renewals = due.map(|(range, _)| (*range, ParticipantRequest::Renew(attempt.id)));

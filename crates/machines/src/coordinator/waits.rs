@@ -11,7 +11,7 @@ use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingReply, BlockingRequest, WaiterId};
 use keyval_engine::commands::cross_range::{Part, blocking_parts};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
-use keyval_messages::client::{Reply, Request, Words};
+use keyval_messages::client::{CommandArgs, Reply, Request};
 use keyval_types::RangeId;
 
 use super::Coordinator;
@@ -47,7 +47,7 @@ struct Joining {
     error: Option<Reply>,
 }
 
-fn request(range: RangeId, words: Words) -> Request {
+fn request(range: RangeId, words: CommandArgs) -> Request {
     Request { range, words, write: false, session: 0 }
 }
 

@@ -16,7 +16,7 @@ use crate::dictionary::Dictionary;
 use crate::dictionary::settings::MAX_FACTOR;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::ownership::{Cause, Chain, Former, Holder, HolderState, Role, SetChain};
+use keyval_messages::ownership::{Cause, Chain, FormerReplica, Replica, ReplicaState, Role, SetChain};
 use keyval_types::{NodeId, RangeId, Version};
 
 /// How many former replicas of a range are remembered. This is enough to find the newest copy.
@@ -29,11 +29,11 @@ const MAX_REPLICAS: usize = MAX_FACTOR as usize + 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     /// A node joins as Loading.
-    Join(Holder),
+    Join(Replica),
     /// The loading replica starts serving.
     Promote,
     /// A replica is removed.
-    Drop(Holder),
+    Drop(Replica),
     /// Another replica becomes the head.
     HandOver,
     /// The replicas and their order are unchanged. Only `Leaving` marks may differ.
@@ -76,8 +76,8 @@ impl Dictionary {
         }
         let old = &chain.holders;
         let new = &change.holders;
-        let (kept, came): (Vec<Holder>, Vec<Holder>) = new.iter().partition(|replica| is_in(old, replica));
-        let left: Vec<Holder> = old.iter().filter(|replica| !is_in(new, replica)).copied().collect();
+        let (kept, came): (Vec<Replica>, Vec<Replica>) = new.iter().partition(|replica| is_in(old, replica));
+        let left: Vec<Replica> = old.iter().filter(|replica| !is_in(new, replica)).copied().collect();
         match (came.as_slice(), left.as_slice()) {
             ([joiner], []) => self.join(old, &kept, *joiner),
             ([], [lost]) => self.drop(&kept, old, *lost),
@@ -86,12 +86,12 @@ impl Dictionary {
         }
     }
 
-    fn join(&self, old: &[Holder], kept: &[Holder], joiner: Holder) -> Result<Step, String> {
+    fn join(&self, old: &[Replica], kept: &[Replica], joiner: Replica) -> Result<Step, String> {
         let node = joiner.node;
         if !same_roles(old, kept) {
             return Err("adding a member must not change anything else".into());
         }
-        if joiner.state != HolderState::Loading {
+        if joiner.state != ReplicaState::Loading {
             return Err(format!("node {node} has nothing of the range, so it joins as Loading"));
         }
         if old.iter().any(|replica| !replica.state.serves()) {
@@ -101,8 +101,8 @@ impl Dictionary {
         Ok(Step::Join(joiner))
     }
 
-    fn drop(&self, kept: &[Holder], old: &[Holder], lost: Holder) -> Result<Step, String> {
-        let before: Vec<Holder> = old.iter().filter(|replica| **replica != lost).copied().collect();
+    fn drop(&self, kept: &[Replica], old: &[Replica], lost: Replica) -> Result<Step, String> {
+        let before: Vec<Replica> = old.iter().filter(|replica| **replica != lost).copied().collect();
         if !same_roles(&before, kept) {
             return Err("the remaining members must keep their order and their states".into());
         }
@@ -114,7 +114,7 @@ impl Dictionary {
     }
 
     /// Classifies a change that keeps the same replicas: a promotion, a hand-over, or a change of `Leaving` marks.
-    fn reorder(&self, old: &[Holder], new: &[Holder]) -> Result<Step, String> {
+    fn reorder(&self, old: &[Replica], new: &[Replica]) -> Result<Step, String> {
         if same_roles(old, new) {
             return Ok(Step::Relabel);
         }
@@ -131,7 +131,7 @@ impl Dictionary {
             };
         }
         let head = new[0];
-        let rest: Vec<Holder> = old.iter().filter(|replica| replica.node != head.node).copied().collect();
+        let rest: Vec<Replica> = old.iter().filter(|replica| replica.node != head.node).copied().collect();
         if !is_serving_in(old, &head) || !same_roles(&rest, &new[1..]) {
             return Err("a hand-over moves one serving member to the front and changes nothing else".into());
         }
@@ -149,7 +149,7 @@ impl Dictionary {
         let [replica] = change.holders.as_slice() else {
             return Err("a new generation must start with one replica".into());
         };
-        if replica.state != HolderState::Serving {
+        if replica.state != ReplicaState::Serving {
             return Err("the first replica of a new generation must be serving".into());
         }
         self.can_hold(replica)?;
@@ -175,18 +175,18 @@ impl Dictionary {
 
     /// The newest former replica that is not known to be dead (G22). A lost range must be recreated from its copy, so recovery waits
     /// while that node is unreachable.
-    pub fn newest_copy(&self, chain: &Chain) -> Option<Former> {
+    pub fn newest_copy(&self, chain: &Chain) -> Option<FormerReplica> {
         chain.former.iter().find(|former| !self.is_dead(former.node, former.incarnation)).copied()
     }
 
     /// Checks that this incarnation of a node may become a replica.
-    pub(super) fn can_hold(&self, replica: &Holder) -> Result<(), String> {
+    pub(super) fn can_hold(&self, replica: &Replica) -> Result<(), String> {
         let node = replica.node;
         let member = self.roster.get(&node).ok_or_else(|| format!("node {node} is not on the roster"))?;
         if member.node.role != Role::Drone {
             return Err(format!("node {node} is a {:?}, and only drones hold data", member.node.role));
         }
-        if member.node.incarnation != replica.incarnation || member.is_over() {
+        if member.node.incarnation != replica.incarnation || member.is_dead() {
             return Err(format!("node {node} is not running as incarnation {}", replica.incarnation));
         }
         Ok(())
@@ -200,7 +200,7 @@ impl Dictionary {
             Step::Join(joiner) => former.retain(|copy| copy.node != joiner.node),
             Step::Drop(lost) if lost.state.serves() => {
                 former.retain(|copy| copy.node != lost.node);
-                former.insert(0, Former { node: lost.node, incarnation: lost.incarnation, until: old.epoch });
+                former.insert(0, FormerReplica { node: lost.node, incarnation: lost.incarnation, until: old.epoch });
                 former.truncate(MAX_FORMER);
             }
             Step::Recreate => former.clear(),
@@ -243,7 +243,7 @@ impl Dictionary {
                 Cause::Recalled { from, lost } if !lost.contains(from) => EventKind::RangesLost,
                 _ => EventKind::ChainsChanged,
             };
-            let entry = by_cause.entry(self.words(cause)).or_insert((kind, subject_of(cause), Vec::new()));
+            let entry = by_cause.entry(self.describe_cause(cause)).or_insert((kind, subject_of(cause), Vec::new()));
             entry.2.push(*range);
         }
         let event = |(text, (kind, node, ranges)): (String, (EventKind, Option<NodeId>, Vec<RangeId>))| {
@@ -257,7 +257,7 @@ impl Dictionary {
     }
 
     /// Describes a cause for operators, using node names from the roster.
-    pub fn words(&self, cause: &Cause) -> String {
+    pub fn describe_cause(&self, cause: &Cause) -> String {
         let name = |node: &NodeId| self.name_of(*node);
         match cause {
             Cause::Founded => "the mesh was founded".into(),
@@ -314,7 +314,7 @@ fn subject_of(cause: &Cause) -> Option<NodeId> {
 }
 
 /// Checks the invariants of every chain: the head serves, no node appears twice, and only the last replica may be loading (G18).
-pub(super) fn well_formed(holders: &[Holder]) -> Result<(), String> {
+pub(super) fn well_formed(holders: &[Replica]) -> Result<(), String> {
     let Some(before_last) = holders.len().checked_sub(1) else { return Err("a chain must have a member".into()) };
     if holders.len() > MAX_REPLICAS {
         return Err(format!("a chain has at most {MAX_REPLICAS} members"));
@@ -329,20 +329,20 @@ pub(super) fn well_formed(holders: &[Holder]) -> Result<(), String> {
     if twice { Err("a node is named twice".into()) } else { Ok(()) }
 }
 
-fn is_in(holders: &[Holder], one: &Holder) -> bool {
+fn is_in(holders: &[Replica], one: &Replica) -> bool {
     holders.iter().any(|replica| replica.node == one.node && replica.incarnation == one.incarnation)
 }
 
-fn is_serving_in(holders: &[Holder], one: &Holder) -> bool {
+fn is_serving_in(holders: &[Replica], one: &Replica) -> bool {
     holders.iter().any(|h| h.node == one.node && h.incarnation == one.incarnation && h.state.serves())
 }
 
-fn same_order(one: &[Holder], other: &[Holder]) -> bool {
+fn same_order(one: &[Replica], other: &[Replica]) -> bool {
     one.len() == other.len() && one.iter().zip(other).all(|(a, b)| a.node == b.node && a.incarnation == b.incarnation)
 }
 
 /// Whether two chains have the same replicas in the same order, with the same ones serving. Every guard treats `Leaving` as
 /// `Serving` (G19), so any step may set or clear that mark.
-fn same_roles(one: &[Holder], other: &[Holder]) -> bool {
+fn same_roles(one: &[Replica], other: &[Replica]) -> bool {
     same_order(one, other) && one.iter().zip(other).all(|(a, b)| a.state.serves() == b.state.serves())
 }

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use keyval_engine::commands::KeyMap;
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::ownership::{Cause, Chain, Holder};
+use keyval_messages::ownership::{Cause, Chain, Replica};
 use keyval_types::{Database, Epoch, FeatureLevel, Generation, RangeId};
 
 use crate::dictionary::chains::well_formed;
-use crate::dictionary::{Dictionary, LEAP};
+use crate::dictionary::{Dictionary, TAKE_OVER_JUMP};
 
 impl Dictionary {
     /// How many ranges the slots are divided into. The ranges of pinned databases follow them in [`Dictionary::chains`].
@@ -71,7 +71,7 @@ impl Dictionary {
         }
     }
 
-    pub(super) fn create_ranges(&mut self, first: RangeId, chains: &[Vec<Holder>]) -> Result<Vec<Event>, String> {
+    pub(super) fn create_ranges(&mut self, first: RangeId, chains: &[Vec<Replica>]) -> Result<Vec<Event>, String> {
         let ranges: Vec<RangeId> = (first.0..u16::MAX).take(chains.len()).map(RangeId).collect();
         if usize::from(first.0) != self.chains.len() || !ranges.last().is_some_and(|last| self.can_create(*last)) {
             return Err(format!("{} ranges cannot be created from range {first} on", chains.len()));
@@ -92,8 +92,8 @@ impl Dictionary {
     }
 
     /// A take-over may have forgotten an earlier range with this id. Starting above the take-over's epoch jump outranks its copies.
-    fn new_chain(&self, holders: Vec<Holder>) -> Chain {
-        let leaps = self.version.0 / LEAP * LEAP;
+    fn new_chain(&self, holders: Vec<Replica>) -> Chain {
+        let leaps = self.version.0 / TAKE_OVER_JUMP * TAKE_OVER_JUMP;
         Chain {
             epoch: Epoch(leaps + 1),
             generation: Generation(leaps + 1),
@@ -109,14 +109,14 @@ impl Dictionary {
 
 #[cfg(test)]
 mod tests {
-    use keyval_messages::ownership::{Addresses, Applied, Candidate, Command, HolderState, MeshSettings, Role};
+    use keyval_messages::ownership::{Addresses, Applied, Command, MeshSettings, NodeDescriptor, ReplicaState, Role};
     use keyval_types::{Incarnation, MeshId, NodeId};
     use keyval_wire::codec;
 
     use super::*;
 
     fn founded(level: FeatureLevel) -> Dictionary {
-        let founder = Candidate {
+        let founder = NodeDescriptor {
             id: NodeId(1),
             incarnation: Incarnation(1),
             name: "one".into(),
@@ -127,11 +127,11 @@ mod tests {
             archives: false,
             shares: false,
         };
-        Dictionary::found_at(level, MeshId(1), MeshSettings { ranges: 16, ..MeshSettings::default() }, founder)
+        Dictionary::bootstrap_at(level, MeshId(1), MeshSettings { ranges: 16, ..MeshSettings::default() }, founder)
     }
 
     fn creates(dictionary: &mut Dictionary, first: u16, count: usize, node: u64) -> bool {
-        let replica = Holder { node: NodeId(node), incarnation: Incarnation(1), state: HolderState::Serving };
+        let replica = Replica { node: NodeId(node), incarnation: Incarnation(1), state: ReplicaState::Serving };
         let command = Command::CreateRanges { first: RangeId(first), chains: vec![vec![replica]; count] };
         matches!(dictionary.apply(&command).0, Applied::Changed(_))
     }
@@ -144,7 +144,7 @@ mod tests {
         }
         assert!(creates(&mut dictionary, 16, 2, 1) && !creates(&mut dictionary, 16, 2, 1));
         assert_eq!(dictionary.pinned().map(|(database, ..)| database.number()).collect::<Vec<_>>(), [1, 2]);
-        assert_eq!((dictionary.key_map(Database::ZERO), dictionary.unserved()), (KeyMap::Sharded(16), 0));
+        assert_eq!((dictionary.key_map(Database::ZERO), dictionary.unserved_count()), (KeyMap::Sharded(16), 0));
         assert_eq!(codec::decode::<Dictionary>(&codec::encode(&dictionary)).expect("a valid snapshot"), dictionary);
     }
 
@@ -158,9 +158,9 @@ mod tests {
     #[test]
     fn a_range_that_is_created_after_a_take_over_outranks_forgotten_copies() {
         let mut dictionary = founded(FeatureLevel::TRANSACTIONS);
-        dictionary.leap();
+        dictionary.jump_for_take_over();
         assert!(creates(&mut dictionary, 16, 1, 1));
         let forgotten = keyval_types::Stamp { epoch: Epoch(7), sequence: keyval_types::Sequence(1) };
-        assert!(dictionary.chain(RangeId(16)).has_lost(forgotten));
+        assert!(dictionary.chain(RangeId(16)).predates_reset(forgotten));
     }
 }

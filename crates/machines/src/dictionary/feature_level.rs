@@ -16,7 +16,7 @@ use crate::dictionary::Dictionary;
 use keyval_engine::commands::DataCommand;
 use keyval_messages::client::Reply;
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::ownership::{Member, Standing};
+use keyval_messages::ownership::{Member, MemberState};
 use keyval_types::{FeatureLevel, Incarnation, NodeId};
 
 /// The highest level that each node supports, as its newest known incarnation reported it.
@@ -134,7 +134,7 @@ impl Dictionary {
 
     /// A node that is down is ready for nothing new, because an operator may be rolling it back.
     fn ready_level(&self, member: &Member) -> FeatureLevel {
-        let is_up = matches!(member.standing, Standing::Up | Standing::Draining) && !member.is_over();
+        let is_up = matches!(member.standing, MemberState::Up | MemberState::Draining) && !member.is_dead();
         self.reported.of(member).filter(|_| is_up).map_or(self.feature_level, |level| level.max(self.feature_level))
     }
 
@@ -167,10 +167,10 @@ mod tests {
     /// Three nodes that are up in a mesh at the base level, with the levels that they reported.
     fn base_mesh(levels: [u16; 3]) -> Dictionary {
         let settings = MeshSettings { ranges: 16, ..MeshSettings::default() };
-        let mut dictionary = Dictionary::found_at(BASE, MeshId(7), settings, candidate(1, 1));
+        let mut dictionary = Dictionary::bootstrap_at(BASE, MeshId(7), settings, candidate(1, 1));
         for id in 2..=3 {
             changed(&mut dictionary, Command::Admit(candidate(id, 1)));
-            changed(&mut dictionary, stand(id, Standing::Up));
+            changed(&mut dictionary, stand(id, MemberState::Up));
         }
         for (id, level) in (1..).zip(levels) {
             dictionary.reported.insert(NodeId(id), Incarnation(1), FeatureLevel(level));
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn a_new_mesh_starts_at_the_highest_level() {
-        let dictionary = Dictionary::found(MeshId(7), MeshSettings::default(), candidate(1, 1));
+        let dictionary = Dictionary::bootstrap(MeshId(7), MeshSettings::default(), candidate(1, 1));
         assert_eq!(dictionary.require_feature_level(FeatureLevel::HIGHEST), Ok(()));
     }
 
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn a_node_that_is_down_holds_the_level_back() {
         let mut dictionary = base_mesh([2, 2, 2]);
-        changed(&mut dictionary, stand(3, Standing::Suspect));
+        changed(&mut dictionary, stand(3, MemberState::Suspect));
         assert_eq!((dictionary.next_feature_level(), to_upgrade(&dictionary)), (None, vec!["n3".into()]));
     }
 
@@ -227,7 +227,10 @@ mod tests {
         let mut restarted = base_mesh([2, 2, 2]);
         changed(&mut restarted, Command::Admit(candidate(3, 2)));
         let (node, incarnation) = (NodeId(3), Incarnation(2));
-        changed(&mut restarted, Command::Stand { node, incarnation, standing: Standing::Up, evidence: String::new() });
+        changed(
+            &mut restarted,
+            Command::Stand { node, incarnation, standing: MemberState::Up, evidence: String::new() },
+        );
         assert_eq!(to_upgrade(&restarted), ["n3"]);
     }
 
@@ -237,7 +240,7 @@ mod tests {
         let reread = |dictionary: &Dictionary| codec::decode::<Dictionary>(&codec::encode(dictionary));
         assert_eq!(reread(&dictionary).unwrap().feature_level(), BASE);
         changed(&mut dictionary, Command::RaiseFeatureLevel(TWO));
-        dictionary.leap();
+        dictionary.jump_for_take_over();
         assert_eq!(reread(&dictionary).unwrap().feature_level(), TWO);
         changed(&mut dictionary, Command::RaiseFeatureLevel(FeatureLevel(FeatureLevel::HIGHEST.0 + 1)));
         assert!(reread(&dictionary).unwrap_err().to_string().contains("upgrade this node"));

@@ -25,7 +25,7 @@ mod users;
 
 pub use feature_level::FeatureLevelTooLow;
 pub(crate) use feature_level::{ReportedLevels, check_supported};
-pub use roster::{may_assign, part_words};
+pub use roster::{check_placement_overrides, describe_weight_and_zone};
 pub use snapshot::{decode_snapshot, encode_snapshot};
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,11 +37,14 @@ use keyval_acl::Users;
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{
-    Applied, Candidate, Cause, Chain, Command, Holder, HolderState, Member, MeshSettings, Pause, Role, Standing,
+    Applied, Cause, Chain, Command, Member, MemberState, MeshSettings, NodeDescriptor, Pause, Replica, ReplicaState,
+    Role,
 };
 use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, RangeId, Term, Version};
+
+pub use crate::deprecated::dictionary::*;
 
 /// The mesh's replicated metadata. It is identical on all nodes at the same version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +63,7 @@ pub struct Dictionary {
     /// Set while client writes are paused.
     pub paused: Option<Pause>,
     /// The last thousand nodes that were removed. Their ids are not admitted again.
-    pub gone: BTreeMap<NodeId, Gone>,
+    pub gone: BTreeMap<NodeId, RemovedNode>,
     /// The scripts and function libraries. Versions that do not change them share them.
     pub scripts: Arc<Scripts>,
     /// What `CONFIG SET` has set.
@@ -81,17 +84,17 @@ pub struct Dictionary {
 
 /// How far versions and epochs jump when a node takes over after the loss of a majority. The lost nodes may have been ahead of that
 /// node, but not by this much.
-pub const LEAP: u64 = 1 << 32;
+pub const TAKE_OVER_JUMP: u64 = 1 << 32;
 
 /// Whether a take-over happened between two epochs. If so, changes that only the lost nodes knew of are void, including new
 /// generations.
-pub fn is_leap(from: Epoch, to: Epoch) -> bool {
-    to.0 / LEAP > from.0 / LEAP
+pub fn spans_take_over(from: Epoch, to: Epoch) -> bool {
+    to.0 / TAKE_OVER_JUMP > from.0 / TAKE_OVER_JUMP
 }
 
 /// A node that was removed from the roster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gone {
+pub struct RemovedNode {
     /// The node's last known incarnation.
     pub incarnation: Incarnation,
     /// The version that removed it.
@@ -100,7 +103,7 @@ pub struct Gone {
 
 /// The number of ranges that one incarnation of a node has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct ReplicaCounts {
     /// The ranges of which the node is the head.
     pub headed: usize,
     /// The ranges of which the node is a serving replica, including those that it heads.
@@ -113,7 +116,7 @@ pub struct Tally {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Counts {
     /// The range counts of each incarnation. No entry is all zeros.
-    tallies: BTreeMap<(NodeId, Incarnation), Tally>,
+    tallies: BTreeMap<(NodeId, Incarnation), ReplicaCounts>,
     /// Maps a number of serving replicas to the number of ranges that have that many. No entry is zero.
     copies: BTreeMap<usize, usize>,
 }
@@ -124,22 +127,27 @@ impl Dictionary {
     /// # Panics
     /// If the founder is not a drone, or the number of ranges is not a power of two from 16 to 16,384. Callers validate the settings
     /// first.
-    pub fn found(mesh: MeshId, settings: MeshSettings, founder: Candidate) -> Self {
-        Self::found_at(FeatureLevel::HIGHEST, mesh, settings, founder)
+    pub fn bootstrap(mesh: MeshId, settings: MeshSettings, founder: NodeDescriptor) -> Self {
+        Self::bootstrap_at(FeatureLevel::HIGHEST, mesh, settings, founder)
     }
 
     /// The dictionary of a new mesh as a build with this highest feature level creates it.
     ///
     /// # Panics
-    /// As [`Dictionary::found`].
-    pub fn found_at(feature_level: FeatureLevel, mesh: MeshId, settings: MeshSettings, founder: Candidate) -> Self {
+    /// As [`Dictionary::bootstrap`].
+    pub fn bootstrap_at(
+        feature_level: FeatureLevel,
+        mesh: MeshId,
+        settings: MeshSettings,
+        founder: NodeDescriptor,
+    ) -> Self {
         assert!(founder.role == Role::Drone, "a mesh is founded by a drone: {founder:?}");
         assert!(
             settings.ranges.is_power_of_two() && (16..=keyval_types::SLOTS).contains(&settings.ranges),
             "{} ranges",
             settings.ranges
         );
-        let replica = Holder { node: founder.id, incarnation: founder.incarnation, state: HolderState::Serving };
+        let replica = Replica { node: founder.id, incarnation: founder.incarnation, state: ReplicaState::Serving };
         let chain = Chain {
             epoch: Epoch(1),
             generation: Generation(1),
@@ -153,7 +161,7 @@ impl Dictionary {
         // All ranges begin alike, so they may share one record until they change.
         let chain = Arc::new(chain);
         let chains = vec![chain; settings.ranges as usize];
-        let member = Member::new(0, founder, Standing::Up);
+        let member = Member::new(0, founder, MemberState::Up);
         Self {
             mesh,
             version: Version(1),
@@ -175,7 +183,7 @@ impl Dictionary {
 
     /// A dictionary of any roster and chains, for the tests of other machines.
     #[cfg(any(test, feature = "test-util"))]
-    pub fn assembled(
+    pub fn from_parts(
         mesh: MeshId,
         version: Version,
         settings: MeshSettings,
@@ -252,7 +260,7 @@ impl Dictionary {
 
     /// The ranges whose chains differ from those in `known`, or all ranges if `known` is None. Chains are compared by pointer,
     /// because there are many and few change at a time.
-    pub fn news<'a>(&'a self, known: Option<&'a Self>) -> impl Iterator<Item = (RangeId, &'a Arc<Chain>)> {
+    pub fn changed_ranges<'a>(&'a self, known: Option<&'a Self>) -> impl Iterator<Item = (RangeId, &'a Arc<Chain>)> {
         let is_known = move |(range, chain): &(RangeId, &Arc<Chain>)| {
             let before = known.and_then(|known| known.chains.get(range.0 as usize));
             before.is_some_and(|before| Arc::ptr_eq(before, chain))
@@ -294,77 +302,77 @@ impl Dictionary {
         })
     }
 
-    /// Raises the version and all epochs by [`LEAP`] for a take-over, so that this dictionary outranks anything that the lost nodes
+    /// Raises the version and all epochs by [`TAKE_OVER_JUMP`] for a take-over, so that this dictionary outranks anything that the lost nodes
     /// may have committed.
-    pub fn leap(&mut self) {
-        self.version = Version(self.version.0 + LEAP);
+    pub fn jump_for_take_over(&mut self) {
+        self.version = Version(self.version.0 + TAKE_OVER_JUMP);
         for chain in &mut self.chains {
             let chain = Arc::make_mut(chain);
-            (chain.epoch, chain.changed) = (Epoch(chain.epoch.0 + LEAP), self.version);
+            (chain.epoch, chain.changed) = (Epoch(chain.epoch.0 + TAKE_OVER_JUMP), self.version);
         }
     }
 
     /// The nodes that are draining.
-    pub fn leavers(&self) -> impl Iterator<Item = NodeId> {
+    pub fn draining_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.roster.values().filter(|member| member.drains).map(|member| member.node.id)
     }
 
     /// Whether a node is draining.
-    pub fn drains(&self, node: NodeId) -> bool {
+    pub fn is_draining(&self, node: NodeId) -> bool {
         self.member(node).is_some_and(|member| member.drains)
     }
 
     /// Whether a range is under-replicated, or will be once its draining replicas have left although enough drones remain.
-    pub fn lacks_copies(&self, chain: &Chain) -> bool {
-        let leave = chain.serving().filter(|replica| self.drains(replica.node)).count();
-        if leave == 0 || self.is_short(chain) {
-            return self.is_short(chain);
+    pub fn needs_replica(&self, chain: &Chain) -> bool {
+        let leave = chain.serving().filter(|replica| self.is_draining(replica.node)).count();
+        if leave == 0 || self.is_under_replicated(chain) {
+            return self.is_under_replicated(chain);
         }
         let stay = self.drones().filter(|member| !member.drains).count();
         chain.serving().count() - leave < usize::from(self.settings.factor).min(stay)
     }
 
     /// Whether a range has fewer serving replicas than the replication factor, regardless of drains and of the number of drones.
-    pub fn is_short(&self, chain: &Chain) -> bool {
+    pub fn is_under_replicated(&self, chain: &Chain) -> bool {
         chain.serving().count() < usize::from(self.settings.factor)
     }
 
     /// The range counts of a node's current incarnation.
-    pub fn tally(&self, node: NodeId) -> Tally {
+    pub fn replica_counts(&self, node: NodeId) -> ReplicaCounts {
         let incarnation = self.roster.get(&node).map(|member| member.node.incarnation);
         incarnation.and_then(|incarnation| self.counts.tallies.get(&(node, incarnation))).copied().unwrap_or_default()
     }
 
     /// Whether any chain lists this incarnation of a node.
-    pub fn lists(&self, node: NodeId, incarnation: Incarnation) -> bool {
+    pub fn is_in_any_chain(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.counts.tallies.contains_key(&(node, incarnation))
     }
 
     /// Whether any chain lists the node's current incarnation, or an earlier one whose unshared archive may have the only copy.
-    pub fn needs(&self, member: &Member) -> bool {
-        let Candidate { id, incarnation, archives, shares, .. } = member.node;
+    pub fn depends_on(&self, member: &Member) -> bool {
+        let NodeDescriptor { id, incarnation, archives, shares, .. } = member.node;
         let first = if archives && !shares { Incarnation(0) } else { incarnation };
         self.counts.tallies.range((id, first)..=(id, Incarnation(u64::MAX))).next().is_some()
     }
 
     /// The number of ranges whose head is dead or suspected. Does not scan the chains.
-    pub fn unserved(&self) -> usize {
+    pub fn unserved_count(&self) -> usize {
         let served = self.roster.values().filter(|member| member.serves());
-        self.chains.len() - served.map(|member| self.tally(member.node.id).headed).sum::<usize>()
+        self.chains.len() - served.map(|member| self.replica_counts(member.node.id).headed).sum::<usize>()
     }
 
-    /// The ranges that [`Dictionary::unserved`] counts.
+    /// The ranges that [`Dictionary::unserved_count`] counts.
     pub fn unserved_ranges(&self) -> impl Iterator<Item = RangeId> {
         let served = |chain: &Chain| {
             chain.head().is_some_and(|head| {
-                !self.is_dead(head.node, head.incarnation) && self.roster[&head.node].standing != Standing::Suspect
+                !self.is_dead(head.node, head.incarnation) && self.roster[&head.node].standing != MemberState::Suspect
             })
         };
         self.ranges().filter(move |(_, chain)| !served(chain)).map(|(range, _)| range)
     }
 
     /// The number of ranges with fewer serving replicas than the replication factor. Does not scan the chains.
-    pub fn short_of_copies(&self) -> usize {
+    pub fn under_replicated_count(&self) -> usize {
         self.counts.copies.range(..self.settings.factor as usize).map(|(_, ranges)| ranges).sum()
     }
 
@@ -408,7 +416,7 @@ impl Counts {
             entry.headed -= tally.headed;
             entry.held -= tally.held;
             entry.loading -= tally.loading;
-            if *entry == Tally::default() {
+            if *entry == ReplicaCounts::default() {
                 self.tallies.remove(&key);
             }
         }
@@ -422,10 +430,11 @@ impl Counts {
 }
 
 /// What one chain adds to the tallies of its members.
-fn contributions(chain: &Chain) -> impl Iterator<Item = ((NodeId, Incarnation), Tally)> {
+fn contributions(chain: &Chain) -> impl Iterator<Item = ((NodeId, Incarnation), ReplicaCounts)> {
     chain.holders.iter().enumerate().map(|(index, replica)| {
         let serves = replica.state.serves();
-        let tally = Tally { headed: (index == 0 && serves).into(), held: serves.into(), loading: (!serves).into() };
+        let tally =
+            ReplicaCounts { headed: (index == 0 && serves).into(), held: serves.into(), loading: (!serves).into() };
         ((replica.node, replica.incarnation), tally)
     })
 }

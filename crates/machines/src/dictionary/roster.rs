@@ -6,9 +6,11 @@
 use std::collections::BTreeSet;
 
 use super::successor::name_suffixes;
-use crate::dictionary::{Dictionary, Gone};
+use crate::dictionary::{Dictionary, RemovedNode};
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::ownership::{Candidate, Cause, Franchise, Member, Part, Role, Standing};
+use keyval_messages::ownership::{
+    Cause, Member, MemberState, NodeDescriptor, PlacementOverrides, Role, VoterPreference,
+};
 use keyval_types::{Incarnation, NodeId};
 
 /// The most nodes on a roster. This is far above any expected mesh, and keeps a flood of join requests from growing the log.
@@ -30,7 +32,7 @@ impl Dictionary {
     ///
     /// # Errors
     /// The reason for the operator, if the node cannot be admitted with this id and incarnation.
-    pub fn admissible(&self, candidate: &Candidate) -> Result<(), String> {
+    pub fn check_admission(&self, candidate: &NodeDescriptor) -> Result<(), String> {
         let id = candidate.id;
         check_texts(candidate)?;
         if let Some(gone) = self.gone.get(&id) {
@@ -63,12 +65,12 @@ impl Dictionary {
     }
 
     /// Whether the node's roster entry matches the details that it announces.
-    pub fn shows(&self, candidate: &Candidate) -> bool {
+    pub fn matches_roster(&self, candidate: &NodeDescriptor) -> bool {
         self.roster.get(&candidate.id).is_some_and(|member| member.node == self.with_unique_name(candidate))
     }
 
-    pub(super) fn admit(&mut self, candidate: &Candidate) -> Outcome {
-        self.admissible(candidate)?;
+    pub(super) fn admit(&mut self, candidate: &NodeDescriptor) -> Outcome {
+        self.check_admission(candidate)?;
         let node = self.with_unique_name(candidate);
         let known = self.roster.get(&node.id);
         if known.is_some_and(|member| member.node == node) {
@@ -87,13 +89,13 @@ impl Dictionary {
         let free = self.free_index();
         match self.roster.get_mut(&node.id) {
             None => {
-                let member = Member::new(free, node, Standing::Joining);
+                let member = Member::new(free, node, MemberState::Joining);
                 self.roster.insert(member.node.id, member);
             }
             Some(member) => {
                 if node.incarnation > member.node.incarnation {
                     member.dead = member.dead.max(Some(member.node.incarnation));
-                    member.standing = Standing::Joining;
+                    member.standing = MemberState::Joining;
                 }
                 member.node = node;
             }
@@ -105,7 +107,7 @@ impl Dictionary {
         &mut self,
         id: NodeId,
         incarnation: Incarnation,
-        standing: Standing,
+        standing: MemberState,
         evidence: &str,
     ) -> Outcome {
         let member = self.roster.get(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
@@ -113,15 +115,15 @@ impl Dictionary {
         if member.node.incarnation != incarnation {
             return Err(format!("{name} is running as incarnation {} now, not {incarnation}", member.node.incarnation));
         }
-        if member.is_over() && standing == Standing::Up {
+        if member.is_dead() && standing == MemberState::Up {
             return Err(format!("this incarnation of {name} was given up"));
         }
         if member.standing == standing {
             return Err(format!("{name} is {standing} already"));
         }
         let kind = match standing {
-            Standing::Suspect => EventKind::NodeSuspect,
-            Standing::Joining | Standing::Up | Standing::Draining => EventKind::NodeUp,
+            MemberState::Suspect => EventKind::NodeSuspect,
+            MemberState::Joining | MemberState::Up | MemberState::Draining => EventKind::NodeUp,
         };
         let text = format!("{name} is {standing}: {evidence}");
         let event = self.event(kind, Some(id), Vec::new(), text);
@@ -151,8 +153,8 @@ impl Dictionary {
         let member = self.roster.get_mut(&id).expect("looked up above");
         member.dead = Some(incarnation);
         // A dead node stays suspect until it returns with a new incarnation.
-        if member.is_over() {
-            member.standing = Standing::Suspect;
+        if member.is_dead() {
+            member.standing = MemberState::Suspect;
         }
         Ok(vec![event])
     }
@@ -161,8 +163,8 @@ impl Dictionary {
         let member = self.roster.get(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
         let name = member.node.name.clone();
         let incarnation = member.node.incarnation;
-        if !member.is_over() && self.lists(id, incarnation) {
-            let tally = self.tally(id);
+        if !member.is_dead() && self.is_in_any_chain(id, incarnation) {
+            let tally = self.replica_counts(id);
             return Err(format!(
                 "{name} still holds {} ranges and is not known to have exited",
                 tally.held + tally.loading
@@ -183,7 +185,7 @@ impl Dictionary {
         if matches!(cause, Cause::Expired(_) | Cause::Restarted(_)) {
             self.expired.insert(id);
         }
-        self.gone.insert(id, Gone { incarnation, version: self.version.next() });
+        self.gone.insert(id, RemovedNode { incarnation, version: self.version.next() });
         if self.gone.len() > MAX_GONE {
             let (&oldest, _) =
                 self.gone.iter().min_by_key(|(_, gone)| gone.version).expect("the map is over its limit");
@@ -200,7 +202,7 @@ impl Dictionary {
             return Err(format!("{name} is already set to {}", if drains { "leave" } else { "stay" }));
         }
         member.drains = drains;
-        let tally = self.tally(id);
+        let tally = self.replica_counts(id);
         let text = match drains {
             true => {
                 format!(
@@ -213,19 +215,19 @@ impl Dictionary {
         Ok(vec![self.event(EventKind::NodeDraining, Some(id), Vec::new(), text)])
     }
 
-    pub(super) fn assign(&mut self, id: NodeId, part: &Part) -> Outcome {
+    pub(super) fn assign(&mut self, id: NodeId, part: &PlacementOverrides) -> Outcome {
         let member = self.roster.get_mut(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
         let name = member.node.name.clone();
         if member.part == *part {
             return Err(format!("{name} already has this weight and zone"));
         }
-        may_assign(member, part)?;
+        check_placement_overrides(member, part)?;
         member.part.clone_from(part);
-        let text = format!("{name} {}", part_words(member));
+        let text = format!("{name} {}", describe_weight_and_zone(member));
         Ok(vec![self.event(EventKind::SettingChanged, Some(id), Vec::new(), text)])
     }
 
-    pub(super) fn set_franchise(&mut self, id: NodeId, franchise: Franchise) -> Outcome {
+    pub(super) fn set_franchise(&mut self, id: NodeId, franchise: VoterPreference) -> Outcome {
         let member = self.roster.get_mut(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
         let name = member.node.name.clone();
         if member.franchise == franchise {
@@ -233,15 +235,15 @@ impl Dictionary {
         }
         member.franchise = franchise;
         let text = match franchise {
-            Franchise::Any => format!("{name} votes if the mesh needs another voter"),
-            Franchise::Votes => format!("{name} is promoted to voter"),
-            Franchise::Learns => format!("{name} is demoted to non-voter"),
+            VoterPreference::Any => format!("{name} votes if the mesh needs another voter"),
+            VoterPreference::Votes => format!("{name} is promoted to voter"),
+            VoterPreference::Learns => format!("{name} is demoted to non-voter"),
         };
         Ok(vec![self.event(EventKind::SeatsChanged, Some(id), Vec::new(), text)])
     }
 
     /// The candidate with a name that is unique on the roster, so that operators can tell nodes apart.
-    fn with_unique_name(&self, candidate: &Candidate) -> Candidate {
+    fn with_unique_name(&self, candidate: &NodeDescriptor) -> NodeDescriptor {
         let mut node = candidate.clone();
         let taken = |name: &str| self.roster.values().any(|m| m.node.id != candidate.id && m.node.name == name);
         let longer = name_suffixes(candidate.id).map(|suffix| format!("{}{suffix}", candidate.name));
@@ -275,7 +277,7 @@ fn role_name(role: Role) -> &'static str {
 }
 
 /// Validates and bounds the details that a joining node sends, before they are replicated to all nodes.
-fn check_texts(candidate: &Candidate) -> Result<(), String> {
+fn check_texts(candidate: &NodeDescriptor) -> Result<(), String> {
     let addresses = &candidate.addresses;
     let texts = [
         ("name", &candidate.name),
@@ -316,7 +318,7 @@ fn check_weight(weight: u32) -> Result<(), String> {
 ///
 /// # Errors
 /// The reason for the operator, if the node is a witness or a value is invalid.
-pub fn may_assign(member: &Member, part: &Part) -> Result<(), String> {
+pub fn check_placement_overrides(member: &Member, part: &PlacementOverrides) -> Result<(), String> {
     if member.node.role == Role::Witness {
         return Err(format!("{} is a witness and holds no data, so weight and zone do not apply", member.node.name));
     }
@@ -325,7 +327,7 @@ pub fn may_assign(member: &Member, part: &Part) -> Result<(), String> {
 }
 
 /// Describes a node's weight and zone, and where each was set.
-pub fn part_words(member: &Member) -> String {
+pub fn describe_weight_and_zone(member: &Member) -> String {
     let source = |is_override: bool| if is_override { "set by an operator" } else { "from its own settings" };
     let zone = if member.zone().is_empty() { "no zone".to_owned() } else { format!("zone {}", member.zone()) };
     format!(

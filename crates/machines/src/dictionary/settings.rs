@@ -59,19 +59,19 @@ impl Dictionary {
     /// Pauses or resumes client writes.
     pub(super) fn pause(&mut self, pause: Option<Pause>) -> Result<Vec<Event>, String> {
         if !self.would_pause(pause) {
-            return Err(self.pause_words().into());
+            return Err(self.describe_pause().into());
         }
         self.paused = pause;
         Ok(vec![self.event(
             EventKind::SettingChanged,
             pause.map(|pause| pause.by),
             Vec::new(),
-            self.pause_words().into(),
+            self.describe_pause().into(),
         )])
     }
 
     /// Describes whether client writes are paused.
-    pub fn pause_words(&self) -> &'static str {
+    pub fn describe_pause(&self) -> &'static str {
         if self.paused.is_some() { "client writes are paused" } else { "client writes are resumed" }
     }
 }
@@ -141,8 +141,8 @@ fn check_consistent(settings: &MeshSettings) -> Result<(), String> {
     if matches!(settings.give_up, GiveUp::After(span) if span >= settings.node_expiry) {
         return Err("node_expiry is not longer than replication.give_up".into());
     }
-    if settings.node_expiry < timing.seat_timeout() {
-        return Err(format!("node_expiry is shorter than 10 failure_timeouts, {:?}", timing.seat_timeout()));
+    if settings.node_expiry < timing.voter_timeout() {
+        return Err(format!("node_expiry is shorter than 10 failure_timeouts, {:?}", timing.voter_timeout()));
     }
     Ok(())
 }

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::dictionary::chains::well_formed;
-use crate::dictionary::{Counts, Dictionary, Gone, ReportedLevels, check_supported};
+use crate::dictionary::{Counts, Dictionary, RemovedNode, ReportedLevels, check_supported};
 use crate::history::History;
 use keyval_acl::Users;
 use keyval_messages::config::RuntimeConfig;
-use keyval_messages::ownership::{Cause, Chain, Former, Holder, HolderState, Member, MeshSettings, Pause};
+use keyval_messages::ownership::{Cause, Chain, FormerReplica, Member, MeshSettings, Pause, Replica, ReplicaState};
 use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Database, Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, Version};
@@ -26,7 +26,7 @@ pub(super) struct Snapshot {
     version: Version,
     settings: MeshSettings,
     roster: Vec<Member>,
-    gone: Vec<(NodeId, Gone)>,
+    gone: Vec<(NodeId, RemovedNode)>,
     #[serde(rename = "lives")]
     incarnations: Vec<(NodeId, Incarnation)>,
     causes: Vec<Cause>,
@@ -89,7 +89,7 @@ enum Header {
 /// A chain: epoch, generation, version of the last change, replicas (index into `incarnations`, state), former replicas (index
 /// into `incarnations`, last epoch), the node it was recovered from, and an index into `causes`.
 #[derive(Clone, Serialize, Deserialize)]
-struct Row(Epoch, Generation, Version, Vec<(u16, HolderState)>, Vec<(u16, Epoch)>, Option<NodeId>, u16);
+struct Row(Epoch, Generation, Version, Vec<(u16, ReplicaState)>, Vec<(u16, Epoch)>, Option<NodeId>, u16);
 
 impl From<Dictionary> for Snapshot {
     fn from(dictionary: Dictionary) -> Self {
@@ -190,13 +190,13 @@ impl Snapshot {
         let incarnation_at = |index: &u16| {
             self.incarnations.get(*index as usize).copied().ok_or("a chain refers to an unknown incarnation")
         };
-        let replica = |(index, state): &(u16, HolderState)| {
-            incarnation_at(index).map(|(node, incarnation)| Holder { node, incarnation, state: *state })
+        let replica = |(index, state): &(u16, ReplicaState)| {
+            incarnation_at(index).map(|(node, incarnation)| Replica { node, incarnation, state: *state })
         };
         let copy = |(index, until): &(u16, Epoch)| {
-            incarnation_at(index).map(|(node, incarnation)| Former { node, incarnation, until: *until })
+            incarnation_at(index).map(|(node, incarnation)| FormerReplica { node, incarnation, until: *until })
         };
-        let holders: Vec<Holder> = holders.iter().map(replica).collect::<Result<_, _>>()?;
+        let holders: Vec<Replica> = holders.iter().map(replica).collect::<Result<_, _>>()?;
         well_formed(&holders)?;
         Ok(Chain {
             epoch: *epoch,

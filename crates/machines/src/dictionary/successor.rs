@@ -4,7 +4,7 @@
 //! has a suffix made of its id.
 
 use crate::dictionary::Dictionary;
-use keyval_messages::ownership::{Candidate, Member};
+use keyval_messages::ownership::{Member, NodeDescriptor};
 use keyval_types::{FeatureLevel, NodeId};
 
 impl Dictionary {
@@ -37,7 +37,7 @@ pub(super) fn name_suffixes(id: NodeId) -> [String; 2] {
 }
 
 /// The name that the node asked for.
-fn configured_name(node: &Candidate) -> &str {
+fn configured_name(node: &NodeDescriptor) -> &str {
     name_suffixes(node.id).iter().find_map(|suffix| node.name.strip_suffix(suffix)).unwrap_or(&node.name)
 }
 
@@ -49,13 +49,13 @@ mod tests {
     use keyval_types::MeshId;
     use keyval_wire::codec;
 
-    fn returned() -> Candidate {
-        Candidate { id: NodeId(0x22), ..candidate(2, 1) }
+    fn returned() -> NodeDescriptor {
+        NodeDescriptor { id: NodeId(0x22), ..candidate(2, 1) }
     }
 
     /// Node 2 was removed after `newcomer` had been admitted.
-    fn after_removal(level: FeatureLevel, newcomer: Candidate, cause: fn(NodeId) -> Cause) -> Dictionary {
-        let mut dictionary = Dictionary::found_at(level, MeshId(7), MeshSettings::default(), candidate(1, 1));
+    fn after_removal(level: FeatureLevel, newcomer: NodeDescriptor, cause: fn(NodeId) -> Cause) -> Dictionary {
+        let mut dictionary = Dictionary::bootstrap_at(level, MeshId(7), MeshSettings::default(), candidate(1, 1));
         changed(&mut dictionary, Command::Admit(candidate(2, 1)));
         changed(&mut dictionary, Command::Admit(newcomer));
         changed(&mut dictionary, Command::Remove { node: NodeId(2), cause: cause(NodeId(2)) });
@@ -66,13 +66,13 @@ mod tests {
     fn a_successor_inherits_the_name_once_every_node_would_agree() {
         let dictionary = after_removal(FeatureLevel::REJOINING, returned(), Cause::Restarted);
         assert_eq!(dictionary.name_of(returned().id), "n2");
-        assert!(dictionary.shows(&returned()));
+        assert!(dictionary.matches_roster(&returned()));
         assert_eq!(after_removal(FeatureLevel::BASE, returned(), Cause::Restarted).name_of(returned().id), "n2-0022");
     }
 
     #[test]
     fn a_namesake_at_another_address_is_no_successor() {
-        let namesake = Candidate { addresses: candidate(3, 1).addresses, ..returned() };
+        let namesake = NodeDescriptor { addresses: candidate(3, 1).addresses, ..returned() };
         assert_eq!(after_removal(FeatureLevel::HIGHEST, namesake, Cause::Dropped).name_of(returned().id), "n2-0022");
     }
 

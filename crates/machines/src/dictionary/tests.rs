@@ -6,8 +6,8 @@ use super::*;
 use keyval_messages::ownership::{Addresses, SetChain};
 use keyval_wire::codec;
 
-pub(crate) fn candidate(id: u64, incarnation: u64) -> Candidate {
-    Candidate {
+pub(crate) fn candidate(id: u64, incarnation: u64) -> NodeDescriptor {
+    NodeDescriptor {
         id: NodeId(id),
         incarnation: Incarnation(incarnation),
         name: format!("n{id}"),
@@ -27,10 +27,10 @@ pub(crate) fn candidate(id: u64, incarnation: u64) -> Candidate {
 
 fn mesh(nodes: u64, factor: u8) -> Dictionary {
     let settings = MeshSettings { ranges: 16, factor, ..MeshSettings::default() };
-    let mut dictionary = Dictionary::found(MeshId(7), settings, candidate(1, 1));
+    let mut dictionary = Dictionary::bootstrap(MeshId(7), settings, candidate(1, 1));
     for id in 2..=nodes {
         changed(&mut dictionary, Command::Admit(candidate(id, 1)));
-        changed(&mut dictionary, stand(id, Standing::Up));
+        changed(&mut dictionary, stand(id, MemberState::Up));
     }
     dictionary
 }
@@ -55,7 +55,7 @@ pub(super) fn refused(dictionary: &mut Dictionary, command: Command) -> String {
     }
 }
 
-pub(super) fn stand(id: u64, standing: Standing) -> Command {
+pub(super) fn stand(id: u64, standing: MemberState) -> Command {
     Command::Stand { node: NodeId(id), incarnation: Incarnation(1), standing, evidence: "heard".into() }
 }
 
@@ -68,16 +68,16 @@ fn remove(id: u64) -> Command {
 }
 
 /// Parses a chain. In `"1 2l 3x"`, node 1 serves, 2 is loading and 3 is leaving. `"1'"` is the second incarnation of node 1.
-fn holders(text: &str) -> Vec<Holder> {
+fn holders(text: &str) -> Vec<Replica> {
     let replica = |word: &str| {
         let state = match word.chars().last() {
-            Some('l') => HolderState::Loading,
-            Some('x') => HolderState::Leaving,
-            _ => HolderState::Serving,
+            Some('l') => ReplicaState::Loading,
+            Some('x') => ReplicaState::Leaving,
+            _ => ReplicaState::Serving,
         };
         let incarnation = Incarnation(1 + word.matches('\'').count() as u64);
         let node = NodeId(word.trim_end_matches(['l', 'x', '\'']).parse().expect("a number"));
-        Holder { node, incarnation, state }
+        Replica { node, incarnation, state }
     };
     text.split_whitespace().map(replica).collect()
 }
@@ -115,22 +115,22 @@ fn recreate(dictionary: &Dictionary, to: &str, from: Option<u64>) -> Command {
 fn a_founder_holds_everything() {
     let dictionary = mesh(1, 1);
     assert_eq!(dictionary.version, Version(1));
-    assert_eq!(dictionary.tally(NodeId(1)), Tally { headed: 16, held: 16, loading: 0 });
-    assert_eq!((dictionary.unserved(), dictionary.short_of_copies()), (0, 0));
+    assert_eq!(dictionary.replica_counts(NodeId(1)), ReplicaCounts { headed: 16, held: 16, loading: 0 });
+    assert_eq!((dictionary.unserved_count(), dictionary.under_replicated_count()), (0, 0));
     assert_eq!(dictionary.head_of(RangeId(3)).map(|head| head.node.id), Some(NodeId(1)));
-    assert_eq!(mesh(1, 2).short_of_copies(), 16);
+    assert_eq!(mesh(1, 2).under_replicated_count(), 16);
 }
 
 #[test]
 fn admission_assigns_the_lowest_free_index_and_a_unique_name() {
     let mut dictionary = mesh(3, 1);
     changed(&mut dictionary, remove(2));
-    let twin = Candidate { name: "n1".into(), ..candidate(0xabcdef, 1) };
+    let twin = NodeDescriptor { name: "n1".into(), ..candidate(0xabcdef, 1) };
     changed(&mut dictionary, Command::Admit(twin.clone()));
     let member = dictionary.member(NodeId(0xabcdef)).expect("just admitted");
     assert_eq!((member.index, member.node.name.as_str()), (1, "n1-cdef"));
-    assert_eq!(member.standing, Standing::Joining);
-    assert!(dictionary.shows(&twin), "the suffixed entry still matches the announced name");
+    assert_eq!(member.standing, MemberState::Joining);
+    assert!(dictionary.matches_roster(&twin), "the suffixed entry still matches the announced name");
     refused(&mut dictionary, Command::Admit(twin));
 }
 
@@ -141,7 +141,7 @@ fn admitting_a_new_incarnation_marks_the_previous_one_dead() {
     changed(&mut dictionary, Command::Admit(candidate(1, 2)));
     assert!(dictionary.is_dead(NodeId(1), Incarnation(1)));
     assert!(!dictionary.is_dead(NodeId(1), Incarnation(2)));
-    assert_eq!(dictionary.unserved(), 16, "the new incarnation holds nothing");
+    assert_eq!(dictionary.unserved_count(), 16, "the new incarnation holds nothing");
     assert_eq!(dictionary.head_of(RangeId(0)), None);
     assert_eq!(dictionary.unserved_ranges().count(), 16);
     assert!(refused(&mut dictionary, Command::Admit(candidate(1, 1))).contains("another process"));
@@ -154,21 +154,21 @@ fn removed_nodes_and_dead_incarnations_are_not_readmitted() {
     assert!(refused(&mut dictionary, Command::Admit(candidate(3, 9))).contains("empty data directory"));
     changed(&mut dictionary, bury(2, 1));
     assert!(refused(&mut dictionary, Command::Admit(candidate(2, 1))).contains("must restart"));
-    assert!(refused(&mut dictionary, stand(2, Standing::Up)).contains("given up"));
-    assert_eq!(dictionary.member(NodeId(2)).map(|member| member.standing), Some(Standing::Suspect));
+    assert!(refused(&mut dictionary, stand(2, MemberState::Up)).contains("given up"));
+    assert_eq!(dictionary.member(NodeId(2)).map(|member| member.standing), Some(MemberState::Suspect));
     changed(&mut dictionary, Command::Admit(candidate(2, 2)));
-    assert!(!dictionary.member(NodeId(2)).expect("admitted").is_over());
+    assert!(!dictionary.member(NodeId(2)).expect("admitted").is_dead());
 }
 
 #[test]
 fn candidates_with_invalid_details_are_refused() {
     let mut dictionary = mesh(1, 1);
-    let nameless = Candidate { name: String::new(), ..candidate(2, 1) };
-    let endless = Candidate { zone: "z".repeat(5_000), ..candidate(2, 1) };
-    let blank = Candidate { name: "a b".into(), ..candidate(2, 1) };
-    let weightless = Candidate { weight: 0, ..candidate(2, 1) };
+    let nameless = NodeDescriptor { name: String::new(), ..candidate(2, 1) };
+    let endless = NodeDescriptor { zone: "z".repeat(5_000), ..candidate(2, 1) };
+    let blank = NodeDescriptor { name: "a b".into(), ..candidate(2, 1) };
+    let weightless = NodeDescriptor { weight: 0, ..candidate(2, 1) };
     assert!(
-        dictionary.admissible(&Candidate { role: Role::Witness, ..weightless.clone() }).is_ok(),
+        dictionary.check_admission(&NodeDescriptor { role: Role::Witness, ..weightless.clone() }).is_ok(),
         "it holds nothing"
     );
     for bad in [nameless, endless, blank, weightless] {
@@ -180,7 +180,7 @@ fn candidates_with_invalid_details_are_refused() {
 fn the_last_thousand_removed_nodes_are_remembered() {
     let mut dictionary = mesh(1, 1);
     for id in 2..=1_102 {
-        changed(&mut dictionary, Command::Admit(Candidate { name: format!("x{id}"), ..candidate(id, 1) }));
+        changed(&mut dictionary, Command::Admit(NodeDescriptor { name: format!("x{id}"), ..candidate(id, 1) }));
         changed(&mut dictionary, remove(id));
     }
     assert_eq!(dictionary.gone.len(), roster::MAX_GONE);
@@ -193,7 +193,7 @@ fn a_node_with_ranges_is_removed_only_once_it_is_dead() {
     assert!(refused(&mut dictionary, remove(1)).contains("16 ranges"));
     changed(&mut dictionary, bury(1, 1));
     changed(&mut dictionary, remove(1));
-    assert_eq!(dictionary.unserved(), 16);
+    assert_eq!(dictionary.unserved_count(), 16);
     assert!(refused(&mut dictionary, remove(2)).contains("last node"));
 }
 
@@ -249,7 +249,7 @@ fn the_last_live_replica_is_never_dropped() {
 #[test]
 fn witnesses_hold_nothing() {
     let mut dictionary = mesh(2, 2);
-    changed(&mut dictionary, Command::Admit(Candidate { role: Role::Witness, ..candidate(3, 1) }));
+    changed(&mut dictionary, Command::Admit(NodeDescriptor { role: Role::Witness, ..candidate(3, 1) }));
     assert!(refuse_chain(&mut dictionary, "1 3l").contains("only drones"));
     assert_eq!(dictionary.drones().count(), 2);
 }
@@ -257,8 +257,8 @@ fn witnesses_hold_nothing() {
 #[test]
 fn a_range_is_not_recreated_while_its_replica_is_only_suspected() {
     let mut dictionary = mesh(3, 1);
-    changed(&mut dictionary, stand(1, Standing::Suspect));
-    assert_eq!(dictionary.unserved(), 16);
+    changed(&mut dictionary, stand(1, MemberState::Suspect));
+    assert_eq!(dictionary.unserved_count(), 16);
     let command = recreate(&dictionary, "2", None);
     assert!(refused(&mut dictionary, command.clone()).contains("is silent"));
     changed(&mut dictionary, bury(1, 1));
@@ -266,7 +266,7 @@ fn a_range_is_not_recreated_while_its_replica_is_only_suspected() {
     assert_eq!(events[0].kind, EventKind::RangesLost);
     let chain = dictionary.chain(RangeId(0));
     assert_eq!((chain.generation, chain.revived), (Generation(2), None));
-    assert_eq!(dictionary.unserved(), 15);
+    assert_eq!(dictionary.unserved_count(), 15);
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn valid_settings_are_applied_and_invalid_ones_refused() {
 #[test]
 fn changes_and_snapshots_are_small() {
     let settings = MeshSettings { factor: 3, ..MeshSettings::default() };
-    let mut dictionary = Dictionary::found(MeshId(u128::MAX), settings, candidate(1, 1 << 40));
+    let mut dictionary = Dictionary::bootstrap(MeshId(u128::MAX), settings, candidate(1, 1 << 40));
     let incarnation = Incarnation(1 << 40);
     for id in 2..=50u64 {
         let id = id << 50 | id;
@@ -343,9 +343,9 @@ fn changes_and_snapshots_are_small() {
             let mut holders = dictionary.chains[index].holders.clone();
             if round % 2 == 1 {
                 let node = nodes[1 + (index + round as usize) % 49];
-                holders.push(Holder { node, incarnation, state: HolderState::Loading });
+                holders.push(Replica { node, incarnation, state: ReplicaState::Loading });
             } else {
-                holders.last_mut().expect("never empty").state = HolderState::Serving;
+                holders.last_mut().expect("never empty").state = ReplicaState::Serving;
             }
             let range = RangeId(index as u16);
             let expected = dictionary.chain(range).epoch;
@@ -356,7 +356,7 @@ fn changes_and_snapshots_are_small() {
         assert!(size < 200, "one range's change takes {size} bytes");
         changed(&mut dictionary, Command::SetChains(changes));
     }
-    assert_eq!(dictionary.short_of_copies(), 0);
+    assert_eq!(dictionary.under_replicated_count(), 0);
     let bytes = codec::encode(&dictionary);
     assert!(bytes.len() < 64 * 1024, "{} bytes", bytes.len());
     assert_eq!(codec::decode::<Dictionary>(&bytes).expect("a valid snapshot"), dictionary);
@@ -365,10 +365,10 @@ fn changes_and_snapshots_are_small() {
 fn any_command() -> impl Strategy<Value = Command> {
     let node = 1..6u64;
     let incarnation = 1..4u64;
-    let replica = (1..6u64, 1..3u64, 0..3u8).prop_map(|(node, incarnation, state)| Holder {
+    let replica = (1..6u64, 1..3u64, 0..3u8).prop_map(|(node, incarnation, state)| Replica {
         node: NodeId(node),
         incarnation: Incarnation(incarnation),
-        state: [HolderState::Serving, HolderState::Loading, HolderState::Leaving][state as usize],
+        state: [ReplicaState::Serving, ReplicaState::Loading, ReplicaState::Leaving][state as usize],
     });
     let change = (0..16u16, 1..6u64, prop::collection::vec(replica, 1..4), any::<bool>()).prop_map(
         |(range, epoch, holders, anew)| SetChain {
@@ -381,8 +381,8 @@ fn any_command() -> impl Strategy<Value = Command> {
     );
     prop_oneof![
         2 => (node.clone(), incarnation.clone()).prop_map(|(node, incarnation)| Command::Admit(candidate(node, incarnation))),
-        1 => node.clone().prop_map(|node| stand(node, Standing::Suspect)),
-        1 => node.clone().prop_map(|node| stand(node, Standing::Up)),
+        1 => node.clone().prop_map(|node| stand(node, MemberState::Suspect)),
+        1 => node.clone().prop_map(|node| stand(node, MemberState::Up)),
         1 => (node.clone(), incarnation).prop_map(|(node, incarnation)| bury(node, incarnation)),
         1 => node.prop_map(remove),
         20 => prop::collection::vec(change, 1..12).prop_map(Command::SetChains),
@@ -400,9 +400,9 @@ proptest! {
             let (applied, _) = dictionary.apply(&command);
             prop_assert_eq!(matches!(applied, Applied::Changed(_)), dictionary != before);
             prop_assert_eq!(&dictionary.counts, &Counts::of(&dictionary.chains));
-            prop_assert_eq!(dictionary.unserved(), dictionary.unserved_ranges().count());
+            prop_assert_eq!(dictionary.unserved_count(), dictionary.unserved_ranges().count());
             let short = dictionary.chains.iter().filter(|chain| chain.serving().count() < 2).count();
-            prop_assert_eq!(dictionary.short_of_copies(), short);
+            prop_assert_eq!(dictionary.under_replicated_count(), short);
             for (range, chain) in dictionary.ranges() {
                 prop_assert!(chains::well_formed(&chain.holders).is_ok());
                 prop_assert!(chain.changed <= dictionary.version);

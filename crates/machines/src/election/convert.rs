@@ -8,7 +8,7 @@ use raft::eraftpb as lib;
 use raft::prelude::ConfChangeV2;
 
 use keyval_messages::election::{
-    ElectionMessage, Entry, HardState, MessageKind, Payload, Seats, SeatsChange, Snapshot,
+    ElectionMessage, Entry, HardState, Membership, MembershipChange, MessageKind, Payload, Snapshot,
 };
 use keyval_types::{NodeId, Term};
 use keyval_wire::codec;
@@ -78,19 +78,19 @@ pub(super) fn entry_out(raft_entry: &lib::Entry) -> Entry {
 }
 
 /// The membership change in an entry. raft-rs leaves a joint configuration by proposing an empty entry, which maps to the default change.
-pub(super) fn change_of(raft_entry: &lib::Entry) -> SeatsChange {
+pub(super) fn change_of(raft_entry: &lib::Entry) -> MembershipChange {
     if raft_entry.context.is_empty() {
-        return SeatsChange::default();
+        return MembershipChange::default();
     }
     codec::decode(&raft_entry.context).expect("written by change_bytes, in this process")
 }
 
 /// Encodes a membership change for the `context` of its entry.
-pub(super) fn change_bytes(change: &SeatsChange) -> Vec<u8> {
-    if change.completes() { Vec::new() } else { codec::encode(change) }
+pub(super) fn change_bytes(change: &MembershipChange) -> Vec<u8> {
+    if change.leaves_joint() { Vec::new() } else { codec::encode(change) }
 }
 
-pub(super) fn change_in(change: &SeatsChange) -> ConfChangeV2 {
+pub(super) fn change_in(change: &MembershipChange) -> ConfChangeV2 {
     let mut change_in = ConfChangeV2::default();
     let of = |nodes: &[NodeId], kind| {
         nodes.iter().map(|node| raft_single(*node, kind)).collect::<Vec<lib::ConfChangeSingle>>()
@@ -108,7 +108,7 @@ fn raft_single(node: NodeId, kind: lib::ConfChangeType) -> lib::ConfChangeSingle
     single
 }
 
-pub(super) fn seats_in(seats: &Seats) -> lib::ConfState {
+pub(super) fn seats_in(seats: &Membership) -> lib::ConfState {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<u64>>();
     let mut state = lib::ConfState::default();
     state.set_voters(ids(&seats.voters));
@@ -120,13 +120,13 @@ pub(super) fn seats_in(seats: &Seats) -> lib::ConfState {
 }
 
 /// Converts a Raft configuration, sorting each set by node id.
-pub(super) fn seats_out(state: &lib::ConfState) -> Seats {
+pub(super) fn seats_out(state: &lib::ConfState) -> Membership {
     let nodes = |ids: &[u64]| {
         let mut nodes: Vec<NodeId> = ids.iter().map(|id| NodeId(*id)).collect();
         nodes.sort();
         nodes
     };
-    Seats {
+    Membership {
         voters: nodes(&state.voters),
         learners: nodes(&state.learners),
         outgoing: nodes(&state.voters_outgoing),
@@ -221,7 +221,7 @@ mod tests {
         let mut proposed_by_the_library = lib::Entry::default();
         proposed_by_the_library.set_entry_type(lib::EntryType::EntryConfChangeV2);
         let ours = entry_out(&proposed_by_the_library);
-        assert_eq!(ours.payload, Payload::Seats(SeatsChange::default()));
+        assert_eq!(ours.payload, Payload::Seats(MembershipChange::default()));
         // The entry also survives encoding and the conversion back.
         let decoded: Entry = codec::decode(&codec::encode(&ours)).unwrap();
         let back = entry_in(decoded);
@@ -231,13 +231,13 @@ mod tests {
 
     #[test]
     fn messages_and_snapshots_round_trip_through_raft_rs() {
-        let change = SeatsChange { voters: vec![NodeId(7)], learners: vec![NodeId(3)], ..Default::default() };
+        let change = MembershipChange { voters: vec![NodeId(7)], learners: vec![NodeId(3)], ..Default::default() };
         let entries = vec![
             Entry { index: 4, term: Term(2), payload: Payload::Empty },
             Entry { index: 5, term: Term(2), payload: Payload::Command(vec![1, 2, 3]) },
             Entry { index: 6, term: Term(3), payload: Payload::Seats(change) },
         ];
-        let seats = Seats { voters: vec![NodeId(1), NodeId(2)], learners: vec![NodeId(3)], ..Default::default() };
+        let seats = Membership { voters: vec![NodeId(1), NodeId(2)], learners: vec![NodeId(3)], ..Default::default() };
         let message = ElectionMessage {
             kind: MessageKind::Append,
             term: Term(3),

@@ -12,9 +12,9 @@ use super::membership::{self, NodeStatus, Step, View};
 use super::read_index::ReadIndexRounds;
 use super::{Effect, Election, Proposed, convert};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::election::SeatsChange;
+use keyval_messages::election::MembershipChange;
 use keyval_messages::events::EventKind;
-use keyval_messages::ownership::{Command, Franchise, Role, Standing};
+use keyval_messages::ownership::{Command, MemberState, Role, VoterPreference};
 use keyval_types::{Instant, NodeId, Term, Timing};
 use keyval_wire::codec;
 
@@ -77,7 +77,7 @@ impl Election {
             removals: Vec::new(),
             removed_members: BTreeMap::new(),
             transfer: None,
-            next_heartbeat: now + self.timing().beat(),
+            next_heartbeat: now + self.timing().heartbeat_interval(),
             // raft-rs broadcasts an append as soon as it wins the election.
             last_broadcast: now,
             step_down_reason: None,
@@ -116,7 +116,7 @@ impl Election {
         let Some(leader_state) = &mut self.leader_state else { return };
         leader_state.rounds.expire(now, &timing, effects);
         if now >= leader_state.next_heartbeat {
-            leader_state.next_heartbeat = now + timing.beat();
+            leader_state.next_heartbeat = now + timing.heartbeat_interval();
             self.on_heartbeat(now, &timing, effects);
         }
         let Some(leader_state) = &mut self.leader_state else { return };
@@ -153,7 +153,7 @@ impl Election {
         self.propose_observations();
         let Some(leader_state) = &mut self.leader_state else { return };
         leader_state.replan = true;
-        if now.since(leader_state.last_broadcast) >= timing.beat() / 2 {
+        if now.since(leader_state.last_broadcast) >= timing.heartbeat_interval() / 2 {
             leader_state.last_broadcast = now;
             self.node.ping();
         }
@@ -304,9 +304,9 @@ impl Election {
         let member = self.dictionary().and_then(|dictionary| dictionary.roster.get(&node));
         let franchise = member.map(|member| member.franchise).unwrap_or_default();
         let leaving =
-            franchise == Franchise::Learns || leader_state.removals.iter().any(|removal| removal.node == node);
+            franchise == VoterPreference::Learns || leader_state.removals.iter().any(|removal| removal.node == node);
         let draining = member.is_some_and(|member| member.drains);
-        let suspect = member.is_none_or(|member| member.standing == Standing::Suspect);
+        let suspect = member.is_none_or(|member| member.standing == MemberState::Suspect);
         let me = node == self.me();
         let is_reachable = me || leader_state.is_reachable(node, now, timing);
         let silent_for =
@@ -319,12 +319,12 @@ impl Election {
             draining,
             reachable: is_reachable,
             live: is_reachable && !leaving && !draining && (me || !suspect),
-            responsive: me || silent_for <= timing.beat() * 2,
-            dead: !me && silent_for >= timing.seat_timeout(),
+            responsive: me || silent_for <= timing.heartbeat_interval() * 2,
+            dead: !me && silent_for >= timing.voter_timeout(),
             caught_up: me
                 || progress
                     .is_some_and(|progress| progress.matched > 0 && progress.matched + MAX_CAUGHT_UP_LAG >= last),
-            wanted: franchise == Franchise::Votes,
+            wanted: franchise == VoterPreference::Votes,
             witness: member.is_some_and(|member| member.node.role == Role::Witness),
             knows_removal: leader_state.removed_members.get(&node).is_some_and(|(index, since)| {
                 let knows = progress.is_none_or(|progress| progress.committed_index >= *index);
@@ -357,7 +357,7 @@ impl Election {
         }
     }
 
-    pub(super) fn propose_membership_change(&mut self, change: &SeatsChange) {
+    pub(super) fn propose_membership_change(&mut self, change: &MembershipChange) {
         let proposed = self.node.propose_conf_change(convert::change_bytes(change), convert::change_in(change));
         if let Err(error) = proposed {
             tracing::debug!(%error, "a change of voters has to wait");
@@ -428,7 +428,7 @@ impl Election {
     /// removal, the other could never commit the membership change.
     fn voter_removed_by(&self, command: &Command) -> Option<NodeId> {
         let Command::Remove { node, .. } = command else { return None };
-        let votes = self.storage().seats().votes(*node);
+        let votes = self.storage().seats().is_voter(*node);
         let has_effect = || {
             let mut tried = self.dictionary().map(|dictionary| (**dictionary).clone())?;
             let before = tried.version;
@@ -442,7 +442,7 @@ impl Election {
         let seats = self.node.store().seats().clone();
         let Some(leader_state) = &mut self.leader_state else { return };
         let (waiting, free): (Vec<Removal>, Vec<Removal>) =
-            std::mem::take(&mut leader_state.removals).into_iter().partition(|removal| seats.votes(removal.node));
+            std::mem::take(&mut leader_state.removals).into_iter().partition(|removal| seats.is_voter(removal.node));
         leader_state.removals = waiting;
         for removal in free {
             self.propose(removal.request, &removal.command, effects);

@@ -19,7 +19,7 @@
 
 use std::collections::BTreeMap;
 
-use keyval_messages::election::{Seats, SeatsChange};
+use keyval_messages::election::{Membership, MembershipChange};
 use keyval_types::NodeId;
 
 /// The commander's view of one node.
@@ -53,7 +53,7 @@ pub(super) struct NodeStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Propose this change.
-    Change(SeatsChange),
+    Change(MembershipChange),
     /// The commander itself is leaving, so it must transfer leadership first.
     HandOver,
 }
@@ -61,7 +61,7 @@ pub(super) enum Step {
 /// The input of the plan. `nodes` has every roster member and every Raft member, including this node.
 pub(super) struct View<'a> {
     pub me: NodeId,
-    pub seats: &'a Seats,
+    pub seats: &'a Membership,
     pub max_voters: usize,
     pub nodes: &'a BTreeMap<NodeId, NodeStatus>,
 }
@@ -69,7 +69,7 @@ pub(super) struct View<'a> {
 /// Returns the next step, or `None` if the membership needs no change.
 pub(super) fn plan(view: &View<'_>) -> Option<Step> {
     if !view.seats.outgoing.is_empty() {
-        return Some(Step::Change(SeatsChange::default()));
+        return Some(Step::Change(MembershipChange::default()));
     }
     if view.must_hand_over() && view.successor().is_some() {
         return Some(Step::HandOver);
@@ -132,13 +132,13 @@ impl View<'_> {
     }
 
     /// The voters after a change.
-    fn voters_after(&self, change: &SeatsChange) -> Vec<NodeId> {
+    fn voters_after(&self, change: &MembershipChange) -> Vec<NodeId> {
         let stays = |node: &NodeId| !change.learners.contains(node) && !change.gone.contains(node);
         self.voters().filter(stays).chain(change.voters.iter().copied()).collect()
     }
 
     /// Demotes a voter that is leaving or off the roster, and promotes a learner in its place if one is ready.
-    fn demote_leaving_voter(&self) -> Option<SeatsChange> {
+    fn demote_leaving_voter(&self) -> Option<MembershipChange> {
         let replacement: Vec<NodeId> = self.promotable().into_iter().take(1).collect();
         let is_leaving = |node: &NodeId| *node != self.me && (self.must_leave(*node) || self.status(*node).draining);
         if let Some(change) =
@@ -148,19 +148,20 @@ impl View<'_> {
         }
         // If the commander itself is leaving and has no successor, a learner must be promoted first.
         let alone = self.must_hand_over() && self.successor().is_none() && !replacement.is_empty();
-        alone.then(|| SeatsChange {
+        alone.then(|| MembershipChange {
             voters: replacement,
             why: "the commander is to leave".into(),
             ..Default::default()
         })
     }
 
-    fn demote_leaver(&self, leaver: NodeId, replacement: Vec<NodeId>) -> Option<SeatsChange> {
+    fn demote_leaver(&self, leaver: NodeId, replacement: Vec<NodeId>) -> Option<MembershipChange> {
         // A draining node keeps its vote until there is a replacement.
         if !self.must_leave(leaver) && replacement.is_empty() {
             return None;
         }
-        let mut change = SeatsChange { voters: replacement, why: format!("{leaver} leaves"), ..Default::default() };
+        let mut change =
+            MembershipChange { voters: replacement, why: format!("{leaver} leaves"), ..Default::default() };
         // The node stays a learner while it is on the roster or has not learned of its removal.
         if self.status(leaver).on_roster || !self.status(leaver).knows_removal {
             change.learners.push(leaver);
@@ -179,28 +180,28 @@ impl View<'_> {
     }
 
     /// Drops a learner that is off the roster and has learned of its removal.
-    fn drop_removed_learner(&self) -> Option<SeatsChange> {
+    fn drop_removed_learner(&self) -> Option<MembershipChange> {
         let gone = self
             .seats
             .learners
             .iter()
             .copied()
             .find(|node| !self.status(*node).on_roster && self.status(*node).knows_removal)?;
-        Some(SeatsChange { gone: vec![gone], why: format!("{gone} is off the roster"), ..Default::default() })
+        Some(MembershipChange { gone: vec![gone], why: format!("{gone} is off the roster"), ..Default::default() })
     }
 
     /// Adds a roster member that is not in the Raft configuration yet as a learner.
-    fn add_learner(&self) -> Option<SeatsChange> {
+    fn add_learner(&self) -> Option<MembershipChange> {
         let is_member = |node: &NodeId| self.seats.voters.contains(node) || self.seats.learners.contains(node);
         let new =
             self.nodes.iter().find(|(node, status)| status.on_roster && !is_member(node)).map(|(node, _)| *node)?;
-        Some(SeatsChange { learners: vec![new], why: format!("{new} is on the roster"), ..Default::default() })
+        Some(MembershipChange { learners: vec![new], why: format!("{new} is on the roster"), ..Default::default() })
     }
 
     /// Promotes a learner that an operator wants to vote, and demotes another voter if the limit requires it.
-    fn promote_wanted(&self) -> Option<SeatsChange> {
+    fn promote_wanted(&self) -> Option<MembershipChange> {
         let replacement = self.promotable().into_iter().find(|replacement| self.status(*replacement).wanted)?;
-        let mut change = SeatsChange {
+        let mut change = MembershipChange {
             voters: vec![replacement],
             why: format!("an operator wants {replacement} to vote"),
             ..Default::default()
@@ -213,26 +214,26 @@ impl View<'_> {
         self.every_majority_has_drone(&self.voters_after(&change)).then_some(change)
     }
 
-    fn replace_dead(&self) -> Option<SeatsChange> {
+    fn replace_dead(&self) -> Option<MembershipChange> {
         let dead = self.voters().find(|node| *node != self.me && self.status(*node).dead)?;
         let replacement = self.promotable().into_iter().next()?;
         let why = format!("{dead} has been silent for long; {replacement} votes instead");
-        let change = SeatsChange { voters: vec![replacement], learners: vec![dead], why, ..Default::default() };
+        let change = MembershipChange { voters: vec![replacement], learners: vec![dead], why, ..Default::default() };
         self.every_majority_has_drone(&self.voters_after(&change)).then_some(change)
     }
 
     /// Swaps a witness for a drone if witnesses make up a majority of the voters.
-    fn replace_surplus_witness(&self) -> Option<SeatsChange> {
+    fn replace_surplus_witness(&self) -> Option<MembershipChange> {
         if self.every_majority_has_drone(&self.seats.voters) {
             return None;
         }
         let witness = self.voters().find(|node| *node != self.me && self.status(*node).witness)?;
         let replacement = self.promotable().into_iter().find(|replacement| !self.status(*replacement).witness)?;
         let why = format!("{witness} never stands; {replacement} votes instead");
-        Some(SeatsChange { voters: vec![replacement], learners: vec![witness], why, ..Default::default() })
+        Some(MembershipChange { voters: vec![replacement], learners: vec![witness], why, ..Default::default() })
     }
 
-    fn promote(&self) -> Option<SeatsChange> {
+    fn promote(&self) -> Option<MembershipChange> {
         let (count, promotable) = (self.seats.voters.len(), self.promotable());
         let room = self.max_voters.saturating_sub(count);
         let roster_size = self.nodes.values().filter(|status| status.on_roster).count();
@@ -245,12 +246,12 @@ impl View<'_> {
             _ => 0,
         };
         let promoted: Vec<NodeId> = promotable.into_iter().take(wanted.min(room)).collect();
-        let change = SeatsChange { voters: promoted, why: "caught up".into(), ..Default::default() };
+        let change = MembershipChange { voters: promoted, why: "caught up".into(), ..Default::default() };
         (!change.voters.is_empty() && self.every_majority_has_drone(&self.voters_after(&change))).then_some(change)
     }
 
     /// Demotes the surplus voters after `election.voters` was lowered.
-    fn demote(&self) -> Option<SeatsChange> {
+    fn demote(&self) -> Option<MembershipChange> {
         let surplus = self.seats.voters.len().saturating_sub(self.max_voters.max(1));
         let mut last: Vec<NodeId> = self.voters().filter(|node| *node != self.me).collect();
         last.sort_by_key(|node| {
@@ -259,11 +260,11 @@ impl View<'_> {
         });
         last.truncate(surplus);
         let why = format!("{} nodes vote at most", self.max_voters);
-        (!last.is_empty()).then(|| SeatsChange { learners: last, why, ..Default::default() })
+        (!last.is_empty()).then(|| MembershipChange { learners: last, why, ..Default::default() })
     }
 
     /// Demotes dead voters if the rest then tolerate more failures.
-    fn shrink(&self) -> Option<SeatsChange> {
+    fn shrink(&self) -> Option<MembershipChange> {
         let is_alive = |node: &NodeId| *node == self.me || !self.status(*node).dead;
         let (mut alive, dead): (Vec<NodeId>, Vec<NodeId>) = self.voters().partition(is_alive);
         // The commander has the first claim to stay a voter, then the other drones.
@@ -275,7 +276,7 @@ impl View<'_> {
         }
         let why = format!("{} voters have been silent for long; {left} vote without them", dead.len());
         let learners = dead.into_iter().chain(alive.split_off(left)).collect();
-        let change = SeatsChange { learners, why, ..Default::default() };
+        let change = MembershipChange { learners, why, ..Default::default() };
         self.every_majority_has_drone(&self.voters_after(&change)).then_some(change)
     }
 }
@@ -297,7 +298,7 @@ mod tests {
     /// unresponsive, `s` silent, `d` dead, `w` live witness, `g` leaving, `q` leaving and silent, `p` draining, `v` live and chosen to vote by
     /// an operator, `x` off the roster.
     fn next(voters: &[u64], learners: &[u64], nodes: &str, max_voters: usize) -> Option<Step> {
-        let seats = Seats { voters: ids(voters), learners: ids(learners), ..Seats::default() };
+        let seats = Membership { voters: ids(voters), learners: ids(learners), ..Membership::default() };
         let status = |letter| NodeStatus {
             on_roster: letter != 'x',
             leaving: matches!(letter, 'g' | 'q'),
@@ -460,8 +461,8 @@ mod tests {
 
     #[test]
     fn a_joint_change_is_completed_first() {
-        let seats = Seats { voters: ids(&[1, 2]), outgoing: ids(&[1, 3]), ..Seats::default() };
+        let seats = Membership { voters: ids(&[1, 2]), outgoing: ids(&[1, 3]), ..Membership::default() };
         let view = View { me: NodeId(1), seats: &seats, max_voters: 5, nodes: &BTreeMap::new() };
-        assert_eq!(plan(&view), Some(Step::Change(SeatsChange::default())));
+        assert_eq!(plan(&view), Some(Step::Change(MembershipChange::default())));
     }
 }

@@ -46,10 +46,12 @@ use std::sync::Arc;
 use raft::{RawNode, ReadOnlyOption, StateRole};
 
 use crate::Machine;
-use crate::chronicle::Unrecorded;
 use crate::dictionary::{Dictionary, ReportedLevels};
+use crate::event_log::UnrecordedEvent;
 use crate::history::History;
-use keyval_messages::election::{ElectionMessage, HardState, MessageKind, Recovered, Save, Seats, Snapshot};
+use keyval_messages::election::{
+    ElectionMessage, HardState, JournalWrite, Membership, MessageKind, Recovered, Snapshot,
+};
 use keyval_messages::events::{Event, EventKind, Observations};
 use keyval_messages::ownership::{Applied, Command, Role};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, Term, Timing, Version};
@@ -61,6 +63,8 @@ use ready::PendingWrites;
 use storage::RaftStorage;
 use timer::{ElectionTimer, TICKS};
 use validate::{LocalState, Rejection};
+
+pub use crate::deprecated::election::*;
 
 /// The consensus state of this node. It is published whole on every change, so the data plane reads it without asking this machine.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,7 +78,7 @@ pub struct Published {
     /// Whether this node is the commander and has committed an entry in its own term. Only then may it act as commander.
     pub commanding: bool,
     /// The voters and learners, as applied here.
-    pub seats: Seats,
+    pub seats: Membership,
 }
 
 /// The inputs of the election machine.
@@ -143,7 +147,7 @@ pub enum Input {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Write and sync this, then reply with `Persisted`.
-    Persist(Save),
+    Persist(JournalWrite),
     /// Send a Raft message to a roster member. It may be lost.
     Send {
         /// The recipient.
@@ -188,7 +192,7 @@ pub enum Effect {
         /// The history as applied here.
         history: Arc<History>,
         /// This node's observations that are not in the history yet, oldest first.
-        unrecorded: Vec<Unrecorded>,
+        unrecorded: Vec<UnrecordedEvent>,
     },
     /// The process must exit now, for this reason: a broken invariant or a failing disk.
     End(String),
@@ -224,9 +228,9 @@ pub struct Config {
 
 /// The first journal write of a node that founds a mesh: a snapshot of its dictionary with itself as the only voter. It must be durable
 /// before the journal's contents are passed to [`Election::new`].
-pub fn founding(dictionary: &Dictionary) -> Save {
-    let seats = Seats { voters: dictionary.roster.keys().copied().collect(), ..Seats::default() };
-    Save {
+pub fn founding_save(dictionary: &Dictionary) -> JournalWrite {
+    let seats = Membership { voters: dictionary.roster.keys().copied().collect(), ..Membership::default() };
+    JournalWrite {
         number: 0,
         hard: Some(HardState { term: Term(1), vote: None, commit: 1 }),
         snapshot: Some(Snapshot { index: 1, term: Term(1), seats, data: codec::encode(dictionary) }),
@@ -562,7 +566,7 @@ impl Election {
     }
 
     /// The dictionary and membership that may be published. While a received snapshot is not durable yet, these are the previous ones.
-    fn publishable_state(&self) -> Option<(&Arc<Dictionary>, &Seats)> {
+    fn publishable_state(&self) -> Option<(&Arc<Dictionary>, &Membership)> {
         if self.writes.is_saving_snapshot() {
             return self.published.as_ref().map(|published| (&published.dictionary, &published.seats));
         }
@@ -577,7 +581,7 @@ impl Election {
             return;
         }
         let silent = self.leaderless_since.is_some_and(|since| now.since(since) >= self.timing().failure_timeout * 2);
-        if !self.storage().seats().votes(me) || silent {
+        if !self.storage().seats().is_voter(me) || silent {
             self.removed = true;
             self.exit(
                 "this node was removed from the roster and has stopped serving. Start it with an empty data \

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::{Effect, Election};
-use crate::chronicle::{Recorded, Unrecorded};
+use crate::event_log::{RecordedEvent, UnrecordedEvent};
 use crate::history::{self, History};
 use keyval_messages::events::{Event, Observation, Observations};
 use keyval_messages::ownership::Command;
@@ -29,7 +29,7 @@ pub(super) struct Observer {
     pub now: Now,
     incarnation: Incarnation,
     last_sequence: u64,
-    unrecorded: VecDeque<Unrecorded>,
+    unrecorded: VecDeque<UnrecordedEvent>,
     /// The newest observation that was sent, to which commander, and when.
     sent: Option<(u64, NodeId, Instant)>,
     /// On the commander: each node's newest batch that is not proposed yet, and when it arrived.
@@ -44,7 +44,7 @@ impl Observer {
     }
 
     fn batch(&self, observer: NodeId) -> Observations {
-        let observation = |Unrecorded { sequence, at, entry }: &Unrecorded| Observation {
+        let observation = |UnrecordedEvent { sequence, at, entry }: &UnrecordedEvent| Observation {
             sequence: *sequence,
             age_ms: self.age_ms(*at),
             event: entry.event.clone(),
@@ -90,8 +90,12 @@ impl Election {
         let observer = &mut self.observer;
         observer.last_sequence += 1;
         observer.unrecorded.truncate(MAX_UNRECORDED - 1);
-        let entry = Recorded::new(0, observer.now, event.clone());
-        observer.unrecorded.push_back(Unrecorded { sequence: observer.last_sequence, at: observer.now.instant, entry });
+        let entry = RecordedEvent::new(0, observer.now, event.clone());
+        observer.unrecorded.push_back(UnrecordedEvent {
+            sequence: observer.last_sequence,
+            at: observer.now.instant,
+            entry,
+        });
     }
 
     /// Logs an event that every node sees. Only the commander of `term` queues it for the history.
@@ -110,7 +114,7 @@ impl Election {
         let is_member = self.dictionary().is_some_and(|dictionary| dictionary.member(from).is_some());
         if self.is_leader() && self.has_history() && is_member && observations.observer == from {
             observations.events.truncate(MAX_UNRECORDED);
-            observations.events.iter_mut().for_each(|observation| history::shorten(&mut observation.event));
+            observations.events.iter_mut().for_each(|observation| history::truncate_text(&mut observation.event));
             self.observer.inbox.insert(from, (self.observer.now.instant, observations));
         }
     }

@@ -99,7 +99,7 @@ impl ReadIndexRounds {
     }
 
     fn next_start(&self, timing: &Timing) -> Option<Instant> {
-        self.started_at.map(|started_at| started_at + timing.beat() / 32 + INTERVAL_PER_NODE * self.nodes)
+        self.started_at.map(|started_at| started_at + timing.heartbeat_interval() / 32 + INTERVAL_PER_NODE * self.nodes)
     }
 
     fn expires(&self, timing: &Timing) -> Option<Instant> {

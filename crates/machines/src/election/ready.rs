@@ -1,6 +1,6 @@
 //! Processes the `Ready` batches of raft-rs in a safe order: persist, then send, then apply.
 //!
-//! The entries and the hard state of a batch go to disk as one [`Save`]. Messages that depend on them wait in [`PendingWrites`] until
+//! The entries and the hard state of a batch go to disk as one [`JournalWrite`]. Messages that depend on them wait in [`PendingWrites`] until
 //! `Persisted` arrives. A follower's messages always wait. A leader's may be sent at once, because its own entries count towards a commit
 //! only when they are durable. They do wait for its term to be durable: raft-rs elects a sole voter without waiting for the disk, and a
 //! node that lost its term in a crash would lead the same term twice.
@@ -18,7 +18,7 @@ use raft::eraftpb as lib;
 use super::{Effect, Election, Proposed, convert};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
-use keyval_messages::election::{MessageKind, Save, SeatsChange, Snapshot};
+use keyval_messages::election::{JournalWrite, MembershipChange, MessageKind, Snapshot};
 use keyval_messages::events::EventKind;
 use keyval_messages::ownership::Command;
 use keyval_types::{Instant, NodeId, Term, Timing};
@@ -90,7 +90,7 @@ impl PendingWrites {
     }
 
     /// Registers a new write of the hard state. The caller adds entries or a snapshot, and emits it.
-    fn write(&mut self, now: Instant, hard: lib::HardState) -> Save {
+    fn write(&mut self, now: Instant, hard: lib::HardState) -> JournalWrite {
         self.requested += 1;
         self.in_flight.push((self.requested, now));
         if hard.term != self.newest_term {
@@ -99,11 +99,16 @@ impl PendingWrites {
         }
         self.written_commit = hard.commit;
         self.commit_due = None;
-        Save { number: self.requested, hard: Some(convert::hard_out(&hard)), snapshot: None, entries: Vec::new() }
+        JournalWrite {
+            number: self.requested,
+            hard: Some(convert::hard_out(&hard)),
+            snapshot: None,
+            entries: Vec::new(),
+        }
     }
 
     /// Registers a write that replaces the whole log, and drops the messages that were held for the old one.
-    pub(super) fn write_replacement(&mut self, now: Instant, hard: lib::HardState) -> Save {
+    pub(super) fn write_replacement(&mut self, now: Instant, hard: lib::HardState) -> JournalWrite {
         self.held.clear();
         self.write(now, hard)
     }
@@ -307,20 +312,20 @@ impl Election {
             // The change fails in the same way on every node, so the membership stays consistent.
             Err(error) => tracing::warn!(index = entry.index, %error, "a change of voters has no effect"),
         }
-        if self.is_leader() && !self.storage().seats().votes(self.me()) {
+        if self.is_leader() && !self.storage().seats().is_voter(self.me()) {
             // raft-rs would keep leading a group in which this node is no longer a voter.
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
         }
     }
 
-    fn describe_membership(&self, change: &SeatsChange) -> String {
+    fn describe_membership(&self, change: &MembershipChange) -> String {
         let seats = self.storage().seats();
         let names = |nodes: &[NodeId]| nodes.iter().map(|node| self.name(*node)).collect::<Vec<_>>().join(", ");
         let voters = format!("{} vote", names(&seats.voters));
         let learners =
             if seats.learners.is_empty() { String::new() } else { format!(", {} learn", names(&seats.learners)) };
-        if change.completes() {
+        if change.leaves_joint() {
             format!("{voters}{learners}: the change is complete")
         } else if seats.outgoing.is_empty() {
             format!("{voters}{learners}: {}", change.why)

@@ -6,9 +6,9 @@
 
 use super::storage::RaftStorage;
 use super::{Election, new_raft_node};
-use crate::dictionary::{LEAP, encode_snapshot};
+use crate::dictionary::{TAKE_OVER_JUMP, encode_snapshot};
 use crate::election::Effect;
-use keyval_messages::election::{HardState, Recovered, Seats};
+use keyval_messages::election::{HardState, Membership, Recovered};
 use keyval_messages::events::EventKind;
 use keyval_messages::ownership::Role;
 use keyval_types::{Instant, NodeId, Term, Version};
@@ -22,10 +22,10 @@ impl Election {
         let (last, term) = (self.storage().last(), Term(self.node.raft.term + 1));
         let Some(mut snapshot) = self.storage().take_snapshot() else { return };
         let Some(mut dictionary) = self.dictionary().map(|known| (**known).clone()) else { return };
-        dictionary.leap();
-        (snapshot.index, snapshot.term) = (last.index + LEAP, term);
+        dictionary.jump_for_take_over();
+        (snapshot.index, snapshot.term) = (last.index + TAKE_OVER_JUMP, term);
         snapshot.data = encode_snapshot(&dictionary, self.storage().history());
-        snapshot.seats = Seats { voters: vec![self.me()], ..Seats::default() };
+        snapshot.seats = Membership { voters: vec![self.me()], ..Membership::default() };
         let hard = HardState { term, vote: None, commit: snapshot.index };
         let storage = RaftStorage::new(Recovered { hard, snapshot: Some(snapshot.clone()), entries: Vec::new() });
         self.node = new_raft_node(&self.config, storage.expect("a journal with only a snapshot is consistent"));

@@ -13,7 +13,7 @@ use super::convert;
 use crate::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
 use crate::history::History;
 use keyval_faults::sites::{self, Site};
-use keyval_messages::election::{HardState, Recovered, Seats, Snapshot};
+use keyval_messages::election::{HardState, Membership, Recovered, Snapshot};
 use keyval_types::{NodeId, Term};
 
 /// A snapshot is taken once this many entries, or `SNAPSHOT_BYTES` of them, have been applied since the last one.
@@ -42,7 +42,7 @@ pub(super) struct RaftStorage {
     /// The last applied entry. The next three fields hold the state as of this entry.
     applied: LogPosition,
     /// The voters and learners.
-    seats: Seats,
+    seats: Membership,
     /// `None` until a new node has received its first snapshot.
     dictionary: Option<Arc<Dictionary>>,
     /// The mesh's event history.
@@ -64,7 +64,7 @@ impl RaftStorage {
             truncated: LogPosition::default(),
             entries: Vec::new(),
             applied: LogPosition::default(),
-            seats: Seats::default(),
+            seats: Membership::default(),
             dictionary: None,
             history: Arc::default(),
             snapshot_index: 0,
@@ -120,11 +120,11 @@ impl RaftStorage {
         (self.hard.term.0, self.hard.commit)
     }
 
-    pub(super) fn seats(&self) -> &Seats {
+    pub(super) fn seats(&self) -> &Membership {
         &self.seats
     }
 
-    pub(super) fn set_seats(&mut self, seats: Seats) {
+    pub(super) fn set_seats(&mut self, seats: Membership) {
         self.seats = seats;
     }
 
@@ -266,7 +266,7 @@ impl Storage for RaftStorage {
     /// another. So the snapshot is unavailable until the entry that adds the receiver has been applied.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<lib::Snapshot> {
         let to = NodeId(to);
-        let is_member = self.seats.votes(to) || self.seats.learners.contains(&to);
+        let is_member = self.seats.is_voter(to) || self.seats.learners.contains(&to);
         let fresh = self.applied.index >= request_index;
         match self.take_snapshot().filter(|_| is_member && fresh) {
             Some(snapshot) => Ok(convert::snapshot_in(snapshot)),

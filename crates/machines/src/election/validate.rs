@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::storage;
-use keyval_messages::election::{ElectionMessage, Entry, MessageKind, Seats, Snapshot};
+use keyval_messages::election::{ElectionMessage, Entry, Membership, MessageKind, Snapshot};
 use keyval_types::{NodeId, Version};
 
 /// The largest accepted term or index. No real counter comes near it, and the sum of two cannot overflow.
@@ -152,7 +152,7 @@ fn check_snapshot(received: &Snapshot, message: &ElectionMessage, local: &LocalS
 }
 
 /// Whether a configuration satisfies the invariants of joint consensus.
-pub(super) fn is_valid_membership(seats: &Seats) -> bool {
+pub(super) fn is_valid_membership(seats: &Membership) -> bool {
     let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<NodeId>>();
     let (voters, learners) = (set(&seats.voters), set(&seats.learners));
     let (outgoing, next) = (set(&seats.outgoing), set(&seats.learners_next));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{Effect, Heartbeat};
 use keyval_messages::events::EventKind;
-use keyval_messages::heartbeat::Beacon;
+use keyval_messages::heartbeat::HeartbeatPayload;
 use keyval_types::{FeatureLevel, Instant, NodeId, Timing};
 
 /// A clock is skewed beyond this offset, or beyond two failure timeouts if that is more. The warning ends at half of it.
@@ -100,7 +100,13 @@ impl Heartbeat {
         skewed.filter_map(|(node, peer)| Some((node, peer.clock.ahead_ms?))).take(MAX_NAMED).collect()
     }
 
-    pub(super) fn compare_clock(&mut self, now: Instant, from: NodeId, heartbeat: &Beacon, effects: &mut Vec<Effect>) {
+    pub(super) fn compare_clock(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        heartbeat: &HeartbeatPayload,
+        effects: &mut Vec<Effect>,
+    ) {
         let (Some(wall_ms), Some(timing)) = (heartbeat.wall_ms, self.timing()) else { return };
         let is_commander = self.known_commander() == Some(from);
         let clock = &mut self.peers.get_mut(&from).expect("the sender is a known peer").clock;
@@ -131,7 +137,7 @@ mod tests {
     fn feed(clock: &mut PeerClock, samples: impl IntoIterator<Item = i64>) -> bool {
         let timing = Timing::default();
         samples.into_iter().fold(false, |was_skewed, ahead_ms| {
-            clock.sample(clock.last_sample + timing.beat(), ahead_ms, &timing);
+            clock.sample(clock.last_sample + timing.heartbeat_interval(), ahead_ms, &timing);
             was_skewed || clock.is_skewed
         })
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{Heartbeat, SMALL_MESH};
 use crate::election::Published;
-use keyval_messages::ownership::{Member, Standing};
+use keyval_messages::ownership::{Member, MemberState};
 use keyval_types::{Instant, NodeId, Timing};
 
 /// Whether a peer's heartbeats reach this node.
@@ -28,7 +28,7 @@ impl Heartbeat {
         let mut observed = Arc::clone(published);
         for member in published.dictionary.roster.values() {
             let (standing, dead) = (self.observed_standing(member), self.has_restarted(member));
-            if standing == member.standing && (!dead || member.is_over()) {
+            if standing == member.standing && (!dead || member.is_dead()) {
                 continue;
             }
             let dictionary = Arc::make_mut(&mut Arc::make_mut(&mut observed).dictionary);
@@ -39,10 +39,10 @@ impl Heartbeat {
         observed
     }
 
-    fn observed_standing(&self, member: &Member) -> Standing {
+    fn observed_standing(&self, member: &Member) -> MemberState {
         match self.peers.get(&member.node.id) {
-            Some(peer) if peer.contact == Contact::Lost => Standing::Suspect,
-            Some(_) if member.standing != Standing::Suspect && self.has_restarted(member) => Standing::Joining,
+            Some(peer) if peer.contact == Contact::Lost => MemberState::Suspect,
+            Some(_) if member.standing != MemberState::Suspect && self.has_restarted(member) => MemberState::Joining,
             _ => member.standing,
         }
     }
@@ -76,7 +76,7 @@ impl Heartbeat {
         self.topology.neighbours.contains(&node)
             || match published.commander {
                 Some(commander) => commander == self.me || commander == node,
-                None => self.peers.len() < SMALL_MESH || published.seats.votes(self.me),
+                None => self.peers.len() < SMALL_MESH || published.seats.is_voter(self.me),
             }
     }
 }

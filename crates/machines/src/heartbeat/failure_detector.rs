@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::topology::NodeIncarnation;
 use super::{Effect, Heartbeat, Published, send};
-use keyval_messages::heartbeat::{HeartbeatMessage, Silence};
+use keyval_messages::heartbeat::{FailureReason, HeartbeatMessage};
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
 /// The most reports kept about one node.
@@ -71,7 +71,7 @@ pub(super) struct Suspicion {
 #[derive(Debug)]
 struct FailureReport {
     by: NodeId,
-    why: Silence,
+    why: FailureReason,
     /// When the report was last repeated.
     at: Instant,
     /// Whether the reporter and the peer have both been in contact with this node for `RECONNECT_TIME`.
@@ -139,10 +139,10 @@ impl Suspicion {
     }
 
     /// Why the peer cannot do its work although its messages arrive.
-    fn impairment(&self) -> Option<Silence> {
+    fn impairment(&self) -> Option<FailureReason> {
         match () {
-            () if self.deaf => Some(Silence::Deaf),
-            () if self.stuck => Some(Silence::Stuck),
+            () if self.deaf => Some(FailureReason::Deaf),
+            () if self.stuck => Some(FailureReason::Stuck),
             () => None,
         }
     }
@@ -152,10 +152,10 @@ impl Suspicion {
         match &self.probe {
             // A deaf or stuck suspect may also fall silent, which changes the verdict.
             _ if self.suspect => self.is_impaired.then_some(last + timing.failure_timeout * 2),
-            Some(probe) => Some(probe.sent + timing.beat()),
+            Some(probe) => Some(probe.sent + timing.heartbeat_interval()),
             None if self.reports.is_empty() => Some(last + timing.failure_timeout),
             // The probe is deferred rather than dropped: the node may have died right after it answered the last one.
-            None => Some(self.last_probed.map_or(last, |probed| probed + timing.beat())),
+            None => Some(self.last_probed.map_or(last, |probed| probed + timing.heartbeat_interval())),
         }
     }
 }
@@ -178,7 +178,8 @@ impl Heartbeat {
         let timing = published.dictionary.settings.timing;
         for peer in self.peers.values_mut() {
             let silent = peer.last_seen.is_some() && peer.silent_since() + timing.failure_timeout <= now;
-            let missed = if peer.gone { Some(Silence::LinkBroken) } else { silent.then_some(Silence::NoBeacon) };
+            let missed =
+                if peer.gone { Some(FailureReason::LinkBroken) } else { silent.then_some(FailureReason::NoBeacon) };
             peer.grace_from = now;
             peer.suspicion.reset(now - timing.failure_timeout);
             if let Some(why) = missed.filter(|_| is.is_some()) {
@@ -216,7 +217,7 @@ impl Heartbeat {
         if let Some(peer) = self.peers.get_mut(&about) {
             peer.gone = true;
         }
-        self.on_unreachable(now, about, Silence::LinkBroken, effects);
+        self.on_unreachable(now, about, FailureReason::LinkBroken, effects);
     }
 
     /// Corrects the verdict on a suspect that was only silent, and has exited since. A broken link does not show that, because links
@@ -233,7 +234,13 @@ impl Heartbeat {
     }
 
     /// Handles this node's own observation that a peer is unreachable: the commander probes it, and any other node reports it.
-    pub(super) fn on_unreachable(&mut self, now: Instant, about: NodeId, why: Silence, effects: &mut Vec<Effect>) {
+    pub(super) fn on_unreachable(
+        &mut self,
+        now: Instant,
+        about: NodeId,
+        why: FailureReason,
+        effects: &mut Vec<Effect>,
+    ) {
         if self.commander_since.is_some() {
             self.investigate(now, about, self.me, why, effects);
         } else {
@@ -247,7 +254,7 @@ impl Heartbeat {
         now: Instant,
         by: NodeId,
         about: NodeIncarnation,
-        why: Silence,
+        why: FailureReason,
         effects: &mut Vec<Effect>,
     ) {
         let Some(peer) = self.peers.get_mut(&about.0).filter(|peer| peer.incarnation <= about.1) else { return };
@@ -265,7 +272,7 @@ impl Heartbeat {
         now: Instant,
         from: NodeIncarnation,
         message: &HeartbeatMessage,
-    ) -> Option<Silence> {
+    ) -> Option<FailureReason> {
         let dictionary = &self.published.as_ref().filter(|_| self.commander_since.is_some())?.dictionary;
         let suspicion = &mut self.peers.get_mut(&from.0)?.suspicion;
         let known = suspicion.announced.as_ref().is_some_and(|(incarnation, _)| *incarnation == from.1);
@@ -296,7 +303,7 @@ impl Heartbeat {
             return;
         }
         // The peer is alive, yet its heartbeats did not reach the reporters.
-        let missed_by = reports.iter().filter(|report| report.why == Silence::NoBeacon && report.by != self.me);
+        let missed_by = reports.iter().filter(|report| report.why == FailureReason::NoBeacon && report.by != self.me);
         effects.extend(missed_by.map(|report| Effect::Apart { by: report.by, about: node, lasting: report.lasting }));
         let is_announced = suspicion
             .announced
@@ -326,7 +333,7 @@ impl Heartbeat {
                 self.probe_or_suspect(now, node, effects);
                 self.give_up(now, node, effects);
             } else if self.report_at(node).is_some_and(|at| at <= now) {
-                self.report(now, node, Silence::NoBeacon, effects);
+                self.report(now, node, FailureReason::NoBeacon, effects);
             }
         }
     }
@@ -342,14 +349,14 @@ impl Heartbeat {
         verdicts.chain(ends).min()
     }
 
-    fn report(&mut self, now: Instant, about: NodeId, why: Silence, effects: &mut Vec<Effect>) {
+    fn report(&mut self, now: Instant, about: NodeId, why: FailureReason, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
         // The election machine handles a silent commander.
         let Some(commander) = published.commander.filter(|commander| *commander != about && *commander != self.me)
         else {
             return;
         };
-        let beat = published.dictionary.settings.timing.beat();
+        let beat = published.dictionary.settings.timing.heartbeat_interval();
         let Some(peer) = self.peers.get_mut(&about) else { return };
         if peer.suspicion.last_reported.is_some_and(|reported| now < reported + beat) {
             return;
@@ -374,7 +381,7 @@ impl Heartbeat {
         now: Instant,
         about: NodeId,
         by: NodeId,
-        why: Silence,
+        why: FailureReason,
         effects: &mut Vec<Effect>,
     ) {
         let lasting = self.had_time_to_reconnect(now, [about, by]);
@@ -384,7 +391,7 @@ impl Heartbeat {
             let is_back = by == self.me && peer.suspicion.impairment() == Some(why) && !peer.suspicion.is_impaired;
             if is_back {
                 (peer.suspicion.is_impaired, peer.suspicion.exited) = (true, false);
-                let (incarnation, evidence) = (peer.incarnation, why.words().to_owned());
+                let (incarnation, evidence) = (peer.incarnation, why.description().to_owned());
                 effects.push(Effect::Suspect { node: about, incarnation, evidence, gone: false, heard: true });
             }
             return;
@@ -411,7 +418,7 @@ impl Heartbeat {
         if peer.suspicion.probe.is_some() || peer.suspicion.suspect {
             let evidence = self.evidence(now, node);
             let peer = self.peers.get_mut(&node).expect("the peer was just looked up");
-            let gone = peer.gone || peer.suspicion.reports.iter().any(|report| report.why == Silence::LinkBroken);
+            let gone = peer.gone || peer.suspicion.reports.iter().any(|report| report.why == FailureReason::LinkBroken);
             let heard = !peer.suspicion.suspect && peer.suspicion.impairment().is_some();
             (peer.suspicion.suspect, peer.suspicion.is_impaired, peer.suspicion.exited) = (true, heard, gone);
             peer.suspicion.probe = None;
@@ -420,7 +427,12 @@ impl Heartbeat {
             return;
         }
         if peer.silent_since() + timing.failure_timeout <= now {
-            peer.suspicion.add_report(FailureReport { by: self.me, why: Silence::NoBeacon, at: now, lasting: false });
+            peer.suspicion.add_report(FailureReport {
+                by: self.me,
+                why: FailureReason::NoBeacon,
+                at: now,
+                lasting: false,
+            });
         }
         self.last_probe_id += 1;
         peer.suspicion.probe = Some(Probe { id: self.last_probe_id, sent: now });
@@ -438,8 +450,8 @@ impl Heartbeat {
             ),
         };
         let reports = peer.suspicion.reports.iter().map(|report| match report.by {
-            by if by == self.me => format!("; {}", report.why.words()),
-            by => format!("; {} reports: {}", self.name(by), report.why.words()),
+            by if by == self.me => format!("; {}", report.why.description()),
+            by => format!("; {} reports: {}", self.name(by), report.why.description()),
         });
         let probe =
             peer.suspicion.probe.as_ref().filter(|_| peer.suspicion.impairment().is_none()).map(|probe| {
@@ -477,10 +489,11 @@ impl Heartbeat {
     fn give_up_at(&self, node: NodeId) -> Option<Instant> {
         let dictionary = &self.published.as_ref()?.dictionary;
         let settings = &dictionary.settings;
-        let span = settings.timing.giver(settings.give_up_after()?);
+        let span = settings.timing.for_grantor(settings.give_up_after()?);
         let peer = self.peers.get(&node)?;
         let present = self.roster_incarnation(node)?;
-        let counts = dictionary.lists(node, present) || self.topology.former_replicas.contains(&(node, present));
+        let counts =
+            dictionary.is_in_any_chain(node, present) || self.topology.former_replicas.contains(&(node, present));
         let predates_change = peer.last_seen >= self.commander_since
             && self.give_up_shortened_in.is_some_and(|version| peer.version < version);
         let settled = predates_change || dictionary.is_dead(node, present) || self.is_given_up((node, present));

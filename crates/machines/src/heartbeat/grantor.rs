@@ -13,7 +13,7 @@ use super::Effect;
 use super::lease_holder::member_lease;
 use super::topology::NodeIncarnation;
 use crate::dictionary::Dictionary;
-use keyval_messages::heartbeat::AskId;
+use keyval_messages::heartbeat::LeaseRequestId;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Timing};
 
 /// The most confirmation rounds in flight at once.
@@ -23,7 +23,7 @@ const MAX_ROUNDS: usize = 4;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaseRequest {
     pub incarnation: Incarnation,
-    pub id: AskId,
+    pub id: LeaseRequestId,
 }
 
 /// The promises that this node has made, and the lease requests that wait for a quorum round.
@@ -138,12 +138,12 @@ impl Grantor {
 pub(super) fn promise_length(dictionary: &Dictionary) -> Duration {
     let timing = &dictionary.settings.timing;
     let may_have_older_holders = dictionary.feature_level() < FeatureLevel::BATCHED_FORWARDING;
-    timing.giver(if may_have_older_holders { timing.lease() } else { member_lease(timing) })
+    timing.for_grantor(if may_have_older_holders { timing.lease() } else { member_lease(timing) })
 }
 
 /// The least time between urgent rounds: T/160. It is short because ranges with a single replica are unavailable meanwhile.
 fn urgent_round_interval(timing: &Timing) -> Duration {
-    timing.beat() / 32
+    timing.heartbeat_interval() / 32
 }
 
 /// A round that takes longer than this (T) is considered lost.

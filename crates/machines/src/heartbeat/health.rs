@@ -14,7 +14,7 @@ const MAX_RELAYED: usize = 8;
 
 impl Heartbeat {
     /// The current health problems of other nodes. A node's own report takes precedence over the commander's relayed one.
-    pub fn others_ailing(&self, now: Instant) -> BTreeMap<NodeId, Vec<String>> {
+    pub fn peer_health_problems(&self, now: Instant) -> BTreeMap<NodeId, Vec<String>> {
         let relayed = self.recent_peers(now).flat_map(|(_, peer)| peer.relayed_problems.iter().cloned());
         let mut all: BTreeMap<_, _> = relayed.collect();
         all.extend(self.recent_peers(now).map(|(node, peer)| (node, peer.health_problems.clone())));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Lease, Leases};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::heartbeat::{AskId, Grant};
+use keyval_messages::heartbeat::{Grant, LeaseRequestId};
 use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
@@ -21,7 +21,7 @@ const MAX_LEASES: usize = 8;
 /// 0.9 T: how long a lease from another replica lasts. With the default drift it outlasts three lost heartbeats, and the grantor can
 /// still take over within T of the holder's death.
 pub(super) fn member_lease(timing: &Timing) -> Duration {
-    timing.lease() - timing.beat() / 2
+    timing.lease() - timing.heartbeat_interval() / 2
 }
 
 /// The send times of recent lease requests, and the leases that they obtained.
@@ -29,7 +29,7 @@ pub(super) fn member_lease(timing: &Timing) -> Duration {
 pub(super) struct LeaseHolder {
     incarnation: Incarnation,
     last_request: u64,
-    requests: BTreeMap<AskId, Instant>,
+    requests: BTreeMap<LeaseRequestId, Instant>,
     commander: Vec<Lease>,
     members: BTreeMap<NodeId, Vec<Lease>>,
     /// The send time of the newest request that a quorum-confirmed commander has granted (G24).
@@ -49,9 +49,9 @@ impl LeaseHolder {
     }
 
     /// Registers a lease request that is about to be sent.
-    pub fn new_request(&mut self, now: Instant, timing: &Timing) -> AskId {
+    pub fn new_request(&mut self, now: Instant, timing: &Timing) -> LeaseRequestId {
         self.last_request += 1;
-        let ask = AskId { life: self.incarnation, number: self.last_request };
+        let ask = LeaseRequestId { life: self.incarnation, number: self.last_request };
         // The grant for a request older than the longest lease would be expired on arrival.
         let useless = now - timing.sole_lease();
         while self.requests.first_key_value().is_some_and(|(_, sent_at)| *sent_at < useless)
@@ -69,10 +69,13 @@ impl LeaseHolder {
         let sent_at = if planted::is(Bug::LeaseFromArrival) { now } else { sent_at };
         let lease = |until| Lease { giver: grantor.1, version: grant.version, until };
         if grant.as_member {
-            self.members.entry(grantor.0).or_default().push(lease(sent_at + timing.holder(member_lease(timing))));
+            self.members
+                .entry(grantor.0)
+                .or_default()
+                .push(lease(sent_at + timing.for_lease_holder(member_lease(timing))));
         }
         if grant.commanding.is_some() {
-            self.commander.push(lease(sent_at + timing.holder(timing.sole_lease())));
+            self.commander.push(lease(sent_at + timing.for_lease_holder(timing.sole_lease())));
             self.commander_contact = self.commander_contact.max(Some(sent_at));
         }
         grant.as_member || grant.commanding.is_some()
@@ -96,7 +99,7 @@ impl LeaseHolder {
     /// When this node must stop serving and granting unless the commander renews its lease (G24). None if `replication.give_up` sets no
     /// limit. Before the first grant from a commander, the instant is in the past.
     pub fn silent_after(&self, settings: &MeshSettings) -> Option<Instant> {
-        let span = settings.timing.holder(settings.give_up_after()?);
+        let span = settings.timing.for_lease_holder(settings.give_up_after()?);
         Some(self.commander_contact.map_or(Instant(0), |contact| contact + span))
     }
 

@@ -3,34 +3,38 @@
 use std::sync::Arc;
 
 use super::{Effect, Heartbeat};
-use crate::store::FULL;
-use keyval_messages::heartbeat::{Beacon, Full, Levels};
+use crate::store::FULL_LEVEL;
+use keyval_messages::heartbeat::{FullNodes, HeartbeatPayload, MemoryLevels};
 use keyval_types::{Instant, NodeId};
 
 /// The memory levels that this node knows.
 #[derive(Debug, Default)]
 pub(super) struct MemoryState {
     /// This node's stores, by worker, in thousandths of each store's limit.
-    stores: Levels,
+    stores: MemoryLevels,
     /// The nodes that have a full store, including this one.
-    full: Arc<Full>,
+    full: Arc<FullNodes>,
 }
 
 impl MemoryState {
     /// How full this node's fullest store is.
     pub fn level(&self) -> u16 {
-        self.stores.most()
+        self.stores.highest()
     }
 
     /// The per-store levels to send in heartbeats. They matter because evicting keys from one store frees no memory in another.
-    pub fn stores(&self) -> Levels {
-        if self.stores.0.len() > 1 && self.level() >= FULL { only_full(&self.stores) } else { Levels::default() }
+    pub fn stores(&self) -> MemoryLevels {
+        if self.stores.0.len() > 1 && self.level() >= FULL_LEVEL {
+            only_full(&self.stores)
+        } else {
+            MemoryLevels::default()
+        }
     }
 }
 
 /// Zeroes the levels of stores that have room, so that their fluctuations do not count as changes.
-fn only_full(levels: &Levels) -> Levels {
-    Levels(levels.0.iter().map(|level| if *level >= FULL { *level } else { 0 }).collect())
+fn only_full(levels: &MemoryLevels) -> MemoryLevels {
+    MemoryLevels(levels.0.iter().map(|level| if *level >= FULL_LEVEL { *level } else { 0 }).collect())
 }
 
 impl Heartbeat {
@@ -46,7 +50,7 @@ impl Heartbeat {
         self.memory.stores.0.resize(workers, 0);
         let before = std::mem::replace(&mut self.memory.stores.0[worker], level);
         self.update_full_nodes(self.me, Some(only_full(&self.memory.stores)), effects);
-        if (before >= FULL) != (level >= FULL) {
+        if (before >= FULL_LEVEL) != (level >= FULL_LEVEL) {
             let targets = self.targets.clone();
             self.send_heartbeats(now, &targets, effects);
         }
@@ -68,14 +72,14 @@ impl Heartbeat {
     }
 
     /// Records the memory levels in a peer's heartbeat.
-    pub(super) fn on_peer_memory(&mut self, node: NodeId, heartbeat: &Beacon, effects: &mut Vec<Effect>) {
+    pub(super) fn on_peer_memory(&mut self, node: NodeId, heartbeat: &HeartbeatPayload, effects: &mut Vec<Effect>) {
         let levels = || if heartbeat.stores.is_empty() { heartbeat.filled.into() } else { heartbeat.stores.clone() };
-        self.update_full_nodes(node, (heartbeat.filled >= FULL).then(levels), effects);
+        self.update_full_nodes(node, (heartbeat.filled >= FULL_LEVEL).then(levels), effects);
     }
 
     /// Updates the set of full nodes, and tells the stores if it changed. A node with room has no entry.
-    fn update_full_nodes(&mut self, node: NodeId, levels: Option<Levels>, effects: &mut Vec<Effect>) {
-        let levels = levels.filter(|levels| levels.most() >= FULL);
+    fn update_full_nodes(&mut self, node: NodeId, levels: Option<MemoryLevels>, effects: &mut Vec<Effect>) {
+        let levels = levels.filter(|levels| levels.highest() >= FULL_LEVEL);
         if self.memory.full.get(&node) == levels.as_ref() {
             return;
         }

@@ -31,7 +31,9 @@ use crate::Machine;
 use crate::election::Published;
 use keyval_faults::sites::{self, Site};
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::heartbeat::{AskId, Beacon, Full, Grant, HeartbeatMessage, Progress, Silence};
+use keyval_messages::heartbeat::{
+    FailureReason, FullNodes, Grant, HeartbeatMessage, HeartbeatPayload, LeaseRequestId, Progress,
+};
 use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 
@@ -110,7 +112,7 @@ pub enum Input {
     /// A peer's host refused a connection, so its process has probably exited. Repeated with each attempt.
     PortClosed(NodeId),
     /// Client commands or chain frames cannot be delivered to a node.
-    Unreachable(NodeId, Silence),
+    Unreachable(NodeId, FailureReason),
     /// From the election machine: a quorum has confirmed that this node is commander, in a round that began after [`Effect::Confirm`].
     Confirmed {
         /// The number of the confirmation request.
@@ -217,7 +219,7 @@ pub enum Effect {
     /// The progress of rebalancing. None if no ranges are moving, or the commander has not reported yet.
     Progress(Option<Progress>),
     /// To all stores: the nodes known to be at their memory limit, including this one. Sent when that changes.
-    Full(Arc<Full>),
+    Full(Arc<FullNodes>),
     /// Record an event for operators.
     Note(Event),
 }
@@ -372,8 +374,8 @@ impl Heartbeat {
 
     fn on_heartbeat_interval(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
         // Heartbeats that were missed during a pause are skipped, not sent in a burst.
-        let next = self.next_heartbeat + timing.beat();
-        self.next_heartbeat = if next <= now { now + timing.beat() } else { next };
+        let next = self.next_heartbeat + timing.heartbeat_interval();
+        self.next_heartbeat = if next <= now { now + timing.heartbeat_interval() } else { next };
         self.update_progress(now, effects);
         self.review_contact(now, timing);
         if !sites::fires(Site::NoBeacon) {
@@ -395,7 +397,7 @@ impl Heartbeat {
     /// Sends a heartbeat to each node in `to`. All carry the same lease request, which each receiver grants independently.
     fn send_heartbeats(&mut self, now: Instant, to: &BTreeSet<NodeId>, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone().filter(|_| !to.is_empty()) else { return };
-        let heartbeat = Beacon {
+        let heartbeat = HeartbeatPayload {
             term: published.term,
             commander: published.commander,
             version: published.dictionary.version,
@@ -449,7 +451,7 @@ impl Heartbeat {
         &mut self,
         now: Instant,
         from: (NodeId, Incarnation),
-        heartbeat: Beacon,
+        heartbeat: HeartbeatPayload,
         effects: &mut Vec<Effect>,
     ) {
         if heartbeat.ask.life != from.1 {
@@ -473,7 +475,13 @@ impl Heartbeat {
     }
 
     /// Grants a lease at the adopted version and records the promise, if the requester serves clients for a chain that this node is in.
-    fn grant_as_member(&mut self, now: Instant, to: (NodeId, Incarnation), ask: AskId, effects: &mut Vec<Effect>) {
+    fn grant_as_member(
+        &mut self,
+        now: Instant,
+        to: (NodeId, Incarnation),
+        ask: LeaseRequestId,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(published) = &self.published else { return };
         let settings = &published.dictionary.settings;
         let is_fenced = self.lease_holder.silent_after(settings).is_some_and(|after| after <= now);
@@ -535,7 +543,7 @@ impl Heartbeat {
         if known.is_none() {
             // Stagger the heartbeats of nodes that started together across one interval.
             self.next_heartbeat =
-                now + published.dictionary.settings.timing.beat().mul_f64(self.rng.gen_range(0.0..1.0));
+                now + published.dictionary.settings.timing.heartbeat_interval().mul_f64(self.rng.gen_range(0.0..1.0));
         }
         let changed = known.is_none() || version < published.dictionary.version;
         if changed {

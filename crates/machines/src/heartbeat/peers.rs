@@ -9,7 +9,7 @@ use super::failure_detector::Suspicion;
 use super::topology::CountedSet;
 use super::{Effect, Heartbeat, SMALL_MESH};
 use crate::election::Published;
-use keyval_messages::heartbeat::{AskId, Beacon};
+use keyval_messages::heartbeat::{HeartbeatPayload, LeaseRequestId};
 use keyval_types::{Incarnation, Instant, NodeId, Term, Version};
 
 /// What this node knows about another node on the roster.
@@ -24,7 +24,7 @@ pub(super) struct Peer {
     /// The peer's silence counts from this instant at the earliest.
     pub grace_from: Instant,
     /// The peer's last lease request, and when it arrived.
-    pub last_request: Option<(AskId, Instant)>,
+    pub last_request: Option<(LeaseRequestId, Instant)>,
     /// The dictionary version in the peer's last heartbeat.
     pub version: Version,
     /// The peer's own health problems.
@@ -198,14 +198,14 @@ impl Heartbeat {
         &mut self,
         now: Instant,
         from: NodeId,
-        heartbeat: &Beacon,
+        heartbeat: &HeartbeatPayload,
         effects: &mut Vec<Effect>,
     ) {
         let Some(published) = self.published.clone() else { return };
         let (timing, mine) = (published.dictionary.settings.timing, (published.term, published.commander.is_some()));
         if (heartbeat.term, heartbeat.commander.is_some()) < mine {
             let peer = self.peers.get_mut(&from).expect("the sender is a known peer");
-            let due = peer.last_extra_heartbeat.is_none_or(|sent| sent + timing.beat() <= now);
+            let due = peer.last_extra_heartbeat.is_none_or(|sent| sent + timing.heartbeat_interval() <= now);
             // A regular target learns it from the next scheduled heartbeat.
             if due && !self.targets.contains(&from) {
                 peer.last_extra_heartbeat = Some(now);

@@ -84,7 +84,7 @@ impl Heartbeat {
         self.rebalancing = None;
         if was_announced {
             let took = now.since(began).as_secs_f64();
-            let text = format!("all moves have finished: {}, in {took:.1}s", progress.moved());
+            let text = format!("all moves have finished: {}, in {took:.1}s", progress.describe_moved());
             effects.push(Effect::Note(self.event(EventKind::Noticed, None, text)));
         }
         self.publish_progress(None, effects);
@@ -97,7 +97,7 @@ impl Heartbeat {
         let progress = rebalancing.progress(now, streamed);
         if now >= rebalancing.next_event {
             rebalancing.next_event = now + EVENT_INTERVAL;
-            effects.push(Effect::Note(self.event(EventKind::Noticed, None, progress.words())));
+            effects.push(Effect::Note(self.event(EventKind::Noticed, None, progress.describe())));
         }
         self.publish_progress(Some(progress), effects);
     }

@@ -71,7 +71,7 @@ impl Topology {
         if known.is_none() {
             *self = Self::default();
         }
-        for (range, chain) in dictionary.news(known) {
+        for (range, chain) in dictionary.changed_ranges(known) {
             if let Some(known) = known {
                 self.count(&ChainView { dictionary: known, chain: known.chain(range), me }, false);
             }
@@ -97,7 +97,7 @@ impl Topology {
             chain.former.iter().for_each(|former| self.former_replicas.count((former.node, former.incarnation), add));
         }
         let Some(head) = chain.head() else { return };
-        if chain.holder(me.0, me.1).is_none() {
+        if chain.replica(me.0, me.1).is_none() {
             return;
         }
         let others = chain.holders.iter().filter(|holder| holder.node != me.0);
@@ -112,7 +112,7 @@ impl Topology {
         if chain.serving().count() == 1 {
             self.changed_sole_heads.insert(head);
         }
-        if chain.holder(me.0, me.1).is_some() && head.0 != me.0 {
+        if chain.replica(me.0, me.1).is_some() && head.0 != me.0 {
             self.changed_heads.insert(head);
         }
     }

@@ -59,14 +59,14 @@ impl ConfigOrders {
 
 #[cfg(test)]
 mod tests {
-    use keyval_messages::ownership::{Addresses, Candidate, MeshSettings, Role};
+    use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
     use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId};
     use keyval_wire::codec;
 
     use super::*;
 
     fn founded(level: FeatureLevel) -> Dictionary {
-        let founder = Candidate {
+        let founder = NodeDescriptor {
             id: NodeId(1),
             incarnation: Incarnation(1),
             name: "one".into(),
@@ -77,7 +77,7 @@ mod tests {
             archives: false,
             shares: false,
         };
-        Dictionary::found_at(level, MeshId(1), MeshSettings { ranges: 16, ..MeshSettings::default() }, founder)
+        Dictionary::bootstrap_at(level, MeshId(1), MeshSettings { ranges: 16, ..MeshSettings::default() }, founder)
     }
 
     fn timeout(seconds: u32) -> Vec<ConfigChange> {

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::election::Proposed;
 use crate::heartbeat::Adoption;
-use keyval_messages::chain::Counted;
+use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::ownership::{Candidate, Command, Order, OwnershipMessage};
+use keyval_messages::ownership::{Command, NodeDescriptor, Order, OwnershipMessage};
 use keyval_messages::status::Verification;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp, Version};
 
@@ -34,7 +34,7 @@ pub enum Input {
         /// The connection on which to answer.
         connection: u64,
         /// The joining node.
-        candidate: Candidate,
+        candidate: NodeDescriptor,
     },
     /// The commander's failure detector suspects a node.
     Suspect {
@@ -124,7 +124,7 @@ pub enum Input {
         /// That node's id for the query.
         id: u64,
         /// The count and digest.
-        counted: Counted,
+        counted: ReplicaDigest,
     },
     /// A local store's answer to `Effect::Recollect`.
     Recollected {

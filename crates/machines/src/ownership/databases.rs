@@ -3,14 +3,14 @@
 //! The commander keeps nothing but the highest range asked for. Routers repeat their request while commands wait, so it survives a
 //! change of commander.
 
-use keyval_messages::ownership::{Command, Holder, HolderState, OwnershipMessage};
+use keyval_messages::ownership::{Command, OwnershipMessage, Replica, ReplicaState};
 use keyval_types::{Instant, NodeId, RangeId};
 
 use super::leader::LeaderState;
 use super::plan::current_replicas;
 use super::{Effect, Ownership};
 use crate::dictionary::Dictionary;
-use crate::placement::{self, Drone, PlacementInput, Present};
+use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
 
 impl Ownership {
     /// A router of this node, or another node, has commands for a range that does not exist.
@@ -40,10 +40,10 @@ impl LeaderState {
         }
         let present = dictionary.pinned().map(|(.., chain)| current_replicas(dictionary, chain)).collect();
         let mut input = PlacementInput { drones, factor: dictionary.settings.factor.into(), present };
-        let replica = |node: NodeId| Holder {
+        let replica = |node: NodeId| Replica {
             node,
             incarnation: dictionary.roster[&node].node.incarnation,
-            state: HolderState::Serving,
+            state: ReplicaState::Serving,
         };
         let first = dictionary.chains.len() as u16;
         let chains = (first..=last.0).map(|_| place_next(&mut input).into_iter().map(replica).collect()).collect();
@@ -53,7 +53,7 @@ impl LeaderState {
 
 /// Adds one range and returns its replicas. Placing them one by one gives neighbouring databases different heads.
 fn place_next(input: &mut PlacementInput) -> Vec<NodeId> {
-    input.present.push(Present::default());
+    input.present.push(CurrentReplicas::default());
     let holders = placement::plan(input).pop().expect("a range was added");
     input.present.last_mut().expect("a range was added").holders.clone_from(&holders);
     holders
@@ -98,7 +98,7 @@ mod tests {
             (0..ranges).for_each(|_| drop(place_next(&mut input)));
             let mut replan = || {
                 let plan = placement::plan(&input);
-                input.present = plan.iter().map(|holders| Present { holders: holders.clone(), traces: Vec::new() }).collect();
+                input.present = plan.iter().map(|holders| CurrentReplicas { holders: holders.clone(), traces: Vec::new() }).collect();
                 plan
             };
             let first = replan();

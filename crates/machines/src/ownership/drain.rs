@@ -63,14 +63,14 @@ impl Drained {
 /// Whether a draining node has handed over all its ranges, and no range waits for its copy.
 pub(super) fn is_drained(member: &Member, dictionary: &Dictionary) -> bool {
     let node = &member.node;
-    member.drains && !dictionary.needs(member) && !is_needed_by_ranges(dictionary, node.id, node.incarnation)
+    member.drains && !dictionary.depends_on(member) && !is_needed_by_ranges(dictionary, node.id, node.incarnation)
 }
 
 /// Describes the progress of a node's drain, or that it is not draining.
 pub(super) fn describe_progress(dictionary: &Dictionary, node: NodeId) -> String {
     let Some(member) = dictionary.member(node) else { return format!("node {node} is off the roster") };
     let name = &member.node.name;
-    let tally = dictionary.tally(node);
+    let tally = dictionary.replica_counts(node);
     match (member.drains, tally.held + tally.loading) {
         (false, _) => format!("{name} stays"),
         (true, 0) if !is_drained(member, dictionary) => {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::dictionary::Dictionary;
-use crate::placement::Present;
+use crate::placement::CurrentReplicas;
 use keyval_types::{NodeId, RangeId};
 
 /// For each range, the absent drones that should get it back.
@@ -52,8 +52,14 @@ impl HomeRanges {
     }
 
     /// Counts returned drones as replicas of the range, in place of their substitutes.
-    pub fn restore(&self, range: RangeId, present: &mut Present, factor: usize, is_here: impl Fn(NodeId) -> bool) {
-        let Present { holders, traces } = present;
+    pub fn restore(
+        &self,
+        range: RangeId,
+        present: &mut CurrentReplicas,
+        factor: usize,
+        is_here: impl Fn(NodeId) -> bool,
+    ) {
+        let CurrentReplicas { holders, traces } = present;
         for home in self.0.get(&range).into_iter().flatten().filter(|home| is_here(home.node)) {
             if holders.contains(&home.node) {
                 continue;
@@ -87,7 +93,7 @@ mod tests {
         let [back, partner, substitute, other] = [1, 2, 3, 4].map(NodeId);
         let homes = HomeRanges([(RangeId(0), vec![AbsentReplica { node: back, holders: vec![back, partner] }])].into());
         let without = |absent| {
-            let mut present = Present { holders: vec![partner, substitute], traces: Vec::new() };
+            let mut present = CurrentReplicas { holders: vec![partner, substitute], traces: Vec::new() };
             homes.restore(RangeId(0), &mut present, 2, |node| node != absent);
             (present.holders, present.traces)
         };

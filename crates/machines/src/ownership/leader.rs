@@ -231,7 +231,7 @@ impl LeaderState {
     pub fn review(&mut self, now: Instant, published: &Published, last_id: &mut u64, effects: &mut Vec<Effect>) {
         let dictionary = &*published.dictionary;
         let timing = &dictionary.settings.timing;
-        let beat = timing.beat();
+        let beat = timing.heartbeat_interval();
         if now < self.deadline() {
             return;
         }
@@ -241,7 +241,7 @@ impl LeaderState {
         }
         self.next_beat = now + beat;
         for slot in [&mut self.nodes, &mut self.chains] {
-            slot.time_out(now, timing.seat_timeout(), beat);
+            slot.time_out(now, timing.voter_timeout(), beat);
         }
         self.liveness.on_roster(now, dictionary);
         let is_idle = self.nodes.is_idle() && dictionary.version >= self.nodes.wait_for;
@@ -284,10 +284,10 @@ impl LeaderState {
         self.settled = steps.is_empty() && self.chains.is_idle() && self.restarting.is_empty();
         self.report_waiting(dictionary, &steps, effects);
         let timing = &dictionary.settings.timing;
-        let beat = timing.beat();
+        let beat = timing.heartbeat_interval();
         self.send_queries(now, &steps, beat, last_id, effects);
         let is_free = self.chains.is_free(now, dictionary.version);
-        let leaving = dictionary.leavers().next().is_some() || !self.restarting.is_empty();
+        let leaving = dictionary.draining_nodes().next().is_some() || !self.restarting.is_empty();
         let is_busy = !leaving && self.postpone_round(now, &steps, beat);
         let is_round = is_free && now >= self.next_round;
         // Non-urgent work waits until all failed replicas are dropped, which may take several commands. Otherwise it would delay the
@@ -351,7 +351,7 @@ impl LeaderState {
             }
             steps.urgent |= next_step.is_urgent();
             if next_step.is_progressing() {
-                steps.under_replicated |= dictionary.is_short(chain);
+                steps.under_replicated |= dictionary.is_under_replicated(chain);
                 steps.moving.insert(range);
             } else if next_step != NextStep::Nothing {
                 steps.stuck.insert(range);
@@ -361,7 +361,7 @@ impl LeaderState {
                 NextStep::Wait(why) => *steps.waiting.entry(why).or_default() += 1,
                 NextStep::Change(urgency, change) => steps.changes.push((urgency, change)),
                 NextStep::Join(change) => steps.joins.push(Join {
-                    lacks: dictionary.lacks_copies(chain),
+                    lacks: dictionary.needs_replica(chain),
                     copies: chain.serving().filter(|replica| self.stays(dictionary, replica.node)).count(),
                     change,
                 }),
@@ -383,7 +383,7 @@ impl LeaderState {
 
     /// Whether a node is neither draining nor restarting.
     fn stays(&self, dictionary: &Dictionary, node: NodeId) -> bool {
-        !dictionary.drains(node) && !self.restarting.contains(node)
+        !dictionary.is_draining(node) && !self.restarting.contains(node)
     }
 
     /// Picks the changes for the next command in order of urgency. Joins come last, least replicated range first, up to the limits
@@ -429,7 +429,7 @@ impl LeaderState {
     /// would take its data with them.
     fn is_exempt(&self, dictionary: &Dictionary, chain: &Chain) -> bool {
         let is_leaving = chain.serving().count() > 1 && !chain.serving().any(|it| self.stays(dictionary, it.node));
-        is_leaving || dictionary.is_short(chain)
+        is_leaving || dictionary.is_under_replicated(chain)
     }
 
     /// Sends each node one query for all ranges concerned, and repeats it every heartbeat.
@@ -485,8 +485,11 @@ impl LeaderState {
             [false, true].map(|leaving| !is_limited || self.hand_overs.may_begin(now, leaving));
         for (range, epoch, head, to) in steps.park.iter().copied() {
             let told = self.reports.next_head(range, epoch).is_some();
-            let may =
-                if dictionary.drains(head) { may_begin_leaving } else { may_begin || self.restarting.contains(head) };
+            let may = if dictionary.is_draining(head) {
+                may_begin_leaving
+            } else {
+                may_begin || self.restarting.contains(head)
+            };
             if !told && (!is_round || !may || self.reports.parking_count() >= MAX_PARKED) {
                 continue;
             }
@@ -563,7 +566,7 @@ impl PendingSteps {
     /// Whether a change repairs an under-replicated range or releases a parked head. Other changes wait for the next round
     /// ([`Pacer::round_interval`]).
     fn has_blocking_change(&self, dictionary: &Dictionary) -> bool {
-        let lacks = |change: &SetChain| dictionary.is_short(dictionary.chain(change.range));
+        let lacks = |change: &SetChain| dictionary.is_under_replicated(dictionary.chain(change.range));
         let hands_over = |change: &SetChain| matches!(change.cause, Cause::HandedOver { .. });
         let presses = |(_, change): &(Urgency, SetChain)| hands_over(change) || lacks(change);
         self.changes.iter().any(presses) || self.joins.iter().any(|join| lacks(&join.change))
@@ -598,7 +601,7 @@ fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
         ),
         WaitReason::Silent(node) => match dictionary.settings.give_up_after() {
             Some(span) => {
-                let span = dictionary.settings.timing.giver(span);
+                let span = dictionary.settings.timing.for_grantor(span);
                 format!(
                     "{} has the only replica and does not answer; it is given up after {span:?} of silence",
                     dictionary.name_of(node)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::dictionary::Dictionary;
 use keyval_messages::heartbeat::ARCHIVE_FAILED;
-use keyval_messages::ownership::{Holder, Member, Role, Standing};
+use keyval_messages::ownership::{Member, MemberState, Replica, Role};
 use keyval_types::{Incarnation, Instant, NodeId, Timing};
 
 use super::reports::NodeIncarnation;
@@ -186,7 +186,7 @@ impl Liveness {
     pub fn may_return(&self, now: Instant, dictionary: &Dictionary, node: NodeId) -> bool {
         let Some(member) = dictionary.member(node) else { return false };
         let incarnation = member.node.incarnation;
-        if member.is_over() || self.is_reachable(dictionary, node, incarnation) {
+        if member.is_dead() || self.is_reachable(dictionary, node, incarnation) {
             return false;
         }
         !self.has_exited(node, incarnation) && self.absent_for(now, member) < dictionary.settings.repair_after
@@ -205,7 +205,7 @@ impl Liveness {
             return false;
         }
         let standing = dictionary.member(node).map(|member| member.standing);
-        self.is_confirmed_alive(node, incarnation) || standing != Some(Standing::Suspect)
+        self.is_confirmed_alive(node, incarnation) || standing != Some(MemberState::Suspect)
     }
 
     /// The incarnations that are reachable and can archive, in order. Empty while any two nodes may not reach each other.
@@ -219,7 +219,7 @@ impl Liveness {
             .collect()
     }
 
-    pub fn is_replica_reachable(&self, dictionary: &Dictionary, replica: &Holder) -> bool {
+    pub fn is_replica_reachable(&self, dictionary: &Dictionary, replica: &Replica) -> bool {
         self.is_reachable(dictionary, replica.node, replica.incarnation)
     }
 
@@ -228,8 +228,8 @@ impl Liveness {
     pub fn can_take_ranges(&self, dictionary: &Dictionary, member: &Member) -> bool {
         let node = &member.node;
         let stands = match member.standing {
-            Standing::Up | Standing::Draining => true,
-            Standing::Joining | Standing::Suspect => self.is_confirmed_alive(node.id, node.incarnation),
+            MemberState::Up | MemberState::Draining => true,
+            MemberState::Joining | MemberState::Suspect => self.is_confirmed_alive(node.id, node.incarnation),
         };
         let can_archive = !self.has_failed_archive(node.id, node.incarnation);
         node.role == Role::Drone && stands && can_archive && self.is_reachable(dictionary, node.id, node.incarnation)
@@ -241,12 +241,12 @@ impl Liveness {
     }
 
     /// The status that a member should have on the roster, and why. None without a report about its current incarnation.
-    pub fn standing(&self, member: &Member) -> Option<(Standing, &str)> {
+    pub fn standing(&self, member: &Member) -> Option<(MemberState, &str)> {
         let node = &member.node;
         if let Some((_, evidence)) = self.suspicion(node.id, node.incarnation) {
-            return Some((Standing::Suspect, evidence));
+            return Some((MemberState::Suspect, evidence));
         }
-        let alive = if member.drains { (Standing::Draining, "it is to leave") } else { (Standing::Up, "heard") };
+        let alive = if member.drains { (MemberState::Draining, "it is to leave") } else { (MemberState::Up, "heard") };
         self.is_confirmed_alive(node.id, node.incarnation).then_some(alive)
     }
 
@@ -293,13 +293,13 @@ impl Liveness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use keyval_messages::ownership::{Addresses, Candidate, MeshSettings};
+    use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor};
     use keyval_types::MeshId;
 
     #[test]
     fn a_suspicion_also_covers_earlier_incarnations() {
         let (node, listed, later) = (NodeId(1), Incarnation(1), Incarnation(4));
-        let candidate = Candidate {
+        let candidate = NodeDescriptor {
             id: node,
             incarnation: listed,
             name: "n1".into(),
@@ -310,8 +310,8 @@ mod tests {
             archives: false,
             shares: false,
         };
-        let mut dictionary = Dictionary::found(MeshId(1), MeshSettings::default(), candidate);
-        dictionary.roster.get_mut(&node).expect("it founded the mesh").standing = Standing::Up;
+        let mut dictionary = Dictionary::bootstrap(MeshId(1), MeshSettings::default(), candidate);
+        dictionary.roster.get_mut(&node).expect("it founded the mesh").standing = MemberState::Up;
         let mut liveness = Liveness::new(NodeIncarnation { node: NodeId(9), incarnation: Incarnation(1) });
         // The node restarted quickly and is about to be admitted, so nothing is suspected.
         liveness.on_alive(Instant(1), node, later);
@@ -325,7 +325,7 @@ mod tests {
         );
         assert!(!liveness.is_reachable(&dictionary, node, listed));
         assert_eq!(liveness.suspicion(node, listed), Some((Instant(2), "no heartbeat")));
-        assert_eq!(liveness.standing(&dictionary.roster[&node]), Some((Standing::Suspect, "no heartbeat")));
+        assert_eq!(liveness.standing(&dictionary.roster[&node]), Some((MemberState::Suspect, "no heartbeat")));
         // A suspicion does not cover later incarnations.
         assert_eq!(liveness.suspicion(node, Incarnation(5)), None);
         // Only the incarnation on the roster expires. The later one may return.

@@ -64,10 +64,10 @@ use rand_chacha::ChaCha8Rng;
 use crate::Machine;
 use crate::election::Published;
 use crate::heartbeat::Adoption;
-use keyval_messages::chain::Counted;
+use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::ownership::{Candidate, Order, OwnershipMessage};
+use keyval_messages::ownership::{NodeDescriptor, Order, OwnershipMessage};
 use keyval_messages::peer::PeerKey;
 use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, Stamp, Term};
 
@@ -89,7 +89,7 @@ const MAX_RELAYED_QUERIES: usize = 256;
 #[derive(Debug)]
 pub struct Ownership {
     /// This node as it announces itself.
-    me: Candidate,
+    me: NodeDescriptor,
     /// The mesh that this node belongs to, once known.
     mesh: Option<MeshId>,
     /// Jitters the announcements.
@@ -120,7 +120,7 @@ pub struct Ownership {
 
 impl Ownership {
     /// Creates the machine for the node `me`.
-    pub fn new(me: Candidate, seed: u64) -> Self {
+    pub fn new(me: NodeDescriptor, seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let last_id = rng.r#gen::<u64>() >> 16;
         Self {
@@ -143,14 +143,14 @@ impl Ownership {
 
     /// Sets the mesh id, so that the node can answer join requests before it has a dictionary.
     #[must_use]
-    pub fn of_mesh(mut self, mesh: MeshId) -> Self {
+    pub fn with_mesh(mut self, mesh: MeshId) -> Self {
         self.mesh = Some(mesh);
         self
     }
 
     /// Limits rebalancing to this many bytes per second while this node is the commander. None is unlimited.
     #[must_use]
-    pub fn within(mut self, budget: Option<u64>) -> Self {
+    pub fn with_move_budget(mut self, budget: Option<u64>) -> Self {
         self.pacer = Pacer::new(budget);
         self
     }
@@ -163,7 +163,7 @@ impl Ownership {
     }
 
     /// The repairs, moves and roster changes in progress, one line each. Empty unless this node is the commander.
-    pub fn doing(&self) -> Vec<String> {
+    pub fn activity(&self) -> Vec<String> {
         match (&self.leader, &self.published) {
             (Some(leader), Some(published)) => leader.activity(&published.dictionary),
             _ => Vec::new(),
@@ -174,7 +174,7 @@ impl Ownership {
         let published = Arc::clone(&adoption.published);
         self.published = Some(Arc::clone(&published));
         let dictionary = &published.dictionary;
-        self.needs_announce = !dictionary.shows(&self.me) && dictionary.admissible(&self.me).is_ok();
+        self.needs_announce = !dictionary.matches_roster(&self.me) && dictionary.check_admission(&self.me).is_ok();
         self.mesh = Some(published.dictionary.mesh);
         let review_delay = self.review_delay();
         match &mut self.leader {
@@ -297,7 +297,7 @@ impl Ownership {
     }
 
     /// A node may announce only itself, in its current incarnation.
-    fn on_announcement(&mut self, now: Instant, from: NodeIncarnation, candidate: Candidate) {
+    fn on_announcement(&mut self, now: Instant, from: NodeIncarnation, candidate: NodeDescriptor) {
         let own = candidate.id == from.node && candidate.incarnation == from.incarnation;
         if own {
             self.update_and_review(now, |leader| leader.requests.queue_admission(now, candidate, None));
@@ -400,14 +400,14 @@ impl Ownership {
     }
 
     /// Passes a replica's digest to a comparison that this node runs.
-    fn on_counted(&mut self, by: NodeIncarnation, query: u64, counted: &Counted) {
+    fn on_counted(&mut self, by: NodeIncarnation, query: u64, counted: &ReplicaDigest) {
         if let Some(published) = &self.published {
             self.verifications.on_counted(by, query, counted, &published.dictionary);
         }
     }
 
     /// Delivers a local store's digest to the node that runs the comparison.
-    fn deliver_count(&mut self, asker: NodeId, id: u64, counted: Counted, effects: &mut Vec<Effect>) {
+    fn deliver_count(&mut self, asker: NodeId, id: u64, counted: ReplicaDigest, effects: &mut Vec<Effect>) {
         if asker == self.me.id {
             self.on_counted(self.own_incarnation(), id, &counted);
         } else {
@@ -419,7 +419,7 @@ impl Ownership {
         NodeIncarnation { node: self.me.id, incarnation: self.me.incarnation }
     }
 
-    fn on_joining(&mut self, now: Instant, connection: u64, candidate: Candidate, effects: &mut Vec<Effect>) {
+    fn on_joining(&mut self, now: Instant, connection: u64, candidate: NodeDescriptor, effects: &mut Vec<Effect>) {
         let later = self.mesh.map(|mesh| JoinAnswer::Later { mesh });
         let answer = match &mut self.leader {
             Some(leader) if leader.requests.has_room() => {
@@ -510,7 +510,9 @@ impl Ownership {
     }
 
     fn beat(&self) -> Duration {
-        self.published.as_ref().map_or(Duration::from_millis(100), |known| known.dictionary.settings.timing.beat())
+        self.published
+            .as_ref()
+            .map_or(Duration::from_millis(100), |known| known.dictionary.settings.timing.heartbeat_interval())
     }
 }
 

@@ -2,9 +2,9 @@
 //!
 //! The latest order for each attribute wins. An order is answered once it is committed; the moves that it causes follow later.
 
-use crate::dictionary::{Dictionary, may_assign, part_words};
+use crate::dictionary::{Dictionary, check_placement_overrides, describe_weight_and_zone};
 use crate::election::Published;
-use keyval_messages::ownership::{Command, Franchise, Member, Part, Role};
+use keyval_messages::ownership::{Command, Member, PlacementOverrides, Role, VoterPreference};
 use keyval_types::NodeId;
 
 use super::drain;
@@ -17,7 +17,7 @@ pub(super) enum NodeChange {
     /// Start a drain (true) or cancel it (false).
     Drain(bool),
     /// Promote the node to voter, or demote it.
-    Vote(Franchise),
+    Vote(VoterPreference),
     /// Override the node's weight. None restores its own setting.
     Weight(Option<u32>),
     /// Override the node's zone. None restores its own setting.
@@ -44,8 +44,12 @@ impl NodeChange {
         match self {
             Self::Drain(drains) => Command::Drain { node, drains: *drains },
             Self::Vote(franchise) => Command::Enfranchise { node, franchise: *franchise },
-            Self::Weight(weight) => Command::Assign { node, part: Part { weight: *weight, ..member.part.clone() } },
-            Self::Zone(zone) => Command::Assign { node, part: Part { zone: zone.clone(), ..member.part.clone() } },
+            Self::Weight(weight) => {
+                Command::Assign { node, part: PlacementOverrides { weight: *weight, ..member.part.clone() } }
+            }
+            Self::Zone(zone) => {
+                Command::Assign { node, part: PlacementOverrides { zone: zone.clone(), ..member.part.clone() } }
+            }
         }
     }
 
@@ -57,7 +61,7 @@ impl NodeChange {
             Self::Drain(false) if drain::is_drained(member, &published.dictionary) => {
                 Err(format!("{} holds no more ranges and is leaving; start another node instead", member.node.name))
             }
-            Self::Vote(Franchise::Learns) => may_stop_voting(member, published),
+            Self::Vote(VoterPreference::Learns) => may_stop_voting(member, published),
             Self::Drain(false) | Self::Vote(_) | Self::Weight(_) | Self::Zone(_) => self.check_committable(member),
         }
     }
@@ -65,8 +69,14 @@ impl NodeChange {
     /// Checks that the dictionary would accept the change. The node's roster entry may have changed since the order arrived.
     fn check_committable(&self, member: &Member) -> Result<(), String> {
         match self {
-            Self::Weight(weight) => may_assign(member, &Part { weight: *weight, ..Part::default() }),
-            Self::Zone(zone) => may_assign(member, &Part { zone: zone.clone(), ..Part::default() }),
+            Self::Weight(weight) => check_placement_overrides(
+                member,
+                &PlacementOverrides { weight: *weight, ..PlacementOverrides::default() },
+            ),
+            Self::Zone(zone) => check_placement_overrides(
+                member,
+                &PlacementOverrides { zone: zone.clone(), ..PlacementOverrides::default() },
+            ),
             Self::Drain(_) | Self::Vote(_) => Ok(()),
         }
     }
@@ -77,11 +87,13 @@ impl NodeChange {
         match (self, dictionary.member(node)) {
             (Self::Drain(_), _) => drain::describe_progress(dictionary, node),
             (_, None) => format!("node {node} is off the roster"),
-            (Self::Weight(_) | Self::Zone(_), Some(member)) => format!("{name} {}", part_words(member)),
+            (Self::Weight(_) | Self::Zone(_), Some(member)) => format!("{name} {}", describe_weight_and_zone(member)),
             (Self::Vote(_), Some(member)) => match member.franchise {
-                Franchise::Votes => format!("{name} becomes a voter as soon as it is reachable and has the whole log"),
-                Franchise::Learns => format!("{name} does not vote; it keeps receiving the log as a learner"),
-                Franchise::Any => format!("{name} votes if the mesh needs another voter"),
+                VoterPreference::Votes => {
+                    format!("{name} becomes a voter as soon as it is reachable and has the whole log")
+                }
+                VoterPreference::Learns => format!("{name} does not vote; it keeps receiving the log as a learner"),
+                VoterPreference::Any => format!("{name} votes if the mesh needs another voter"),
             },
         }
     }
@@ -92,9 +104,9 @@ fn may_stop_voting(member: &Member, published: &Published) -> Result<(), String>
     let (node, name) = (member.node.id, &member.node.name);
     let can_lead = |other: &NodeId| {
         let other = published.dictionary.member(*other).filter(|other| other.node.id != node);
-        other.is_some_and(|it| it.node.role == Role::Drone && !it.drains && it.franchise != Franchise::Learns)
+        other.is_some_and(|it| it.node.role == Role::Drone && !it.drains && it.franchise != VoterPreference::Learns)
     };
-    if !published.seats.votes(node) || published.seats.voters.iter().any(can_lead) {
+    if !published.seats.is_voter(node) || published.seats.voters.iter().any(can_lead) {
         return Ok(());
     }
     Err(format!("{name} is the only voter that can be the commander; promote another drone first"))

@@ -4,7 +4,7 @@ use super::node_changes::NodeChange;
 use super::reports::NodeIncarnation;
 use super::{Effect, Ownership};
 use crate::election::Published;
-use keyval_messages::ownership::{Franchise, Order, Pause, Role};
+use keyval_messages::ownership::{Order, Pause, Role, VoterPreference};
 use keyval_types::{Instant, NodeId, Version};
 
 /// The error for a take-over while a commander exists.
@@ -67,10 +67,10 @@ impl Ownership {
                 }
             }
             Order::Promote { node } => {
-                leader.change_node(requester, node, NodeChange::Vote(Franchise::Votes), published)
+                leader.change_node(requester, node, NodeChange::Vote(VoterPreference::Votes), published)
             }
             Order::Demote { node } => {
-                leader.change_node(requester, node, NodeChange::Vote(Franchise::Learns), published)
+                leader.change_node(requester, node, NodeChange::Vote(VoterPreference::Learns), published)
             }
             Order::Weigh { node, weight } => leader.change_node(requester, node, NodeChange::Weight(weight), published),
             Order::Zone { node, zone } => leader.change_node(requester, node, NodeChange::Zone(zone), published),
@@ -100,7 +100,7 @@ pub(crate) fn may_step_down(published: &Published, me: NodeId, to: Option<NodeId
     let name = dictionary.name_of(me);
     let can_succeed = |node: NodeId| {
         let drone = dictionary.member(node).is_some_and(|member| member.node.role == Role::Drone);
-        drone && published.seats.votes(node) && node != me
+        drone && published.seats.is_voter(node) && node != me
     };
     match to {
         Some(node) if node == me => Ok(vec![format!("{name} is already the commander")]),

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::dictionary::Dictionary;
-use crate::placement::{self, Drone, PlacementInput, Present};
-use keyval_messages::ownership::{Chain, Former, Holder, HolderState, Member};
+use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
+use keyval_messages::ownership::{Chain, FormerReplica, Member, Replica, ReplicaState};
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
 use super::drain::{describe_moves, may_drain};
@@ -113,7 +113,7 @@ impl LeaderState {
             let mut present = current_replicas(dictionary, chain);
             // A former replica that is expected back, or is back but has not rejoined, still counts. Otherwise the plan would
             // replace it.
-            let keeps = |copy: &&Former| {
+            let keeps = |copy: &&FormerReplica| {
                 !dictionary.is_dead(copy.node, copy.incarnation) && drones.iter().any(|drone| drone.node == copy.node)
             };
             let missing = factor.saturating_sub(present.holders.len());
@@ -162,7 +162,7 @@ impl LeaderState {
 
 /// The replicas that each range should have, head first. Pinned ranges are balanced among themselves, because one of them may
 /// outweigh all sharded ones.
-pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<Present>) -> Vec<Vec<NodeId>> {
+pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<CurrentReplicas>) -> Vec<Vec<NodeId>> {
     let factor = usize::from(dictionary.settings.factor);
     let place = |present| placement::plan(&PlacementInput { drones: drones.to_vec(), factor, present });
     let pinned = ranges.split_off(dictionary.sharded_ranges().min(ranges.len()));
@@ -174,13 +174,13 @@ pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<P
 }
 
 /// A range's current replicas, as input to placement. Leaving and former replicas count only as preferred candidates.
-pub(crate) fn current_replicas(dictionary: &Dictionary, chain: &Chain) -> Present {
+pub(crate) fn current_replicas(dictionary: &Dictionary, chain: &Chain) -> CurrentReplicas {
     let alive = chain.holders.iter().filter(|replica| !dictionary.is_dead(replica.node, replica.incarnation));
-    let (leaving, staying): (Vec<&Holder>, Vec<&Holder>) =
-        alive.partition(|replica| replica.state == HolderState::Leaving);
+    let (leaving, staying): (Vec<&Replica>, Vec<&Replica>) =
+        alive.partition(|replica| replica.state == ReplicaState::Leaving);
     let former = chain.former.iter().filter(|copy| !dictionary.is_dead(copy.node, copy.incarnation));
     let traces = leaving.iter().map(|replica| replica.node).chain(former.map(|copy| copy.node));
-    Present { holders: staying.iter().map(|replica| replica.node).collect(), traces: traces.collect() }
+    CurrentReplicas { holders: staying.iter().map(|replica| replica.node).collect(), traces: traces.collect() }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
-use keyval_messages::ownership::{Chain, Holder, HolderState};
+use keyval_messages::ownership::{Chain, Replica, ReplicaState};
 use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId, Stamp};
 
 /// One incarnation of a node.
@@ -21,7 +21,7 @@ pub(super) struct NodeIncarnation {
 }
 
 impl NodeIncarnation {
-    pub fn is(self, replica: &Holder) -> bool {
+    pub fn is(self, replica: &Replica) -> bool {
         replica.node == self.node && replica.incarnation == self.incarnation
     }
 }
@@ -154,7 +154,7 @@ impl ReplicaReports {
             return true;
         }
         let Some(report) = self.caught_up.get(&range).filter(counts) else { return false };
-        let joiner = chain.holders.last().filter(|replica| replica.state == HolderState::Loading);
+        let joiner = chain.holders.last().filter(|replica| replica.state == ReplicaState::Loading);
         let source = chain.serving().last();
         let of_source = |source| report.source.is(source) || planted::is(Bug::CaughtUpOnce);
         joiner.is_some_and(|joiner| report.joiner.is(joiner)) && source.is_some_and(of_source)
@@ -228,7 +228,7 @@ impl ReplicaReports {
     }
 
     /// Whether a replica has confirmed that it serves the range in this epoch, in reply to a query sent no earlier than `since`.
-    pub fn has_vouched(&self, range: RangeId, epoch: Epoch, member: &Holder, since: Instant) -> bool {
+    pub fn has_vouched(&self, range: RangeId, epoch: Epoch, member: &Replica, since: Instant) -> bool {
         self.vouched.get(&(range, member.node)).is_some_and(|reply| {
             reply.epoch == epoch && reply.incarnation == member.incarnation && reply.queried >= since
         })

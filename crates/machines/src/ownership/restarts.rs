@@ -104,7 +104,7 @@ impl PlannedRestarts {
             }
         }
         // A restart takes a second or two. A node that is away for longer is treated as failed.
-        let span = dictionary.settings.repair_after.min(dictionary.settings.timing.seat_timeout());
+        let span = dictionary.settings.repair_after.min(dictionary.settings.timing.voter_timeout());
         let is_over = |node: &NodeId, restart: &mut Restart| {
             let is_same = dictionary.member(*node).is_some_and(|member| member.node.incarnation == restart.incarnation);
             !is_same || now.since(restart.since) >= span
@@ -124,10 +124,10 @@ fn held_by(
     liveness: &Liveness,
     restarting: &[NodeId],
 ) -> (usize, usize) {
-    if !dictionary.lists(process.node, process.incarnation) {
+    if !dictionary.is_in_any_chain(process.node, process.incarnation) {
         return (0, 0);
     }
-    let lists = |chain: &&Arc<Chain>| chain.holder(process.node, process.incarnation).is_some();
+    let lists = |chain: &&Arc<Chain>| chain.replica(process.node, process.incarnation).is_some();
     let is_alone = |chain: &&Arc<Chain>| {
         !chain
             .holders

@@ -11,7 +11,7 @@ use crate::election::Published;
 use keyval_acl::UserChange;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::ownership::{Candidate, Cause, Chain, Command, Holder, Member, Pause, Standing};
+use keyval_messages::ownership::{Cause, Chain, Command, Member, MemberState, NodeDescriptor, Pause, Replica};
 use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::ScriptChange;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, RangeId};
@@ -82,7 +82,7 @@ struct PendingDrop {
 
 #[derive(Debug)]
 struct PendingAdmission {
-    candidate: Candidate,
+    candidate: NodeDescriptor,
     connections: Vec<u64>,
     since: Instant,
     /// When the node last announced itself or asked to join.
@@ -91,7 +91,7 @@ struct PendingAdmission {
 
 impl PendingRequests {
     /// Queues a node for admission. `connection` is set for a join request, which expects an answer there.
-    pub fn queue_admission(&mut self, now: Instant, candidate: Candidate, connection: Option<u64>) {
+    pub fn queue_admission(&mut self, now: Instant, candidate: NodeDescriptor, connection: Option<u64>) {
         let known = self.admissions.get(&candidate.id);
         // Ignore an older incarnation than the one that is waiting.
         if known.is_some_and(|known| known.candidate.incarnation > candidate.incarnation) {
@@ -197,7 +197,7 @@ impl PendingRequests {
         if current.is_none_or(|pause| pause.for_ms.is_some()) {
             self.set_pause(requester, None);
         } else {
-            self.reply(requester, Ok(vec![dictionary.pause_words().to_owned()]));
+            self.reply(requester, Ok(vec![dictionary.describe_pause().to_owned()]));
         }
     }
 
@@ -248,9 +248,9 @@ impl PendingRequests {
             self.close(&JoinAnswer::Later { mesh }, effects);
         }
         self.admissions.retain(|_, admission| {
-            let answer = if dictionary.shows(&admission.candidate) {
+            let answer = if dictionary.matches_roster(&admission.candidate) {
                 Some(JoinAnswer::Admitted { mesh, settings: dictionary.settings.clone() })
-            } else if let Err(reason) = dictionary.admissible(&admission.candidate) {
+            } else if let Err(reason) = dictionary.check_admission(&admission.candidate) {
                 Some(JoinAnswer::Refused(reason))
             } else if now.since(admission.since) >= timeout && is_id_in_use(&admission.candidate, dictionary, liveness)
             {
@@ -270,7 +270,7 @@ impl PendingRequests {
         self.track_pause_timeout(now, dictionary);
         self.requested_pause = self.requested_pause.filter(|requested_pause| dictionary.would_pause(*requested_pause));
         if self.requested_pause.is_none() {
-            let lines = vec![dictionary.pause_words().to_owned()];
+            let lines = vec![dictionary.describe_pause().to_owned()];
             self.replies.extend(self.pause_requesters.drain(..).map(|requester| (requester, Ok(lines.clone()))));
         }
         self.drained.update(now, dictionary);
@@ -308,15 +308,15 @@ impl PendingRequests {
     pub fn next(&self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> Option<Command> {
         declare_expired_dead(dictionary, liveness)
             .or_else(|| self.next_drop(now, dictionary, liveness))
-            .or_else(|| next_status_change(dictionary, liveness, Standing::Suspect))
+            .or_else(|| next_status_change(dictionary, liveness, MemberState::Suspect))
             .or_else(|| self.peer_key.filter(|_| dictionary.lacks_peer_key()).map(Command::SetPeerKey))
             .or_else(|| self.requested_pause.map(Command::Pause))
             .or_else(|| self.timed_pause.filter(|(_, end)| now >= *end).map(|_| Command::Pause(None)))
             .or_else(|| self.node_changes.next(dictionary))
             .or_else(|| self.settings.next(dictionary))
             .or_else(|| self.admit(now, dictionary, liveness))
-            .or_else(|| next_status_change(dictionary, liveness, Standing::Up))
-            .or_else(|| next_status_change(dictionary, liveness, Standing::Draining))
+            .or_else(|| next_status_change(dictionary, liveness, MemberState::Up))
+            .or_else(|| next_status_change(dictionary, liveness, MemberState::Draining))
             .or_else(|| remove_absent(now, dictionary, liveness))
             .or_else(|| remove_replaced(dictionary, liveness))
             .or_else(|| self.drained.next(now, dictionary))
@@ -337,15 +337,15 @@ impl PendingRequests {
         let timing = &dictionary.settings.timing;
         let has_lease = |member: &Member| {
             !liveness.has_exited(member.node.id, member.node.incarnation)
-                && liveness.absent_for(now, member) < timing.giver(timing.sole_lease())
+                && liveness.absent_for(now, member) < timing.for_grantor(timing.sole_lease())
         };
         let may_go = |member: &&Member| {
-            member.is_over() || self.drops[&member.node.id].sole_ranges.is_empty() || !has_lease(member)
+            member.is_dead() || self.drops[&member.node.id].sole_ranges.is_empty() || !has_lease(member)
         };
         let member = self.drops.keys().filter_map(|node| dictionary.member(*node)).find(may_go)?;
         let node = member.node.id;
         let cause = Cause::Dropped(node);
-        Some(if member.is_over() {
+        Some(if member.is_dead() {
             Command::Remove { node, cause }
         } else {
             Command::Bury { node, incarnation: member.node.incarnation, cause }
@@ -357,7 +357,7 @@ impl PendingRequests {
         let may_come = |admission: &&PendingAdmission| {
             let candidate = &admission.candidate;
             let recent = now.since(admission.last) < JOIN_WAIT.max(timeout);
-            recent && !dictionary.shows(candidate) && !is_id_in_use(candidate, dictionary, liveness)
+            recent && !dictionary.matches_roster(candidate) && !is_id_in_use(candidate, dictionary, liveness)
         };
         let admissions = self.admissions.values().filter(may_come);
         let first = admissions.min_by_key(|admission| (admission.since, admission.candidate.id))?;
@@ -366,7 +366,7 @@ impl PendingRequests {
 
     /// The admissions, drops and drains in progress, one line each.
     pub fn activity(&self, dictionary: &Dictionary) -> Vec<String> {
-        let admitting = self.admissions.values().filter(|admission| !dictionary.shows(&admission.candidate));
+        let admitting = self.admissions.values().filter(|admission| !dictionary.matches_roster(&admission.candidate));
         let admitting = admitting.map(|admission| format!("{} is being admitted", admission.candidate.name));
         let dropping = self.drops.keys().map(|node| format!("{} is being dropped", dictionary.name_of(*node)));
         let leaving = dictionary.roster.values().filter(|member| member.drains);
@@ -377,10 +377,10 @@ impl PendingRequests {
 
 /// Whether the incarnation on the roster is still reachable, which means that the candidate is a second process with the same id.
 /// After a quick restart this holds only briefly, until the old incarnation is suspected.
-fn is_id_in_use(candidate: &Candidate, dictionary: &Dictionary, liveness: &Liveness) -> bool {
+fn is_id_in_use(candidate: &NodeDescriptor, dictionary: &Dictionary, liveness: &Liveness) -> bool {
     dictionary.member(candidate.id).is_some_and(|member| {
         let listed = member.node.incarnation;
-        listed < candidate.incarnation && !member.is_over() && liveness.is_confirmed_alive(candidate.id, listed)
+        listed < candidate.incarnation && !member.is_dead() && liveness.is_confirmed_alive(candidate.id, listed)
     })
 }
 
@@ -389,7 +389,7 @@ fn declare_expired_dead(dictionary: &Dictionary, liveness: &Liveness) -> Option<
     dictionary.settings.give_up_after()?;
     let counts = |member: &&Member| {
         let (node, incarnation) = (member.node.id, member.node.incarnation);
-        !member.is_over()
+        !member.is_dead()
             && liveness.has_expired(node, incarnation)
             && is_needed_by_ranges(dictionary, node, incarnation)
     };
@@ -404,12 +404,12 @@ pub(super) fn is_needed_by_ranges(dictionary: &Dictionary, node: NodeId, incarna
         chain.former.iter().any(|copy| copy.node == node && copy.incarnation == incarnation)
             && chain.serving().all(|replica| dictionary.is_dead(replica.node, replica.incarnation))
     };
-    dictionary.lists(node, incarnation) || dictionary.chains.iter().any(|chain| keeps_copy(chain))
+    dictionary.is_in_any_chain(node, incarnation) || dictionary.chains.iter().any(|chain| keeps_copy(chain))
 }
 
 /// The command that sets a node's status to `to`, if the failure detector calls for that and the roster differs.
-fn next_status_change(dictionary: &Dictionary, liveness: &Liveness, to: Standing) -> Option<Command> {
-    dictionary.roster.values().filter(|member| !member.is_over()).find_map(|member| {
+fn next_status_change(dictionary: &Dictionary, liveness: &Liveness, to: MemberState) -> Option<Command> {
+    dictionary.roster.values().filter(|member| !member.is_dead()).find_map(|member| {
         let (standing, evidence) = liveness.standing(member)?;
         (standing == to && member.standing != standing).then(|| Command::Stand {
             node: member.node.id,
@@ -435,7 +435,7 @@ fn remove_absent(now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> 
 fn remove_replaced(dictionary: &Dictionary, liveness: &Liveness) -> Option<Command> {
     let is_alive = |member: &Member| liveness.is_confirmed_alive(member.node.id, member.node.incarnation);
     let is_replaced = |member: &&Member| {
-        member.standing == Standing::Suspect
+        member.standing == MemberState::Suspect
             && !is_alive(member)
             && dictionary.successor(member).is_some_and(is_alive)
             && is_expendable(member, dictionary, liveness)
@@ -459,15 +459,15 @@ fn is_expendable(member: &Member, dictionary: &Dictionary, liveness: &Liveness) 
     let (node, incarnation) = (member.node.id, member.node.incarnation);
     // Any drone can read what the node wrote to a shared archive.
     let is_unshared = !member.node.shares;
-    let holds =
-        dictionary.lists(node, incarnation) || is_unshared && is_needed_by_ranges(dictionary, node, incarnation);
+    let holds = dictionary.is_in_any_chain(node, incarnation)
+        || is_unshared && is_needed_by_ranges(dictionary, node, incarnation);
     let has_needed_archive = is_unshared && member.node.archives && is_awaited(dictionary, node);
-    !liveness.is_suspect_but_reachable(member) && !has_needed_archive && (member.is_over() || !holds)
+    !liveness.is_suspect_but_reachable(member) && !has_needed_archive && (member.is_dead() || !holds)
 }
 
 /// Whether a range whose replicas are all dead needs this node's archive. The node then stays on the roster until it is dropped.
 fn is_awaited(dictionary: &Dictionary, node: NodeId) -> bool {
-    let is_over = |replica: &Holder| dictionary.is_dead(replica.node, replica.incarnation);
+    let is_over = |replica: &Replica| dictionary.is_dead(replica.node, replica.incarnation);
     let awaits = |chain: &Chain| chain.serving().any(|replica| replica.node == node) && chain.serving().all(is_over);
     dictionary.chains.iter().any(|chain| awaits(chain))
 }
@@ -515,7 +515,7 @@ fn describe_ranges(ranges: &[RangeId]) -> String {
 fn sole_replica_ranges(node: NodeId, dropped: &[NodeId], dictionary: &Dictionary) -> Vec<RangeId> {
     let keeps = dictionary.member(node).is_some_and(|member| member.node.archives && !member.node.shares);
     let is_over =
-        |replica: &Holder| dictionary.is_dead(replica.node, replica.incarnation) || dropped.contains(&replica.node);
+        |replica: &Replica| dictionary.is_dead(replica.node, replica.incarnation) || dropped.contains(&replica.node);
     let sole_ranges = |chain: &Chain| {
         let mut alive = chain.serving().filter(|replica| !is_over(replica));
         match alive.next() {

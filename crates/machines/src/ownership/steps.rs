@@ -7,7 +7,7 @@
 use crate::dictionary::Dictionary;
 use crate::placement::Drone;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::ownership::{Cause, Chain, Holder, HolderState, Member, OnTotalLoss, SetChain};
+use keyval_messages::ownership::{Cause, Chain, Member, OnTotalLoss, Replica, ReplicaState, SetChain};
 use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId};
 
 use super::liveness::Liveness;
@@ -39,11 +39,11 @@ pub(super) enum NextStep {
     /// Propose this change, which adds a replica, once the limits on loading allow it.
     Join(SetChain),
     /// One of these replicas must confirm that it serves the range (G19) before a change of this urgency.
-    Vouch(Urgency, Vec<Holder>),
+    Vouch(Urgency, Vec<Replica>),
     /// Each of these nodes must first report which copy of the range it has.
     Recollect(Vec<NodeId>),
     /// The head must park (G20) before it hands over to this node.
-    Park(Holder, NodeId),
+    Park(Replica, NodeId),
     /// The head did not park in time. Cancel the hand-over, and retry later.
     CancelHandOver(SetChain),
 }
@@ -138,7 +138,7 @@ impl StepContext<'_> {
             return step;
         }
         let step = match chain.holders.last() {
-            Some(joiner) if joiner.state == HolderState::Loading => self.step_for_joiner(range, chain, *joiner),
+            Some(joiner) if joiner.state == ReplicaState::Loading => self.step_for_joiner(range, chain, *joiner),
             _ => self.follow_plan(range, chain),
         };
         match step {
@@ -152,14 +152,14 @@ impl StepContext<'_> {
 
     /// Whether the chain has a serving replica, and all its replicas are healthy and reach each other.
     pub fn is_chain_healthy(&self, chain: &Chain) -> bool {
-        let is_healthy = |replica: &Holder| self.healthy.binary_search(&(replica.node, replica.incarnation)).is_ok();
+        let is_healthy = |replica: &Replica| self.healthy.binary_search(&(replica.node, replica.incarnation)).is_ok();
         chain.serving().next().is_some() && chain.holders.iter().all(is_healthy)
     }
 
     /// The repair step for a chain with a replica that is dead, unreachable, partitioned from another, or unable to archive.
     fn repair(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
         let over =
-            |replica: &Holder| self.is_dead(replica) || planted::is(Bug::SilentDeath) && !self.is_reachable(replica);
+            |replica: &Replica| self.is_dead(replica) || planted::is(Bug::SilentDeath) && !self.is_reachable(replica);
         if chain.serving().all(over) {
             return Some(self.recreate(range, chain));
         }
@@ -178,10 +178,10 @@ impl StepContext<'_> {
     /// when all disks fill up together, dropping replicas would gain nothing. There is no handover, because its writes may never
     /// become clean.
     fn drop_failed(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
-        let is_healthy = |replica: &Holder| {
+        let is_healthy = |replica: &Replica| {
             self.is_reachable(replica) && self.liveness.is_healthy(replica.node, replica.incarnation)
         };
-        let can_go = |replica: &&Holder| !replica.state.serves() || chain.serving().any(is_healthy);
+        let can_go = |replica: &&Replica| !replica.state.serves() || chain.serving().any(is_healthy);
         let failed = chain.holders.iter().filter(|replica| self.has_failed_archive(replica.node)).rfind(can_go)?;
         let cause = Cause::Lost { node: failed.node, evidence: "its archive has failed".into() };
         let step = NextStep::Change(Urgency::Lost, self.change(range, chain, without(chain, failed), cause));
@@ -221,7 +221,7 @@ impl StepContext<'_> {
             },
         };
         let incarnation = self.dictionary.roster[&node].node.incarnation;
-        let replica = Holder { node, incarnation, state: HolderState::Serving };
+        let replica = Replica { node, incarnation, state: ReplicaState::Serving };
         let lost = chain.serving().map(|replica| replica.node).collect();
         let cause = Cause::BegunAnew { from: copy.map(|copy| copy.node), lost };
         let change = SetChain { range, expected: chain.epoch, holders: vec![replica], anew: true, cause };
@@ -323,7 +323,7 @@ impl StepContext<'_> {
     /// The step that recovers the range from a node's archive.
     fn recover_from(&self, range: RangeId, chain: &Chain, from: NodeId) -> NextStep {
         let incarnation = self.dictionary.roster[&from].node.incarnation;
-        let replica = Holder { node: from, incarnation, state: HolderState::Serving };
+        let replica = Replica { node: from, incarnation, state: ReplicaState::Serving };
         let lost = chain.serving().map(|replica| replica.node).collect();
         let cause = Cause::Recalled { from, lost };
         let change = SetChain { range, expected: chain.epoch, holders: vec![replica], anew: true, cause };
@@ -351,7 +351,7 @@ impl StepContext<'_> {
     }
 
     /// Whether a replica can be dropped: it is dead or suspected by this commander itself, and another serving replica is reachable.
-    fn may_drop(&self, chain: &Chain, lost: &Holder) -> bool {
+    fn may_drop(&self, chain: &Chain, lost: &Replica) -> bool {
         let certain = self.is_dead(lost) || self.liveness.suspicion(lost.node, lost.incarnation).is_some();
         certain && self.vouchers(chain, lost).next().is_some()
     }
@@ -362,14 +362,14 @@ impl StepContext<'_> {
         &self,
         range: RangeId,
         chain: &Chain,
-        lost: &Holder,
+        lost: &Replica,
         since: Option<Instant>,
         step: NextStep,
     ) -> NextStep {
         let fresh = self.now - self.dictionary.settings.timing.failure_timeout;
         let since = since.map_or(fresh, |since| since.max(fresh));
-        let vouchers: Vec<Holder> = self.vouchers(chain, lost).copied().collect();
-        let has_confirmed = |replica: &Holder| self.reports.has_vouched(range, chain.epoch, replica, since);
+        let vouchers: Vec<Replica> = self.vouchers(chain, lost).copied().collect();
+        let has_confirmed = |replica: &Replica| self.reports.has_vouched(range, chain.epoch, replica, since);
         if vouchers.iter().any(has_confirmed) {
             return step;
         }
@@ -377,7 +377,7 @@ impl StepContext<'_> {
         NextStep::Vouch(urgency, vouchers)
     }
 
-    fn vouchers<'c>(&self, chain: &'c Chain, lost: &Holder) -> impl Iterator<Item = &'c Holder> {
+    fn vouchers<'c>(&self, chain: &'c Chain, lost: &Replica) -> impl Iterator<Item = &'c Replica> {
         let lost = lost.node;
         chain.serving().filter(move |replica| replica.node != lost && self.is_reachable(replica))
     }
@@ -386,13 +386,13 @@ impl StepContext<'_> {
     /// replica (G12). The one further from the head goes, so a loading replica goes first.
     fn drop_partitioned(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
         let timing = &self.dictionary.settings.timing;
-        let partitioned = |a: &Holder, b: &Holder| self.liveness.are_partitioned(self.now, a.node, b.node, timing);
+        let partitioned = |a: &Replica, b: &Replica| self.liveness.are_partitioned(self.now, a.node, b.node, timing);
         let (index, out) = chain.holders.iter().enumerate().skip(1).rev().find(|(index, replica)| {
             self.is_reachable(replica)
                 && chain.holders[..*index].iter().any(|other| self.is_reachable(other) && partitioned(other, replica))
         })?;
         let other = chain.holders[..index].iter().find(|other| self.is_reachable(other) && partitioned(other, out))?;
-        let name = |replica: &Holder| self.dictionary.name_of(replica.node);
+        let name = |replica: &Replica| self.dictionary.name_of(replica.node);
         let evidence = truncated(&format!("{} and {} do not reach each other", name(other), name(out)));
         let cause = Cause::Lost { node: out.node, evidence };
         let change = self.change(range, chain, without(chain, out), cause);
@@ -401,18 +401,18 @@ impl StepContext<'_> {
     }
 
     /// Promotes a joiner that has caught up (G17), or drops one that is no longer needed.
-    fn step_for_joiner(&self, range: RangeId, chain: &Chain, joiner: Holder) -> NextStep {
+    fn step_for_joiner(&self, range: RangeId, chain: &Chain, joiner: Replica) -> NextStep {
         if self.reports.has_caught_up(range, chain) {
             let mut holders = self.marked(range, &chain.holders);
             let last = holders.last_mut().expect("the joiner");
-            last.state = HolderState::Serving;
+            last.state = ReplicaState::Serving;
             return NextStep::Change(
                 Urgency::Progress,
                 self.change(range, chain, holders, Cause::CaughtUp(joiner.node)),
             );
         }
         let wanted = self.wants(range, joiner.node)
-            || self.dictionary.is_short(chain)
+            || self.dictionary.is_under_replicated(chain)
             || self.is_substitute(range, chain, joiner.node);
         if !wanted {
             return NextStep::Change(
@@ -465,7 +465,7 @@ impl StepContext<'_> {
                 let is_urgent = match why {
                     // The drone may return soon, so replace it only if writes are blocked for lack of replicas.
                     WaitReason::Absent(_) => chain.serving().count() < usize::from(settings.min_copies),
-                    _ => self.dictionary.lacks_copies(chain),
+                    _ => self.dictionary.needs_replica(chain),
                 };
                 match self.substitute(chain).filter(|_| is_urgent) {
                     Some(node) => node,
@@ -474,7 +474,7 @@ impl StepContext<'_> {
             }
         };
         let incarnation = self.dictionary.roster[&node].node.incarnation;
-        let joiner = Holder { node, incarnation, state: HolderState::Loading };
+        let joiner = Replica { node, incarnation, state: ReplicaState::Loading };
         let mut holders = self.marked(range, &chain.holders);
         holders.push(joiner);
         let join = NextStep::Join(self.change(range, chain, holders, Cause::Placement));
@@ -487,7 +487,7 @@ impl StepContext<'_> {
     /// A replica of the chain that was recently partitioned from `node`.
     fn partitioned_replica(&self, chain: &Chain, node: NodeId) -> Option<NodeId> {
         let timing = &self.dictionary.settings.timing;
-        let partitioned = |replica: &&Holder| self.liveness.were_partitioned(self.now, replica.node, node, timing);
+        let partitioned = |replica: &&Replica| self.liveness.were_partitioned(self.now, replica.node, node, timing);
         chain.holders.iter().find(partitioned).map(|replica| replica.node)
     }
 
@@ -498,17 +498,17 @@ impl StepContext<'_> {
             self.eligible.iter().map(|drone| drone.node).filter(outside).filter(|node| !self.has_failed_archive(*node));
         let reaching =
             nodes.filter(|node| self.is_node_reachable(*node) && self.partitioned_replica(chain, *node).is_none());
-        reaching.min_by_key(|node| (self.dictionary.tally(*node).held, *node))
+        reaching.min_by_key(|node| (self.dictionary.replica_counts(*node).held, *node))
     }
 
     /// Removes a draining replica before its replacement has joined, if enough replicas remain without it.
     fn remove_draining(&self, range: RangeId, chain: &Chain, partitioned_replica: Option<NodeId>) -> Option<NextStep> {
-        let is_eligible = |replica: &&Holder| {
+        let is_eligible = |replica: &&Replica| {
             self.is_reachable(replica) && self.eligible.iter().any(|drone| drone.node == replica.node)
         };
         let enough = usize::from(self.dictionary.settings.factor).min(self.eligible.len());
-        let leaves = |replica: &&Holder| {
-            self.dictionary.drains(replica.node)
+        let leaves = |replica: &&Replica| {
+            self.dictionary.is_draining(replica.node)
                 && !self.wants(range, replica.node)
                 && chain.serving().filter(is_eligible).filter(|other| other.node != replica.node).count() >= enough
         };
@@ -525,8 +525,8 @@ impl StepContext<'_> {
     fn is_substitute(&self, range: RangeId, chain: &Chain, joiner: NodeId) -> bool {
         let is_member = |node: &NodeId| chain.holders.iter().any(|replica| replica.node == *node);
         let mut missing = self.target[range.0 as usize].iter().filter(|node| !is_member(node));
-        self.dictionary.lacks_copies(chain)
-            && !self.dictionary.drains(joiner)
+        self.dictionary.needs_replica(chain)
+            && !self.dictionary.is_draining(joiner)
             && missing.any(|node| {
                 !self.is_node_reachable(*node)
                     || self.has_failed_archive(*node)
@@ -534,7 +534,7 @@ impl StepContext<'_> {
             })
     }
 
-    fn leave(&self, range: RangeId, chain: &Chain, extra: &Holder) -> NextStep {
+    fn leave(&self, range: RangeId, chain: &Chain, extra: &Replica) -> NextStep {
         let change = self.change(range, chain, without(chain, extra), Cause::Left(extra.node));
         self.once_vouched(range, chain, extra, None, NextStep::Change(Urgency::Progress, change))
     }
@@ -547,7 +547,7 @@ impl StepContext<'_> {
         let change = if leaves {
             self.change(range, chain, without(chain, &head), Cause::HandedOver { from: head.node, to })
         } else {
-            let (first, rest): (Vec<Holder>, Vec<Holder>) = chain.holders.iter().partition(|h| h.node == to);
+            let (first, rest): (Vec<Replica>, Vec<Replica>) = chain.holders.iter().partition(|h| h.node == to);
             let holders = first.into_iter().chain(rest).collect::<Vec<_>>();
             self.change(range, chain, self.marked(range, &holders), Cause::HandedOver { from: head.node, to })
         };
@@ -564,7 +564,7 @@ impl StepContext<'_> {
         match ready {
             NextStep::Change(..) => ready,
             _ if late => NextStep::CancelHandOver(self.cancel_hand_over(range, chain)),
-            NextStep::Park(..) if self.reports.has_park_timed_out(self.now, range, timing.seat_timeout()) => {
+            NextStep::Park(..) if self.reports.has_park_timed_out(self.now, range, timing.voter_timeout()) => {
                 NextStep::Wait(WaitReason::Busy)
             }
             _ => ready,
@@ -589,32 +589,32 @@ impl StepContext<'_> {
     }
 
     /// The replicas with their states updated: serving replicas that are not in the plan are marked `Leaving`.
-    fn marked(&self, range: RangeId, holders: &[Holder]) -> Vec<Holder> {
+    fn marked(&self, range: RangeId, holders: &[Replica]) -> Vec<Replica> {
         holders.iter().map(|replica| self.mark(range, replica)).collect()
     }
 
-    fn mark(&self, range: RangeId, replica: &Holder) -> Holder {
+    fn mark(&self, range: RangeId, replica: &Replica) -> Replica {
         match replica.state {
-            HolderState::Loading => *replica,
-            _ if self.wants(range, replica.node) => Holder { state: HolderState::Serving, ..*replica },
-            _ => Holder { state: HolderState::Leaving, ..*replica },
+            ReplicaState::Loading => *replica,
+            _ if self.wants(range, replica.node) => Replica { state: ReplicaState::Serving, ..*replica },
+            _ => Replica { state: ReplicaState::Leaving, ..*replica },
         }
     }
 
-    fn change(&self, range: RangeId, chain: &Chain, holders: Vec<Holder>, cause: Cause) -> SetChain {
+    fn change(&self, range: RangeId, chain: &Chain, holders: Vec<Replica>, cause: Cause) -> SetChain {
         SetChain { range, expected: chain.epoch, holders, anew: false, cause }
     }
 
     /// The cause to record when a failed replica is dropped.
-    fn cause_of_loss(&self, lost: &Holder) -> Cause {
+    fn cause_of_loss(&self, lost: &Replica) -> Cause {
         let node = lost.node;
         match self.dictionary.member(node) {
             None => Cause::Dropped(node),
             Some(member) if lost.incarnation < member.node.incarnation => Cause::Restarted(node),
-            Some(member) if member.is_over() && self.liveness.has_expired(node, lost.incarnation) => {
+            Some(member) if member.is_dead() && self.liveness.has_expired(node, lost.incarnation) => {
                 Cause::Expired(node)
             }
-            Some(member) if member.is_over() => Cause::Dropped(node),
+            Some(member) if member.is_dead() => Cause::Dropped(node),
             Some(_) => {
                 let evidence = self.liveness.suspicion(node, lost.incarnation).map_or("", |(_, evidence)| evidence);
                 Cause::Lost { node, evidence: truncated(evidence) }
@@ -626,7 +626,7 @@ impl StepContext<'_> {
         self.target[range.0 as usize].contains(&node)
     }
 
-    fn is_dead(&self, replica: &Holder) -> bool {
+    fn is_dead(&self, replica: &Replica) -> bool {
         self.dictionary.is_dead(replica.node, replica.incarnation)
     }
 
@@ -636,12 +636,12 @@ impl StepContext<'_> {
         member.is_some_and(|member| self.liveness.is_reachable(self.dictionary, node, member.node.incarnation))
     }
 
-    fn is_reachable(&self, replica: &Holder) -> bool {
+    fn is_reachable(&self, replica: &Replica) -> bool {
         self.liveness.is_replica_reachable(self.dictionary, replica)
     }
 }
 
-fn without(chain: &Chain, lost: &Holder) -> Vec<Holder> {
+fn without(chain: &Chain, lost: &Replica) -> Vec<Replica> {
     chain.holders.iter().filter(|replica| replica.node != lost.node).copied().collect()
 }
 

@@ -69,7 +69,12 @@ mod tests {
     use crate::dictionary::tests::candidate;
 
     fn founded(level: FeatureLevel) -> Dictionary {
-        Dictionary::found_at(level, MeshId(1), MeshSettings { ranges: 16, ..MeshSettings::default() }, candidate(1, 1))
+        Dictionary::bootstrap_at(
+            level,
+            MeshId(1),
+            MeshSettings { ranges: 16, ..MeshSettings::default() },
+            candidate(1, 1),
+        )
     }
 
     fn order(orders: &mut UserOrders, id: u64, dictionary: &Dictionary) {

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::dictionary::Dictionary;
-use keyval_messages::chain::{Contents, Counted};
-use keyval_messages::ownership::{Chain, Holder, HolderState, OwnershipMessage};
-use keyval_messages::status::{Compared, HolderCompared, RangeCompared, Verification};
+use keyval_messages::chain::{IntervalDigest, ReplicaDigest};
+use keyval_messages::ownership::{Chain, OwnershipMessage, Replica, ReplicaState};
+use keyval_messages::status::{ComparisonResult, RangeComparison, ReplicaComparison, Verification};
 use keyval_types::{Database, Instant, NodeId, RangeId};
 
 use super::Effect;
@@ -48,7 +48,7 @@ pub(super) struct Verifications {
 struct Comparison {
     left: VecDeque<RangeId>,
     in_progress: BTreeMap<RangeId, RangeCheck>,
-    done: BTreeMap<RangeId, RangeCompared>,
+    done: BTreeMap<RangeId, RangeComparison>,
 }
 
 /// The comparison of one range.
@@ -65,9 +65,9 @@ struct RangeCheck {
     /// How often the replicas have differed in the current interval.
     mismatches: u32,
     /// The replies to the latest query.
-    answers: BTreeMap<NodeId, Counted>,
+    answers: BTreeMap<NodeId, ReplicaDigest>,
     /// Each replica's key count and digest over all finished intervals.
-    totals: BTreeMap<NodeId, Contents>,
+    totals: BTreeMap<NodeId, IntervalDigest>,
     differing: BTreeSet<NodeId>,
 }
 
@@ -100,7 +100,7 @@ impl Verifications {
     }
 
     /// Handles a replica's digest of an interval.
-    pub fn on_counted(&mut self, by: NodeIncarnation, query: u64, counted: &Counted, dictionary: &Dictionary) {
+    pub fn on_counted(&mut self, by: NodeIncarnation, query: u64, counted: &ReplicaDigest, dictionary: &Dictionary) {
         for comparison in self.list.values_mut() {
             let Some(check) = comparison.in_progress.get_mut(&counted.range) else { continue };
             if check.asked.is_some_and(|(number, _)| number == query) && check.on_reply(by, counted) {
@@ -171,7 +171,7 @@ impl Comparison {
     }
 
     fn report(self, dictionary: &Dictionary) -> Verification {
-        let ranges: Vec<RangeCompared> = self.done.into_values().collect();
+        let ranges: Vec<RangeComparison> = self.done.into_values().collect();
         let digests = ranges.iter().filter_map(|range| range.holders.first()?.digest.as_deref());
         let digests = digests.filter_map(|digest| u64::from_str_radix(digest, 16).ok());
         Verification {
@@ -227,8 +227,8 @@ impl RangeCheck {
     }
 
     /// Handles a replica's reply. Returns true once the whole range has been compared.
-    fn on_reply(&mut self, by: NodeIncarnation, counted: &Counted) -> bool {
-        let member = self.chain.holder(by.node, by.incarnation).is_some_and(|replica| replica.state.serves());
+    fn on_reply(&mut self, by: NodeIncarnation, counted: &ReplicaDigest) -> bool {
+        let member = self.chain.replica(by.node, by.incarnation).is_some_and(|replica| replica.state.serves());
         if !member || counted.epoch != self.chain.epoch {
             return false;
         }
@@ -254,7 +254,7 @@ impl RangeCheck {
         if self.chain.serving().any(|replica| !self.answers.contains_key(&replica.node)) {
             return Progress::Wait;
         }
-        let together = |it: &Counted| (it.applied, it.to) == (head.applied, head.to);
+        let together = |it: &ReplicaDigest| (it.applied, it.to) == (head.applied, head.to);
         if !self.answers.values().all(together) {
             return Progress::Again;
         }
@@ -273,16 +273,16 @@ impl RangeCheck {
 
     /// The replicas whose digest differs from the most common one. Ties go to the replica nearest the head.
     fn outliers(&self) -> Vec<NodeId> {
-        let held = |replica: &Holder| self.answers[&replica.node].contents;
-        let times = |contents: Contents| self.chain.serving().filter(|replica| held(replica) == contents).count();
-        let mut majority: Option<(usize, Contents)> = None;
+        let held = |replica: &Replica| self.answers[&replica.node].contents;
+        let times = |contents: IntervalDigest| self.chain.serving().filter(|replica| held(replica) == contents).count();
+        let mut majority: Option<(usize, IntervalDigest)> = None;
         for contents in self.chain.serving().map(held) {
             let count = times(contents);
             if majority.is_none_or(|(most, _)| count > most) {
                 majority = Some((count, contents));
             }
         }
-        let outliers = |replica: &&Holder| majority.is_some_and(|(_, majority)| held(replica) != majority);
+        let outliers = |replica: &&Replica| majority.is_some_and(|(_, majority)| held(replica) != majority);
         self.chain.serving().filter(outliers).map(|replica| replica.node).collect()
     }
 
@@ -297,19 +297,19 @@ impl RangeCheck {
 
     /// The result for this range. Only the first replica that did not answer is reported as silent, because those behind it receive
     /// the marker through it.
-    fn report(&self, dictionary: &Dictionary) -> RangeCompared {
+    fn report(&self, dictionary: &Dictionary) -> RangeComparison {
         let given_up = self.attempts >= MAX_ATTEMPTS;
         let silent = self.chain.serving().find(|replica| !self.answers.contains_key(&replica.node));
-        let compared = |replica: &Holder| match replica.state {
-            HolderState::Loading => Compared::Loading,
-            _ if self.differing.contains(&replica.node) => Compared::Differs,
-            _ if given_up && silent == Some(replica) => Compared::Silent,
-            _ if given_up => Compared::Unsettled,
-            _ => Compared::Same,
+        let compared = |replica: &Replica| match replica.state {
+            ReplicaState::Loading => ComparisonResult::Loading,
+            _ if self.differing.contains(&replica.node) => ComparisonResult::Differs,
+            _ if given_up && silent == Some(replica) => ComparisonResult::Silent,
+            _ if given_up => ComparisonResult::Unsettled,
+            _ => ComparisonResult::Same,
         };
-        let replica = |replica: &Holder| {
+        let replica = |replica: &Replica| {
             let seen = self.totals.get(&replica.node);
-            HolderCompared {
+            ReplicaComparison {
                 id: replica.node.to_string(),
                 name: dictionary.name_of(replica.node),
                 state: replica.state.to_string(),
@@ -319,13 +319,13 @@ impl RangeCheck {
             }
         };
         let (first, last) = self.range.slots(dictionary.sharded_ranges());
-        let holders: Vec<HolderCompared> = self.chain.holders.iter().map(replica).collect();
-        RangeCompared {
+        let holders: Vec<ReplicaComparison> = self.chain.holders.iter().map(replica).collect();
+        RangeComparison {
             range: self.range.0,
             slots: (first.0, last.0),
             database: dictionary.pinned_database(self.range).map(Database::number),
             epoch: self.chain.epoch.0,
-            well: holders.iter().all(|it| matches!(it.compared, Compared::Same | Compared::Loading)),
+            well: holders.iter().all(|it| matches!(it.compared, ComparisonResult::Same | ComparisonResult::Loading)),
             holders,
         }
     }
@@ -340,7 +340,7 @@ mod tests {
     const RANGE: RangeId = RangeId(3);
 
     fn chain(members: u64) -> Arc<Chain> {
-        let replica = |node| Holder { node: NodeId(node), incarnation: Incarnation(1), state: HolderState::Serving };
+        let replica = |node| Replica { node: NodeId(node), incarnation: Incarnation(1), state: ReplicaState::Serving };
         Arc::new(Chain {
             epoch: Epoch(4),
             generation: Generation(1),
@@ -357,9 +357,9 @@ mod tests {
         RangeCheck { asked: Some((1, Instant(0))), ..RangeCheck::new(RANGE, &chain(members)) }
     }
 
-    fn counted(sequence: u64, to: Option<u64>, digest: u64) -> Counted {
+    fn counted(sequence: u64, to: Option<u64>, digest: u64) -> ReplicaDigest {
         let (epoch, applied) = (Epoch(4), Stamp { epoch: Epoch(2), sequence: Sequence(sequence) });
-        Counted { range: RANGE, epoch, applied, to, contents: Contents { keys: 1, digest } }
+        ReplicaDigest { range: RANGE, epoch, applied, to, contents: IntervalDigest { keys: 1, digest } }
     }
 
     fn process(node: u64) -> NodeIncarnation {
@@ -367,7 +367,7 @@ mod tests {
     }
 
     /// Sends the next query and delivers these replies. Returns true if that finishes the range.
-    fn deliver(check: &mut RangeCheck, answers: &[(u64, Counted)]) -> bool {
+    fn deliver(check: &mut RangeCheck, answers: &[(u64, ReplicaDigest)]) -> bool {
         check.ask((Instant(1), 2), NodeId(9), &mut Vec::new());
         answers.iter().fold(false, |_, (node, counted)| check.on_reply(process(*node), counted))
     }
@@ -378,7 +378,7 @@ mod tests {
         assert!(!deliver(&mut check, &[(2, counted(7, Some(50), 1)), (1, counted(7, Some(50), 1))]));
         assert_eq!((check.from, check.asked), (50, None));
         assert!(deliver(&mut check, &[(1, counted(9, None, 5)), (2, counted(9, None, 5))]));
-        assert_eq!(check.totals[&NodeId(2)], Contents { keys: 2, digest: 6 });
+        assert_eq!(check.totals[&NodeId(2)], IntervalDigest { keys: 2, digest: 6 });
         assert!(check.differing.is_empty());
     }
 

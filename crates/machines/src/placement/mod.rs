@@ -20,6 +20,8 @@ use keyval_types::NodeId;
 use quotas::{Quotas, Zones};
 use ring::Ring;
 
+pub use crate::deprecated::placement::*;
+
 /// A drone that is eligible to hold ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Drone {
@@ -33,7 +35,7 @@ pub struct Drone {
 
 /// The current replicas of one range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Present {
+pub struct CurrentReplicas {
     /// The replicas that are not leaving, head first. Drones that are missing from [`PlacementInput::drones`] are ignored.
     pub holders: Vec<NodeId>,
     /// Leaving and former replicas. They still have a copy, so they are preferred when the range needs a new replica.
@@ -48,7 +50,7 @@ pub struct PlacementInput {
     /// The replication factor. If there are fewer drones than this, each holds every range.
     pub factor: usize,
     /// The current replicas, indexed by range.
-    pub present: Vec<Present>,
+    pub present: Vec<CurrentReplicas>,
 }
 
 /// Returns the target replicas of each range, head first. The lists are empty if there are no drones.
@@ -98,7 +100,7 @@ struct Range {
 impl Draft {
     fn new(input: &PlacementInput, drones: Vec<Drone>) -> Self {
         let index_of = |node: &NodeId| drones.binary_search_by_key(node, |drone| drone.node).ok();
-        let range = |present: &Present| {
+        let range = |present: &CurrentReplicas| {
             let holders: Vec<usize> = present.holders.iter().filter_map(index_of).collect();
             let traces = present.traces.iter().filter_map(index_of).collect();
             Range { head: holders.first().copied(), had: holders.clone(), holders, traces }

@@ -13,15 +13,15 @@ fn drones(nodes: impl IntoIterator<Item = u64>) -> Vec<Drone> {
 }
 
 /// The ranges of a new mesh, all held by the founder.
-fn founded(ranges: usize) -> Vec<Present> {
-    vec![Present { holders: vec![NodeId(1)], traces: Vec::new() }; ranges]
+fn founded(ranges: usize) -> Vec<CurrentReplicas> {
+    vec![CurrentReplicas { holders: vec![NodeId(1)], traces: Vec::new() }; ranges]
 }
 
-fn present(plan: &[Vec<NodeId>]) -> Vec<Present> {
-    plan.iter().map(|holders| Present { holders: holders.clone(), traces: Vec::new() }).collect()
+fn present(plan: &[Vec<NodeId>]) -> Vec<CurrentReplicas> {
+    plan.iter().map(|holders| CurrentReplicas { holders: holders.clone(), traces: Vec::new() }).collect()
 }
 
-fn planned(drones: &[Drone], factor: usize, present: Vec<Present>) -> Vec<Vec<NodeId>> {
+fn planned(drones: &[Drone], factor: usize, present: Vec<CurrentReplicas>) -> Vec<Vec<NodeId>> {
     plan(&PlacementInput { drones: drones.to_vec(), factor, present })
 }
 
@@ -93,7 +93,7 @@ fn only_the_lost_replicas_are_copied_for_any_node_ids() {
 fn a_leaving_replica_is_preferred_when_its_replacement_fails() {
     let mut now = present(&planned(&drones(1..=2), 1, founded(64)));
     // Range 63 was moving from node 3 to node 2, which has failed.
-    now[63] = Present { holders: vec![NodeId(2)], traces: vec![NodeId(3)] };
+    now[63] = CurrentReplicas { holders: vec![NodeId(2)], traces: vec![NodeId(3)] };
     let plan = planned(&drones([1, 3]), 1, now);
     assert_eq!(plan[63], [NodeId(3)]);
     assert_eq!(headed(&plan, NodeId(3)), 32);

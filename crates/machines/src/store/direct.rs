@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 
 use crate::chain::{Context, Invocation, Operation, ReplyTo, Status};
 use crate::dictionary::Dictionary;
-use crate::store::{GROUP, Store, Way, replica_in};
+use crate::store::{KeyLocation, PREFETCH_GROUP, Store, replica_in};
 
 mod transactions;
 
@@ -53,7 +53,7 @@ pub struct DirectCall<'a> {
     /// The command. Its keys share a range.
     pub call: Call<'a>,
     /// The location of its first key.
-    pub way: Way,
+    pub way: KeyLocation,
 }
 
 impl DirectCall<'_> {
@@ -104,9 +104,9 @@ impl DirectCall<'_> {
 /// The next few commands of an input buffer, read ahead so that their keys are prefetched together.
 #[derive(Default)]
 pub struct Lookahead<'a> {
-    arguments: SmallVec<[&'a [u8]; 4 * GROUP]>,
-    commands: SmallVec<[Parsed; GROUP]>,
-    ways: SmallVec<[Way; GROUP]>,
+    arguments: SmallVec<[&'a [u8]; 4 * PREFETCH_GROUP]>,
+    commands: SmallVec<[Parsed; PREFETCH_GROUP]>,
+    ways: SmallVec<[KeyLocation; PREFETCH_GROUP]>,
     /// The data command that ended the lookahead, because its keys span slots or the store does not hold them.
     rejected: Option<Parsed>,
 }
@@ -127,12 +127,12 @@ impl<'a> Lookahead<'a> {
         self.ways.clear();
         self.rejected = None;
         let Some(map) = store.key_map(database) else { return 0 };
-        while self.commands.len() < limit.min(GROUP) {
+        while self.commands.len() < limit.min(PREFETCH_GROUP) {
             let first = self.arguments.len();
             let Some(length) = resp::borrow_arguments(input, MAX_ARGUMENTS, &mut self.arguments) else { break };
             let Some(call) = Call::new(Args(&self.arguments[first..])) else { break };
             let parsed = Parsed { command: call.command, arguments: first..self.arguments.len(), length };
-            let Some(way) = call.routing_key_in(map).and_then(|key| store.way_by(map, key, call.command.writes()))
+            let Some(way) = call.routing_key_in(map).and_then(|key| store.locate_with(map, key, call.command.writes()))
             else {
                 self.rejected = Some(parsed);
                 break;
@@ -147,11 +147,11 @@ impl<'a> Lookahead<'a> {
     /// Prefetches the first key of each command, and then the element that it names in a large collection.
     #[inline]
     pub fn prefetch(&mut self, store: &Store) {
-        store.approach(&mut self.ways);
+        store.prefetch(&mut self.ways);
         if self.commands.len() < 2 {
             return;
         }
-        let mut elements = SmallVec::<[ElementPrefetch<'_>; GROUP]>::new();
+        let mut elements = SmallVec::<[ElementPrefetch<'_>; PREFETCH_GROUP]>::new();
         for (DirectCall { call, way }, _) in self.calls() {
             if let Some((key, subkey)) = call.likely_element()
                 && let Some(replica) = store.replica(way.range)
@@ -197,7 +197,7 @@ impl Store {
     }
 
     /// The longest time from the commit of a write to its outcome.
-    pub fn patience(&self) -> Duration {
+    pub fn write_timeout(&self) -> Duration {
         self.shared.write_timeout()
     }
 

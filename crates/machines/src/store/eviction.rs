@@ -106,7 +106,7 @@ impl Store {
         if !self.shared.limits.eviction.evicts() {
             return;
         }
-        let beat = self.shared.mesh.timing().beat();
+        let beat = self.shared.mesh.timing().heartbeat_interval();
         // The weights age, because a node that has become full since may hold other ranges.
         let is_old = self.evictor.surveyed.is_none_or(|at| now.instant >= at + beat);
         let is_exhausted = self.evictor.weights.is_empty() && self.shared.memory.has_payable_debt();

@@ -10,11 +10,11 @@ use crate::chain::ScriptJob;
 use crate::heartbeat::{Adoption, Leases};
 use crate::large_transfers::LargeTransfers;
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::archive::{Archived, Record};
-use keyval_messages::chain::{ChainFrame, Counted};
+use keyval_messages::archive::{ArchivedCopy, Record};
+use keyval_messages::chain::{ChainFrame, ReplicaDigest};
 use keyval_messages::client::{Outcome, Request};
 use keyval_messages::cross_range::Overdue;
-use keyval_messages::heartbeat::Full;
+use keyval_messages::heartbeat::FullNodes;
 use keyval_messages::pubsub::Announcement;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp};
 
@@ -75,7 +75,7 @@ pub enum Input {
         epoch: Epoch,
     },
     /// The nodes at their memory limit, with their usage in thousandths of it, from the heartbeat machine.
-    Full(Arc<Full>),
+    Full(Arc<FullNodes>),
     /// Asks this store to confirm that it serves these ranges (G19).
     Vouch {
         /// Identifies the request.
@@ -101,7 +101,7 @@ pub enum Input {
         /// The range that was loaded.
         range: RangeId,
         /// The archived state and data. None if the copy is unusable.
-        copy: Option<Box<(Archived, Keyspace)>>,
+        copy: Option<Box<(ArchivedCopy, Keyspace)>>,
     },
     /// The result of searching the shared archive for a range that has lost all its serving replicas.
     Salvaged {
@@ -110,7 +110,7 @@ pub enum Input {
         /// The epoch in which the lookup was requested.
         epoch: Epoch,
         /// The archived state and data of a former replica. None if the archive has nothing newer than the local copy.
-        copy: Option<Box<(Archived, Keyspace)>>,
+        copy: Option<Box<(ArchivedCopy, Keyspace)>>,
     },
     /// Asks the head to start comparing an interval of the range across its replicas.
     Count {
@@ -215,7 +215,7 @@ pub enum Effect {
         /// The id of the request.
         id: u64,
         /// The digest, with the stamp at which it was taken.
-        counted: Counted,
+        counted: ReplicaDigest,
     },
     /// This store's pinned ranges take this many bytes (to the other stores of this node).
     PinnedBytes(usize),

@@ -7,23 +7,23 @@
 use crate::chain::{AccessKind, Archiving, RangeReplica};
 use crate::store::Store;
 use keyval_engine::commands::KeyMap;
-use keyval_engine::keyspace::{Approach, Hint};
+use keyval_engine::keyspace::{Hint, KeyPrefetch};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::client::Request;
 use keyval_types::{Database, RangeId};
 
 /// The most keys that are prefetched together. A processor cannot overlap more cache misses than this.
-pub const GROUP: usize = 16;
+pub const PREFETCH_GROUP: usize = 16;
 
 /// The location of a key: its range, and a hint for the lookup there. The default matches no range.
 #[derive(Clone, Copy, Debug)]
-pub struct Way {
-    pub(super) range: RangeId,
+pub struct KeyLocation {
+    pub(crate) range: RangeId,
     pub(super) hint: Hint,
     touch: AccessKind,
 }
 
-impl Default for Way {
+impl Default for KeyLocation {
     fn default() -> Self {
         Self { range: RangeId(u16::MAX), hint: Hint::default(), touch: AccessKind::Read }
     }
@@ -32,37 +32,37 @@ impl Default for Way {
 impl Store {
     /// Locates a key of database 0 for a read or a write. None if this store does not hold its range.
     #[inline(always)]
-    pub fn way(&self, key: &[u8], writes: bool) -> Option<Way> {
-        self.way_by(self.key_map(Database::ZERO)?, key, writes)
+    pub fn locate(&self, key: &[u8], writes: bool) -> Option<KeyLocation> {
+        self.locate_with(self.key_map(Database::ZERO)?, key, writes)
     }
 
-    /// Like [`Store::way`], in any database.
+    /// Like [`Store::locate`], in any database.
     #[inline(always)]
-    pub fn way_by(&self, map: KeyMap, key: &[u8], writes: bool) -> Option<Way> {
+    pub fn locate_with(&self, map: KeyMap, key: &[u8], writes: bool) -> Option<KeyLocation> {
         self.locate_in(map.range_of(key), key, writes)
     }
 
     #[inline(always)]
-    fn locate_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<Way> {
+    fn locate_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<KeyLocation> {
         let touch = match writes {
             false => AccessKind::Read,
             true if self.shared.mesh.factor() > 1 || self.limits.archiving != Archiving::Off => AccessKind::SharedWrite,
             true => AccessKind::Write,
         };
         self.replica(range)?.prefetch(touch);
-        Some(Way { range, hint: Hint::of(key), touch })
+        Some(KeyLocation { range, hint: Hint::of(key), touch })
     }
 
-    /// Prefetches up to [`GROUP`] keys, and updates each hint with where its key was found.
-    pub fn approach(&self, ways: &mut [Way]) {
-        let keys = &mut [None; GROUP][..ways.len()];
+    /// Prefetches up to [`PREFETCH_GROUP`] keys, and updates each hint with where its key was found.
+    pub fn prefetch(&self, ways: &mut [KeyLocation]) {
+        let keys = &mut [None; PREFETCH_GROUP][..ways.len()];
         for (key, way) in keys.iter_mut().zip(&*ways) {
-            *key = self.replica(way.range).map(|replica| Approach::new(replica.keyspace(), way.hint));
+            *key = self.replica(way.range).map(|replica| KeyPrefetch::new(replica.keyspace(), way.hint));
         }
         let shared =
             ways.iter().filter(|way| way.touch == AccessKind::SharedWrite).filter_map(|way| self.replica(way.range));
         shared.clone().for_each(RangeReplica::prefetch_lists);
-        Approach::go(keys);
+        KeyPrefetch::run(keys);
         shared.for_each(RangeReplica::prefetch_end);
         for (way, key) in ways.iter_mut().zip(keys) {
             way.hint = key.map_or(way.hint, |key| key.hint());
@@ -74,31 +74,31 @@ impl Store {
         if requests.len() < 2 {
             return;
         }
-        let ways = &mut [Way::default(); GROUP][..requests.len().min(GROUP)];
+        let ways = &mut [KeyLocation::default(); PREFETCH_GROUP][..requests.len().min(PREFETCH_GROUP)];
         for (way, Request { range, words, write, .. }) in ways.iter_mut().zip(requests) {
             *way = words.get(1).and_then(|key| self.locate_in(*range, key, *write)).unwrap_or_default();
         }
-        self.approach(ways);
+        self.prefetch(ways);
     }
 
-    /// Prefetches the replicas and keys that the next [`GROUP`] replication frames will touch.
-    pub fn approach_frames(&self, frames: &[ChainFrame]) {
-        let ways = &mut [Way::default(); GROUP][..frames.len().min(GROUP)];
+    /// Prefetches the replicas and keys that the next [`PREFETCH_GROUP`] replication frames will touch.
+    pub fn prefetch_frames(&self, frames: &[ChainFrame]) {
+        let ways = &mut [KeyLocation::default(); PREFETCH_GROUP][..frames.len().min(PREFETCH_GROUP)];
         for (way, ChainFrame { range, message, .. }) in ways.iter_mut().zip(frames) {
             self.replica(*range).into_iter().for_each(|replica| replica.prefetch(AccessKind::SharedWrite));
             if let Some(key) = first_key(message) {
-                *way = Way { range: *range, hint: Hint::of(key), touch: AccessKind::SharedWrite };
+                *way = KeyLocation { range: *range, hint: Hint::of(key), touch: AccessKind::SharedWrite };
             }
         }
-        let acks = frames.iter().take(GROUP).filter(|frame| matches!(frame.message, ChainMessage::Ack { .. }));
+        let acks = frames.iter().take(PREFETCH_GROUP).filter(|frame| matches!(frame.message, ChainMessage::Ack { .. }));
         acks.filter_map(|ack| self.replica(ack.range)).for_each(RangeReplica::prefetch_dirty);
-        self.approach(ways);
+        self.prefetch(ways);
     }
 }
 
 /// The first key that a replication message writes.
 fn first_key(message: &ChainMessage) -> Option<&[u8]> {
     let ChainMessage::Forward { previous, writes } = message else { return None };
-    let (_, first) = writes.behind(*previous).next()?;
+    let (_, first) = writes.iter_after(*previous).next()?;
     first.changes().next()?.key()
 }

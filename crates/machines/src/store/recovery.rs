@@ -7,7 +7,7 @@ use super::{Effect, Store, chain_of, replica_in};
 use crate::chain::{Context, RangeReplica};
 use crate::dictionary::Dictionary;
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::archive::Archived;
+use keyval_messages::archive::ArchivedCopy;
 use keyval_types::{Epoch, Instant, Now, RangeId, Stamp};
 
 /// Loaded copies are retained for this many times `replication.repair_after`, because ranges that were reassigned during the restart may
@@ -54,7 +54,7 @@ impl PendingLoads {
 impl Store {
     /// Declares the ranges that the archive has. They are loaded while the node already takes part in the mesh. The store adopts the chain
     /// of such a range only once it is loaded, and until then acts like a node with an outdated dictionary.
-    pub fn expect(&mut self, ranges: impl Iterator<Item = RangeId>) {
+    pub fn expect_archived(&mut self, ranges: impl Iterator<Item = RangeId>) {
         let ranges: Vec<RangeId> = ranges.filter(|range| self.owns(*range)).collect();
         self.pending_loads.ranges.extend(ranges);
     }
@@ -72,14 +72,14 @@ impl Store {
         &mut self,
         now: Now,
         range: RangeId,
-        copy: Option<(Archived, Keyspace)>,
+        copy: Option<(ArchivedCopy, Keyspace)>,
         effects: &mut Vec<Effect>,
     ) {
         if !self.pending_loads.ranges.remove(&range) {
             return;
         }
         match copy.filter(|(archived, _)| archived.whole) {
-            Some((archived, keyspace)) => self.recall(range, archived, keyspace),
+            Some((archived, keyspace)) => self.install_archived(range, archived, keyspace),
             // The copy is unusable. Delete it, so that the next restart does not find it either.
             None => self.shared.archive.forget(range, now.instant, &self.limits),
         }
@@ -90,7 +90,7 @@ impl Store {
     }
 
     /// Installs a copy from the archive, before the range's chain is adopted. It serves nothing until the chain lists it.
-    pub fn recall(&mut self, range: RangeId, archived: Archived, keyspace: Keyspace) {
+    pub fn install_archived(&mut self, range: RangeId, archived: ArchivedCopy, keyspace: Keyspace) {
         if !archived.whole || !self.owns(range) {
             return;
         }
@@ -158,7 +158,7 @@ impl Store {
         &mut self,
         now: Now,
         (range, epoch): (RangeId, Epoch),
-        copy: Option<(Archived, Keyspace)>,
+        copy: Option<(ArchivedCopy, Keyspace)>,
         effects: &mut Vec<Effect>,
     ) {
         // A lookup from an earlier epoch may miss the writes since then.
@@ -170,7 +170,7 @@ impl Store {
         // Ignore the copy if the range has moved to a later epoch, even one not known here, because its replicas then have newer data.
         // Also ignore it if its writes were declared lost.
         let Some(chain) = chain_of(&adoption, range) else { return };
-        if chain.epoch != epoch || archived.epoch > epoch || chain.has_lost(archived.applied) {
+        if chain.epoch != epoch || archived.epoch > epoch || chain.predates_reset(archived.applied) {
             return;
         }
         self.extend_retention(now, dictionary);
@@ -178,7 +178,7 @@ impl Store {
             // This node was a joiner, and its source has failed.
             return self.with(now, range, effects, |replica, ctx| replica.install_shared_copy(archived, keyspace, ctx));
         }
-        self.recall(range, archived, keyspace);
+        self.install_archived(range, archived, keyspace);
         // Retain the copy, because the shared archive is searched only once per epoch.
         self.replica_mut(range).into_iter().for_each(|replica| replica.retain_in(epoch));
         self.adopt_chain(now, range, dictionary.chain(range), &adoption.promises, effects);

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Copied, Fact};
+use super::{Checker, Fact, ReplicaView};
 use crate::clock::Time;
-use keyval_machines::dictionary::LEAP;
+use keyval_machines::dictionary::TAKE_OVER_JUMP;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Epoch, Generation, RangeId, Sequence};
 
@@ -22,7 +22,7 @@ pub struct Acknowledged {
 pub(super) type Era = (u64, Generation);
 
 pub(super) fn era(epoch: Epoch, generation: Generation) -> Era {
-    (epoch.0 / LEAP, generation)
+    (epoch.0 / TAKE_OVER_JUMP, generation)
 }
 
 impl Checker for Acknowledged {
@@ -45,7 +45,7 @@ impl Checker for Acknowledged {
                 let newest = views.iter().filter_map(|view| view.published.as_ref());
                 let Some(newest) = newest.max_by_key(|it| it.dictionary.version) else { return Ok(()) };
                 newest.dictionary.ranges().try_for_each(|(range, chain)| {
-                    let copies: Vec<Copied> = views.iter().map(|view| view.copy_of(range)).collect();
+                    let copies: Vec<ReplicaView> = views.iter().map(|view| view.replica(range)).collect();
                     self.check(range, chain, &copies)
                 })
             }
@@ -55,14 +55,14 @@ impl Checker for Acknowledged {
 }
 
 impl Acknowledged {
-    fn check(&self, range: RangeId, chain: &Chain, copies: &[Copied]) -> Result<(), String> {
+    fn check(&self, range: RangeId, chain: &Chain, copies: &[ReplicaView]) -> Result<(), String> {
         let Some((known, clean)) = self.clean.get(&range).copied() else { return Ok(()) };
         if known != era(chain.epoch, chain.generation) || clean == Sequence(0) {
             return Ok(());
         }
         for replica in chain.serving() {
             // Skip a replica whose process has exited: the mesh needs time to detect that.
-            let is_same_process = |copy: &&Copied| copy.node == replica.node && copy.life == replica.incarnation;
+            let is_same_process = |copy: &&ReplicaView| copy.node == replica.node && copy.life == replica.incarnation;
             let Some(copy) = copies.iter().find(is_same_process) else { continue };
             let has = copy.progress.filter(|progress| progress.generation == chain.generation);
             if has.is_none_or(|progress| progress.applied.sequence < clean) {
@@ -84,10 +84,10 @@ mod tests {
     use super::super::same_dictionary::tests::dictionary;
     use super::*;
     use keyval_machines::store::Progress;
-    use keyval_messages::ownership::{Holder, HolderState};
+    use keyval_messages::ownership::{Replica, ReplicaState};
     use keyval_types::{Epoch, Incarnation, NodeId, Stamp};
 
-    fn copy(node: u64, applied: u64, clean: u64) -> Copied {
+    fn copy(node: u64, applied: u64, clean: u64) -> ReplicaView {
         let progress = Progress {
             epoch: Epoch(1),
             generation: Generation(1),
@@ -95,20 +95,20 @@ mod tests {
             clean: Sequence(clean),
             backlog: 0,
         };
-        Copied { node: NodeId(node), life: Incarnation(1), progress: Some(progress), digest: None }
+        ReplicaView { node: NodeId(node), life: Incarnation(1), progress: Some(progress), digest: None }
     }
 
     /// A chain for range 0 with two serving replicas and one that is loading.
     fn chain() -> Chain {
         let mut chain = Chain::clone(dictionary(3).chain(RangeId(0)));
         chain.generation = Generation(1);
-        for (node, state) in [(2, HolderState::Serving), (3, HolderState::Loading)] {
-            chain.holders.push(Holder { node: NodeId(node), incarnation: Incarnation(1), state });
+        for (node, state) in [(2, ReplicaState::Serving), (3, ReplicaState::Loading)] {
+            chain.holders.push(Replica { node: NodeId(node), incarnation: Incarnation(1), state });
         }
         chain
     }
 
-    fn answered(checker: &mut Acknowledged, copies: &[Copied]) -> Result<(), String> {
+    fn answered(checker: &mut Acknowledged, copies: &[ReplicaView]) -> Result<(), String> {
         let newest = chain();
         let (node, life, others) = (NodeId(1), Incarnation(1), vec![]);
         let fact = Fact::Answered { node, life, range: RangeId(0), chain: &newest, newest: &newest, copies, others };
@@ -122,10 +122,10 @@ mod tests {
         let lacks = answered(&mut checker, &[copy(1, 9, 8), copy(2, 7, 7)]).unwrap_err();
         assert!(lacks.contains("all up to 8") && lacks.contains("n2, who serves it"), "{lacks}");
         // The node is running but has no replica.
-        let none = Copied { progress: None, ..copy(2, 0, 0) };
+        let none = ReplicaView { progress: None, ..copy(2, 0, 0) };
         assert!(answered(&mut checker, &[copy(1, 9, 8), none]).unwrap_err().contains("no copy"));
         // The node has restarted. Detecting that is up to the mesh, so it is no violation.
-        let other = Copied { life: Incarnation(2), ..copy(2, 0, 0) };
+        let other = ReplicaView { life: Incarnation(2), ..copy(2, 0, 0) };
         assert_eq!(answered(&mut checker, &[copy(1, 9, 8), other]), Ok(()));
     }
 
@@ -135,7 +135,7 @@ mod tests {
         answered(&mut checker, &[copy(1, 9, 9), copy(2, 9, 9)]).unwrap();
         let mut agreed = dictionary(3);
         let mut promoted = chain();
-        promoted.holders[2].state = HolderState::Serving;
+        promoted.holders[2].state = ReplicaState::Serving;
         agreed.chains[0] = Arc::new(promoted);
         let observe = |checker: &mut Acknowledged, third| {
             let copies = [copy(1, 9, 9), copy(2, 9, 9), copy(3, third, 0)];

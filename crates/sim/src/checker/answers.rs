@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use super::{Checker, Fact, View};
 use crate::clock::Time;
-use keyval_messages::ownership::HolderState;
+use keyval_messages::ownership::ReplicaState;
 use keyval_types::{NodeId, RangeId};
 
 /// Checks that at most one node can answer for a range at any instant.
 #[derive(Debug, Default)]
-pub struct OneAnswerer;
+pub struct OneActiveHead;
 
-impl Checker for OneAnswerer {
+impl Checker for OneActiveHead {
     fn name(&self) -> &'static str {
         "one_answerer"
     }
@@ -43,9 +43,9 @@ fn check_exclusive(views: &[View]) -> Result<(), String> {
 /// Checks that a node that replies is, in its own version of the chain, a serving replica with its current incarnation. It must
 /// also be the head, unless it only serves a replica read.
 #[derive(Debug, Default)]
-pub struct LawfulAnswers;
+pub struct AuthorizedReplies;
 
-impl Checker for LawfulAnswers {
+impl Checker for AuthorizedReplies {
     fn name(&self) -> &'static str {
         "lawful_answers"
     }
@@ -56,8 +56,8 @@ impl Checker for LawfulAnswers {
             Fact::Read { node, life, range, chain } => (node, life, range, chain, true),
             _ => return Ok(()),
         };
-        match chain.holder(*node, *life) {
-            Some(replica) if replica.state == HolderState::Loading => {
+        match chain.replica(*node, *life) {
+            Some(replica) if replica.state == ReplicaState::Loading => {
                 Err(format!("{node:?} answered for range {range} while Loading"))
             }
             Some(_) if only_reads => Ok(()),
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn two_nodes_that_can_answer_for_one_range_are_found() {
-        let sample = |views: &[View]| OneAnswerer.observe(Time(0), &Fact::Sample(views));
+        let sample = |views: &[View]| OneActiveHead.observe(Time(0), &Fact::Sample(views));
         assert!(sample(&[view(1, &[1, 2]), view(2, &[3])]).is_ok());
         assert!(sample(&[view(1, &[1, 2]), view(2, &[2, 3])]).unwrap_err().contains("range 2"));
     }
@@ -102,7 +102,7 @@ mod tests {
             let (node, life) = (NodeId(node), Incarnation(life));
             let (range, others, newest) = (RangeId(0), vec![], dictionary.chain(RangeId(0)));
             let fact = Fact::Answered { node, life, range, chain: newest, newest, copies: &[], others };
-            LawfulAnswers.observe(Time(0), &fact)
+            AuthorizedReplies.observe(Time(0), &fact)
         };
         let mut known = dictionary(2);
         assert!(answered(1, 1, &known).is_ok());
@@ -110,8 +110,8 @@ mod tests {
         assert!(answered(2, 1, &known).unwrap_err().contains("not listed"));
         let read =
             Fact::Read { node: NodeId(2), life: Incarnation(1), range: RangeId(0), chain: known.chain(RangeId(0)) };
-        assert!(LawfulAnswers.observe(Time(0), &read).unwrap_err().contains("not listed"));
-        std::sync::Arc::make_mut(&mut known.chains[0]).holders[0].state = HolderState::Loading;
+        assert!(AuthorizedReplies.observe(Time(0), &read).unwrap_err().contains("not listed"));
+        std::sync::Arc::make_mut(&mut known.chains[0]).holders[0].state = ReplicaState::Loading;
         assert!(answered(1, 1, &known).unwrap_err().contains("Loading"));
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::search::{Failure, Modelled, Span, search};
-use super::{Came, Checker, Fact};
+use super::{CallOutcome, Checker, Fact};
 use crate::clock::Time;
 use keyval_messages::client::Reply;
 use keyval_types::Generation;
@@ -36,7 +36,7 @@ pub struct CollectionCall {
     /// Whether the command only reads.
     pub is_read: bool,
     /// The outcome.
-    pub came: Came,
+    pub came: CallOutcome,
     /// When the command was sent, and the generation of the range then.
     pub start: (Time, Generation),
     /// When the outcome was known, and the generation of the range then.
@@ -46,7 +46,7 @@ pub struct CollectionCall {
 impl fmt::Display for CollectionCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let outcome = match &self.came {
-            Came::Answer(reply) => render(reply),
+            CallOutcome::Answer(reply) => render(reply),
             other => format!("{other:?}"),
         };
         write!(f, "{} from {} to {}: {}", abridge(&self.command), self.start.0, self.end.0, abridge(&outcome))
@@ -57,7 +57,7 @@ impl Modelled for CollectionCall {
     type State = Pair;
 
     fn explain(&self, state: &Pair) -> Option<Pair> {
-        let Came::Answer(reply) = &self.came else { return None };
+        let CallOutcome::Answer(reply) = &self.came else { return None };
         let mut state = state.clone();
         (state.execute(&self.command) == render(reply)).then_some(state)
     }
@@ -113,7 +113,8 @@ fn check(history: &[CollectionCall]) -> Result<(), Failure> {
 }
 
 fn report(wrong: &CollectionCall, history: &[CollectionCall]) -> String {
-    let is_relevant = |call: &&CollectionCall| call.start <= wrong.end && *call != wrong && call.came != Came::Refused;
+    let is_relevant =
+        |call: &&CollectionCall| call.start <= wrong.end && *call != wrong && call.came != CallOutcome::Refused;
     let before: Vec<String> = history.iter().filter(is_relevant).map(ToString::to_string).collect();
     let before = &before[before.len().saturating_sub(REPORTED_CALLS)..];
     format!("pair {}: no order explains {wrong}; before it: {}", wrong.pair, before.join("; "))

@@ -6,16 +6,16 @@ use std::collections::BTreeSet;
 use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_machines::dictionary::Dictionary;
-use keyval_messages::ownership::{Chain, Holder};
+use keyval_messages::ownership::{Chain, Replica};
 use keyval_types::Version;
 
 /// Checks that every range has a valid chain in every version of the dictionary.
 #[derive(Debug, Default)]
-pub struct Complete {
+pub struct ValidChains {
     checked: Version,
 }
 
-impl Checker for Complete {
+impl Checker for ValidChains {
     fn name(&self) -> &'static str {
         "complete"
     }
@@ -51,8 +51,8 @@ fn check_chain(dictionary: &Dictionary, chain: &Chain) -> Result<(), String> {
     }
     // A removed node may stay in a chain until the range gets a new generation.
     let is_dead =
-        |replica: &Holder| dictionary.gone.get(&replica.node).is_some_and(|it| replica.incarnation <= it.incarnation);
-    let known = |replica: &Holder| dictionary.roster.contains_key(&replica.node) || is_dead(replica);
+        |replica: &Replica| dictionary.gone.get(&replica.node).is_some_and(|it| replica.incarnation <= it.incarnation);
+    let known = |replica: &Replica| dictionary.roster.contains_key(&replica.node) || is_dead(replica);
     if let Some(unknown) = chain.holders.iter().find(|replica| !known(replica)) {
         return Err(format!("{:?}, who is not on the roster,", unknown.node));
     }
@@ -67,7 +67,7 @@ fn check_chain(dictionary: &Dictionary, chain: &Chain) -> Result<(), String> {
 mod tests {
     use super::super::same_dictionary::tests::dictionary;
     use super::*;
-    use keyval_messages::ownership::HolderState;
+    use keyval_messages::ownership::ReplicaState;
     use keyval_types::NodeId;
 
     #[test]
@@ -78,7 +78,7 @@ mod tests {
             |chain| chain.holders[0].node = NodeId(77),
             |chain| {
                 let mut first = chain.holders[0];
-                first.state = HolderState::Loading;
+                first.state = ReplicaState::Loading;
                 first.node = NodeId(2);
                 chain.holders.insert(0, first);
             },

@@ -8,7 +8,7 @@ use keyval_types::Generation;
 
 /// A successful `INCR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Counted {
+pub struct Increment {
     /// The number of the counter.
     pub key: u32,
     /// The value that `INCR` returned.
@@ -22,17 +22,17 @@ pub struct Counted {
 /// Two `INCR` replies that contradict each other.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
-pub struct Clash {
+pub struct CounterConflict {
     /// A description of the contradiction.
     pub what: String,
     /// The two commands.
-    pub pair: [Counted; 2],
+    pub pair: [Increment; 2],
 }
 
 /// Checks that the `INCR` replies of each counter are linearizable.
 #[derive(Debug, Default)]
 pub struct Counters {
-    histories: BTreeMap<(u32, Generation), Vec<Counted>>,
+    histories: BTreeMap<(u32, Generation), Vec<Increment>>,
 }
 
 impl Checker for Counters {
@@ -62,19 +62,19 @@ impl Checker for Counters {
 ///
 /// # Errors
 /// Fails if two replies contradict each other.
-pub fn judge(history: &mut [Counted]) -> Result<(), Clash> {
+pub fn judge(history: &mut [Increment]) -> Result<(), CounterConflict> {
     history.sort_by_key(|counted| counted.number);
     if let Some(pair) = history.windows(2).find(|pair| pair[0].number == pair[1].number) {
         let what = format!("{} was answered at {} and at {}", pair[0].number, pair[0].end.0, pair[1].end.0);
-        return Err(Clash { what, pair: [pair[0], pair[1]] });
+        return Err(CounterConflict { what, pair: [pair[0], pair[1]] });
     }
     // No command may start after one that returned a higher number has finished.
-    let mut latest: Option<Counted> = None;
+    let mut latest: Option<Increment> = None;
     for counted in history {
         if let Some(lower) = latest.filter(|latest| counted.end.0 < latest.start.0) {
             let what =
                 format!("{} was answered at {}, before {} was asked", counted.number, counted.end.0, lower.number);
-            return Err(Clash { what, pair: [*counted, lower] });
+            return Err(CounterConflict { what, pair: [*counted, lower] });
         }
         latest = latest.filter(|latest| latest.start.0 >= counted.start.0).or(Some(*counted));
     }
@@ -85,8 +85,8 @@ pub fn judge(history: &mut [Counted]) -> Result<(), Clash> {
 mod tests {
     use super::*;
 
-    fn counted(number: u64, start: u64, end: u64) -> Counted {
-        Counted { key: 1, number, start: (Time(start), Generation(0)), end: (Time(end), Generation(0)) }
+    fn counted(number: u64, start: u64, end: u64) -> Increment {
+        Increment { key: 1, number, start: (Time(start), Generation(0)), end: (Time(end), Generation(0)) }
     }
 
     #[test]

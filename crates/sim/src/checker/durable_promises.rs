@@ -10,9 +10,9 @@ use keyval_messages::election::{ElectionMessage, MessageKind, Recovered};
 
 /// Checks that a Raft message promises only what is on the sender's disk.
 #[derive(Debug, Default)]
-pub struct StableWords;
+pub struct DurablePromises;
 
-impl Checker for StableWords {
+impl Checker for DurablePromises {
     fn name(&self) -> &'static str {
         "stable_words"
     }
@@ -38,7 +38,7 @@ fn missing_from_disk(message: &ElectionMessage, stable: &Recovered, reached: u64
     }
     // One sync may cover both an acknowledged entry and its replacement from a later term. The older acknowledgement is then sent
     // late, as if the network had delayed it. It was true in its own term, so compare it with the log of that term.
-    let last = if stable.hard.term > message.term { reached } else { stable.last() };
+    let last = if stable.hard.term > message.term { reached } else { stable.last_index() };
     if stable.hard.term < message.term {
         return Some(format!("term {}", stable.hard.term));
     }
@@ -84,7 +84,7 @@ mod tests {
         let send = |kind, term, index, commit, alone| {
             let message = message(kind, term, index, commit);
             let fact = Fact::Said { node: NodeId(1), message: &message, stable: &stable, reached: 6, alone };
-            StableWords.observe(Time(0), &fact)
+            DurablePromises.observe(Time(0), &fact)
         };
         assert_eq!(send(MessageKind::AppendResponse, 5, 4, 0, false), Ok(()));
         assert!(send(MessageKind::AppendResponse, 5, 5, 0, false).unwrap_err().contains("records up to 4"));

@@ -4,16 +4,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Copied, Fact, View};
+use super::{Checker, Fact, ReplicaView, View};
 use crate::clock::Time;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Generation, Stamp};
 
 /// Checks that replicas with the same last write are equal, and that the serving replicas of a quiet mesh have converged.
 #[derive(Debug, Default)]
-pub struct EqualCopies;
+pub struct EqualReplicas;
 
-impl Checker for EqualCopies {
+impl Checker for EqualReplicas {
     fn name(&self) -> &'static str {
         "equal_copies"
     }
@@ -23,7 +23,7 @@ impl Checker for EqualCopies {
             Fact::Sample(views) if views.iter().any(|view| !view.copies.is_empty()) => {
                 find_fork(views).map_or(Ok(()), Err)
             }
-            Fact::Quiet(views) => find_fork(views).or_else(|| unequal(views)).map_or(Ok(()), Err),
+            Fact::Quiet(views) => find_fork(views).or_else(|| find_divergence(views)).map_or(Ok(()), Err),
             _ => Ok(()),
         }
     }
@@ -32,7 +32,7 @@ impl Checker for EqualCopies {
 /// Describes a range with two serving replicas that end with the same write but have different data, if there is one.
 fn find_fork(views: &[View]) -> Option<String> {
     find_in_any_chain(views, |chain, copies| {
-        let mut seen: BTreeMap<(Generation, Stamp), &Copied> = BTreeMap::new();
+        let mut seen: BTreeMap<(Generation, Stamp), &ReplicaView> = BTreeMap::new();
         chain.serving().find_map(|replica| {
             let copy = copies.iter().find(|copy| copy.node == replica.node && copy.life == replica.incarnation)?;
             let progress = copy.progress?;
@@ -44,20 +44,20 @@ fn find_fork(views: &[View]) -> Option<String> {
 }
 
 /// Describes a range whose serving replicas have not converged, if there is one.
-pub fn unequal(views: &[View]) -> Option<String> {
+pub fn find_divergence(views: &[View]) -> Option<String> {
     find_in_any_chain(views, describe_difference)
 }
 
-fn find_in_any_chain(views: &[View], wrong: impl Fn(&Chain, &[Copied]) -> Option<String>) -> Option<String> {
+fn find_in_any_chain(views: &[View], wrong: impl Fn(&Chain, &[ReplicaView]) -> Option<String>) -> Option<String> {
     let newest = views.iter().filter_map(|view| view.published.as_ref()).max_by_key(|it| it.dictionary.version)?;
     newest.dictionary.ranges().find_map(|(range, chain)| {
-        let copies: Vec<Copied> = views.iter().map(|view| view.copy_of(range)).collect();
+        let copies: Vec<ReplicaView> = views.iter().map(|view| view.replica(range)).collect();
         wrong(chain, &copies).map(|what| format!("range {range}: {what}: {chain:?}, {copies:?}"))
     })
 }
 
-fn describe_difference(chain: &Chain, copies: &[Copied]) -> Option<String> {
-    let mut first: Option<&Copied> = None;
+fn describe_difference(chain: &Chain, copies: &[ReplicaView]) -> Option<String> {
+    let mut first: Option<&ReplicaView> = None;
     for replica in chain.serving() {
         let found = copies.iter().find(|copy| copy.node == replica.node && copy.life == replica.incarnation);
         let Some((copy, progress)) = found.and_then(|copy| Some((copy, copy.progress?))) else {
@@ -79,10 +79,10 @@ mod tests {
     use super::super::same_dictionary::tests::{dictionary, published};
     use super::*;
     use keyval_machines::store::Progress;
-    use keyval_messages::ownership::{Holder, HolderState};
+    use keyval_messages::ownership::{Replica, ReplicaState};
     use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Sequence};
 
-    fn copy(node: u64, applied: u64, clean: u64, digest: u64) -> Copied {
+    fn copy(node: u64, applied: u64, clean: u64, digest: u64) -> ReplicaView {
         let progress = Progress {
             epoch: Epoch(1),
             generation: Generation(0),
@@ -90,28 +90,28 @@ mod tests {
             clean: Sequence(clean),
             backlog: 0,
         };
-        Copied { node: NodeId(node), life: Incarnation(1), progress: Some(progress), digest: Some(digest) }
+        ReplicaView { node: NodeId(node), life: Incarnation(1), progress: Some(progress), digest: Some(digest) }
     }
 
     #[test]
     fn replicas_that_differ_are_found() {
         let mut chain = Chain::clone(dictionary(2).chain(RangeId(0)));
-        chain.holders.push(Holder { node: NodeId(2), incarnation: Incarnation(1), state: HolderState::Serving });
+        chain.holders.push(Replica { node: NodeId(2), incarnation: Incarnation(1), state: ReplicaState::Serving });
         let check = |first, second| describe_difference(&chain, &[first, second]).unwrap_or_default();
         assert_eq!(check(copy(1, 5, 5, 77), copy(2, 5, 5, 77)), "");
         assert!(check(copy(1, 5, 5, 77), copy(2, 5, 5, 78)).contains("differ"));
         assert!(check(copy(1, 5, 5, 77), copy(2, 4, 4, 77)).contains("differ"));
         assert!(check(copy(1, 5, 4, 77), copy(2, 5, 5, 77)).contains("dirty"));
-        assert!(check(copy(1, 5, 5, 77), Copied { progress: None, ..copy(2, 5, 5, 77) }).contains("no copy"));
+        assert!(check(copy(1, 5, 5, 77), ReplicaView { progress: None, ..copy(2, 5, 5, 77) }).contains("no copy"));
     }
 
     #[test]
     fn one_stamp_with_two_contents_is_found_at_any_time() {
         let mut agreed = dictionary(2);
         let chain = std::sync::Arc::make_mut(&mut agreed.chains[0]);
-        chain.holders.push(Holder { node: NodeId(2), incarnation: Incarnation(1), state: HolderState::Serving });
+        chain.holders.push(Replica { node: NodeId(2), incarnation: Incarnation(1), state: ReplicaState::Serving });
         let published = published(2, |it| it.dictionary = std::sync::Arc::new(agreed.clone()));
-        let view = |copied: Copied| View {
+        let view = |copied: ReplicaView| View {
             node: copied.node,
             life: copied.life,
             published: Some(published.clone()),
@@ -120,7 +120,7 @@ mod tests {
             queues: vec![],
             copies: [(RangeId(0), (copied.progress.expect("some"), copied.digest.expect("some")))].into(),
         };
-        let check = |first, second| EqualCopies.observe(Time(0), &Fact::Sample(&[view(first), view(second)]));
+        let check = |first, second| EqualReplicas.observe(Time(0), &Fact::Sample(&[view(first), view(second)]));
         // One replica is behind, so the digests cannot be compared yet.
         assert_eq!(check(copy(1, 5, 5, 77), copy(2, 4, 4, 78)), Ok(()));
         assert_eq!(check(copy(1, 5, 5, 77), copy(2, 5, 4, 77)), Ok(()));

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Copied, Fact};
+use super::{Checker, Fact, ReplicaView};
 use crate::clock::Time;
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::Chain;
@@ -11,13 +11,13 @@ use keyval_types::{Epoch, Generation, RangeId, Stamp};
 
 /// Checks that no replica in a generation that started empty ends with a write from an older generation.
 #[derive(Debug, Default)]
-pub struct Anew {
+pub struct FreshGeneration {
     last: BTreeMap<RangeId, (Generation, Epoch)>,
     /// For each range whose generation started empty: that generation, and the last epoch before it.
     started_empty: BTreeMap<RangeId, (Generation, Epoch)>,
 }
 
-impl Checker for Anew {
+impl Checker for FreshGeneration {
     fn name(&self) -> &'static str {
         "anew"
     }
@@ -34,7 +34,7 @@ impl Checker for Anew {
     }
 }
 
-impl Anew {
+impl FreshGeneration {
     fn on_agreed(&mut self, range: RangeId, dictionary: &Dictionary) {
         let Chain { generation, epoch, revived, .. } = &**dictionary.chain(range);
         let Some((known, before)) = self.last.insert(range, (*generation, *epoch)) else { return };
@@ -46,7 +46,7 @@ impl Anew {
         }
     }
 
-    fn check_replica(&self, range: RangeId, copied: &Copied) -> Result<(), String> {
+    fn check_replica(&self, range: RangeId, copied: &ReplicaView) -> Result<(), String> {
         let (Some(copy), Some((generation, before))) = (copied.progress, self.started_empty.get(&range)) else {
             return Ok(());
         };
@@ -73,8 +73,8 @@ mod tests {
     #[test]
     fn an_old_replica_is_a_violation_unless_the_generation_was_recovered_from_it() {
         let run = |revived: Option<NodeId>, applied: (u64, u64)| {
-            let (mut checker, mut agreed, range) = (Anew::default(), dictionary(2), RangeId(0));
-            let see = |checker: &mut Anew, agreed: &Dictionary| {
+            let (mut checker, mut agreed, range) = (FreshGeneration::default(), dictionary(2), RangeId(0));
+            let see = |checker: &mut FreshGeneration, agreed: &Dictionary| {
                 checker.observe(Time(1), &Fact::Agreed { range, dictionary: agreed, copies: &[] }).unwrap();
             };
             see(&mut checker, &agreed);
@@ -87,7 +87,7 @@ mod tests {
             let progress =
                 Progress { epoch: chain.epoch, generation: chain.generation, applied, clean: Sequence(0), backlog: 0 };
             let (node, life) = (NodeId(1), Incarnation(1));
-            let copies = [Copied { node, life, progress: Some(progress), digest: None }];
+            let copies = [ReplicaView { node, life, progress: Some(progress), digest: None }];
             let fact = Fact::Answered { node, life, range, chain, newest: chain, copies: &copies, others: vec![] };
             checker.observe(Time(2), &fact)
         };

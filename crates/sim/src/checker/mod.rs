@@ -36,19 +36,19 @@ use std::sync::Arc;
 
 pub use acknowledged::Acknowledged;
 pub use announcements::{AnnouncedEntry, Announcements};
-pub use answers::{LawfulAnswers, OneAnswerer};
+pub use answers::{AuthorizedReplies, OneActiveHead};
 pub use archives::Archives;
 pub use bounded::Bounded;
 pub use collections::{CollectionCall, Collections, KEY_A, KEY_B};
-pub use complete::Complete;
-pub use counters::{Clash, Counted, Counters, judge as judge_counter};
-pub use durable_promises::StableWords;
-pub use equal_copies::{EqualCopies, unequal};
-pub use fresh_generation::Anew;
+pub use complete::ValidChains;
+pub use counters::{CounterConflict, Counters, Increment, judge as judge_counter};
+pub use durable_promises::DurablePromises;
+pub use equal_copies::{EqualReplicas, find_divergence};
+pub use fresh_generation::FreshGeneration;
 pub use indexes::Indexes;
 pub use losses::Losses;
-pub use monotonic::NeverBack;
-pub use objects::{Asked, Call, Came, Objects};
+pub use monotonic::Monotonic;
+pub use objects::{Call, CallOutcome, ObjectCommand, Objects};
 pub use one_commander::OneCommander;
 pub use pops::{Pops, QueueEvent};
 pub use readers::Readers;
@@ -57,8 +57,8 @@ pub use same_dictionary::SameDictionary;
 pub use same_history::SameHistory;
 pub use same_log::SameLog;
 pub use serializable::{ListAccess, ListOutcome, ListTransaction, Serializable};
-pub use shares::{Shares, uneven};
-pub use window::Window;
+pub use shares::{Balanced, find_imbalance};
+pub use window::ArchiveWindow;
 
 use super::clock::Time;
 use keyval_engine::keyspace::Keyspace;
@@ -66,10 +66,12 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_machines::history::History;
 use keyval_machines::store::Progress;
-use keyval_messages::archive::Archived;
+use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::election::{ElectionMessage, Recovered};
 use keyval_messages::ownership::Chain;
 use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
+
+pub use crate::deprecated::checker::*;
 
 /// An event or state that the simulator reports to the checkers.
 #[derive(Debug)]
@@ -99,7 +101,7 @@ pub enum Fact<'a> {
         /// The range's newest chain.
         chain: &'a Chain,
         /// The position of the durable archived copy, if there is one.
-        kept: Option<Archived>,
+        kept: Option<ArchivedCopy>,
         /// The archive must contain all writes that were acknowledged up to this time.
         owed: Time,
     },
@@ -134,7 +136,7 @@ pub enum Fact<'a> {
         /// The chain in the newest dictionary that any node has published.
         newest: &'a Chain,
         /// The range's replica on each running node, including this one.
-        copies: &'a [Copied],
+        copies: &'a [ReplicaView],
         /// The other nodes that could answer for the range at this instant.
         others: Vec<NodeId>,
     },
@@ -156,7 +158,7 @@ pub enum Fact<'a> {
         /// The dictionary that contains the chain.
         dictionary: &'a Dictionary,
         /// The range's replica on each running node.
-        copies: &'a [Copied],
+        copies: &'a [ReplicaView],
     },
     /// A node's durable Raft log, reported at startup and after each sync.
     Kept {
@@ -181,7 +183,7 @@ pub enum Fact<'a> {
     /// A client's operation on a register has finished.
     Operation(&'a Operation),
     /// A client's `INCR` has succeeded.
-    Counted(&'a Counted),
+    Counted(&'a Increment),
     /// A client's command on an object has finished.
     Called(&'a Call),
     /// A client's command on a pair of collections is over.
@@ -230,16 +232,16 @@ pub struct View {
 
 impl View {
     /// The node's replica of a range.
-    pub fn copy_of(&self, range: RangeId) -> Copied {
+    pub fn replica(&self, range: RangeId) -> ReplicaView {
         let found = self.copies.get(&range);
         let (node, life) = (self.node, self.life);
-        Copied { node, life, progress: found.map(|it| it.0), digest: found.map(|it| it.1) }
+        ReplicaView { node, life, progress: found.map(|it| it.0), digest: found.map(|it| it.1) }
     }
 }
 
 /// The state of one range's replica on a running node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Copied {
+pub struct ReplicaView {
     /// The node's id.
     pub node: NodeId,
     /// The node's incarnation.
@@ -299,26 +301,26 @@ impl Default for Checkers {
         Self {
             all: vec![
                 Box::<OneCommander>::default(),
-                Box::<NeverBack>::default(),
+                Box::<Monotonic>::default(),
                 Box::<SameDictionary>::default(),
                 Box::<SameHistory>::default(),
                 Box::<SameLog>::default(),
-                Box::<StableWords>::default(),
-                Box::<Complete>::default(),
-                Box::<OneAnswerer>::default(),
-                Box::<LawfulAnswers>::default(),
+                Box::<DurablePromises>::default(),
+                Box::<ValidChains>::default(),
+                Box::<OneActiveHead>::default(),
+                Box::<AuthorizedReplies>::default(),
                 Box::<Acknowledged>::default(),
                 Box::<Announcements>::default(),
                 Box::<Readers>::default(),
                 Box::<Losses>::default(),
-                Box::<Anew>::default(),
-                Box::<Window>::default(),
-                Box::<EqualCopies>::default(),
+                Box::<FreshGeneration>::default(),
+                Box::<ArchiveWindow>::default(),
+                Box::<EqualReplicas>::default(),
                 Box::<Indexes>::default(),
                 Box::<Archives>::default(),
                 Box::<Counters>::default(),
                 Box::<Bounded>::default(),
-                Box::<Shares>::default(),
+                Box::<Balanced>::default(),
                 Box::<Registers>::default(),
                 Box::<Objects>::default(),
                 Box::<Collections>::default(),

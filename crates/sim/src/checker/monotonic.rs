@@ -6,18 +6,18 @@ use std::sync::Arc;
 
 use super::{Checker, Fact};
 use crate::clock::Time;
-use keyval_machines::dictionary::{Dictionary, is_leap};
+use keyval_machines::dictionary::{Dictionary, spans_take_over};
 use keyval_machines::election::Published;
 use keyval_types::{Incarnation, NodeId, Term};
 
 /// Checks that terms, versions and epochs never decrease on a node.
 #[derive(Debug, Default)]
-pub struct NeverBack {
+pub struct Monotonic {
     last: BTreeMap<NodeId, (Incarnation, Arc<Published>)>,
     commander_terms: BTreeMap<NodeId, Term>,
 }
 
-impl Checker for NeverBack {
+impl Checker for Monotonic {
     fn name(&self) -> &'static str {
         "never_back"
     }
@@ -36,7 +36,7 @@ impl Checker for NeverBack {
     }
 }
 
-impl NeverBack {
+impl Monotonic {
     fn on_published(&mut self, node: NodeId, life: Incarnation, new: &Arc<Published>) -> Result<(), String> {
         if new.commanding {
             self.commander_terms.insert(node, new.term);
@@ -70,7 +70,7 @@ fn find_regression(old: &Arc<Dictionary>, new: &Arc<Dictionary>) -> Option<Strin
         if Arc::ptr_eq(new, old) {
             return None;
         }
-        let lower = new.epoch < old.epoch || new.generation < old.generation && !is_leap(old.epoch, new.epoch);
+        let lower = new.epoch < old.epoch || new.generation < old.generation && !spans_take_over(old.epoch, new.epoch);
         let equal = new.epoch == old.epoch && new.holders != old.holders;
         (lower || equal).then(|| format!("range {range}: {old:?} was followed by {new:?}"))
     })
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
     use keyval_types::{Epoch, Version};
 
-    fn publish(checker: &mut NeverBack, life: u64, published: &Arc<Published>) -> Result<(), String> {
+    fn publish(checker: &mut Monotonic, life: u64, published: &Arc<Published>) -> Result<(), String> {
         checker.observe(Time(0), &Fact::Published { node: NodeId(1), life: Incarnation(life), published })
     }
 
@@ -95,7 +95,7 @@ mod tests {
             })
         };
         for (term, version, is_valid) in [(5, 9, true), (6, 10, true), (4, 9, false), (5, 8, false)] {
-            let mut checker = NeverBack::default();
+            let mut checker = Monotonic::default();
             publish(&mut checker, 1, &of(5, 9)).unwrap();
             assert_eq!(publish(&mut checker, 1, &of(term, version)).is_ok(), is_valid, "term {term} version {version}");
         }
@@ -110,14 +110,14 @@ mod tests {
                 Arc::make_mut(&mut dictionary.chains[0]).epoch = Epoch(epoch);
             })
         };
-        let mut checker = NeverBack::default();
+        let mut checker = Monotonic::default();
         publish(&mut checker, 1, &of(2, 7)).unwrap();
         assert!(publish(&mut checker, 1, &of(3, 6)).unwrap_err().contains("range 0"));
     }
 
     #[test]
     fn a_commander_that_forgets_its_term_in_a_restart_is_found() {
-        let mut checker = NeverBack::default();
+        let mut checker = Monotonic::default();
         let commanding = published(1, |published| {
             published.term = Term(5);
             published.commanding = true;

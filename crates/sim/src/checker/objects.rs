@@ -34,9 +34,9 @@ pub struct Call {
     /// The number of the object, and how often it has moved to a new key.
     pub key: (u32, u32),
     /// The command.
-    pub asked: Asked,
+    pub asked: ObjectCommand,
     /// The outcome.
-    pub came: Came,
+    pub came: CallOutcome,
     /// When the command was sent, and the generation of the range then.
     pub start: (Time, Generation),
     /// When the outcome was known, and the generation of the range then.
@@ -53,7 +53,7 @@ impl fmt::Display for Call {
 
 /// A command on an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum ObjectCommand {
     /// `GET`
     Get,
     /// `SET`
@@ -81,9 +81,9 @@ pub enum Asked {
     Append(Bytes),
 }
 
-impl Asked {
+impl ObjectCommand {
     /// The name and arguments of this command for `key`.
-    pub fn words(&self, key: &Bytes) -> Vec<Bytes> {
+    pub fn arguments(&self, key: &Bytes) -> Vec<Bytes> {
         let word = |text: &'static str| Bytes::from_static(text.as_bytes());
         match self {
             Self::Get => vec![word("GET"), key.clone()],
@@ -102,7 +102,7 @@ impl Asked {
 
 /// The outcome of a command, as far as its client knows.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Came {
+pub enum CallOutcome {
     /// The command ran and returned this reply.
     Answer(Reply),
     /// The command may have taken effect, or may still do so.
@@ -193,7 +193,7 @@ pub(super) enum KeyState {
 fn check_generation(history: &[Call], generation: Generation, initial: Vec<KeyState>) -> Result<(), CheckError> {
     let spans = history.iter().map(|call| {
         Span::within(generation, &call.came, call.start, call.end)
-            .filter(|span| span.end.is_some() || call.asked != Asked::Get)
+            .filter(|span| span.end.is_some() || call.asked != ObjectCommand::Get)
     });
     search(history, spans, initial).map_err(|failure| match failure {
         Failure::Unexplained(index) => CheckError::Wrong(Box::new(history[index].clone())),
@@ -205,7 +205,7 @@ impl Modelled for Call {
     type State = KeyState;
 
     fn explain(&self, state: &KeyState) -> Option<KeyState> {
-        let Came::Answer(answer) = &self.came else { return None };
+        let CallOutcome::Answer(answer) = &self.came else { return None };
         explain(state, &self.asked, answer)
     }
 
@@ -215,7 +215,7 @@ impl Modelled for Call {
 }
 
 /// The state after a command that returned `answer`. None if the command cannot return that in this state.
-fn explain(state: &KeyState, asked: &Asked, answer: &Reply) -> Option<KeyState> {
+fn explain(state: &KeyState, asked: &ObjectCommand, answer: &Reply) -> Option<KeyState> {
     if *state == KeyState::Inherited {
         return explain_inherited(asked, answer);
     }
@@ -228,23 +228,27 @@ fn explain(state: &KeyState, asked: &Asked, answer: &Reply) -> Option<KeyState> 
 }
 
 /// Like `explain`, for a key with an unknown inherited value.
-fn explain_inherited(asked: &Asked, answer: &Reply) -> Option<KeyState> {
+fn explain_inherited(asked: &ObjectCommand, answer: &Reply) -> Option<KeyState> {
     let value = |bytes: &Bytes| Some(KeyState::Value(bytes.clone()));
     match (asked, answer) {
-        (Asked::Get, Reply::Bulk(bytes)) => value(bytes),
-        (Asked::Set(new) | Asked::Swap { new, .. }, Reply::Simple(_)) => value(new),
-        (Asked::Exchange(new), Reply::Bulk(_)) => value(new),
-        (Asked::Take, Reply::Bulk(_)) | (Asked::Delete, Reply::Integer(1)) => Some(KeyState::Missing),
-        (Asked::SetIfNone(_) | Asked::Swap { .. }, Reply::Null) => Some(KeyState::Inherited),
-        (Asked::SetOnce(_), Reply::Integer(0)) | (Asked::Count, Reply::Error(_)) => Some(KeyState::Inherited),
-        (Asked::Count, Reply::Integer(number)) => value(&Bytes::from(number.to_string())),
-        (Asked::Append(more), Reply::Integer(length)) if *length > more.len() as i64 => Some(KeyState::Inherited),
+        (ObjectCommand::Get, Reply::Bulk(bytes)) => value(bytes),
+        (ObjectCommand::Set(new) | ObjectCommand::Swap { new, .. }, Reply::Simple(_)) => value(new),
+        (ObjectCommand::Exchange(new), Reply::Bulk(_)) => value(new),
+        (ObjectCommand::Take, Reply::Bulk(_)) | (ObjectCommand::Delete, Reply::Integer(1)) => Some(KeyState::Missing),
+        (ObjectCommand::SetIfNone(_) | ObjectCommand::Swap { .. }, Reply::Null) => Some(KeyState::Inherited),
+        (ObjectCommand::SetOnce(_), Reply::Integer(0)) | (ObjectCommand::Count, Reply::Error(_)) => {
+            Some(KeyState::Inherited)
+        }
+        (ObjectCommand::Count, Reply::Integer(number)) => value(&Bytes::from(number.to_string())),
+        (ObjectCommand::Append(more), Reply::Integer(length)) if *length > more.len() as i64 => {
+            Some(KeyState::Inherited)
+        }
         _ => None,
     }
 }
 
 /// The sequential specification of an object: the state after a command, and its reply.
-fn execute(state: &KeyState, asked: &Asked) -> (KeyState, Reply) {
+fn execute(state: &KeyState, asked: &ObjectCommand) -> (KeyState, Reply) {
     let value = |bytes: &Bytes| KeyState::Value(bytes.clone());
     let current = match state {
         KeyState::Value(bytes) => Reply::Bulk(bytes.clone()),
@@ -252,20 +256,22 @@ fn execute(state: &KeyState, asked: &Asked) -> (KeyState, Reply) {
     };
     let none = *state == KeyState::Missing;
     match asked {
-        Asked::Get => (state.clone(), current),
-        Asked::Set(new) => (value(new), Reply::ok()),
-        Asked::SetIfNone(new) if none => (value(new), Reply::ok()),
-        Asked::SetIfNone(_) => (state.clone(), Reply::Null),
-        Asked::SetOnce(new) if none => (value(new), Reply::Integer(1)),
-        Asked::SetOnce(_) => (state.clone(), Reply::Integer(0)),
+        ObjectCommand::Get => (state.clone(), current),
+        ObjectCommand::Set(new) => (value(new), Reply::ok()),
+        ObjectCommand::SetIfNone(new) if none => (value(new), Reply::ok()),
+        ObjectCommand::SetIfNone(_) => (state.clone(), Reply::Null),
+        ObjectCommand::SetOnce(new) if none => (value(new), Reply::Integer(1)),
+        ObjectCommand::SetOnce(_) => (state.clone(), Reply::Integer(0)),
         // An inherited value may or may not match. Assume that it does, since a swap without effect is covered by skipping it.
-        Asked::Swap { old, new } if *state == value(old) || *state == KeyState::Inherited => (value(new), Reply::ok()),
-        Asked::Swap { .. } => (state.clone(), Reply::Null),
-        Asked::Exchange(new) => (value(new), current),
-        Asked::Take => (KeyState::Missing, current),
-        Asked::Delete => (KeyState::Missing, Reply::Integer(i64::from(!none))),
-        Asked::Count => count(state),
-        Asked::Append(more) => append(state, more),
+        ObjectCommand::Swap { old, new } if *state == value(old) || *state == KeyState::Inherited => {
+            (value(new), Reply::ok())
+        }
+        ObjectCommand::Swap { .. } => (state.clone(), Reply::Null),
+        ObjectCommand::Exchange(new) => (value(new), current),
+        ObjectCommand::Take => (KeyState::Missing, current),
+        ObjectCommand::Delete => (KeyState::Missing, Reply::Integer(i64::from(!none))),
+        ObjectCommand::Count => count(state),
+        ObjectCommand::Append(more) => append(state, more),
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{Checker, Fact, View};
 use crate::clock::Time;
-use keyval_machines::dictionary::LEAP;
+use keyval_machines::dictionary::TAKE_OVER_JUMP;
 use keyval_machines::store::Progress;
 use keyval_types::{Generation, RangeId, Sequence};
 
@@ -21,7 +21,7 @@ pub struct Readers {
 type Era = (u64, Generation);
 
 fn era(progress: &Progress) -> Era {
-    (progress.epoch.0 / LEAP, progress.generation)
+    (progress.epoch.0 / TAKE_OVER_JUMP, progress.generation)
 }
 
 impl Checker for Readers {

@@ -40,12 +40,12 @@ impl Checker for SameDictionary {
 pub(super) mod tests {
     use super::*;
     use keyval_machines::election::Published;
-    use keyval_messages::ownership::{Addresses, Candidate, Command, MeshSettings, Role, Standing};
+    use keyval_messages::ownership::{Addresses, Command, MemberState, MeshSettings, NodeDescriptor, Role};
     use keyval_types::{Epoch, Incarnation, MeshId};
 
     /// The dictionary of a mesh of `nodes` drones, in which the first holds all 16 ranges.
     pub(in crate::checker) fn dictionary(nodes: u64) -> Dictionary {
-        let candidate = |id: u64| Candidate {
+        let candidate = |id: u64| NodeDescriptor {
             id: NodeId(id),
             incarnation: Incarnation(1),
             name: format!("n{id}"),
@@ -57,11 +57,11 @@ pub(super) mod tests {
             shares: false,
         };
         let settings = MeshSettings { ranges: 16, ..MeshSettings::default() };
-        let mut dictionary = Dictionary::found(MeshId(1), settings, candidate(1));
+        let mut dictionary = Dictionary::bootstrap(MeshId(1), settings, candidate(1));
         for id in 2..=nodes {
             dictionary.apply(&Command::Admit(candidate(id)));
             let evidence = String::new();
-            let (node, incarnation, standing) = (NodeId(id), Incarnation(1), Standing::Up);
+            let (node, incarnation, standing) = (NodeId(id), Incarnation(1), MemberState::Up);
             dictionary.apply(&Command::Stand { node, incarnation, standing, evidence });
         }
         dictionary.version = Version(1);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Checker, Fact};
 use crate::clock::Time;
-use keyval_machines::dictionary::LEAP;
+use keyval_machines::dictionary::TAKE_OVER_JUMP;
 use keyval_machines::history::History;
 use keyval_types::NodeId;
 
@@ -25,7 +25,7 @@ impl Checker for SameHistory {
 
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
         let Fact::History { node, version, history } = fact else { return Ok(()) };
-        let state = (version.0 / LEAP, history.last());
+        let state = (version.0 / TAKE_OVER_JUMP, history.last());
         let (first, known) = self.first.entry(state).or_insert_with(|| (*node, Arc::clone(history)));
         if known.events() != history.events() {
             return Err(format!("{first:?} and {node:?} have different events up to number {}", history.last()));

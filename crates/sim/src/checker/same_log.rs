@@ -42,7 +42,7 @@ impl Checker for SameLog {
 impl SameLog {
     /// Compares the entries that a node has committed since its last check.
     fn check(&mut self, node: NodeId, log: &Recovered) -> Result<(), String> {
-        let committed = log.hard.commit.min(log.last());
+        let committed = log.hard.commit.min(log.last_index());
         let seen = self.seen.entry(node).or_default();
         let new = log.entries.partition_point(|entry| entry.index <= *seen);
         for entry in log.entries[new..].iter().take_while(|entry| entry.index <= committed) {

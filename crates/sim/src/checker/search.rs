@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Came;
+use super::CallOutcome;
 use crate::clock::Time;
 use keyval_types::Generation;
 
@@ -43,14 +43,14 @@ impl Span {
     /// The span of an operation in the history of one generation. None if it has no effect there.
     pub fn within(
         generation: Generation,
-        came: &Came,
+        came: &CallOutcome,
         start: (Time, Generation),
         end: (Time, Generation),
     ) -> Option<Self> {
         let end = match came {
-            Came::Answer(_) if start.1 == generation && end.1 == generation => Some(end.0),
-            Came::Answer(_) if (start.1..=end.1).contains(&generation) => None,
-            Came::Unknown if start.1 <= generation => None,
+            CallOutcome::Answer(_) if start.1 == generation && end.1 == generation => Some(end.0),
+            CallOutcome::Answer(_) if (start.1..=end.1).contains(&generation) => None,
+            CallOutcome::Unknown if start.1 <= generation => None,
             _ => return None,
         };
         Some(Self { start: start.0, end })

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_machines::dictionary::Dictionary;
-use keyval_messages::ownership::{Role, Standing};
+use keyval_messages::ownership::{MemberState, Role};
 use keyval_types::NodeId;
 
 /// Checks that each drone of a quiet mesh heads its share of the ranges.
 #[derive(Debug, Default)]
-pub struct Shares;
+pub struct Balanced;
 
-impl Checker for Shares {
+impl Checker for Balanced {
     fn name(&self) -> &'static str {
         "shares"
     }
@@ -20,16 +20,16 @@ impl Checker for Shares {
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
         let Fact::Quiet(views) = fact else { return Ok(()) };
         let newest = views.iter().filter_map(|view| view.published.as_ref()).max_by_key(|it| it.dictionary.version);
-        newest.and_then(|newest| uneven(&newest.dictionary)).map_or(Ok(()), Err)
+        newest.and_then(|newest| find_imbalance(&newest.dictionary)).map_or(Ok(()), Err)
     }
 }
 
 /// Describes a drone that heads more or fewer ranges than its share, if there is one.
-pub fn uneven(dictionary: &Dictionary) -> Option<String> {
+pub fn find_imbalance(dictionary: &Dictionary) -> Option<String> {
     let weights: BTreeMap<NodeId, f64> = dictionary
         .roster
         .iter()
-        .filter(|(_, member)| member.node.role == Role::Drone && member.standing == Standing::Up)
+        .filter(|(_, member)| member.node.role == Role::Drone && member.standing == MemberState::Up)
         .map(|(id, member)| (*id, f64::from(member.weight())))
         .collect();
     let total: f64 = weights.values().sum();
@@ -57,10 +57,10 @@ mod tests {
     #[test]
     fn an_unbalanced_mesh_is_found() {
         let mut uneven_one = dictionary(2);
-        assert!(uneven(&uneven_one).unwrap().contains("share is 8.0"));
+        assert!(find_imbalance(&uneven_one).unwrap().contains("share is 8.0"));
         for chain in uneven_one.chains.iter_mut().step_by(2) {
             Arc::make_mut(chain).holders[0].node = NodeId(2);
         }
-        assert_eq!(uneven(&uneven_one), None);
+        assert_eq!(find_imbalance(&uneven_one), None);
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::acknowledged::{Era, era};
 use super::{Checker, Fact};
 use crate::clock::Time;
-use keyval_messages::archive::Archived;
+use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::ownership::Chain;
 use keyval_types::{RangeId, Sequence};
 
@@ -21,12 +21,12 @@ type Clean = (Era, Sequence);
 
 /// Checks that no archive lags further behind than its mode allows.
 #[derive(Debug, Default)]
-pub struct Window {
+pub struct ArchiveWindow {
     /// For each range, the times at which a reply first showed a higher clean position, with that position.
     answered: BTreeMap<RangeId, VecDeque<(Time, Clean)>>,
 }
 
-impl Checker for Window {
+impl Checker for ArchiveWindow {
     fn name(&self) -> &'static str {
         "window"
     }
@@ -47,7 +47,7 @@ impl Checker for Window {
     }
 }
 
-impl Window {
+impl ArchiveWindow {
     fn record(&mut self, at: Time, range: RangeId, clean: Clean) {
         let answered = self.answered.entry(range).or_default();
         if answered.back().is_none_or(|(_, known)| *known < clean) {
@@ -58,7 +58,7 @@ impl Window {
         }
     }
 
-    fn check(&self, range: RangeId, chain: &Chain, kept: Option<Archived>, owed: Time) -> Result<(), String> {
+    fn check(&self, range: RangeId, chain: &Chain, kept: Option<ArchivedCopy>, owed: Time) -> Result<(), String> {
         let last = self.answered.get(&range).into_iter().flatten().rfind(|(then, _)| *then <= owed);
         let Some((then, (of, clean))) = last.copied() else { return Ok(()) };
         let has = kept.filter(|copy| copy.whole).map_or(Sequence(0), |copy| copy.applied.sequence);
@@ -86,14 +86,16 @@ mod tests {
 
     #[test]
     fn an_archive_that_lacks_writes_older_than_the_window_is_found() {
-        let (mut checker, agreed, range) = (Window::default(), dictionary(2), RangeId(0));
+        let (mut checker, agreed, range) = (ArchiveWindow::default(), dictionary(2), RangeId(0));
         let chain = agreed.chain(range);
         for (at, clean) in [(10, 3), (20, 5), (30, 5)] {
             checker.record(Time(at), range, (era(chain.epoch, chain.generation), Sequence(clean)));
         }
         let is_valid = |sequence, whole, owed| {
             let applied = Stamp { epoch: chain.epoch, sequence: Sequence(sequence) };
-            checker.check(range, chain, Some(Archived { applied, whole, ..Archived::default() }), Time(owed)).is_ok()
+            checker
+                .check(range, chain, Some(ArchivedCopy { applied, whole, ..ArchivedCopy::default() }), Time(owed))
+                .is_ok()
         };
         assert!(is_valid(0, false, 9) && is_valid(3, true, 19) && is_valid(5, true, 40));
         assert!(!is_valid(2, true, 19) && !is_valid(3, true, 20) && !is_valid(5, false, 40));

@@ -13,8 +13,8 @@ use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
 use super::commands::Generator;
-use super::{Habits, chance};
-use crate::checker::{Came, CollectionCall, KEY_A, KEY_B};
+use super::{Workload, chance};
+use crate::checker::{CallOutcome, CollectionCall, KEY_A, KEY_B};
 use crate::clock::Time;
 use keyval_engine::keyspace::Kind;
 use keyval_messages::client::Reply;
@@ -69,7 +69,7 @@ pub(super) struct Request {
 
 impl Pairs {
     /// The next command. `unique` is a number that no other command writes.
-    pub fn choose(&mut self, habits: &Habits, writes: bool, unique: u64, random: &mut ChaCha8Rng) -> Request {
+    pub fn choose(&mut self, habits: &Workload, writes: bool, unique: u64, random: &mut ChaCha8Rng) -> Request {
         if writes
             && self.retired.len() > MAX_RETIRED
             && let Some(deletion) = self.delete_oldest(habits)
@@ -91,14 +91,14 @@ impl Pairs {
     }
 
     /// The command that deletes the oldest retired pair.
-    pub fn delete_oldest(&mut self, habits: &Habits) -> Option<Request> {
+    pub fn delete_oldest(&mut self, habits: &Workload) -> Option<Request> {
         Some(Request::checked(habits, self.retired.pop_front()?, format!("DEL {KEY_A} {KEY_B}"), false))
     }
 
     /// Notes the outcome of a command.
     pub fn record(&mut self, call: &CollectionCall) {
         let Some(active) = self.active.iter_mut().find(|active| active.pair == call.pair) else { return };
-        active.unknown += u32::from(call.came == Came::Unknown && !call.is_read);
+        active.unknown += u32::from(call.came == CallOutcome::Unknown && !call.is_read);
         let generation = *active.generation.get_or_insert(call.start.1);
         if active.unknown >= MAX_UNKNOWN || generation != call.end.1 {
             self.retire(call.pair);
@@ -126,7 +126,7 @@ impl Pairs {
 }
 
 impl Request {
-    fn checked(habits: &Habits, pair: u32, command: String, is_read: bool) -> Self {
+    fn checked(habits: &Workload, pair: u32, command: String, is_read: bool) -> Self {
         Self { key: key(habits, "pair", pair), pair: Some(pair), command, is_read }
     }
 
@@ -141,9 +141,14 @@ impl Request {
     }
 
     /// The entry for the pair's history, if it has one.
-    pub fn finish(self, mut came: Came, start: (Time, Generation), end: (Time, Generation)) -> Option<CollectionCall> {
+    pub fn finish(
+        self,
+        mut came: CallOutcome,
+        start: (Time, Generation),
+        end: (Time, Generation),
+    ) -> Option<CollectionCall> {
         // XREADGROUP replies with the name of the key.
-        if let Came::Answer(Reply::NestedMap(streams)) = &mut came {
+        if let CallOutcome::Answer(Reply::NestedMap(streams)) = &mut came {
             for (name, _) in streams {
                 match name {
                     Reply::Bulk(key) if *key == self.key => *key = KEY_A.into(),
@@ -165,6 +170,6 @@ fn kind(pair: u32) -> Kind {
 }
 
 /// The first key of a pair. Its hash tag keeps the second key in the same slot.
-fn key(habits: &Habits, prefix: &str, pair: u32) -> Bytes {
+fn key(habits: &Workload, prefix: &str, pair: u32) -> Bytes {
     habits.key_name(pair, &format!("{{{prefix}:{pair}}}"))
 }

@@ -18,19 +18,21 @@ use bytes::Bytes;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
-pub use objects::Eras;
+pub use objects::KeyRotation;
 
-use super::checker::{Asked, Call, Came, CollectionCall, Counted, Kind, Operation};
+use super::checker::{Call, CallOutcome, CollectionCall, Increment, Kind, ObjectCommand, Operation};
 use super::clock::Time;
 use super::network::{Host, between};
-use super::world::Told;
+use super::world::RequestOutcome;
 use keyval_engine::commands::KeyMap;
 use keyval_messages::client::Reply;
 use keyval_types::{Database, Generation, RangeId};
 
+pub use crate::deprecated::client::*;
+
 /// The workload of a client.
 #[derive(Clone, Copy, Debug)]
-pub struct Habits {
+pub struct Workload {
     /// The number of registers.
     pub keys: u32,
     /// Confines all keys to this many slots, so that a range holds many keys. With 0, keys have no hash tag.
@@ -57,7 +59,7 @@ pub struct Habits {
     pub patience: Duration,
 }
 
-impl Habits {
+impl Workload {
     /// A workload of registers only, without pipelining.
     pub const PLAIN: Self = Self {
         keys: 24,
@@ -75,7 +77,7 @@ impl Habits {
     };
 }
 
-impl Habits {
+impl Workload {
     /// The key with this name. If `crowd` is set, `number` chooses its hash tag.
     fn key_name(&self, number: u32, rest: &str) -> Bytes {
         Bytes::from(match self.crowd {
@@ -85,7 +87,7 @@ impl Habits {
     }
 }
 
-impl Default for Habits {
+impl Default for Workload {
     fn default() -> Self {
         Self::PLAIN
     }
@@ -95,7 +97,7 @@ impl Default for Habits {
 #[derive(Clone, Debug)]
 pub struct Client {
     /// The client's workload.
-    pub habits: Habits,
+    pub habits: Workload,
     /// The host to which the client is connected.
     pub at: Host,
     /// The selected database.
@@ -134,7 +136,7 @@ enum OperationKind {
     /// Increments a counter.
     Counter(u32),
     /// A command on an object.
-    Object((u32, u32), Asked),
+    Object((u32, u32), ObjectCommand),
     /// A command on a pair of collections.
     Collection(collections::Request),
     /// A command on a key without a history.
@@ -151,11 +153,11 @@ enum RetryTarget {
 
 /// A finished operation, to be added to a history.
 #[derive(Clone, Debug)]
-pub enum Learnt {
+pub enum HistoryEntry {
     /// An operation on a register.
     Operation(Operation),
     /// An increment of a counter.
-    Counted(Counted),
+    Counted(Increment),
     /// A command on an object.
     Called(Call),
     /// A command on a pair of collections.
@@ -164,7 +166,7 @@ pub enum Learnt {
 
 impl Client {
     /// Creates a client that is connected to `at`. Its number, `name`, makes its values unique.
-    pub fn new(name: u64, at: Host, habits: Habits) -> Self {
+    pub fn new(name: u64, at: Host, habits: Workload) -> Self {
         Self {
             habits,
             at,
@@ -187,12 +189,12 @@ impl Client {
     }
 
     /// Chooses the commands of the next request, and marks them as pending.
-    pub fn act(
+    pub fn next_commands(
         &mut self,
         now: Time,
         ranges: usize,
         generation: impl Fn(RangeId) -> Generation,
-        eras: &mut Eras,
+        eras: &mut KeyRotation,
         random: &mut ChaCha8Rng,
     ) -> Vec<Vec<Bytes>> {
         let count = if chance(self.habits.batches, random) { random.gen_range(2..=5) } else { 1 };
@@ -211,7 +213,7 @@ impl Client {
             .collect()
     }
 
-    fn choose(&mut self, eras: &mut Eras, random: &mut ChaCha8Rng) -> (OperationKind, Vec<Bytes>) {
+    fn choose(&mut self, eras: &mut KeyRotation, random: &mut ChaCha8Rng) -> (OperationKind, Vec<Bytes>) {
         match self.retry.take().filter(|_| self.habits.writes > 0) {
             Some(RetryTarget::Register(key)) => return self.register(key, true, random),
             Some(RetryTarget::Object(object)) => return self.object(object, true, eras, random),
@@ -220,7 +222,7 @@ impl Client {
                     return Self::collection(request);
                 }
                 if let Some(key) = eras.pop_retired() {
-                    return self.object_at(key, Asked::Delete);
+                    return self.object_at(key, ObjectCommand::Delete);
                 }
             }
             None => {}
@@ -261,7 +263,7 @@ impl Client {
         &mut self,
         object: u32,
         writes: bool,
-        eras: &mut Eras,
+        eras: &mut KeyRotation,
         random: &mut ChaCha8Rng,
     ) -> (OperationKind, Vec<Bytes>) {
         let key = eras.next_key(object);
@@ -271,13 +273,13 @@ impl Client {
             let value = (self.id << 24 | self.count) * 1_000;
             objects::random_write(object, (value, chance(self.habits.long, random)), eras, random)
         } else {
-            Asked::Get
+            ObjectCommand::Get
         };
         self.object_at(key, asked)
     }
 
-    fn object_at(&self, key: (u32, u32), asked: Asked) -> (OperationKind, Vec<Bytes>) {
-        let arguments = asked.words(&self.habits.key_name(key.0, &objects::name(key)));
+    fn object_at(&self, key: (u32, u32), asked: ObjectCommand) -> (OperationKind, Vec<Bytes>) {
+        let arguments = asked.arguments(&self.habits.key_name(key.0, &objects::name(key)));
         (OperationKind::Object(key, asked), arguments)
     }
 
@@ -297,15 +299,21 @@ impl Client {
     }
 
     /// The range of the command at this position in the pipeline, if it is still pending.
-    pub fn waits_for(&self, index: usize) -> Option<RangeId> {
+    pub fn pending_range(&self, index: usize) -> Option<RangeId> {
         self.pending.get(index)?.as_ref().map(|busy| busy.range)
     }
 
     /// Records the outcome of the command at this position in the pipeline. Returns the entry for its history, if any.
-    pub fn hear(&mut self, now: (Time, Generation), index: usize, outcome: &Told, eras: &mut Eras) -> Option<Learnt> {
+    pub fn record_outcome(
+        &mut self,
+        now: (Time, Generation),
+        index: usize,
+        outcome: &RequestOutcome,
+        eras: &mut KeyRotation,
+    ) -> Option<HistoryEntry> {
         let PendingOperation { kind, start, .. } = self.pending.get_mut(index)?.take()?;
         let end = now;
-        let answered = matches!(outcome, Told::Reply(reply) if !matches!(reply, Reply::Error(_)));
+        let answered = matches!(outcome, RequestOutcome::Reply(reply) if !matches!(reply, Reply::Error(_)));
         self.answered += u64::from(answered);
         self.unanswered += u64::from(!answered);
         let came = outcome_of(outcome);
@@ -313,36 +321,38 @@ impl Client {
         self.crowded += u64::from(is_full);
         self.retry = match &kind {
             _ if is_full => Some(RetryTarget::RetiredKey),
-            _ if came != Came::Unknown => self.retry,
+            _ if came != CallOutcome::Unknown => self.retry,
             OperationKind::Register(key, Some(_)) => Some(RetryTarget::Register(*key)),
-            OperationKind::Object((object, _), asked) if *asked != Asked::Get => Some(RetryTarget::Object(*object)),
+            OperationKind::Object((object, _), asked) if *asked != ObjectCommand::Get => {
+                Some(RetryTarget::Object(*object))
+            }
             _ => self.retry,
         };
         match kind {
             OperationKind::Register(key, value) => {
                 let kind = kind_of(value, came)?;
-                Some(Learnt::Operation(Operation { key, kind, start, end }))
+                Some(HistoryEntry::Operation(Operation { key, kind, start, end }))
             }
             OperationKind::Counter(key) => {
-                let Came::Answer(Reply::Integer(number)) = came else { return None };
-                Some(Learnt::Counted(Counted { key, number: number.unsigned_abs(), start, end }))
+                let CallOutcome::Answer(Reply::Integer(number)) = came else { return None };
+                Some(HistoryEntry::Counted(Increment { key, number: number.unsigned_abs(), start, end }))
             }
             OperationKind::Object(key, asked) => {
                 let call = Call { key, asked, came, start, end };
                 eras.record(&call);
-                Some(Learnt::Called(call))
+                Some(HistoryEntry::Called(call))
             }
             OperationKind::Collection(request) => {
                 let call = request.finish(came, start, end)?;
                 eras.collections.record(&call);
-                Some(Learnt::CollectionCall(call))
+                Some(HistoryEntry::CollectionCall(call))
             }
             OperationKind::Other => None,
         }
     }
 
     /// Decides whether to follow up on the last write through a random node, after an unknown outcome or an out-of-memory error.
-    pub fn tries_again(&mut self, random: &mut ChaCha8Rng) -> bool {
+    pub fn should_retry(&mut self, random: &mut ChaCha8Rng) -> bool {
         self.retry = self.retry.filter(|_| chance(self.habits.again, random));
         self.retry.is_some()
     }
@@ -358,30 +368,30 @@ pub(super) fn chance(percent: u32, random: &mut ChaCha8Rng) -> bool {
     percent > 0 && random.gen_range(0..100) < percent
 }
 
-pub(crate) fn outcome_of(outcome: &Told) -> Came {
+pub(crate) fn outcome_of(outcome: &RequestOutcome) -> CallOutcome {
     match outcome {
-        Told::Reply(Reply::Error(error)) if is_refusal(error) => Came::Refused,
-        Told::Reply(Reply::Error(error)) if !is_command_error(error) => Came::Unknown,
-        Told::Reply(reply) => Came::Answer(reply.clone()),
-        _ => Came::Unknown,
+        RequestOutcome::Reply(Reply::Error(error)) if is_refusal(error) => CallOutcome::Refused,
+        RequestOutcome::Reply(Reply::Error(error)) if !is_command_error(error) => CallOutcome::Unknown,
+        RequestOutcome::Reply(reply) => CallOutcome::Answer(reply.clone()),
+        _ => CallOutcome::Unknown,
     }
 }
 
 /// The history entry for a register. None for a read that failed.
-fn kind_of(written: Option<u64>, came: Came) -> Option<Kind> {
+fn kind_of(written: Option<u64>, came: CallOutcome) -> Option<Kind> {
     Some(match (written, came) {
-        (Some(value), Came::Answer(Reply::Simple(_))) => Kind::Wrote(value),
-        (Some(value), Came::Refused) => Kind::Refused(value),
+        (Some(value), CallOutcome::Answer(Reply::Simple(_))) => Kind::Wrote(value),
+        (Some(value), CallOutcome::Refused) => Kind::Refused(value),
         (Some(value), _) => Kind::MayWrite(value),
-        (None, Came::Answer(Reply::Null)) => Kind::Read(None),
-        (None, Came::Answer(Reply::Bulk(bytes))) => Kind::Read(Some(values::number(&bytes))),
+        (None, CallOutcome::Answer(Reply::Null)) => Kind::Read(None),
+        (None, CallOutcome::Answer(Reply::Bulk(bytes))) => Kind::Read(Some(values::number(&bytes))),
         (None, _) => return None,
     })
 }
 
 /// Whether a command was refused because a node is full.
-fn is_out_of_memory(outcome: &Told) -> bool {
-    matches!(outcome, Told::Reply(Reply::Error(error)) if error.starts_with("OOM"))
+fn is_out_of_memory(outcome: &RequestOutcome) -> bool {
+    matches!(outcome, RequestOutcome::Reply(Reply::Error(error)) if error.starts_with("OOM"))
 }
 
 /// Whether an error guarantees that the command was not applied. Any other error, except a command's own, leaves the outcome

@@ -11,7 +11,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::collections::Pairs;
 use super::values;
-use crate::checker::{Asked, Call, Came};
+use crate::checker::{Call, CallOutcome, ObjectCommand};
 use keyval_messages::client::Reply;
 
 /// The maximum number of objects. It is small, so that clients contend for them.
@@ -25,7 +25,7 @@ const MAX_UNKNOWN: u32 = 3;
 
 /// The current and retired keys of all objects and collections. All clients share them.
 #[derive(Debug, Default)]
-pub struct Eras {
+pub struct KeyRotation {
     current: BTreeMap<u32, Era>,
     /// The keys of past eras, oldest first. Clients no longer use them.
     retired: VecDeque<(u32, u32)>,
@@ -41,7 +41,7 @@ struct Era {
     last_seen: Option<Bytes>,
 }
 
-impl Eras {
+impl KeyRotation {
     /// The key for the next operation on an object. Starts a new era if the current one is used up.
     pub(super) fn next_key(&mut self, object: u32) -> (u32, u32) {
         let era = self.current.entry(object).or_default();
@@ -61,16 +61,21 @@ impl Eras {
     /// Records the outcome of a call.
     pub(super) fn record(&mut self, call: &Call) {
         let Some(era) = self.current.get_mut(&call.key.0).filter(|era| era.number == call.key.1) else { return };
-        era.unknown += u32::from(call.came == Came::Unknown);
-        let Came::Answer(reply) = &call.came else { return };
+        era.unknown += u32::from(call.came == CallOutcome::Unknown);
+        let CallOutcome::Answer(reply) = &call.came else { return };
         match (&call.asked, reply) {
-            (Asked::Get, Reply::Bulk(value)) => era.last_seen = Some(value.clone()),
-            (Asked::Set(new) | Asked::SetIfNone(new) | Asked::Swap { new, .. }, Reply::Simple(_)) => {
+            (ObjectCommand::Get, Reply::Bulk(value)) => era.last_seen = Some(value.clone()),
+            (
+                ObjectCommand::Set(new) | ObjectCommand::SetIfNone(new) | ObjectCommand::Swap { new, .. },
+                Reply::Simple(_),
+            ) => {
                 era.last_seen = Some(new.clone());
             }
-            (Asked::SetOnce(new), Reply::Integer(1)) | (Asked::Exchange(new), _) => era.last_seen = Some(new.clone()),
-            (Asked::Count, Reply::Integer(number)) => era.last_seen = Some(Bytes::from(number.to_string())),
-            (Asked::Take | Asked::Delete, _) => era.last_seen = None,
+            (ObjectCommand::SetOnce(new), Reply::Integer(1)) | (ObjectCommand::Exchange(new), _) => {
+                era.last_seen = Some(new.clone())
+            }
+            (ObjectCommand::Count, Reply::Integer(number)) => era.last_seen = Some(Bytes::from(number.to_string())),
+            (ObjectCommand::Take | ObjectCommand::Delete, _) => era.last_seen = None,
             _ => {}
         }
     }
@@ -86,22 +91,27 @@ pub(super) fn name((object, era): (u32, u32)) -> String {
 }
 
 /// A random write to an object, with a value made from `number` and padded if `long`.
-pub(super) fn random_write(object: u32, (number, long): (u64, bool), eras: &Eras, random: &mut ChaCha8Rng) -> Asked {
+pub(super) fn random_write(
+    object: u32,
+    (number, long): (u64, bool),
+    eras: &KeyRotation,
+    random: &mut ChaCha8Rng,
+) -> ObjectCommand {
     let new = values::text(number, long);
     match random.gen_range(0..15) {
-        0 | 1 => Asked::Set(new),
-        2 => Asked::SetIfNone(new),
-        3 => Asked::SetOnce(new),
+        0 | 1 => ObjectCommand::Set(new),
+        2 => ObjectCommand::SetIfNone(new),
+        3 => ObjectCommand::SetOnce(new),
         // Clients swap against the last observed value, so they race and at most one may win.
         4..=6 => match eras.last_seen(object) {
-            Some(old) => Asked::Swap { old, new },
-            None => Asked::SetOnce(new),
+            Some(old) => ObjectCommand::Swap { old, new },
+            None => ObjectCommand::SetOnce(new),
         },
-        7 => Asked::Exchange(new),
-        8 => Asked::Count,
-        9 => Asked::Take,
-        10 => Asked::Delete,
-        _ => Asked::Append(Bytes::from(format!("+{number}"))),
+        7 => ObjectCommand::Exchange(new),
+        8 => ObjectCommand::Count,
+        9 => ObjectCommand::Take,
+        10 => ObjectCommand::Delete,
+        _ => ObjectCommand::Append(Bytes::from(format!("+{number}"))),
     }
 }
 
@@ -113,7 +123,7 @@ mod tests {
 
     #[test]
     fn an_object_moves_to_a_new_key_before_its_history_gets_too_wide() {
-        let mut eras = Eras::default();
+        let mut eras = KeyRotation::default();
         let keys: Vec<(u32, u32)> = (0..MAX_OPERATIONS + 1).map(|_| eras.next_key(3)).collect();
         assert_eq!(
             (keys[0], keys[MAX_OPERATIONS as usize - 1], keys[MAX_OPERATIONS as usize]),
@@ -121,7 +131,8 @@ mod tests {
         );
         assert_eq!((eras.pop_retired(), eras.pop_retired()), (Some((3, 0)), None), "the retired key can be deleted");
         let side = (Time(0), Generation(0));
-        let unknown = |key| Call { key, asked: Asked::Delete, came: Came::Unknown, start: side, end: side };
+        let unknown =
+            |key| Call { key, asked: ObjectCommand::Delete, came: CallOutcome::Unknown, start: side, end: side };
         // Unknown outcomes on a retired key do not count.
         [(3, 0), (3, 0), (3, 1), (3, 1)].into_iter().for_each(|key| eras.record(&unknown(key)));
         assert_eq!(eras.next_key(3), (3, 1));

@@ -19,7 +19,7 @@ impl Network {
     }
 
     /// Releases all held lanes from `from` to `to`.
-    pub fn let_go(&mut self, from: Host, to: Host, context: &mut Context<'_>) {
+    pub fn release(&mut self, from: Host, to: Host, context: &mut Context<'_>) {
         self.holds.retain(|held| (held.0, held.1) != (from, to));
         for (id, connection) in self.connections.iter_mut() {
             let Some(way) = connection.direction(from, to) else { continue };
@@ -31,9 +31,9 @@ impl Network {
     }
 
     /// Releases all held lanes.
-    pub fn let_all_go(&mut self, context: &mut Context<'_>) {
+    pub fn release_all(&mut self, context: &mut Context<'_>) {
         while let Some((from, to, _)) = self.holds.first().copied() {
-            self.let_go(from, to, context);
+            self.release(from, to, context);
         }
     }
 

@@ -13,7 +13,7 @@ struct Pair {
     queue: Queue<Event>,
     random: ChaCha8Rng,
     runs: [bool; 2],
-    news: Vec<News>,
+    news: Vec<Notification>,
 }
 
 const A: Host = Host(0);
@@ -23,8 +23,8 @@ fn side(host: Host) -> Side {
     Side { host, node: NodeId(host.0 as u64 + 1), life: Incarnation(1) }
 }
 
-fn parcel(byte: u8) -> Parcel {
-    Parcel { bytes: BytesMut::from(&[byte][..]), said: None }
+fn parcel(byte: u8) -> FramePayload {
+    FramePayload { bytes: BytesMut::from(&[byte][..]), said: None }
 }
 
 impl Pair {
@@ -51,7 +51,7 @@ impl Pair {
     }
 
     /// Runs for `span`, and returns the notifications since the last call.
-    fn run(&mut self, span: Duration) -> Vec<News> {
+    fn run(&mut self, span: Duration) -> Vec<Notification> {
         let until = self.queue.now() + span;
         while self.queue.next_at().is_some_and(|at| at <= until) {
             let event = self.queue.pop().unwrap();
@@ -64,14 +64,14 @@ impl Pair {
                 network.on_event(event, greet, context);
             });
         }
-        self.queue.pass(until);
+        self.queue.advance_to(until);
         std::mem::take(&mut self.news)
     }
 }
 
-fn frames(news: &[News]) -> Vec<u8> {
+fn frames(news: &[Notification]) -> Vec<u8> {
     news.iter()
-        .filter_map(|it| if let News::Frame { parcel, .. } = it { Some(parcel.bytes[0]) } else { None })
+        .filter_map(|it| if let Notification::Frame { parcel, .. } = it { Some(parcel.bytes[0]) } else { None })
         .collect()
 }
 
@@ -103,9 +103,9 @@ fn a_short_cut_delays_and_a_long_one_breaks() {
         let all = [meanwhile, after].concat();
         assert_eq!(frames(&all), if arrive { vec![2, 3] } else { vec![] });
         let (host, peer, lane) = (A, NodeId(2), Lane::Data);
-        assert_eq!(all.contains(&News::Down { host, peer, lane }), !arrive);
-        assert_eq!(all.contains(&News::Up { host, peer, lane }), !arrive);
-        assert_eq!(all.contains(&News::HungUp { host: B, caller: side(A), lane }), !arrive);
+        assert_eq!(all.contains(&Notification::Down { host, peer, lane }), !arrive);
+        assert_eq!(all.contains(&Notification::Up { host, peer, lane }), !arrive);
+        assert_eq!(all.contains(&Notification::HungUp { host: B, caller: side(A), lane }), !arrive);
     }
 }
 
@@ -124,7 +124,7 @@ fn held_frames_arrive_on_release_even_after_a_reset() {
         }
         pair.send(3);
         assert_eq!(frames(&pair.run(SECOND)), [0; 0], "a new connection is held, too");
-        pair.act(|network, context| network.let_all_go(context));
+        pair.act(|network, context| network.release_all(context));
         assert_eq!(frames(&pair.run(SECOND)), [2, 3]);
     }
 }
@@ -135,15 +135,18 @@ fn an_exited_process_breaks_its_links_and_is_unreachable() {
     pair.send(1);
     pair.run(SECOND);
     pair.runs[1] = false;
-    pair.act(|network, context| network.end(B, false, context));
+    pair.act(|network, context| network.on_process_exit(B, false, context));
     let news = pair.run(Duration::from_millis(20));
     let (host, peer, lane) = (A, NodeId(2), Lane::Data);
-    assert_eq!(news[0], News::Down { host, peer, lane });
-    assert_eq!(news[1], News::Unreached { host, peer, lane, after_break: true, port_closed: true, refusal: None });
+    assert_eq!(news[0], Notification::Down { host, peer, lane });
+    assert_eq!(
+        news[1],
+        Notification::Unreached { host, peer, lane, after_break: true, port_closed: true, refusal: None }
+    );
     pair.send(2);
-    assert_eq!(pair.run(Duration::ZERO), [News::NotSent { host, peer, carries: vec![2] }]);
+    assert_eq!(pair.run(Duration::ZERO), [Notification::NotSent { host, peer, carries: vec![2] }]);
     pair.runs[1] = true;
-    assert!(pair.run(SECOND).contains(&News::Up { host, peer, lane }));
+    assert!(pair.run(SECOND).contains(&Notification::Up { host, peer, lane }));
     pair.send(3);
     assert_eq!(frames(&pair.run(SECOND)), [3]);
 }
@@ -153,12 +156,13 @@ fn replies_use_the_connection_of_the_request_and_are_lost_with_it() {
     let mut pair = Pair::new(1);
     pair.send(1);
     let news = pair.run(SECOND);
-    let connection =
-        news.iter().find_map(|it| if let News::Frame { connection, .. } = it { Some(*connection) } else { None });
+    let connection = news
+        .iter()
+        .find_map(|it| if let Notification::Frame { connection, .. } = it { Some(*connection) } else { None });
     let connection = connection.unwrap();
     pair.act(|network, context| network.send_back(connection, parcel(7), context));
     assert_eq!(frames(&pair.run(SECOND)), [7]);
-    pair.act(|network, context| network.keep_links(A, |_| false, context));
+    pair.act(|network, context| network.retain_links(A, |_| false, context));
     pair.act(|network, context| network.send_back(connection, parcel(8), context));
     assert_eq!(frames(&pair.run(SECOND)), [0; 0]);
     pair.send(2);
@@ -173,6 +177,6 @@ fn frames_queued_for_a_failed_dial_are_reported_as_not_sent() {
     pair.act(|network, context| network.cut(B, A, context));
     pair.send(1);
     let news = pair.run(SECOND);
-    assert!(news.contains(&News::NotSent { host: A, peer: NodeId(2), carries: vec![1] }));
+    assert!(news.contains(&Notification::NotSent { host: A, peer: NodeId(2), carries: vec![1] }));
     assert_eq!(frames(&news), [0; 0]);
 }

@@ -27,7 +27,7 @@ pub struct Side {
 
 /// The delays and random failures of the network, apart from cuts.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct NetworkConditions {
     /// The minimum and the usual maximum delay of a frame.
     pub delay: (Duration, Duration),
     /// How many frames in 10,000 get an extra delay.
@@ -40,7 +40,7 @@ pub struct Weather {
     pub patience: (Duration, Duration),
 }
 
-impl Default for Weather {
+impl Default for NetworkConditions {
     fn default() -> Self {
         Self {
             delay: (Duration::from_micros(50), Duration::from_micros(300)),
@@ -61,7 +61,7 @@ pub enum Event {
         to: Host,
         /// The id of the connection.
         connection: u64,
-        /// The direction: [`THERE`] or [`BACK`].
+        /// The direction: [`TO_CALLEE`] or [`TO_CALLER`].
         way: usize,
     },
     /// One end notices that a connection has broken.
@@ -120,7 +120,7 @@ impl Event {
 
 /// The payload of a frame. Only a sample of the messages is also encoded, which tests the codec without dominating the run time.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Parcel {
+pub struct FramePayload {
     /// The encoded frame, or empty if this message is not in the sample.
     pub bytes: BytesMut,
     /// The message itself.
@@ -129,7 +129,7 @@ pub struct Parcel {
 
 /// A notification from the network to a process.
 #[derive(Clone, Debug, PartialEq)]
-pub enum News {
+pub enum Notification {
     /// A frame has arrived.
     Frame {
         /// The receiver.
@@ -141,7 +141,7 @@ pub enum News {
         /// The connection's lane.
         lane: Lane,
         /// The payload.
-        parcel: Parcel,
+        parcel: FramePayload,
     },
     /// An outgoing link has connected.
     Up {
@@ -207,7 +207,7 @@ pub enum News {
 
 /// The result of a dial.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Greeting {
+pub enum DialResult {
     /// The handshake succeeded between this caller and this callee.
     Welcome(Side, Side),
     /// One side rejected the handshake for this reason. None if no process listens.
@@ -235,18 +235,18 @@ pub struct Context<'a> {
     /// Collects the events to schedule.
     pub later: &'a mut Vec<(Time, Event)>,
     /// Collects the notifications to deliver now, in order.
-    pub news: &'a mut Vec<News>,
+    pub news: &'a mut Vec<Notification>,
     /// The run's random generator.
     pub random: &'a mut ChaCha8Rng,
 }
 
 /// The direction from the caller to the callee.
-pub const THERE: usize = 0;
+pub const TO_CALLEE: usize = 0;
 
 /// The direction from the callee to the caller.
-pub const BACK: usize = 1;
+pub const TO_CALLER: usize = 1;
 
-impl Weather {
+impl NetworkConditions {
     /// Draws the delay of a frame.
     pub fn draw(&self, random: &mut ChaCha8Rng) -> Duration {
         let usual = between(random, self.delay);

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{BatchCommand, BatchSource, Mail, Node, Out, PendingBatch};
-use keyval_machines::{door, election, heartbeat, joining, ownership, store};
+use super::{BatchCommand, BatchSource, MachineInput, Node, Out, PendingBatch};
+use keyval_machines::{election, heartbeat, joining, ownership, router, store};
 use keyval_messages::client::{Outcome, RelayMessage, Request};
 use keyval_messages::cross_range::REQUEST_NAME;
 use keyval_messages::events::Event;
-use keyval_messages::heartbeat::Silence;
+use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{NodeId, RangeId};
@@ -36,16 +36,16 @@ impl Node {
             election::Effect::Publish(published) => {
                 self.published = Some(published.clone());
                 out.push(Out::Published(published.clone()));
-                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Published(published)));
+                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Published(published)));
             }
             election::Effect::Proposed { request, outcome } => {
-                self.mail.push_back(Mail::Ownership(ownership::Input::Proposed { request, outcome }));
+                self.mail.push_back(MachineInput::Ownership(ownership::Input::Proposed { request, outcome }));
             }
             election::Effect::Confirmed { ask, term, version } => {
-                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Confirmed { ask, term, version }));
+                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Confirmed { ask, term, version }));
             }
             election::Effect::Again { ask } => {
-                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Again { ask }));
+                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Again { ask }));
             }
             election::Effect::Note(event) => out.push(Out::Note(event)),
             election::Effect::SendObservations { .. } if self.setup.loses_observations => {}
@@ -61,19 +61,19 @@ impl Node {
         match effect {
             heartbeat::Effect::Send { to, message } => self.send(to, PeerMessage::Heartbeat(message), out),
             heartbeat::Effect::Confirm { ask } => {
-                self.mail.push_back(Mail::Election(election::Input::Confirm { ask }));
+                self.mail.push_back(MachineInput::Election(election::Input::Confirm { ask }));
             }
             heartbeat::Effect::Adopt(adoption) => {
                 self.send_to_stores(|| store::Input::Adopt(adoption.clone()));
-                self.mail.push_back(Mail::Door(door::Input::Adopt(adoption.clone())));
-                self.mail.push_back(Mail::Ownership(ownership::Input::Adopt(adoption)));
+                self.mail.push_back(MachineInput::Door(router::Input::Adopt(adoption.clone())));
+                self.mail.push_back(MachineInput::Ownership(ownership::Input::Adopt(adoption)));
             }
             heartbeat::Effect::Leases(leases) => self.send_to_stores(|| store::Input::Leases(leases.clone())),
             heartbeat::Effect::Hears(nodes) => {
-                self.mail.push_back(Mail::Election(election::Input::Hears(nodes)));
+                self.mail.push_back(MachineInput::Election(election::Input::Hears(nodes)));
             }
             heartbeat::Effect::Suspect { node, incarnation, evidence, gone, heard } => {
-                self.mail.push_back(Mail::Ownership(ownership::Input::Suspect {
+                self.mail.push_back(MachineInput::Ownership(ownership::Input::Suspect {
                     node,
                     incarnation,
                     evidence,
@@ -82,13 +82,17 @@ impl Node {
                 }));
             }
             heartbeat::Effect::Alive { node, incarnation, ailing } => {
-                self.mail.push_back(Mail::Ownership(ownership::Input::Alive { node, incarnation, ailing }));
+                self.mail.push_back(MachineInput::Ownership(ownership::Input::Alive { node, incarnation, ailing }));
             }
             heartbeat::Effect::Apart { by, about, lasting } => {
-                self.mail.push_back(Mail::Ownership(ownership::Input::Apart { by, about, lasting }));
+                self.mail.push_back(MachineInput::Ownership(ownership::Input::Apart { by, about, lasting }));
             }
             heartbeat::Effect::Expired { node, incarnation, silent_for } => {
-                self.mail.push_back(Mail::Ownership(ownership::Input::Expired { node, incarnation, silent_for }));
+                self.mail.push_back(MachineInput::Ownership(ownership::Input::Expired {
+                    node,
+                    incarnation,
+                    silent_for,
+                }));
             }
             heartbeat::Effect::Full(full) => self.send_to_stores(|| store::Input::Full(full.clone())),
             // The simulator does not use progress reports. The end of a long move is also reported as an event.
@@ -102,16 +106,18 @@ impl Node {
             ownership::Effect::Send { to, message } => self.send(to, PeerMessage::Ownership(message), out),
             ownership::Effect::Propose { request, command } => {
                 out.push(Out::Proposed(command.clone()));
-                self.mail.push_back(Mail::Election(election::Input::Propose { request, command }));
+                self.mail.push_back(MachineInput::Election(election::Input::Propose { request, command }));
             }
             ownership::Effect::TakeOver(version) => {
-                self.mail.push_back(Mail::Election(election::Input::TakeOver(version)));
+                self.mail.push_back(MachineInput::Election(election::Input::TakeOver(version)));
             }
-            ownership::Effect::StepDown { to } => self.mail.push_back(Mail::Election(election::Input::StepDown { to })),
+            ownership::Effect::StepDown { to } => {
+                self.mail.push_back(MachineInput::Election(election::Input::StepDown { to }))
+            }
             ownership::Effect::Answer { connection, answer } => out.push(Out::JoinAnswer(connection, answer)),
             ownership::Effect::Ordered { id, result } => out.push(Out::Ordered(id, result)),
             ownership::Effect::Park { range, epoch } => {
-                self.mail.push_back(Mail::Store(self.worker(range), store::Input::Park { range, epoch }));
+                self.mail.push_back(MachineInput::Store(self.worker(range), store::Input::Park { range, epoch }));
             }
             ownership::Effect::Vouch { id, ranges } => {
                 self.send_to_stores(|| store::Input::Vouch { id, ranges: ranges.clone() });
@@ -121,11 +127,11 @@ impl Node {
             }
             ownership::Effect::Count { asker, id, range, epoch, from } => {
                 let input = store::Input::Count { asker, id, range, epoch, from };
-                self.mail.push_back(Mail::Store(self.worker(range), input));
+                self.mail.push_back(MachineInput::Store(self.worker(range), input));
             }
             ownership::Effect::Verified { id, result } => out.push(Out::Verified(id, result)),
             ownership::Effect::Moves { done, left } => {
-                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Moves { done, left }));
+                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Moves { done, left }));
             }
             ownership::Effect::Note(event) => self.observe(event, out),
             ownership::Effect::BeginAgain(reason) => out.push(Out::BeginAgain(reason)),
@@ -135,7 +141,7 @@ impl Node {
     fn observe(&mut self, event: Event, out: &mut Vec<Out>) {
         out.push(Out::Note(event.clone()));
         if !self.setup.loses_observations {
-            self.mail.push_back(Mail::Election(election::Input::Observe(event)));
+            self.mail.push_back(MachineInput::Election(election::Input::Observe(event)));
         }
     }
 
@@ -147,62 +153,67 @@ impl Node {
             store::Effect::Send { to, frame } => self.send(to, PeerMessage::Chain(frame), out),
             store::Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };
-                self.mail.push_back(Mail::Ownership(input));
+                self.mail.push_back(MachineInput::Ownership(input));
             }
             store::Effect::Filled(level) => {
                 let workers = self.stores.len();
-                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
+                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
             }
             store::Effect::PinnedBytes(bytes) => {
                 let others = (0..self.stores.len()).filter(|other| *other != worker);
-                self.mail.extend(others.map(|other| Mail::Store(other, store::Input::PinnedBytes { worker, bytes })));
+                self.mail.extend(
+                    others.map(|other| MachineInput::Store(other, store::Input::PinnedBytes { worker, bytes })),
+                );
             }
             store::Effect::Parked { range, epoch } => {
-                self.mail.push_back(Mail::Ownership(ownership::Input::Parked { range, epoch }));
+                self.mail.push_back(MachineInput::Ownership(ownership::Input::Parked { range, epoch }));
             }
             store::Effect::Vouched { id, ranges } => {
-                self.mail.push_back(Mail::Ownership(ownership::Input::Vouched { id, ranges }));
+                self.mail.push_back(MachineInput::Ownership(ownership::Input::Vouched { id, ranges }));
             }
             store::Effect::Recollected { id, copies } => {
-                self.mail.push_back(Mail::Ownership(ownership::Input::Recollected { id, copies }));
+                self.mail.push_back(MachineInput::Ownership(ownership::Input::Recollected { id, copies }));
             }
             store::Effect::Archive { number, records, .. } => out.push(Out::Archive(worker, number, records)),
             store::Effect::Announce(range, announcements) => {
                 let chain = self.stores[worker].chain(range).cloned();
                 out.extend(chain.map(|chain| Out::Announced(range, chain, announcements)));
             }
-            store::Effect::Overdue(overdue) => self.mail.push_back(Mail::Door(door::Input::Overdue(overdue))),
+            store::Effect::Overdue(overdue) => self.mail.push_back(MachineInput::Door(router::Input::Overdue(overdue))),
             store::Effect::Recall(ranges) => out.push(Out::Recall(worker, ranges)),
             store::Effect::Salvage(lookups) => out.push(Out::Salvage(worker, lookups)),
             store::Effect::Counted { asker, id, counted } => {
-                self.mail.push_back(Mail::Ownership(ownership::Input::Counted { asker, id, counted }));
+                self.mail.push_back(MachineInput::Ownership(ownership::Input::Counted { asker, id, counted }));
             }
         }
     }
 
-    pub(super) fn route_router(&mut self, effect: door::Effect, out: &mut Vec<Out>) {
+    pub(super) fn route_router(&mut self, effect: router::Effect, out: &mut Vec<Out>) {
         match effect {
-            door::Effect::Local { ticket, requests } => {
+            router::Effect::Local { ticket, requests } => {
                 out.extend(of_coordinators(&requests).map(|request| Out::Requested(self.me().0, request)));
                 self.submit_to_stores(BatchSource::Router { ticket }, requests, out);
             }
-            door::Effect::Carry { to, id, requests } => {
+            router::Effect::Carry { to, id, requests } => {
                 out.extend(of_coordinators(&requests).map(|request| Out::Requested(to, request)));
                 self.send(to, PeerMessage::Relay(RelayMessage::Carry { id, requests }), out);
             }
-            door::Effect::Answer { ticket, place, reply } => out.push(Out::Answer(ticket, place, reply)),
-            door::Effect::Coordinated { .. } => {}
-            door::Effect::CreateRange(range) => {
-                self.mail.push_back(Mail::Ownership(ownership::Input::CreateRange(range)));
+            router::Effect::Answer { ticket, place, reply } => out.push(Out::Answer(ticket, place, reply)),
+            router::Effect::Coordinated { .. } => {}
+            router::Effect::CreateRange(range) => {
+                self.mail.push_back(MachineInput::Ownership(ownership::Input::CreateRange(range)));
             }
-            door::Effect::Unreachable(peer) => {
-                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Unreachable(peer, Silence::Unreachable)));
+            router::Effect::Unreachable(peer) => {
+                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Unreachable(
+                    peer,
+                    FailureReason::Unreachable,
+                )));
             }
         }
     }
 
     pub(super) fn send_to_stores(&mut self, input: impl Fn() -> store::Input) {
-        self.mail.extend((0..self.stores.len()).map(|worker| Mail::Store(worker, input())));
+        self.mail.extend((0..self.stores.len()).map(|worker| MachineInput::Store(worker, input())));
     }
 
     /// Sends a message to a node. A message to this node itself bypasses the network.
@@ -212,15 +223,15 @@ impl Node {
             return out.push(Out::Send(to, message));
         }
         let mail = match message {
-            PeerMessage::Election(message) => Mail::Election(election::Input::Peer { from: me, message }),
+            PeerMessage::Election(message) => MachineInput::Election(election::Input::Peer { from: me, message }),
             PeerMessage::Heartbeat(message) => {
-                Mail::Heartbeat(heartbeat::Input::Peer { from: me, incarnation, message })
+                MachineInput::Heartbeat(heartbeat::Input::Peer { from: me, incarnation, message })
             }
             PeerMessage::Ownership(message) => {
-                Mail::Ownership(ownership::Input::Peer { from: me, incarnation, message })
+                MachineInput::Ownership(ownership::Input::Peer { from: me, incarnation, message })
             }
             PeerMessage::Monitoring(MonitoringMessage::Observed(observations)) => {
-                Mail::Election(election::Input::Observed { from: me, observations })
+                MachineInput::Election(election::Input::Observed { from: me, observations })
             }
             PeerMessage::Chain(_)
             | PeerMessage::Relay(_)
@@ -250,7 +261,7 @@ impl Node {
             self.tickets += 1;
             let ticket = self.tickets;
             self.batches.insert(ticket, PendingBatch { source, left: commands.len(), commands });
-            self.mail.push_back(Mail::Store(worker, store::Input::Batch { ticket, from, requests }));
+            self.mail.push_back(MachineInput::Store(worker, store::Input::Batch { ticket, from, requests }));
         }
     }
 
@@ -278,7 +289,7 @@ impl Node {
             let outcomes = vec![outcome];
             match source {
                 BatchSource::Router { ticket } => {
-                    self.mail.push_back(Mail::Door(door::Input::Outcomes { ticket, from: place, outcomes }));
+                    self.mail.push_back(MachineInput::Door(router::Input::Outcomes { ticket, from: place, outcomes }));
                 }
                 BatchSource::Peer { connection, id, .. } => {
                     let carried = RelayMessage::Carried { id, from: place, outcomes };

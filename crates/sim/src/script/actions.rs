@@ -7,15 +7,15 @@ use std::time::Duration;
 use super::{Arguments, CommandResult, DEFAULT_TIMEOUT, find_host, parse_duration};
 use bytes::Bytes;
 
-use crate::client::Habits;
+use crate::client::Workload;
 use crate::disk::Health;
 use crate::network::Host;
-use crate::node::{Mail, Room};
-use crate::world::{Asker, Spec, World};
+use crate::node::{MachineId, MachineInput};
+use crate::world::{NodeSpec, Requester, World};
 use keyval_machines::heartbeat;
 use keyval_machines::store::{Archiving, Limits};
 use keyval_messages::chain::{Change, Value};
-use keyval_messages::heartbeat::{HeartbeatMessage, Silence};
+use keyval_messages::heartbeat::{FailureReason, HeartbeatMessage};
 use keyval_messages::ownership::{GiveUp, MeshSettings, Order, ReplicationMode, Role};
 use keyval_messages::peer::Lane;
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, SLOTS, Timing, Version};
@@ -130,7 +130,7 @@ pub(super) fn start_mesh(
             (_, 0) => (vec![], false),
             _ => (vec![names[0].clone()], false),
         };
-        let host = world.add_place(Spec { role, workers, join, found, limits, ..Spec::default() });
+        let host = world.add_host(NodeSpec { role, workers, join, found, limits, ..NodeSpec::default() });
         world.places[host.0].feature_level = level;
     }
     match start.as_str() {
@@ -171,7 +171,7 @@ fn with_memory_limits(limits: Limits, arguments: &mut Arguments) -> Result<Limit
 pub(super) fn add_bare(world: &mut World) -> Host {
     let first = &world.places[0];
     let join = vec![format!("{}:16234", first.name)];
-    let host = world.add_place(Spec { weight: 1, join, found: false, ..first.spec.clone() });
+    let host = world.add_host(NodeSpec { weight: 1, join, found: false, ..first.spec.clone() });
     world.start(host);
     host
 }
@@ -220,7 +220,7 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> C
         "clients" => clients(world, arguments)?,
         "fill" => return fill(world, arguments),
         "rest" => {
-            world.rest_clients();
+            world.stop_clients();
             if !world.until(DEFAULT_TIMEOUT, |world| world.clients.iter().all(|client| !client.is_busy())) {
                 return Err("a client waits for ever".into());
             }
@@ -303,21 +303,21 @@ fn new(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error
     let level = feature_level(arguments)?.unwrap_or(FeatureLevel::HIGHEST);
     let join = arguments.key("join").unwrap_or("n1".into());
     let limits = with_memory_limits(world.places[0].spec.limits, arguments)?;
-    let spec = Spec {
+    let spec = NodeSpec {
         role,
         zone: arguments.key("zone").unwrap_or_default(),
         weight: arguments.number("weight", 100)?,
         workers: workers(arguments)?,
         limits,
         join: vec![format!("{join}:16234")],
-        ..Spec::default()
+        ..NodeSpec::default()
     };
     let mut names = arguments.rest();
     if names.is_empty() {
         names.push(format!("n{}", world.places.len() + 1));
     }
     for name in names {
-        let host = world.add_place(spec.clone());
+        let host = world.add_host(spec.clone());
         world.places[host.0].feature_level = level;
         if world.places[host.0].name != name {
             return Err(format!("the next node is called {}", world.places[host.0].name).into());
@@ -397,7 +397,7 @@ fn between_two(world: &mut World, name: &str, arguments: &mut Arguments) -> Resu
     {
         match name {
             "hold" => world.hold(from, to, lane),
-            "release" => world.let_go(from, to),
+            "release" => world.release(from, to),
             _ => world.reset(from, to),
         }
     }
@@ -454,11 +454,11 @@ fn clock(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Err
 fn stall(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
     let host = find_host(world, &arguments.word().ok_or("stall needs a node")?)?;
     let machine = match arguments.word().as_deref() {
-        Some("election") => Room::Election,
-        Some("heartbeat") => Room::Heartbeat,
-        Some("ownership") => Room::Ownership,
-        Some("door") => Room::Door,
-        Some("store") => Room::Store(0),
+        Some("election") => MachineId::Election,
+        Some("heartbeat") => MachineId::Heartbeat,
+        Some("ownership") => MachineId::Ownership,
+        Some("door") => MachineId::Door,
+        Some("store") => MachineId::Store(0),
         _ => return Err("expected election, heartbeat, ownership, store or door".into()),
     };
     let span = arguments.parse_duration()?;
@@ -474,8 +474,8 @@ fn report_failure(world: &mut World, arguments: &mut Arguments) -> Result<(), Bo
     let identity = |host: Host| world.places[host.0].disk.identity().map(|it| (it.node, it.incarnation));
     let ((from, incarnation), (about, its)) = (identity(from).ok_or("no node")?, identity(about).ok_or("no node")?);
     for _ in 0..arguments.number("times", 1)? {
-        let message = HeartbeatMessage::Report { about, incarnation: its, why: Silence::Unreachable };
-        world.tell(commander, Mail::Heartbeat(heartbeat::Input::Peer { from, incarnation, message }));
+        let message = HeartbeatMessage::Report { about, incarnation: its, why: FailureReason::Unreachable };
+        world.deliver(commander, MachineInput::Heartbeat(heartbeat::Input::Peer { from, incarnation, message }));
     }
     Ok(())
 }
@@ -486,12 +486,12 @@ fn clients(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn E
         .ok_or("expected the number of clients")?
         .parse()
         .map_err(|_| "expected the number of clients")?;
-    let keys = arguments.number("keys", Habits::default().keys)?;
+    let keys = arguments.number("keys", Workload::default().keys)?;
     let others = arguments.number("others", 0)?;
     let collections = arguments.number("collections", 0)?;
     let places = world.places.len();
     for index in 0..count {
-        world.add_client(Habits { keys, others, collections, ..Habits::default() }, Host(index % places));
+        world.add_client(Workload { keys, others, collections, ..Workload::default() }, Host(index % places));
     }
     Ok(())
 }
@@ -503,7 +503,7 @@ fn fill(world: &mut World, arguments: &mut Arguments) -> CommandResult {
     let mut answers: BTreeMap<String, usize> = BTreeMap::new();
     for number in (from..).take(count) {
         let arguments = vec!["SET".into(), format!("fill{number}").into(), "v".repeat(100).into()];
-        let request = world.ask(host, arguments, Asker::Story, DEFAULT_TIMEOUT);
+        let request = world.send_command(host, arguments, Requester::Story, DEFAULT_TIMEOUT);
         let answer = await_outcome(world, request);
         *answers
             .entry(answer.split([' ', '(', '\n']).find(|word| !word.is_empty()).unwrap_or_default().to_owned())
@@ -548,11 +548,11 @@ fn verify(world: &mut World, arguments: &mut Arguments) -> CommandResult {
 fn await_outcome(world: &mut World, request: u64) -> String {
     let mut outcome = None;
     world.until(DEFAULT_TIMEOUT * 2, |world| {
-        outcome = outcome.take().or_else(|| world.told(request));
+        outcome = outcome.take().or_else(|| world.take_outcome(request));
         outcome.is_some()
     });
     let arguments = outcome.map_or("no answer".into(), |(_, outcome)| super::describe_outcome(&outcome));
-    world.named(&arguments) + "\n"
+    world.with_node_names(&arguments) + "\n"
 }
 
 fn tamper(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {

@@ -5,11 +5,11 @@ use std::fmt;
 
 use super::shows;
 use super::summary::Summary;
-use crate::checker::{unequal, uneven};
+use crate::checker::{find_divergence, find_imbalance};
 use crate::network::Host;
-use crate::world::{Deed, Watch, World};
+use crate::world::{Watch, WatchAction, World};
 use keyval_machines::dictionary::Dictionary;
-use keyval_messages::ownership::{HolderState, Role, Standing};
+use keyval_messages::ownership::{MemberState, ReplicaState, Role};
 
 /// A condition whose syntax has been validated.
 #[derive(Clone, Debug)]
@@ -60,9 +60,9 @@ impl Condition {
     pub(super) fn watch(&self, world: &World) -> Option<Watch> {
         let [by, action, word, rest @ ..] = self.words.as_slice() else { return None };
         let action = match action.as_str() {
-            "says" => Deed::Says,
-            "hears" => Deed::Hears,
-            "proposes" => Deed::Proposes,
+            "says" => WatchAction::Says,
+            "hears" => WatchAction::Hears,
+            "proposes" => WatchAction::Proposes,
             _ => return None,
         };
         let after = |preposition: &str| rest.chunks(2).find(|pair| pair[0] == preposition).map(|pair| pair[1].clone());
@@ -83,9 +83,9 @@ impl Condition {
             ["version", how] => compare(how, Summary::of(world).version, remembered.version),
             ["served"] => world.is_served(),
             ["agreed"] => is_agreed(world),
-            ["balanced"] => world.newest_dictionary().is_some_and(|it| uneven(it).is_none()),
+            ["balanced"] => world.newest_dictionary().is_some_and(|it| find_imbalance(it).is_none()),
             ["whole"] => is_whole(world),
-            ["equal"] => unequal(&world.whole_views()).is_none(),
+            ["equal"] => find_divergence(&world.views_with_digests()).is_none(),
             ["swept"] => world.orphans().is_none(),
             ["unlocked"] => world.locks().is_none(),
             ["changing"] => world.newest().is_some_and(|it| !it.seats.outgoing.is_empty()),
@@ -137,7 +137,7 @@ fn drones(dictionary: &Dictionary) -> usize {
 fn is_whole(world: &World) -> bool {
     let Some(dictionary) = world.newest_dictionary() else { return false };
     let wanted = usize::from(dictionary.settings.factor).min(drones(dictionary));
-    let serving = |state: HolderState| state == HolderState::Serving;
+    let serving = |state: ReplicaState| state == ReplicaState::Serving;
     dictionary
         .chains
         .iter()
@@ -149,14 +149,14 @@ fn is_settled(world: &World, count: usize) -> bool {
     let dictionary = &newest.dictionary;
     let seats = &newest.seats;
     let drones = drones(dictionary);
-    let wanted = world.seats_for(drones, count.saturating_sub(drones));
+    let wanted = world.expected_voters(drones, count.saturating_sub(drones));
     dictionary.roster.len() == count
-        && dictionary.roster.values().all(|member| member.standing == Standing::Up)
+        && dictionary.roster.values().all(|member| member.standing == MemberState::Up)
         && seats.voters.len() == wanted
         && seats.outgoing.is_empty()
         && world.commander().is_some()
         && is_whole(world)
-        && uneven(dictionary).is_none()
+        && find_imbalance(dictionary).is_none()
         && is_agreed(world)
         && world.is_served()
 }

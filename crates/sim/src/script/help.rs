@@ -155,7 +155,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use super::*;
-    use crate::script::ByHand;
+    use crate::script::InteractiveScenario;
 
     /// One example of every command and every `show` topic, in an order in which each can run.
     const EXAMPLES: &str = "mesh\nnew n4\nkill n4\nstart n4\npause n4\nresume n4\nrestart n4\ncut n1 n2\nisolate n1\n\
@@ -188,11 +188,11 @@ mod tests {
     #[test]
     fn help_lists_exactly_the_supported_commands_and_options() {
         let all: Vec<&(&str, &str)> = COMMANDS.iter().chain(SHOWS).collect();
-        let mut scenario = ByHand::default();
+        let mut scenario = InteractiveScenario::default();
         let mut understood: BTreeMap<usize, BTreeSet<String>> = BTreeMap::new();
         let mut words = BTreeSet::new();
         for line in EXAMPLES.lines() {
-            let why = scenario.say(&format!("{line} nonsense=1")).output.expect_err(line);
+            let why = scenario.run_line(&format!("{line} nonsense=1")).output.expect_err(line);
             let (_, known) = why.split_once("nonsense= is not understood here; known:").expect(&why);
             let word = line.split(' ').nth(usize::from(line.starts_with("show "))).unwrap_or_default();
             let is_of = |entry: &&(&str, &str)| names(entry.0, word);
@@ -218,10 +218,10 @@ mod tests {
 
     #[test]
     fn every_condition_is_listed_and_understood() {
-        let mut scenario = ByHand::default();
-        scenario.say("mesh").output.expect("there is a mesh");
+        let mut scenario = InteractiveScenario::default();
+        scenario.run_line("mesh").output.expect("there is a mesh");
         let mut is_one = |text: &str| {
-            let result = scenario.say(&format!("expect {text}")).output;
+            let result = scenario.run_line(&format!("expect {text}")).output;
             result.map_or_else(|why| !why.contains("no condition"), |_| true)
         };
         for item in CONDITIONS.iter().flat_map(|(name, _)| name.split(", ")) {

@@ -2,32 +2,32 @@
 
 use goldenscript::{Command, Context, Runner};
 
-use super::{CommandResult, Story, with_separator};
-use crate::trace::{Happening, Keep};
+use super::{CommandResult, Scenario, with_separator};
+use crate::trace::{TraceEntry, TraceLevel};
 
 /// A scenario that is run interactively.
 #[derive(Debug, Default)]
-pub struct ByHand {
-    scenario: Story,
+pub struct InteractiveScenario {
+    scenario: Scenario,
 }
 
 /// The result of one line.
 #[derive(Debug)]
-pub struct Said {
+pub struct LineResult {
     /// The trace events that occurred while the line ran.
-    pub happenings: Vec<Happening>,
+    pub happenings: Vec<TraceEntry>,
     /// The line's output, or the reason why it failed.
     pub output: Result<String, String>,
 }
 
-impl ByHand {
+impl InteractiveScenario {
     /// Starts an empty scenario whose trace has the given level of detail.
-    pub fn new(keep: Keep) -> Self {
-        Self { scenario: Story { keep, ..Story::default() } }
+    pub fn new(keep: TraceLevel) -> Self {
+        Self { scenario: Scenario { keep, ..Scenario::default() } }
     }
 
     /// Runs one line, or several that belong together.
-    pub fn say(&mut self, line: &str) -> Said {
+    pub fn run_line(&mut self, line: &str) -> LineResult {
         let output = goldenscript::generate(&mut OpenEnded(&mut self.scenario), &with_separator(line));
         let output = match output {
             Ok(text) => Ok(text.split_once("---\n").map_or(text.as_str(), |(_, output)| output).trim_end().to_owned()),
@@ -37,25 +37,25 @@ impl ByHand {
                 |(_, rest)| rest.split_once(": ").map_or(rest, |(_, why)| why).to_owned(),
             )),
         };
-        Said { happenings: self.happenings(), output }
+        LineResult { happenings: self.happenings(), output }
     }
 
     /// Runs a whole scenario and ignores its recorded output.
     ///
     /// # Errors
     /// Fails if a line is invalid, an expectation fails, or an invariant is violated.
-    pub fn tell(&mut self, text: &str) -> Result<Vec<Happening>, String> {
+    pub fn run_script(&mut self, text: &str) -> Result<Vec<TraceEntry>, String> {
         goldenscript::generate(&mut self.scenario, &with_separator(text)).map_err(|error| error.to_string())?;
         Ok(self.happenings())
     }
 
-    fn happenings(&mut self) -> Vec<Happening> {
+    fn happenings(&mut self) -> Vec<TraceEntry> {
         self.scenario.world.as_mut().map(|world| world.trace.take()).unwrap_or_default()
     }
 }
 
 /// Runs commands on a scenario without triggering its end-of-run checks, so that more lines can follow.
-struct OpenEnded<'a>(&'a mut Story);
+struct OpenEnded<'a>(&'a mut Scenario);
 
 impl Runner for OpenEnded<'_> {
     type Command = Command;
@@ -68,29 +68,31 @@ impl Runner for OpenEnded<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trace::What;
+    use crate::trace::TraceEvent;
     use keyval_messages::heartbeat::HeartbeatMessage;
     use keyval_messages::peer::PeerMessage;
     use keyval_types::NodeId;
 
     #[test]
     fn lines_run_one_at_a_time_and_an_invalid_one_changes_nothing() {
-        let mut scenario = ByHand::new(Keep::Told);
-        assert!(scenario.say("advance 1s").output.is_err_and(|why| why.contains("begins with `mesh`")));
-        let mesh = scenario.say("mesh nodes=3 copies=2");
+        let mut scenario = InteractiveScenario::new(TraceLevel::Told);
+        assert!(scenario.run_line("advance 1s").output.is_err_and(|why| why.contains("begins with `mesh`")));
+        let mesh = scenario.run_line("mesh nodes=3 copies=2");
         assert!(mesh.output.is_ok_and(|text| text.contains("served: 16 of 16 ranges")));
         assert!(mesh.happenings.iter().any(|happening| happening.to_string().contains("CommanderElected")));
-        assert_eq!(scenario.say("n2: set color blue").output, Ok("n2: OK".into()));
-        assert!(scenario.say("bake a cake").output.is_err());
-        assert!(scenario.say("help cut").output.is_ok_and(|text| text.contains("cut n1 n2")));
-        assert_eq!(scenario.say("n3: get color").output, Ok("n3: blue".into()));
-        assert!(scenario.say("kill n1").happenings.iter().any(|happening| happening.to_string().ends_with("n1 ends")));
+        assert_eq!(scenario.run_line("n2: set color blue").output, Ok("n2: OK".into()));
+        assert!(scenario.run_line("bake a cake").output.is_err());
+        assert!(scenario.run_line("help cut").output.is_ok_and(|text| text.contains("cut n1 n2")));
+        assert_eq!(scenario.run_line("n3: get color").output, Ok("n3: blue".into()));
+        assert!(
+            scenario.run_line("kill n1").happenings.iter().any(|happening| happening.to_string().ends_with("n1 ends"))
+        );
     }
 
     #[test]
     fn until_stops_right_at_the_awaited_event() {
-        let mut scenario = ByHand::default();
-        let mut run = |line: &str| scenario.say(line).output;
+        let mut scenario = InteractiveScenario::default();
+        let mut run = |line: &str| scenario.run_line(line).output;
         assert!(run("mesh nodes=3 copies=2").is_ok_and(|text| text.contains("served: 16 of 16 ranges")));
         assert_eq!(run("expect n3 knows paint \"n1 - n2\""), Ok("ok".into()));
         assert!(run("expect chain paint \"n2 - n1\"").is_err());
@@ -111,15 +113,15 @@ mod tests {
 
     #[test]
     fn a_new_commander_is_announced_in_few_messages() {
-        let mut scenario = ByHand::new(Keep::All);
-        scenario.say("mesh nodes=5").output.unwrap();
-        scenario.say("cut n4 n5").output.unwrap();
-        let mut happenings = scenario.say("stepdown n4").happenings;
-        let learns = scenario.say("until n5 follows n4 within=1s");
+        let mut scenario = InteractiveScenario::new(TraceLevel::All);
+        scenario.run_line("mesh nodes=5").output.unwrap();
+        scenario.run_line("cut n4 n5").output.unwrap();
+        let mut happenings = scenario.run_line("stepdown n4").happenings;
+        let learns = scenario.run_line("until n5 follows n4 within=1s");
         assert_eq!(learns.output.map(|_| ()), Ok(()));
         happenings.extend(learns.happenings);
-        let names_commander = |happening: &Happening| match &happening.what {
-            What::Heard { message, .. } => match &**message {
+        let names_commander = |happening: &TraceEntry| match &happening.what {
+            TraceEvent::Heard { message, .. } => match &**message {
                 PeerMessage::Heartbeat(HeartbeatMessage::Beacon(beacon)) => beacon.commander == Some(NodeId(4)),
                 _ => false,
             },
@@ -131,8 +133,8 @@ mod tests {
 
     #[test]
     fn cast_names_nodes_by_their_position_in_the_chain() {
-        let mut scenario = ByHand::default();
-        let mut run = |line: &str| scenario.say(line).output;
+        let mut scenario = InteractiveScenario::default();
+        let mut run = |line: &str| scenario.run_line(line).output;
         assert!(run("cast paint").is_err_and(|why| why.contains("begins with `mesh`")));
         assert!(run("mesh nodes=5 copies=2 commander=bare").is_ok_and(|text| text.contains("served: 16 of 16 ranges")));
         assert!(run("kill A").is_err_and(|why| why.contains("no node has that letter")));

@@ -3,7 +3,7 @@
 //! A scenario is a goldenscript file: blocks of commands, each followed by `---` and its output. The author reviews the recorded
 //! output once, and from then on any other output fails the test. A command also prints how the mesh changed while it ran
 //! (`summary`), so a scenario shows what an operator would see. The checkers run throughout, and a violation fails the scenario
-//! whatever its output. [`help`] lists the language, and [`ByHand`] runs it one line at a time.
+//! whatever its output. [`help`] lists the language, and [`InteractiveScenario`] runs it one line at a time.
 
 mod actions;
 mod cast;
@@ -24,25 +24,28 @@ use goldenscript::{Argument, Command, Context};
 
 use super::clock::Time;
 use super::network::Host;
-use super::trace::Keep;
-use super::world::{Asker, Told, World, words};
+use super::trace::TraceLevel;
+use super::world::{RequestOutcome, Requester, World, format_reply};
 use cast::Cast;
 use conditions::Condition;
 use keyval_messages::client::Reply;
 use summary::Summary;
+
+pub use crate::deprecated::script::*;
 
 /// How long a scenario waits, in simulated time, unless the command gives a timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NO_MESH: &str = "no mesh yet: a scenario begins with `mesh`";
 
-pub use interactive::ByHand;
+pub use interactive::InteractiveScenario;
+pub(crate) use interactive::LineResult;
 
 type CommandResult = Result<String, Box<dyn Error>>;
 
 /// The state of a running scenario.
 #[derive(Debug, Default)]
-pub struct Story {
+pub struct Scenario {
     /// The simulation. None until the `mesh` command.
     world: Option<World>,
     /// The state of the mesh when its changes were last printed.
@@ -56,15 +59,15 @@ pub struct Story {
     /// The letters that the last `cast` assigned to nodes.
     cast: Cast,
     /// The level of detail of the trace.
-    keep: Keep,
+    keep: TraceLevel,
 }
 
 /// Runs a scenario and returns its text with freshly recorded output.
 ///
 /// # Errors
 /// Fails if a line is invalid, an expectation fails, or an invariant is violated.
-pub fn tell(text: &str) -> std::io::Result<String> {
-    goldenscript::generate(&mut Story::default(), &with_separator(text))
+pub fn generate(text: &str) -> std::io::Result<String> {
+    goldenscript::generate(&mut Scenario::default(), &with_separator(text))
 }
 
 /// Appends the `---` separator to a scenario that has no recorded output yet.
@@ -78,15 +81,15 @@ fn with_separator(text: &str) -> Cow<'_, str> {
 /// Runs the scenario in a file and compares its output with the recorded one.
 ///
 /// # Errors
-/// Fails like [`tell`], and if the file cannot be read.
+/// Fails like [`generate`], and if the file cannot be read.
 ///
 /// # Panics
 /// Panics if the output differs from the recorded one.
 pub fn run(path: &std::path::Path) -> std::io::Result<()> {
-    goldenscript::run(&mut Story::default(), path)
+    goldenscript::run(&mut Scenario::default(), path)
 }
 
-impl goldenscript::Runner for Story {
+impl goldenscript::Runner for Scenario {
     type Command = Command;
 
     fn run(&mut self, command: &Command, context: &Context) -> CommandResult {
@@ -120,7 +123,7 @@ impl goldenscript::Runner for Story {
     }
 }
 
-impl Story {
+impl Scenario {
     fn act(&mut self, command: &Command) -> CommandResult {
         let arguments = &mut Arguments::of(command);
         let output = match command.name.as_str() {
@@ -140,7 +143,7 @@ impl Story {
             "answers" => self.answers()?,
             "cast" => self.cast.bind(self.world.as_ref().ok_or(NO_MESH)?, arguments)?,
             "lines" => {
-                self.world()?.trace.keep(Keep::All);
+                self.world()?.trace.raise_level(TraceLevel::All);
                 self.world()?.trace.take().iter().map(|line| format!("{line}\n")).collect()
             }
             "hello" => self.hello(arguments)?,
@@ -165,7 +168,7 @@ impl Story {
             Some(other) => return Err(format!("commander={other}: expected bare").into()),
         };
         let mut world = actions::mesh(arguments)?;
-        world.trace.keep(self.keep);
+        world.trace.raise_level(self.keep);
         let waits = actions::start_mesh(&mut world, arguments, usize::from(bare))?;
         match (waits, bare) {
             (None, false) => {}
@@ -230,18 +233,23 @@ impl Story {
             }))
             .collect();
         let line = arguments.join(" ");
-        let request = world.ask(host, arguments.into_iter().map(Bytes::from).collect(), Asker::Story, DEFAULT_TIMEOUT);
+        let request = world.send_command(
+            host,
+            arguments.into_iter().map(Bytes::from).collect(),
+            Requester::Story,
+            DEFAULT_TIMEOUT,
+        );
         if later {
             self.pending.insert(request, format!("{node}: {line}"));
             return Ok(String::new());
         }
         let mut outcome = None;
         world.until(DEFAULT_TIMEOUT * 2, |world| {
-            outcome = outcome.take().or_else(|| world.told(request));
+            outcome = outcome.take().or_else(|| world.take_outcome(request));
             outcome.is_some()
         });
         let (_, outcome) = outcome.ok_or("a client is always told something")?;
-        Ok(world.named(&describe_outcome(&outcome)))
+        Ok(world.with_node_names(&describe_outcome(&outcome)))
     }
 
     /// Prints the fields about the mesh in each named node's reply to `HELLO`.
@@ -250,23 +258,24 @@ impl Story {
         for name in arguments.rest() {
             let world = self.world()?;
             let host = find_host(world, &name)?;
-            let request = world.ask(
+            let request = world.send_command(
                 host,
                 vec![Bytes::from_static(b"HELLO"), Bytes::from_static(b"3")],
-                Asker::Story,
+                Requester::Story,
                 DEFAULT_TIMEOUT,
             );
             let mut outcome = None;
             world.until(DEFAULT_TIMEOUT * 2, |world| {
-                outcome = outcome.take().or_else(|| world.told(request));
+                outcome = outcome.take().or_else(|| world.take_outcome(request));
                 outcome.is_some()
             });
-            let Some((_, Told::Reply(Reply::Map(pairs)))) = outcome else {
+            let Some((_, RequestOutcome::Reply(Reply::Map(pairs)))) = outcome else {
                 writeln!(output, "{name}: no answer")?;
                 continue;
             };
-            let field =
-                |wanted: &str| pairs.iter().find(|(key, _)| words(key) == wanted).map(|(_, value)| words(value));
+            let field = |wanted: &str| {
+                pairs.iter().find(|(key, _)| format_reply(key) == wanted).map(|(_, value)| format_reply(value))
+            };
             let fields = ["state", "term", "commander", "drones"];
             let fields: Vec<String> =
                 fields.iter().map(|name| format!("{name} {}", field(name).unwrap_or_default())).collect();
@@ -278,9 +287,9 @@ impl Story {
     fn answers(&mut self) -> CommandResult {
         let mut output = String::new();
         let world = self.world.as_mut().ok_or(NO_MESH)?;
-        self.pending.retain(|request, line| match world.told(*request) {
+        self.pending.retain(|request, line| match world.take_outcome(*request) {
             Some((_, outcome)) => {
-                let _ = writeln!(output, "{line} -> {}", world.named(&describe_outcome(&outcome)));
+                let _ = writeln!(output, "{line} -> {}", world.with_node_names(&describe_outcome(&outcome)));
                 false
             }
             None => true,
@@ -300,15 +309,15 @@ fn settle(world: &mut World, nodes: usize) -> Result<(), Box<dyn Error>> {
     }
 }
 
-fn describe_outcome(outcome: &Told) -> String {
+fn describe_outcome(outcome: &RequestOutcome) -> String {
     match outcome {
-        Told::Reply(reply) => words(reply),
-        Told::Ordered(Ok(lines)) => lines.join("\n"),
-        Told::Ordered(Err(reason)) => format!("refused: {reason}"),
-        Told::Verified(Ok(verification)) => shows::verification(verification),
-        Told::Verified(Err(reason)) => format!("refused: {reason}"),
-        Told::Lost => "connection lost".into(),
-        Told::Nothing => "no answer".into(),
+        RequestOutcome::Reply(reply) => format_reply(reply),
+        RequestOutcome::Ordered(Ok(lines)) => lines.join("\n"),
+        RequestOutcome::Ordered(Err(reason)) => format!("refused: {reason}"),
+        RequestOutcome::Verified(Ok(verification)) => shows::verification(verification),
+        RequestOutcome::Verified(Err(reason)) => format!("refused: {reason}"),
+        RequestOutcome::Lost => "connection lost".into(),
+        RequestOutcome::Nothing => "no answer".into(),
     }
 }
 

@@ -4,18 +4,18 @@ use std::error::Error;
 use std::fmt::Write as _;
 
 use super::summary::Summary;
-use super::{Arguments, Story, find_host};
+use super::{Arguments, Scenario, find_host};
 use crate::clock::Time;
 use crate::node::Node;
-use crate::world::{Place, World};
+use crate::world::{HostState, World};
 use keyval_machines::store::Store;
-use keyval_messages::ownership::{Chain, HolderState};
-use keyval_messages::status::{Compared, Verification};
+use keyval_messages::ownership::{Chain, ReplicaState};
+use keyval_messages::status::{ComparisonResult, Verification};
 use keyval_types::RangeId;
 
 /// Runs `show` or `head`. Returns None for any other command.
 pub(super) fn show(
-    scenario: &mut Story,
+    scenario: &mut Scenario,
     name: &str,
     arguments: &mut Arguments,
 ) -> Result<Option<String>, Box<dyn Error>> {
@@ -39,7 +39,7 @@ pub(super) fn show(
     Ok(Some(output))
 }
 
-fn feature_level(place: &Place) -> String {
+fn feature_level(place: &HostState) -> String {
     let Some(node) = &place.node else { return place.ended.clone().unwrap_or("down".into()) };
     let Some(published) = &node.published else { return "no dictionary".into() };
     match published.dictionary.require_feature_level(node.feature_level) {
@@ -72,7 +72,7 @@ fn show_topic(world: &World, what: &str, arguments: &mut Arguments) -> Result<St
                 world.places[host.0].node.as_ref().and_then(Node::history).ok_or("the node is not running")?;
             let about = arguments.key("about").unwrap_or_default();
             for event in history.events().iter().map(|recorded| &recorded.event) {
-                let line = format!("{:?}: {}", event.kind, world.named(&event.text));
+                let line = format!("{:?}: {}", event.kind, world.with_node_names(&event.text));
                 if line.contains(&about) {
                     writeln!(output, "{line}")?;
                 }
@@ -110,7 +110,7 @@ fn show_topic(world: &World, what: &str, arguments: &mut Arguments) -> Result<St
         "memory" => {
             for place in &world.places {
                 let Some(node) = place.node.as_ref() else { continue };
-                let held: usize = node.stores().iter().map(Store::held).sum();
+                let held: usize = node.stores().iter().map(Store::used_bytes).sum();
                 let limit = place.spec.limits.memory.saturating_mul(node.stores().len());
                 writeln!(output, "{}: {}% full", place.name, (held * 100 + limit / 2) / limit)?;
             }
@@ -165,7 +165,7 @@ fn show_topic(world: &World, what: &str, arguments: &mut Arguments) -> Result<St
 pub(super) fn verification(verification: &Verification) -> String {
     let mut lines: Vec<String> = Vec::new();
     let states = verification.ranges.iter().flat_map(|range| &range.holders).map(|replica| replica.compared);
-    let loading = states.filter(|compared| *compared == Compared::Loading).count();
+    let loading = states.filter(|compared| *compared == ComparisonResult::Loading).count();
     for range in verification.ranges.iter().filter(|range| !range.well) {
         let holders = range.holders.iter().map(|replica| {
             let keys = replica.keys.map_or("nothing".to_owned(), |keys| format!("{keys} keys"));
@@ -197,9 +197,9 @@ fn describe_chain(world: &World, chain: &Chain) -> String {
 pub(super) fn members(world: &World, chain: &Chain) -> String {
     let holders = chain.holders.iter().map(|replica| {
         let state = match replica.state {
-            HolderState::Serving => "",
-            HolderState::Loading => " loading",
-            HolderState::Leaving => " leaving",
+            ReplicaState::Serving => "",
+            ReplicaState::Loading => " loading",
+            ReplicaState::Leaving => " leaving",
         };
         format!("{}{state}", world.name(replica.node))
     });
@@ -214,7 +214,7 @@ fn events(world: &World, since: Time, arguments: &mut Arguments) -> Result<Strin
     let mut notes: Vec<_> = world
         .hosts()
         .filter(|host| at.is_none_or(|at| at == *host))
-        .flat_map(|host| world.places[host.0].notes())
+        .flat_map(|host| world.places[host.0].events())
         .filter(|(noted, _)| *noted > since)
         .filter(|(_, event)| kind.as_ref().is_none_or(|kind| format!("{:?}", event.kind).eq_ignore_ascii_case(kind)))
         .collect();
@@ -222,7 +222,7 @@ fn events(world: &World, since: Time, arguments: &mut Arguments) -> Result<Strin
     let mut output = String::new();
     let mut printed = std::collections::BTreeSet::new();
     for (_, event) in notes {
-        let text = world.named(&event.text);
+        let text = world.with_node_names(&event.text);
         if about.as_ref().is_some_and(|about| !text.contains(about.as_str())) || !printed.insert(text.clone()) {
             continue;
         }

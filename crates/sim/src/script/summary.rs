@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use crate::world::World;
-use keyval_messages::ownership::Standing;
+use keyval_messages::ownership::MemberState;
 use keyval_types::{Epoch, Generation, RangeId, Term, Version};
 
 /// The state of a mesh at one instant.
@@ -17,7 +17,7 @@ pub(super) struct Summary {
     /// The newest version that any node published.
     pub version: Version,
     /// The state of each node on the roster.
-    pub roster: BTreeMap<String, Standing>,
+    pub roster: BTreeMap<String, MemberState>,
     /// The names of the voters.
     pub voters: BTreeSet<String>,
     /// The epoch, generation and head of each range.
@@ -42,7 +42,7 @@ impl Summary {
         };
         for place in &world.places {
             if let Some(reason) = &place.ended {
-                summary.ended.insert(place.name.clone(), world.named(reason));
+                summary.ended.insert(place.name.clone(), world.with_node_names(reason));
             }
         }
         let Some(newest) = world.newest() else { return summary };

@@ -8,7 +8,7 @@
 //!   agreement on the dictionary, a full set of voters, and all ranges served and balanced.
 //! - *Quiet*: the mesh is left alone, and then the replicas and the client histories are checked.
 //!
-//! Runs are deterministic: [`play`] returns the same digest for the same seed and options.
+//! Runs are deterministic: [`run_seed`] returns the same digest for the same seed and options.
 
 mod nemesis;
 mod operators;
@@ -24,24 +24,26 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::checker::Violation;
-use super::client::Habits;
+use super::client::Workload;
 use super::client::teller::Method;
-use super::network::{Host, Weather};
-use super::trace::{Happening, Keep};
-use super::world::{Spec, World};
+use super::network::{Host, NetworkConditions};
+use super::trace::{TraceEntry, TraceLevel};
+use super::world::{NodeSpec, World};
 use keyval_machines::store::{Archiving, Limits};
 use keyval_messages::ownership::ReplicationMode::{Command, Value};
 use keyval_messages::ownership::{GiveUp, MeshSettings, Role};
 use keyval_types::{Database, Timing, Version};
 use nemesis::Nemesis;
-pub use nemesis::{Harm, harms};
+pub use nemesis::{Fault, all_faults};
+
+pub use crate::deprecated::swarm::*;
 
 /// The mesh must recover within this time after the last fault, except for its balance.
 pub const HEALED_WITHIN: Duration = Duration::from_secs(45);
 
 /// After recovery, the mesh must be balanced within this many failure timeouts. Placement keeps two nodes that could not reach each
 /// other out of the same chain for 120 of them.
-pub const EVEN_WITHIN: u32 = 160;
+pub const BALANCED_WITHIN_TIMEOUTS: u32 = 160;
 
 /// Shorter runs have no ledger, so that the seeds in `tests/regress` reproduce the same runs.
 const MIN_FAULT_TIME_FOR_LEDGER: Duration = Duration::from_secs(10);
@@ -76,11 +78,11 @@ pub struct Options {
     /// The number of concurrent clients.
     pub clients: usize,
     /// Restricts the run to these faults. With None, the seed alone decides.
-    pub faults: Option<Vec<Harm>>,
+    pub faults: Option<Vec<Fault>>,
     /// Whether the fault injection sites inside the machines are enabled, independently of `faults`.
     pub sites: bool,
     /// The level of detail of the trace.
-    pub keep: Keep,
+    pub keep: TraceLevel,
 }
 
 impl Default for Options {
@@ -92,7 +94,7 @@ impl Default for Options {
             clients: 4,
             faults: None,
             sites: true,
-            keep: Keep::Nothing,
+            keep: TraceLevel::Nothing,
         }
     }
 }
@@ -117,16 +119,16 @@ pub struct Outcome {
     /// The first violated invariant, if any.
     pub violation: Option<Violation>,
     /// The trace, at the level of detail of [`Options::keep`].
-    pub happenings: Vec<Happening>,
+    pub happenings: Vec<TraceEntry>,
 }
 
 /// The largest initial mesh size that a seed can draw.
-pub fn most_nodes() -> usize {
+pub fn max_initial_nodes() -> usize {
     NODES.into_iter().fold(0, usize::max)
 }
 
 /// Runs one seed. A panic counts as a violation, unless the build aborts on panic.
-pub fn play(seed: u64, options: &Options) -> Outcome {
+pub fn run_seed(seed: u64, options: &Options) -> Outcome {
     let (mut world, mut nemesis) = random_mesh(seed, options);
     let run = AssertUnwindSafe(|| run(seed, &mut world, &mut nemesis, options));
     if let Err(panic) = catch_unwind(run) {
@@ -176,7 +178,7 @@ fn random_mesh(seed: u64, options: &Options) -> (World, Nemesis) {
     };
     let mut world = World::new(seed, settings);
     world.database = database(seed);
-    world.trace.keep(options.keep);
+    world.trace.raise_level(options.keep);
     world.sites = options.sites;
     let witness = nodes >= 3 && random.gen_ratio(1, 5);
     let together = random.gen_ratio(1, 3);
@@ -189,14 +191,14 @@ fn random_mesh(seed: u64, options: &Options) -> (World, Nemesis) {
     let names: Vec<String> = (1..=nodes).map(|number| format!("n{number}:16234")).collect();
     for index in 0..nodes {
         let join = if index == 0 && !together { vec![] } else { others(&names, index) };
-        world.add_place(Spec {
+        world.add_host(NodeSpec {
             role: if witness && index == nodes - 1 { Role::Witness } else { Role::Drone },
             weight: *pick(&mut random, &[100, 100, 100, 50, 200]),
             workers: *pick(&mut random, &[1, 1, 2]),
             join,
             found: together && index == 0,
             limits: with_collections(seed, index, limits),
-            ..Spec::default()
+            ..NodeSpec::default()
         });
     }
     world.network.weather = weather(&mut random);
@@ -209,7 +211,7 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     for host in world.hosts().collect::<Vec<_>>() {
         world.start(host);
     }
-    let habits = Habits { collections: collections(seed), ..nemesis.draw_workload() };
+    let habits = Workload { collections: collections(seed), ..nemesis.draw_workload() };
     for index in 0..options.clients {
         let at = Host(index % world.places.len());
         world.add_client(habits, at);
@@ -348,12 +350,12 @@ fn one_in(count: u32, seed: u64) -> bool {
     ChaCha8Rng::seed_from_u64(seed).gen_ratio(1, count)
 }
 
-fn weather(random: &mut ChaCha8Rng) -> Weather {
-    let calm = Weather::default();
+fn weather(random: &mut ChaCha8Rng) -> NetworkConditions {
+    let calm = NetworkConditions::default();
     match random.gen_range(0..4) {
-        0 => Weather { delay: (Duration::from_millis(1), Duration::from_millis(8)), ..calm },
-        1 => Weather { late: 200, late_by: Duration::from_millis(60), ..calm },
-        2 => Weather { breaks: *pick(random, &[20, 200]), ..calm },
+        0 => NetworkConditions { delay: (Duration::from_millis(1), Duration::from_millis(8)), ..calm },
+        1 => NetworkConditions { late: 200, late_by: Duration::from_millis(60), ..calm },
+        2 => NetworkConditions { breaks: *pick(random, &[20, 200]), ..calm },
         _ => calm,
     }
 }
@@ -375,12 +377,12 @@ mod tests {
     fn some_seeds_violate_no_invariant_and_are_reproducible() {
         let options = Options { harm: Duration::from_secs(60), ..Options::default() };
         for seed in 1..=8 {
-            let outcome = play(seed, &options);
+            let outcome = run_seed(seed, &options);
             assert_eq!(outcome.violation, None, "seed {seed}");
             assert_eq!(outcome.unfinished, 0, "seed {seed}: a history was too wide to check");
             assert!(outcome.operations.0 > 0, "seed {seed}: no operation succeeded");
             if seed <= 2 {
-                assert_eq!(play(seed, &options).digest, outcome.digest, "seed {seed} is not deterministic");
+                assert_eq!(run_seed(seed, &options).digest, outcome.digest, "seed {seed} is not deterministic");
             }
         }
     }

@@ -13,14 +13,14 @@ use rand::Rng;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 
-use crate::client::Habits;
+use crate::client::Workload;
 use crate::clock::Time;
 use crate::disk::{Disk, Health};
 use crate::network::{Host, between};
-use crate::node::Room;
-use crate::world::{Spec, World};
-use keyval_messages::election::{Payload, Recovered, Seats};
-use keyval_messages::ownership::{Order, Role, Standing};
+use crate::node::MachineId;
+use crate::world::{NodeSpec, World};
+use keyval_messages::election::{Membership, Payload, Recovered};
+use keyval_messages::ownership::{MemberState, Order, Role};
 use keyval_types::NodeId;
 
 /// No hosts are added beyond this number.
@@ -34,7 +34,7 @@ const MAX_TRANSACTION_PAUSE: Duration = Duration::from_secs(2);
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Harm {
+pub enum Fault {
     /// A process is killed.
     Kill,
     /// A host loses power, so its connections are not closed.
@@ -97,44 +97,44 @@ pub enum Harm {
     Peace,
 }
 
-const ALL: [Harm; 29] = [
-    Harm::Kill,
-    Harm::PowerOff,
-    Harm::Pause,
-    Harm::KillAll,
-    Harm::Cut,
-    Harm::OneWay,
-    Harm::Isolate,
-    Harm::Partition,
-    Harm::Flap,
-    Harm::SlowDisk,
-    Harm::BadDisk,
-    Harm::LostDisk,
-    Harm::Join,
-    Harm::Drop,
-    Harm::StepDown,
-    Harm::Drift,
-    Harm::WallJump,
-    Harm::Stall,
-    Harm::TimeOut,
-    Harm::Blink,
-    Harm::Lease,
-    Harm::Neighbours,
-    Harm::Joiner,
-    Harm::WakeLate,
-    Harm::Succession,
-    Harm::Enclave,
-    Harm::Drain,
-    Harm::Rest,
-    Harm::Transaction,
+const ALL: [Fault; 29] = [
+    Fault::Kill,
+    Fault::PowerOff,
+    Fault::Pause,
+    Fault::KillAll,
+    Fault::Cut,
+    Fault::OneWay,
+    Fault::Isolate,
+    Fault::Partition,
+    Fault::Flap,
+    Fault::SlowDisk,
+    Fault::BadDisk,
+    Fault::LostDisk,
+    Fault::Join,
+    Fault::Drop,
+    Fault::StepDown,
+    Fault::Drift,
+    Fault::WallJump,
+    Fault::Stall,
+    Fault::TimeOut,
+    Fault::Blink,
+    Fault::Lease,
+    Fault::Neighbours,
+    Fault::Joiner,
+    Fault::WakeLate,
+    Fault::Succession,
+    Fault::Enclave,
+    Fault::Drain,
+    Fault::Rest,
+    Fault::Transaction,
 ];
 
-/// All kinds of faults, except [`Harm::Peace`].
-pub fn harms() -> impl Iterator<Item = Harm> {
+/// All kinds of faults, except [`Fault::Peace`].
+pub fn all_faults() -> impl Iterator<Item = Fault> {
     ALL.into_iter()
 }
 
-impl Harm {
+impl Fault {
     fn name(self) -> &'static str {
         match self {
             Self::Kill => "kill",
@@ -172,13 +172,13 @@ impl Harm {
 }
 
 /// The fault's name in the statistics, with dashes for spaces.
-impl fmt::Display for Harm {
+impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name().replace(' ', "-"))
     }
 }
 
-impl FromStr for Harm {
+impl FromStr for Fault {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -206,7 +206,7 @@ pub(super) struct Nemesis {
     /// The generator for faults, separate from that of the simulation.
     pub(super) random: ChaCha8Rng,
     /// The faults to draw from. Repeated entries are more likely.
-    faults: Vec<Harm>,
+    faults: Vec<Fault>,
     /// The mean pause between two faults.
     pause: Duration,
     /// The longest delay between waking the clients and injecting a fault.
@@ -225,16 +225,16 @@ pub(super) struct Nemesis {
 
 impl Nemesis {
     /// Enables a random half of the faults, further restricted to `only` if that is given.
-    pub(super) fn new(mut random: ChaCha8Rng, drifts: bool, only: Option<&[Harm]>) -> Self {
-        let mut faults: Vec<Harm> =
-            harms().filter(|fault| *fault != Harm::Transaction && random.gen_ratio(1, 2)).collect();
+    pub(super) fn new(mut random: ChaCha8Rng, drifts: bool, only: Option<&[Fault]>) -> Self {
+        let mut faults: Vec<Fault> =
+            all_faults().filter(|fault| *fault != Fault::Transaction && random.gen_ratio(1, 2)).collect();
         if drifts {
-            faults.push(Harm::Drift);
+            faults.push(Fault::Drift);
         }
-        faults.push(Harm::Peace);
+        faults.push(Fault::Peace);
         // Replace excluded faults with `Peace` instead of removing them, so that the random draws stay aligned.
         if let Some(only) = only {
-            faults.iter_mut().filter(|fault| !only.contains(fault)).for_each(|fault| *fault = Harm::Peace);
+            faults.iter_mut().filter(|fault| !only.contains(fault)).for_each(|fault| *fault = Fault::Peace);
         }
         let pause = Duration::from_millis([800, 3_000, 10_000, 25_000][random.gen_range(0..4)]);
         let max_fault_delay = Duration::from_micros([400, 2_000, 10_000, 60_000][random.gen_range(0..4)]);
@@ -252,17 +252,17 @@ impl Nemesis {
     }
 
     /// Aims half of all faults at cross-range transactions, unless `only` rules that out.
-    pub(super) fn aim_at_transactions(&mut self, only: Option<&[Harm]>) {
-        let is_allowed = only.is_none_or(|only| only.contains(&Harm::Transaction));
-        self.faults.resize(self.faults.len() * 2, if is_allowed { Harm::Transaction } else { Harm::Peace });
+    pub(super) fn aim_at_transactions(&mut self, only: Option<&[Fault]>) {
+        let is_allowed = only.is_none_or(|only| only.contains(&Fault::Transaction));
+        self.faults.resize(self.faults.len() * 2, if is_allowed { Fault::Transaction } else { Fault::Peace });
     }
 
     /// Draws the clients' workload. Few registers cause contention, keys in few slots make transfers take many chunks, and long
     /// values make commands shorter than the values that they change.
-    pub(super) fn draw_workload(&mut self) -> Habits {
+    pub(super) fn draw_workload(&mut self) -> Workload {
         let mut pick = |all: [u32; 4]| all[self.random.gen_range(0..4)];
         let (keys, crowd, long) = (pick([24, 24, 6, 2]), pick([0, 0, 1, 3]), pick([4, 4, 4, 40]));
-        Habits { keys, crowd, long, others: 20, objects: 35, batches: 8, straight: 20, again: 50, ..Habits::PLAIN }
+        Workload { keys, crowd, long, others: 20, objects: 35, batches: 8, straight: 20, again: 50, ..Workload::PLAIN }
     }
 
     /// Counts the injected faults, broken connections, out-of-memory errors and fired fault sites.
@@ -280,13 +280,13 @@ impl Nemesis {
         self.drop_lost_nodes(world);
         let fault = *self.faults.choose(&mut self.random).expect("the list always contains `Peace`");
         // Inject the fault while commands are in flight.
-        world.hurry_clients();
+        world.wake_clients();
         let moment = between(&mut self.random, (Duration::ZERO, self.max_fault_delay));
         self.wait(world, world.now() + moment);
         if self.inject(world, fault).is_some() {
             *self.counts.entry(fault.name()).or_default() += 1;
         }
-        let pause = if fault == Harm::Transaction { self.pause.min(MAX_TRANSACTION_PAUSE) } else { self.pause };
+        let pause = if fault == Fault::Transaction { self.pause.min(MAX_TRANSACTION_PAUSE) } else { self.pause };
         let until = world.now() + between(&mut self.random, (Duration::ZERO, pause * 2));
         self.wait(world, until);
     }
@@ -338,40 +338,40 @@ impl Nemesis {
         world.start(host);
     }
 
-    fn inject(&mut self, world: &mut World, fault: Harm) -> Option<()> {
+    fn inject(&mut self, world: &mut World, fault: Fault) -> Option<()> {
         let runs: Vec<Host> = world.hosts().filter(|host| world.places[host.0].runs()).collect();
         let one = *runs.choose(&mut self.random)?;
         match fault {
-            Harm::Kill => self.kill(world, one, false),
-            Harm::PowerOff => self.kill(world, one, true),
-            Harm::KillAll => runs.into_iter().for_each(|host| self.kill(world, host, false)),
-            Harm::Pause => {
+            Fault::Kill => self.kill(world, one, false),
+            Fault::PowerOff => self.kill(world, one, true),
+            Fault::KillAll => runs.into_iter().for_each(|host| self.kill(world, host, false)),
+            Fault::Pause => {
                 // Prefer the commander, whose pause is more disruptive.
                 let one = world.commander().filter(|_| self.random.gen_ratio(1, 3)).map_or(one, |it| it.host);
                 world.pause(one);
                 self.undo_later(world, Undo::Resume(one), Duration::from_secs(8));
             }
-            Harm::Cut => {
+            Fault::Cut => {
                 let other = self.other(world, one)?;
                 self.cut(world, one, other);
                 self.cut(world, other, one);
             }
-            Harm::OneWay => {
+            Fault::OneWay => {
                 let other = self.other(world, one)?;
                 self.cut(world, one, other);
             }
-            Harm::Isolate => {
+            Fault::Isolate => {
                 let one = world.commander().filter(|_| self.random.gen_ratio(1, 2)).map_or(one, |it| it.host);
                 self.partition(world, &[one]);
             }
-            Harm::Partition => {
+            Fault::Partition => {
                 let all: Vec<Host> = world.hosts().collect();
                 let most = Some(all.len() / 2).filter(|most| *most > 0)?;
                 let size = self.random.gen_range(1..=most);
                 let side: Vec<Host> = all.choose_multiple(&mut self.random, size).copied().collect();
                 self.partition(world, &side);
             }
-            Harm::Flap => {
+            Fault::Flap => {
                 let other = self.other(world, one)?;
                 for _ in 0..5 {
                     world.cut(one, other);
@@ -384,58 +384,64 @@ impl Nemesis {
                     self.wait(world, until);
                 }
             }
-            Harm::SlowDisk => {
+            Fault::SlowDisk => {
                 let by = between(&mut self.random, (Duration::from_millis(20), Duration::from_secs(4)));
-                world.tell_of(one, || format!("has a slow disk: {by:?} for each sync"));
+                world.log(one, || format!("has a slow disk: {by:?} for each sync"));
                 world.places[one.0].disk.health = Health::Slow(by);
                 self.undo_later(world, Undo::Disk(one), Duration::from_secs(30));
             }
-            Harm::BadDisk => {
+            Fault::BadDisk => {
                 // A node waits for a full disk, but exits on an I/O error.
                 let (health, undo) = match self.random.gen_ratio(1, 2) {
                     true => (Health::Full, Undo::Disk(one)),
                     false => (Health::Fails, Undo::Start(one)),
                 };
-                world.tell_of(one, || format!("has an unhealthy disk: {health:?}"));
+                world.log(one, || format!("has an unhealthy disk: {health:?}"));
                 world.places[one.0].disk.health = health;
                 self.undo_later(world, undo, Duration::from_secs(20));
             }
-            Harm::LostDisk => self.lose_disk(world, one)?,
-            Harm::Join => self.join(world)?,
-            Harm::Drop => self.drop(world, one)?,
-            Harm::StepDown => {
+            Fault::LostDisk => self.lose_disk(world, one)?,
+            Fault::Join => self.join(world)?,
+            Fault::Drop => self.drop(world, one)?,
+            Fault::StepDown => {
                 let commander = world.commander()?;
-                world.tell_of(commander.host, || "is told to step down".into());
+                world.log(commander.host, || "is told to step down".into());
                 world.order(commander.host, Order::StepDown { to: None }, Duration::from_secs(5));
             }
-            Harm::Drift => {
+            Fault::Drift => {
                 let (now, ppm) = (world.now(), self.random.gen_range(-DRIFT_PPM..=DRIFT_PPM));
-                world.tell_of(one, || format!("has a clock that is off by {ppm} in a million"));
+                world.log(one, || format!("has a clock that is off by {ppm} in a million"));
                 world.places[one.0].clock.set_drift(now, ppm);
             }
-            Harm::WallJump => {
+            Fault::WallJump => {
                 let by = self.random.gen_range(-3_600_000..3_600_000);
-                world.tell_of(one, || format!("has its wall clock set by {by} ms"));
+                world.log(one, || format!("has its wall clock set by {by} ms"));
                 world.places[one.0].clock.jump_wall(by);
             }
-            Harm::Stall => {
-                let rooms = [Room::Election, Room::Heartbeat, Room::Ownership, Room::Store(0), Room::Door];
+            Fault::Stall => {
+                let rooms = [
+                    MachineId::Election,
+                    MachineId::Heartbeat,
+                    MachineId::Ownership,
+                    MachineId::Store(0),
+                    MachineId::Door,
+                ];
                 let room = *rooms.choose(&mut self.random)?;
                 let span = between(&mut self.random, (Duration::from_millis(1), Duration::from_secs(3)));
                 world.stall(one, room, span);
             }
-            Harm::TimeOut => world.time_out(one),
-            Harm::Blink => self.restart_quickly(world, one),
-            Harm::Lease => self.pause_for_a_lease(world, one),
-            Harm::Neighbours => self.cut_neighbours(world)?,
-            Harm::Joiner => self.disrupt_join(world)?,
-            Harm::WakeLate => self.resume_after_replacement(world)?,
-            Harm::Succession => self.fail_over_twice(world)?,
-            Harm::Enclave => self.isolate_with_commander(world)?,
-            Harm::Drain => self.drain(world, one)?,
-            Harm::Rest => self.restart_gracefully(world, one)?,
-            Harm::Transaction => self.disrupt_transaction(world)?,
-            Harm::Peace => {}
+            Fault::TimeOut => world.time_out(one),
+            Fault::Blink => self.restart_quickly(world, one),
+            Fault::Lease => self.pause_for_a_lease(world, one),
+            Fault::Neighbours => self.cut_neighbours(world)?,
+            Fault::Joiner => self.disrupt_join(world)?,
+            Fault::WakeLate => self.resume_after_replacement(world)?,
+            Fault::Succession => self.fail_over_twice(world)?,
+            Fault::Enclave => self.isolate_with_commander(world)?,
+            Fault::Drain => self.drain(world, one)?,
+            Fault::Rest => self.restart_gracefully(world, one)?,
+            Fault::Transaction => self.disrupt_transaction(world)?,
+            Fault::Peace => {}
         }
         Some(())
     }
@@ -493,10 +499,11 @@ impl Nemesis {
     pub(super) fn can_lose(&self, world: &World, node: NodeId) -> bool {
         let Some(dictionary) = world.newest_dictionary() else { return false };
         let is_witness = |id: &NodeId| dictionary.roster.get(id).is_some_and(|it| it.node.role == Role::Witness);
-        let leavers: BTreeSet<NodeId> = dictionary.leavers().collect();
+        let leavers: BTreeSet<NodeId> = dictionary.draining_nodes().collect();
         let is_lost = |id: &NodeId| *id == node || self.gone.contains(id);
         // Until a loss is detected, the commander may promote the lost node in place of a voter that would come back.
-        let is_unnoticed = |id: &NodeId| dictionary.roster.get(id).is_some_and(|it| it.standing != Standing::Suspect);
+        let is_unnoticed =
+            |id: &NodeId| dictionary.roster.get(id).is_some_and(|it| it.standing != MemberState::Suspect);
         let unnoticed: BTreeSet<NodeId> = self.gone.iter().copied().chain([node]).filter(is_unnoticed).collect();
         let can_elect = |voters: &[NodeId]| {
             let left = || voters.iter().filter(|voter| !is_lost(voter));
@@ -508,7 +515,7 @@ impl Nemesis {
             let stay: Vec<NodeId> = voters.iter().copied().filter(|voter| !leavers.contains(voter)).collect();
             can_elect(voters) && can_elect(&stay)
         };
-        let survives = |seats: &Seats| is_majority(&seats.voters) && is_majority(&seats.outgoing);
+        let survives = |seats: &Membership| is_majority(&seats.voters) && is_majority(&seats.outgoing);
         // A change of voters may take effect even if only one node knows it, or if it is only an uncommitted log entry.
         let mut known = world.places.iter().filter_map(|place| place.node.as_ref()?.published.as_ref());
         let returns = |disk: &&Disk| disk.identity().is_some_and(|identity| !self.gone.contains(&identity.node));
@@ -527,7 +534,7 @@ impl Nemesis {
         let join = vec![world.places[asked].peer_address(), "n1:16234".into()];
         let role = if self.random.gen_ratio(1, 8) { Role::Witness } else { Role::Drone };
         let limits = world.places[0].spec.limits;
-        let host = world.add_place(Spec { join, role, limits, ..Spec::default() });
+        let host = world.add_host(NodeSpec { join, role, limits, ..NodeSpec::default() });
         world.start(host);
         Some(())
     }

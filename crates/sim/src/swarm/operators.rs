@@ -42,7 +42,7 @@ impl Nemesis {
             return None;
         }
         world.kill(host, false);
-        world.tell_of(host, || "is dropped by an operator".into());
+        world.log(host, || "is dropped by an operator".into());
         world.order(at, Order::Drop { node }, Duration::from_secs(10));
         self.gone.insert(node);
         self.undo_later(world, Undo::Start(host), Duration::from_secs(40));
@@ -52,7 +52,7 @@ impl Nemesis {
     /// Drains a node, and sometimes aborts the drain later.
     pub(super) fn drain(&mut self, world: &mut World, host: Host) -> Option<()> {
         let node = world.places[host.0].disk.identity()?.node;
-        world.tell_of(host, || "is told to drain".into());
+        world.log(host, || "is told to drain".into());
         self.order(world, Order::Drain { node })?;
         if self.random.gen_ratio(1, 4) {
             self.undo_later(world, Undo::Drain(node), Duration::from_secs(10));
@@ -64,7 +64,7 @@ impl Nemesis {
     /// Announces a restart, so that the mesh can prepare for it, and kills the process after a random delay.
     pub(super) fn restart_gracefully(&mut self, world: &mut World, host: Host) -> Option<()> {
         let (node, incarnation) = world.places[host.0].node.as_ref()?.me();
-        world.tell_of(host, || "is about to end, and to be started again".into());
+        world.log(host, || "is about to end, and to be started again".into());
         world.order(host, Order::Rest { node, incarnation }, Duration::from_secs(4));
         self.undo_later(world, Undo::End(host), Duration::from_secs(4));
         Some(())

@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::nemesis::Nemesis;
-use super::{EVEN_WITHIN, HEALED_WITHIN, QUIET_TIME, READ_ONLY_TIME, World};
-use crate::checker::{QueueEvent, unequal, uneven};
+use super::{BALANCED_WITHIN_TIMEOUTS, HEALED_WITHIN, QUIET_TIME, READ_ONLY_TIME, World};
+use crate::checker::{QueueEvent, find_divergence, find_imbalance};
 use crate::disk::Health;
-use crate::network::{Host, Weather};
-use crate::world::{Asker, Told};
+use crate::network::{Host, NetworkConditions};
+use crate::world::{RequestOutcome, Requester};
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Chain, HolderState, Role, Standing};
+use keyval_messages::ownership::{Chain, MemberState, ReplicaState, Role};
 use keyval_types::{NodeId, RangeId};
 
 /// How often the recovery conditions are evaluated.
@@ -22,8 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Heals all faults, waits for the mesh to recover, and stops the clients.
 pub(super) fn heal(world: &mut World, nemesis: &mut Nemesis) {
     world.heal_all();
-    world.calm_sites();
-    world.network.weather = Weather::default();
+    world.disable_sites();
+    world.network.weather = NetworkConditions::default();
     for host in world.hosts().collect::<Vec<_>>() {
         world.places[host.0].disk.health = Health::Well;
         world.resume(host);
@@ -52,7 +52,7 @@ fn await_recovery(world: &mut World, nemesis: &mut Nemesis) {
         return;
     }
     read_all(world);
-    world.rest_clients();
+    world.stop_clients();
     if !world.until(HEALED_WITHIN, |world| world.clients.iter().all(|client| !client.is_busy())) {
         world.checkers.violate(now, "healed_in_time", "a client waits for ever".into());
     }
@@ -60,10 +60,10 @@ fn await_recovery(world: &mut World, nemesis: &mut Nemesis) {
 
 /// Waits until the mesh is balanced, fully replicated and done draining. Returns false if it misses the deadline.
 fn await_balance(world: &mut World, nemesis: &mut Nemesis) -> bool {
-    let within = world.settings.timing.failure_timeout * EVEN_WITHIN;
+    let within = world.settings.timing.failure_timeout * BALANCED_WITHIN_TIMEOUTS;
     let imbalance = |world: &World| {
         let newest = world.newest_dictionary()?;
-        uneven(newest).or_else(|| under_replicated(newest)).or_else(|| leaving(newest))
+        find_imbalance(newest).or_else(|| under_replicated(newest)).or_else(|| leaving(newest))
     };
     let is_over = |world: &mut World| {
         // A drain command may have been in flight when the faults stopped.
@@ -83,7 +83,8 @@ pub(super) fn drain_job_queue(world: &mut World) {
     world.job_queue.produces = false;
     let [first, second] = world.job_queue.keys();
     let is_empty = |world: &mut World| {
-        !world.job_queue.is_pushing() && ask(world, &["EXISTS", first, second]) == Some(Told::Reply(Reply::Integer(0)))
+        !world.job_queue.is_pushing()
+            && ask(world, &["EXISTS", first, second]) == Some(RequestOutcome::Reply(Reply::Integer(0)))
     };
     let is_drained = can_write(world) && world.until_each(POLL_INTERVAL, HEALED_WITHIN, is_empty);
     world.stop_consumers();
@@ -106,11 +107,12 @@ pub(super) fn run_quiet_phase(world: &mut World, nemesis: &mut Nemesis) {
 /// Checks a quiet mesh. With replica reads on, a new replica marks its writes clean one lease late (G26), so this waits a little.
 fn check_quiet(world: &mut World, nemesis: &mut Nemesis) {
     let until = world.now() + world.settings.timing.failure_timeout * 4;
-    let is_unsettled = |world: &World| unequal(&world.whole_views()).or_else(|| unswept(world)).is_some();
+    let is_unsettled =
+        |world: &World| find_divergence(&world.views_with_digests()).or_else(|| unswept(world)).is_some();
     while await_balance(world, nemesis) && is_unsettled(world) && world.now() < until {
         world.advance(POLL_INTERVAL);
     }
-    world.look_quietly();
+    world.check_quiet();
     check_swept(world);
 }
 
@@ -159,7 +161,7 @@ fn retry_with_flush(world: &mut World, command: &[&str]) -> Result<(), String> {
     let until = world.now() + HEALED_WITHIN;
     loop {
         match ask(world, command) {
-            Some(Told::Reply(Reply::Simple(_))) => return Ok(()),
+            Some(RequestOutcome::Reply(Reply::Simple(_))) => return Ok(()),
             last if world.now() >= until => return Err(format!("{last:?}")),
             _ => drop(ask(world, &["FLUSHALL"])),
         }
@@ -167,14 +169,14 @@ fn retry_with_flush(world: &mut World, command: &[&str]) -> Result<(), String> {
     }
 }
 
-fn ask(world: &mut World, command: &[&str]) -> Option<Told> {
+fn ask(world: &mut World, command: &[&str]) -> Option<RequestOutcome> {
     let arguments = command.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
     // Use the commander, because any other node may have left the mesh and exited.
     let at = world.commander().map_or(Host(0), |standing| standing.host);
-    let ask = world.ask(at, arguments, Asker::Story, HEALED_WITHIN);
+    let ask = world.send_command(at, arguments, Requester::Story, HEALED_WITHIN);
     let mut outcome = None;
     world.until(HEALED_WITHIN * 2, |world| {
-        outcome = world.told(ask);
+        outcome = world.take_outcome(ask);
         outcome.is_some()
     });
     outcome.map(|(_, outcome)| outcome)
@@ -192,7 +194,7 @@ fn read_all(world: &mut World) {
 fn under_replicated(dictionary: &Dictionary) -> Option<String> {
     let wanted = drones(dictionary).min(usize::from(dictionary.settings.factor));
     let is_full = |chain: &Chain| {
-        chain.holders.len() == wanted && chain.holders.iter().all(|replica| replica.state == HolderState::Serving)
+        chain.holders.len() == wanted && chain.holders.iter().all(|replica| replica.state == ReplicaState::Serving)
     };
     let (range, chain) = dictionary.ranges().find(|(_, chain)| !is_full(chain))?;
     Some(format!("range {range} should have {wanted} replicas: {chain:?}"))
@@ -200,13 +202,13 @@ fn under_replicated(dictionary: &Dictionary) -> Option<String> {
 
 /// The number of drones that are up.
 fn drones(dictionary: &Dictionary) -> usize {
-    dictionary.drones().filter(|member| member.standing == Standing::Up).count()
+    dictionary.drones().filter(|member| member.standing == MemberState::Up).count()
 }
 
 /// Describes a node that is still draining, if there is one.
 fn leaving(dictionary: &Dictionary) -> Option<String> {
-    let member = dictionary.roster.values().find(|member| member.standing == Standing::Draining)?;
-    Some(format!("{} drains, and still holds {}", member.node.name, dictionary.tally(member.node.id).held))
+    let member = dictionary.roster.values().find(|member| member.standing == MemberState::Draining)?;
+    Some(format!("{} drains, and still holds {}", member.node.name, dictionary.replica_counts(member.node.id).held))
 }
 
 /// Describes why a mesh without faults has not recovered yet. None if it has.
@@ -230,7 +232,7 @@ fn find_problem(world: &World) -> Option<String> {
                 return Some(format!("{} is on the roster with an earlier incarnation", place.name));
             }
             // Draining is allowed here. It can be slow, because placement avoids recently unreachable pairs of nodes for a while.
-            Some(member) if !matches!(member.standing, Standing::Up | Standing::Draining) => {
+            Some(member) if !matches!(member.standing, MemberState::Up | MemberState::Draining) => {
                 return Some(format!("{} is {}", place.name, member.standing));
             }
             Some(_) => {}
@@ -240,7 +242,7 @@ fn find_problem(world: &World) -> Option<String> {
     let seats = &newest.seats;
     let is_witness = |id: &&NodeId| dictionary.roster[*id].node.role == Role::Witness;
     let witnesses = alive.iter().filter(is_witness).count();
-    let wanted = world.seats_for(alive.len() - witnesses, witnesses);
+    let wanted = world.expected_voters(alive.len() - witnesses, witnesses);
     let held = seats.voters.iter().filter(|voter| alive.contains(voter)).count();
     // A dead node may remain a voter while no learner can replace it.
     let has_replacement = seats.learners.iter().any(|learner| alive.contains(learner));
@@ -258,7 +260,8 @@ fn find_problem(world: &World) -> Option<String> {
             format!("range {range} is {:?}, seen as {}", dictionary.chain(*range), seen.collect::<Vec<_>>().join("; "))
         });
         let first = first.unwrap_or_default();
-        let doing = world.places[commander.host.0].node.as_ref().map(|node| node.doing()).unwrap_or_default();
+        let doing =
+            world.places[commander.host.0].node.as_ref().map(|node| node.describe_activity()).unwrap_or_default();
         let (missing, all) = (unserved.len(), dictionary.chains.len());
         return Some(format!("{missing} of {all} ranges are not served: {first}; the commander: {doing}"));
     }
@@ -271,8 +274,8 @@ mod tests {
     use rand_chacha::ChaCha8Rng;
 
     use super::*;
-    use crate::client::Habits;
-    use crate::world::Spec;
+    use crate::client::Workload;
+    use crate::world::NodeSpec;
     use keyval_messages::ownership::MeshSettings;
     use keyval_types::Version;
 
@@ -284,10 +287,10 @@ mod tests {
         let mut world = World::new(7, MeshSettings { ranges: 16, ..settings });
         for index in 0..nodes {
             let join = if index == 0 { vec![] } else { vec!["n1:16234".to_string()] };
-            let host = world.add_place(Spec { join, ..Spec::default() });
+            let host = world.add_host(NodeSpec { join, ..NodeSpec::default() });
             world.start(host);
         }
-        world.add_client(Habits::default(), Host(0));
+        world.add_client(Workload::default(), Host(0));
         world.advance(Duration::from_secs(20));
         (world, Nemesis::new(ChaCha8Rng::seed_from_u64(1), false, None))
     }
@@ -296,7 +299,7 @@ mod tests {
     fn a_mesh_without_faults_passes_the_liveness_checks() {
         let (mut world, mut nemesis) = world(2);
         await_recovery(&mut world, &mut nemesis);
-        world.look_quietly();
+        world.check_quiet();
         assert_eq!(world.checkers.violation(), None);
     }
 
@@ -304,8 +307,8 @@ mod tests {
     fn the_quiet_check_allows_a_new_replica_to_mark_writes_clean_a_lease_late() {
         let settings = MeshSettings { factor: 2, read_any: Some(Version(0)), ..MeshSettings::default() };
         let (mut world, mut nemesis) = mesh(2, settings);
-        world.rest_clients();
-        let host = world.add_place(Spec { join: vec!["n1:16234".into()], ..Spec::default() });
+        world.stop_clients();
+        let host = world.add_host(NodeSpec { join: vec!["n1:16234".into()], ..NodeSpec::default() });
         world.start(host);
         let is_thin = |world: &mut World| under_replicated(world.newest_dictionary().expect("a mesh")).is_some();
         assert!(world.until(HEALED_WITHIN, is_thin), "ranges start moving to the new node");
@@ -340,7 +343,7 @@ mod tests {
     #[test]
     fn a_mesh_that_refuses_writes_even_after_a_flush_is_found() {
         let (mut world, _) = world(1);
-        world.rest_clients();
+        world.stop_clients();
         // One key fills a node.
         world.places.iter_mut().for_each(|place| place.spec.limits.memory = 100);
         (0..3).for_each(|index| world.kill(Host(index), false));
@@ -357,12 +360,12 @@ mod tests {
     #[test]
     fn orphans_that_remain_are_found() {
         let (mut world, mut nemesis) = world(2);
-        world.rest_clients();
+        world.stop_clients();
         let members: Vec<String> = (0..3_000).map(|number| number.to_string()).collect();
         let add: Vec<&str> = ["SADD", "set"].into_iter().chain(members.iter().map(String::as_str)).collect();
         let delete_large_set = |world: &mut World| {
             ask(world, &add);
-            assert_eq!(ask(world, &["DEL", "set"]), Some(Told::Reply(Reply::Integer(1))));
+            assert_eq!(ask(world, &["DEL", "set"]), Some(RequestOutcome::Reply(Reply::Integer(1))));
         };
         delete_large_set(&mut world);
         check_quiet(&mut world, &mut nemesis);
@@ -375,7 +378,7 @@ mod tests {
     #[test]
     fn a_mesh_with_fewer_drones_than_min_copies_need_not_accept_writes() {
         let (mut world, _) = mesh(2, MeshSettings { factor: 3, min_copies: 3, ..MeshSettings::default() });
-        world.rest_clients();
+        world.stop_clients();
         world.places.iter_mut().for_each(|place| place.spec.limits.memory = 4 << 10);
         check_writable(&mut world);
         assert_eq!(world.checkers.violation(), None);
@@ -388,6 +391,6 @@ mod tests {
         assert_eq!(under_replicated(&dictionary), None);
         dictionary.settings.factor = 2;
         assert!(under_replicated(&dictionary).expect("there is one replica").contains("should have 2 replicas"));
-        world.rest_clients();
+        world.stop_clients();
     }
 }

@@ -11,9 +11,9 @@ use rand::seq::SliceRandom;
 
 use super::nemesis::{Nemesis, Undo};
 use crate::network::{Host, between};
-use crate::node::Room;
+use crate::node::MachineId;
 use crate::world::World;
-use keyval_messages::ownership::{Chain, Holder};
+use keyval_messages::ownership::{Chain, Replica};
 use keyval_types::RangeId;
 
 /// How long to wait for a replica transfer to start: by itself, and after provoking one.
@@ -48,7 +48,7 @@ impl Nemesis {
             Some(commander) => commander,
             None => host_of(world, &chain.holders[place])?,
         };
-        world.snap(one, other);
+        world.reset_unlogged(one, other);
         let bound = Duration::from_secs(10);
         self.cut_for(world, (one, other), bound);
         if self.random.gen_ratio(3, 4) {
@@ -60,21 +60,21 @@ impl Nemesis {
     /// Disrupts a replica transfer at its source, its joiner, the link between them, or the commander that must promote the joiner.
     pub(super) fn disrupt_join(&mut self, world: &mut World) -> Option<()> {
         let (range, source, joiner) = self.find_join(world)?;
-        world.hurry_clients();
+        world.wake_clients();
         let (source, joiner) = (host_of(world, &source)?, host_of(world, &joiner)?);
         let commander = world.commander().map(|it| it.host);
         if self.random.gen_ratio(1, 2) {
             // Stall the commander, so that it learns late that the joiner has caught up.
             let busy = between(&mut self.random, (MS * 20, MS * 400));
-            commander.into_iter().for_each(|host| world.stall(host, Room::Ownership, busy));
+            commander.into_iter().for_each(|host| world.stall(host, MachineId::Ownership, busy));
             world.until(MS * 200, |world| is_gated(world, source, range));
-            world.hurry_clients();
+            world.wake_clients();
         }
         let moment = between(&mut self.random, (Duration::ZERO, MS * 4));
         world.advance(moment);
         match self.random.gen_range(0..6) {
             0 | 1 => {
-                world.snap(source, joiner);
+                world.reset_unlogged(source, joiner);
                 let bound = MS * 700;
                 self.cut_for(world, (source, joiner), bound);
                 self.cut_for(world, (joiner, source), bound);
@@ -85,12 +85,12 @@ impl Nemesis {
             _ => self.pause_for_a_lease(world, source),
         }
         // Provoke writes now, to check that the fault does not lose them.
-        world.hurry_clients();
+        world.wake_clients();
         Some(())
     }
 
     /// Waits for a replica transfer, preferably of a range that clients use. Half the time it provokes one with a restart.
-    fn find_join(&mut self, world: &mut World) -> Option<(RangeId, Holder, Holder)> {
+    fn find_join(&mut self, world: &mut World) -> Option<(RangeId, Replica, Replica)> {
         let wanted = match self.random.gen_ratio(1, 2) {
             true => Some(self.provoke_join(world)?),
             false => None,
@@ -124,7 +124,7 @@ impl Nemesis {
         let (range, chain) = self.random_chain(world, |chain| chain.holders.len() > 1)?;
         let out = *chain.holders.choose(&mut self.random)?;
         let host = host_of(world, &out).filter(|host| world.commander().is_none_or(|it| it.host != *host))?;
-        world.hurry_clients();
+        world.wake_clients();
         let moment = between(&mut self.random, (Duration::ZERO, self.max_fault_delay));
         world.advance(moment);
         world.pause(host);
@@ -169,7 +169,7 @@ impl Nemesis {
         self.cut_off(world, commander, replica, 14);
         self.cut_off(world, replica, commander, 14);
         let times = self.random.gen_range(1.0..10.0);
-        world.stall(commander, Room::Election, world.settings.timing.failure_timeout.mul_f64(times));
+        world.stall(commander, MachineId::Election, world.settings.timing.failure_timeout.mul_f64(times));
         Some(())
     }
 
@@ -202,7 +202,7 @@ impl Nemesis {
         all: Vec<T>,
         range: impl Fn(&T) -> RangeId,
     ) -> Option<T> {
-        let asked: Vec<&T> = all.iter().filter(|one| world.is_asked_for(range(one))).collect();
+        let asked: Vec<&T> = all.iter().filter(|one| world.is_range_used(range(one))).collect();
         let from_asked = self.random.gen_ratio(3, 4) && !asked.is_empty();
         if from_asked {
             asked.choose(&mut self.random).copied().cloned()
@@ -213,7 +213,7 @@ impl Nemesis {
 }
 
 /// The ranges with a loading replica, each with the source and the joiner.
-fn joining(world: &World) -> impl Iterator<Item = (RangeId, Holder, Holder)> {
+fn joining(world: &World) -> impl Iterator<Item = (RangeId, Replica, Replica)> {
     let ranges = world.newest_dictionary().into_iter().flat_map(|newest| newest.ranges());
     ranges.filter_map(|(range, chain)| {
         let joiner = chain.holders.last().filter(|replica| !replica.state.serves())?;
@@ -222,7 +222,7 @@ fn joining(world: &World) -> impl Iterator<Item = (RangeId, Holder, Holder)> {
 }
 
 /// The host on which a replica runs with the incarnation that the chain lists. None if that process is paused or gone.
-fn host_of(world: &World, replica: &Holder) -> Option<Host> {
+fn host_of(world: &World, replica: &Replica) -> Option<Host> {
     let lives = |host: &Host| {
         let place = &world.places[host.0];
         place.runs() && place.node.as_ref().is_some_and(|node| node.me() == (replica.node, replica.incarnation))
@@ -236,11 +236,11 @@ fn is_gated(world: &World, source: Host, range: RangeId) -> bool {
     seen.flatten().is_some_and(|seen| seen.gate)
 }
 
-fn lists(chain: &Chain, replica: &Holder) -> bool {
-    chain.holder(replica.node, replica.incarnation).is_some()
+fn lists(chain: &Chain, replica: &Replica) -> bool {
+    chain.replica(replica.node, replica.incarnation).is_some()
 }
 
 /// Whether `first` is the chain's head and `replica` is a different node.
-fn is_other(replica: &Holder, chain: &Chain, first: &Holder) -> bool {
+fn is_other(replica: &Replica, chain: &Chain, first: &Replica) -> bool {
     chain.head().is_some_and(|head| head.node == first.node) && replica.node != first.node
 }

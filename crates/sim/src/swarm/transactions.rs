@@ -10,8 +10,8 @@ use super::HEALED_WITHIN;
 use super::nemesis::{Nemesis, Undo};
 use super::recovery::can_write;
 use crate::network::{Host, between};
-use crate::node::Room;
-use crate::world::{Deed, Sighting, Teller, Watch, World};
+use crate::node::MachineId;
+use crate::world::{Teller, Watch, WatchAction, WatchHit, World};
 
 /// The requests of the protocol, each as often as it should be aimed at.
 const STEPS: [&str; 12] =
@@ -41,10 +41,10 @@ impl Nemesis {
     }
 
     fn disrupt_step(&mut self, world: &mut World, step: &str) -> Option<()> {
-        let action = *[Deed::Says, Deed::Hears].choose(&mut self.random)?;
-        let Sighting { host, peer, range } = world.wait_for(Watch::anywhere(action, step), STEP_WITHIN)?;
+        let action = *[WatchAction::Says, WatchAction::Hears].choose(&mut self.random)?;
+        let WatchHit { host, peer, range } = world.wait_for(Watch::anywhere(action, step), STEP_WITHIN)?;
         let peer = world.find_host(peer)?;
-        let (coordinator, head) = if action == Deed::Says { (host, peer) } else { (peer, host) };
+        let (coordinator, head) = if action == WatchAction::Says { (host, peer) } else { (peer, host) };
         let successor = world.newest_chain(range?)?.holders.get(1).and_then(|holder| world.find_host(holder.node));
         if self.random.gen_ratio(1, 2) {
             let longest = world.network.weather.delay.1 * 3;
@@ -57,8 +57,8 @@ impl Nemesis {
             1 => self.kill(world, victim, true),
             2 => self.restart_quickly(world, victim),
             3 | 4 => self.pause_for_a_lease(world, victim),
-            5 | 6 => world.stall(coordinator, Room::Door, span),
-            7 => world.stall(head, Room::Store(0), span),
+            5 | 6 => world.stall(coordinator, MachineId::Door, span),
+            7 => world.stall(head, MachineId::Store(0), span),
             8 => self.sever(world, (coordinator, head), span)?,
             9 => self.sever(world, (head, successor?), span)?,
             10 => world.reset(coordinator, Some(head).filter(|head| *head != coordinator)?),
@@ -69,7 +69,7 @@ impl Nemesis {
 
     /// Breaks the connections of two nodes, and keeps them apart for a while.
     fn sever(&mut self, world: &mut World, (one, other): (Host, Host), span: Duration) -> Option<()> {
-        (one != other).then(|| world.snap(one, other))?;
+        (one != other).then(|| world.reset_unlogged(one, other))?;
         for (from, to) in [(one, other), (other, one)] {
             world.cut(from, to);
             self.undo.push((world.now() + span, Undo::Heal(from, to)));
@@ -111,8 +111,8 @@ mod tests {
         for is_stuck in [false, true] {
             let mut world = World::of_three_nodes();
             world.add_spanning_teller(Method::SPANNING);
-            world.wait_for(Watch::anywhere(Deed::Says, "commit"), Duration::from_secs(60)).expect("a commit");
-            world.rest_clients();
+            world.wait_for(Watch::anywhere(WatchAction::Says, "commit"), Duration::from_secs(60)).expect("a commit");
+            world.stop_clients();
             if is_stuck {
                 world.hosts().for_each(|host| world.pause(host));
             }

@@ -12,16 +12,16 @@ use crate::checker::Fact;
 use crate::clock::{Clock, Time};
 use crate::disk::{Disk, Health, Identity};
 use crate::network::{Context, Host};
-use crate::node::{Mail, Node, Out, Setup};
-use keyval_faults::sites::Luck;
+use crate::node::{MachineInput, Node, Out, Setup};
+use keyval_faults::sites::SiteState;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election;
 use keyval_machines::store::{self, Archiving, Limits};
 use keyval_messages::archive::Record;
 use keyval_messages::chain::Change;
-use keyval_messages::election::{Recovered, Save};
+use keyval_messages::election::{JournalWrite, Recovered};
 use keyval_messages::events;
-use keyval_messages::ownership::{Addresses, Candidate, MeshSettings, Role};
+use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, RangeId};
 use keyval_wire::codec;
 
@@ -39,7 +39,7 @@ const MAX_EVENTS: usize = 1_000;
 
 /// The configuration of the nodes that run on a host.
 #[derive(Clone, Debug)]
-pub struct Spec {
+pub struct NodeSpec {
     /// Whether the node is a drone or a witness.
     pub role: Role,
     /// The node's failure zone.
@@ -58,7 +58,7 @@ pub struct Spec {
     pub limits: Limits,
 }
 
-impl Default for Spec {
+impl Default for NodeSpec {
     fn default() -> Self {
         Self {
             role: Role::Drone,
@@ -75,11 +75,11 @@ impl Default for Spec {
 
 /// A simulated host: a clock, a disk, an address, and at most one process.
 #[derive(Debug)]
-pub struct Place {
+pub struct HostState {
     /// The host's name: n1, n2 and so on.
     pub name: String,
     /// The configuration for the next process that starts here.
-    pub spec: Spec,
+    pub spec: NodeSpec,
     /// The host's clock, which survives restarts.
     pub clock: Clock,
     /// The disk with the node's identity and Raft journal.
@@ -108,12 +108,12 @@ pub struct Place {
     /// The events that fell due while the process was paused.
     stashed: VecDeque<Event>,
     /// The most recent operator events, oldest first.
-    notes: VecDeque<(Time, events::Event)>,
+    events: VecDeque<(Time, events::Event)>,
     /// How many node identities this host has had.
     nodes: u64,
 }
 
-impl Place {
+impl HostState {
     /// Whether the host's process is paused.
     pub fn is_paused(&self) -> bool {
         self.paused
@@ -126,7 +126,7 @@ impl Place {
         if window.is_zero() {
             return Some(now);
         }
-        let owed = Time(self.archive.waiting_since().unwrap_or(now).0.checked_sub(window.as_nanos() as u64)?);
+        let owed = Time(self.archive.pending_since().unwrap_or(now).0.checked_sub(window.as_nanos() as u64)?);
         (!self.paused && self.blocked_until < owed).then_some(owed)
     }
 
@@ -136,8 +136,8 @@ impl Place {
     }
 
     /// The operator events that the host's processes have recorded, oldest first.
-    pub fn notes(&self) -> impl Iterator<Item = &(Time, events::Event)> {
-        self.notes.iter()
+    pub fn events(&self) -> impl Iterator<Item = &(Time, events::Event)> {
+        self.events.iter()
     }
 
     /// The address of the host's peer port.
@@ -150,19 +150,19 @@ impl Place {
     }
 
     pub(super) fn note(&mut self, at: Time, event: events::Event) {
-        if self.notes.len() == MAX_EVENTS {
-            self.notes.pop_front();
+        if self.events.len() == MAX_EVENTS {
+            self.events.pop_front();
         }
-        self.notes.push_back((at, event));
+        self.events.push_back((at, event));
     }
 }
 
 impl World {
     /// Adds a host without starting a process on it.
-    pub fn add_place(&mut self, spec: Spec) -> Host {
+    pub fn add_host(&mut self, spec: NodeSpec) -> Host {
         let host = Host(self.places.len());
         let reading = Instant(self.random.gen_range(1_000_000_000..1_000_000_000_000));
-        self.places.push(Place {
+        self.places.push(HostState {
             name: format!("n{}", host.0 + 1),
             spec,
             clock: Clock::new(self.queue.now(), reading, 0),
@@ -179,7 +179,7 @@ impl World {
             paused: false,
             blocked_until: Time(0),
             stashed: VecDeque::new(),
-            notes: VecDeque::new(),
+            events: VecDeque::new(),
             nodes: 0,
         });
         host
@@ -204,7 +204,7 @@ impl World {
         let setup = self.setup(host, &known);
         let (node, life) = (known.node, known.incarnation);
         self.record(b'+', host, node.0 << 16 | life.0);
-        self.tell_of(host, || format!("starts as {node:?}/{life}"));
+        self.log(host, || format!("starts as {node:?}/{life}"));
         let fact = Fact::Started { node, life, term: recovered.hard.term };
         self.checkers.observe(self.queue.now(), &fact);
         self.show_log(host);
@@ -238,21 +238,21 @@ impl World {
                 Identity { node, incarnation: Incarnation(1), mesh: None }
             }
         };
-        place.disk.keep_identity(identity.clone());
+        place.disk.store_identity(identity.clone());
         // Pass the journal through the codec, to test that too.
         let recovered = codec::decode(&codec::encode(&place.disk.recover())).expect("what was encoded can be decoded");
         (identity, recovered)
     }
 
     fn setup(&mut self, host: Host, identity: &Identity) -> Setup {
-        let Place { name, spec, .. } = &self.places[host.0];
+        let HostState { name, spec, .. } = &self.places[host.0];
         let addresses = Addresses {
             peer: format!("{name}:16234"),
             client: format!("{name}:6234"),
             cluster: format!("{name}:7234"),
             console: format!("{name}:8234"),
         };
-        let candidate = Candidate {
+        let candidate = NodeDescriptor {
             id: identity.node,
             incarnation: identity.incarnation,
             name: name.clone(),
@@ -268,7 +268,7 @@ impl World {
         let limits = spec.limits;
         let settings = self.settings.clone();
         let seed = self.random.r#gen();
-        let luck = if self.sites { Luck::of(seed) } else { Luck::default() };
+        let luck = if self.sites { SiteState::from_seed(seed) } else { SiteState::default() };
         Setup {
             loses_observations: self.loses_observations,
             candidate,
@@ -284,7 +284,7 @@ impl World {
     }
 
     /// Adds the fault site counts of an exited process to the totals.
-    fn count_fired(&mut self, luck: &Luck) {
+    fn count_fired(&mut self, luck: &SiteState) {
         for (site, times) in luck.fired().filter(|(_, times)| *times > 0) {
             *self.fired.entry(site.name()).or_default() += u64::from(times);
         }
@@ -301,9 +301,9 @@ impl World {
     }
 
     /// Disables the fault sites in all current and future processes.
-    pub fn calm_sites(&mut self) {
+    pub fn disable_sites(&mut self) {
         self.sites = false;
-        self.places.iter_mut().filter_map(|place| place.node.as_mut()).for_each(|node| node.setup.luck.calm());
+        self.places.iter_mut().filter_map(|place| place.node.as_mut()).for_each(|node| node.setup.luck.disable_all());
     }
 
     /// Kills a process, which may lose its unsynced writes. If `silently`, the host loses power and connections are not closed.
@@ -314,11 +314,11 @@ impl World {
         self.count_fired(&ended.setup.luck);
         self.checkers.observe(self.queue.now(), &Fact::Ended { node, life });
         self.record(b'-', host, u64::from(silently));
-        self.tell_of(host, || if silently { "ends, with its machine".into() } else { "ends".into() });
+        self.log(host, || if silently { "ends, with its machine".into() } else { "ends".into() });
         let process = self.next_id();
         let place = &mut self.places[host.0];
         place.disk.crash(&mut self.random);
-        if place.archive.waiting() > 0 {
+        if place.archive.pending() > 0 {
             place.archive.crash(place.disk.health.refusal().is_some(), &mut self.random);
         }
         place.process = process;
@@ -333,13 +333,13 @@ impl World {
         for event in stashed.into_iter().filter(|event| matches!(event, Event::JoinRequested(..))) {
             self.later(Duration::ZERO, event);
         }
-        self.on_network_change(|network, context| network.end(host, silently, context));
+        self.on_network_change(|network, context| network.on_process_exit(host, silently, context));
         self.fail_requests(host);
     }
 
     /// Handles a process that exits by itself.
     pub(super) fn on_end(&mut self, host: Host, reason: String) {
-        self.tell_of(host, || format!("gives up: {reason}"));
+        self.log(host, || format!("gives up: {reason}"));
         self.kill(host, false);
         self.places[host.0].ended = Some(reason);
     }
@@ -354,7 +354,7 @@ impl World {
     /// Corrupts a host's replica of a range by applying a change outside replication.
     pub fn tamper(&mut self, host: Host, range: RangeId, change: &Change) {
         self.record(b'T', host, u64::from(range.0));
-        self.tell_of(host, || format!("has its copy of range {range} tampered with"));
+        self.log(host, || format!("has its copy of range {range} tampered with"));
         self.places[host.0].node.iter_mut().for_each(|node| node.tamper(range, change));
     }
 
@@ -362,7 +362,7 @@ impl World {
     pub fn pause(&mut self, host: Host) {
         if self.places[host.0].runs() {
             self.record(b'.', host, 0);
-            self.tell_of(host, || "is paused".into());
+            self.log(host, || "is paused".into());
             self.places[host.0].paused = true;
         }
     }
@@ -374,7 +374,7 @@ impl World {
         }
         self.places[host.0].blocked_until = self.places[host.0].blocked_until.max(self.now());
         self.record(b'>', host, 0);
-        self.tell_of(host, || "runs on".into());
+        self.log(host, || "runs on".into());
         let mut stashed = std::mem::take(&mut self.places[host.0].stashed);
         // A real process may see its timer before or after its socket events.
         if let Some(place) = stashed.iter().position(|event| matches!(event, Event::Wake(..)))
@@ -393,7 +393,7 @@ impl World {
     /// it rejoins instead of founding a new mesh.
     pub fn lose_disk(&mut self, host: Host) {
         assert!(self.places[host.0].node.is_none(), "only a stopped host can lose its disk");
-        self.tell_of(host, || "has lost its data directory".into());
+        self.log(host, || "has lost its data directory".into());
         let others = self.hosts().filter(|other| *other != host).map(|other| self.places[other.0].peer_address());
         let join = others.collect();
         let place = &mut self.places[host.0];
@@ -406,7 +406,7 @@ impl World {
         place.spec.found = false;
     }
 
-    pub(super) fn on_persist(&mut self, host: Host, save: Save) {
+    pub(super) fn on_persist(&mut self, host: Host, save: JournalWrite) {
         self.record(b'D', host, save.number);
         self.places[host.0].disk.write(save);
         self.begin_sync(host);
@@ -420,8 +420,8 @@ impl World {
 
     fn begin_archiving(&mut self, host: Host) {
         let place = &mut self.places[host.0];
-        if place.archive.syncing == 0 && place.archive.waiting() > 0 {
-            place.archive.syncing = place.archive.waiting();
+        if place.archive.syncing == 0 && place.archive.pending() > 0 {
+            place.archive.syncing = place.archive.pending();
             let span = place.disk.sync_time(&mut self.random);
             let process = place.process;
             self.later(span, Event::Archived(host, process));
@@ -444,7 +444,7 @@ impl World {
             return self.later(DISK_RETRY_INTERVAL, Event::Loaded(host, process, worker, range));
         }
         let copy = place.archive.copy(range).cloned().map(Box::new);
-        self.deliver_to(host, process, Mail::Store(worker, store::Input::Recalled { range, copy }));
+        self.deliver_to(host, process, MachineInput::Store(worker, store::Input::Recalled { range, copy }));
     }
 
     /// Schedules a read of the shared archive, which takes as long as a sync of the local disk.
@@ -463,7 +463,7 @@ impl World {
         };
         let salvaged: Vec<_> = lookups.iter().map(|lookup| (lookup.range, lookup.epoch, newest(lookup))).collect();
         for (range, epoch, copy) in salvaged {
-            self.deliver_to(host, process, Mail::Store(worker, store::Input::Salvaged { range, epoch, copy }));
+            self.deliver_to(host, process, MachineInput::Store(worker, store::Input::Salvaged { range, epoch, copy }));
         }
     }
 
@@ -477,7 +477,7 @@ impl World {
             return self.later(DISK_RETRY_INTERVAL, Event::Archived(host, process));
         }
         for (worker, number) in place.archive.sync() {
-            self.deliver_to(host, process, Mail::Store(worker, store::Input::Archived(number)));
+            self.deliver_to(host, process, MachineInput::Store(worker, store::Input::Archived(number)));
         }
         self.begin_archiving(host);
     }
@@ -485,8 +485,8 @@ impl World {
     /// Starts a journal sync that covers all pending writes, unless one is running.
     fn begin_sync(&mut self, host: Host) {
         let place = &mut self.places[host.0];
-        if place.syncing == 0 && place.disk.waiting() > 0 {
-            place.syncing = place.disk.waiting();
+        if place.syncing == 0 && place.disk.pending() > 0 {
+            place.syncing = place.disk.pending();
             let span = place.disk.sync_time(&mut self.random);
             let process = place.process;
             self.later(span, Event::Synced(host, process));
@@ -510,7 +510,7 @@ impl World {
         };
         self.show_log(host);
         self.record(b'S', host, count as u64);
-        self.deliver_to(host, process, Mail::Election(input));
+        self.deliver_to(host, process, MachineInput::Election(input));
         // A failure is reported only once, because the process exits on it.
         if refusal.is_none() {
             self.begin_sync(host);
@@ -530,9 +530,9 @@ impl World {
         let mesh = MeshId(self.random.r#gen());
         let Some(node) = &self.places[host.0].node else { return };
         let (settings, candidate) = (node.setup.settings.clone(), node.setup.candidate.clone());
-        let dictionary = Dictionary::found_at(node.feature_level, mesh, settings.clone(), candidate);
+        let dictionary = Dictionary::bootstrap_at(node.feature_level, mesh, settings.clone(), candidate);
         let disk = &mut self.places[host.0].disk;
-        disk.write(election::founding(&dictionary));
+        disk.write(election::founding_save(&dictionary));
         disk.sync(1);
         self.enter(host, mesh, settings);
     }
@@ -546,7 +546,7 @@ impl World {
         let place = &mut self.places[host.0];
         let Some(node) = &mut place.node else { return };
         let (id, incarnation) = node.me();
-        place.disk.keep_identity(Identity { node: id, incarnation, mesh: Some((mesh, settings.clone())) });
+        place.disk.store_identity(Identity { node: id, incarnation, mesh: Some((mesh, settings.clone())) });
         node.enter(mesh, &settings, place.disk.recover(), now);
         let process = place.process;
         self.later(MEMBERSHIP_CHECK_INTERVAL, Event::CheckMembership(host, process, MEMBERSHIP_CHECK_INTERVAL));

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Place, World};
-use crate::checker::{Copied, Fact, View};
-use crate::network::{FRAMES, Host};
+use super::{HostState, World};
+use crate::checker::{Fact, ReplicaView, View};
+use crate::network::{Host, MAX_FRAMES};
 use crate::node::Node;
 use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_machines::dictionary::Dictionary;
@@ -14,7 +14,7 @@ use keyval_types::{NodeId, Now, RangeId, Term};
 
 /// The current commander.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct CommanderInfo {
     /// The commander's host.
     pub host: Host,
     /// The commander's id.
@@ -25,12 +25,12 @@ pub struct Standing {
 
 impl World {
     /// Of the running nodes that believe they are the commander, the one with the highest term.
-    pub fn commander(&self) -> Option<Standing> {
+    pub fn commander(&self) -> Option<CommanderInfo> {
         self.hosts()
             .filter_map(|host| {
                 let node = self.places[host.0].node.as_ref().filter(|_| self.places[host.0].runs())?;
                 let published = node.published.as_ref().filter(|published| published.commanding)?;
-                Some(Standing { host, node: node.me().0, term: published.term })
+                Some(CommanderInfo { host, node: node.me().0, term: published.term })
             })
             .max_by_key(|commander| commander.term)
     }
@@ -47,10 +47,10 @@ impl World {
     }
 
     /// The nodes that can answer for a range now. A paused process counts while its lease is valid, since it could resume.
-    pub fn answerers(&self, range: RangeId) -> Vec<NodeId> {
+    pub fn active_heads(&self, range: RangeId) -> Vec<NodeId> {
         let can = |host: Host| {
             let node = self.places[host.0].node.as_ref()?;
-            node.store_of(range).answers(range, self.read(host)).then_some(node.me().0)
+            node.store_of(range).may_reply(range, self.read(host)).then_some(node.me().0)
         };
         self.hosts().filter_map(can).collect()
     }
@@ -72,13 +72,13 @@ impl World {
         let answers = |host: Host, range: RangeId| {
             let place = &self.places[host.0];
             let node = place.node.as_ref().filter(|_| place.runs());
-            node.is_some_and(|node| node.store_of(range).answers(range, self.read(host)))
+            node.is_some_and(|node| node.store_of(range).may_reply(range, self.read(host)))
         };
         (0..ranges).map(RangeId).filter(|range| !self.hosts().any(|host| answers(host, *range))).collect()
     }
 
     /// The number of voters that a mesh with this many drones and witnesses should have.
-    pub fn seats_for(&self, drones: usize, witnesses: usize) -> usize {
+    pub fn expected_voters(&self, drones: usize, witnesses: usize) -> usize {
         seats_for(drones, witnesses, usize::from(self.settings.voters))
     }
 
@@ -93,11 +93,11 @@ impl World {
         let now = self.read(host);
         let ranges = node.published.as_ref().map_or(0, |it| it.dictionary.chains.len() as u16);
         let answers: Vec<RangeId> =
-            (0..ranges).map(RangeId).filter(|range| node.store_of(*range).answers(*range, now)).collect();
+            (0..ranges).map(RangeId).filter(|range| node.store_of(*range).may_reply(*range, now)).collect();
         let mut queues = Vec::new();
         if counts {
             queues = node.queues(self.places.iter().map(|place| place.spec.workers).max().unwrap_or(1));
-            queues.push(("writes waiting for the disk", place.disk.waiting(), FRAMES));
+            queues.push(("writes waiting for the disk", place.disk.pending(), MAX_FRAMES));
         }
         let (id, life) = node.me();
         let reads = self.reads(node, &answers, now);
@@ -117,24 +117,26 @@ impl World {
         if self.settings.read_any.is_none() {
             return Vec::new();
         }
-        let reads =
-            node.stores().iter().flat_map(|store| store.ranges().filter(move |range| store.is_read(*range, now)));
+        let reads = node
+            .stores()
+            .iter()
+            .flat_map(|store| store.ranges().filter(move |range| store.serves_replica_reads(*range, now)));
         let progress = |range: RangeId| Some((range, node.store_of(range).progress(range)?));
         heads.iter().copied().chain(reads).filter_map(progress).collect()
     }
 
     /// The state of a range's replica in every process.
-    pub fn copies(&self, range: RangeId) -> Vec<Copied> {
+    pub fn replicas(&self, range: RangeId) -> Vec<ReplicaView> {
         let nodes = self.places.iter().filter_map(|place| place.node.as_ref());
         let copied = |node: &Node| {
             let (id, life) = node.me();
-            Copied { node: id, life, progress: node.store_of(range).progress(range), digest: None }
+            ReplicaView { node: id, life, progress: node.store_of(range).progress(range), digest: None }
         };
         nodes.map(copied).collect()
     }
 
     /// A snapshot of every process with the digest of each replica. This reads all keys, so it is expensive.
-    pub fn whole_views(&self) -> Vec<View> {
+    pub fn views_with_digests(&self) -> Vec<View> {
         let mut views = self.views(true);
         let nodes = self.places.iter().filter_map(|place| place.node.as_ref());
         for (view, node) in views.iter_mut().zip(nodes) {
@@ -206,8 +208,8 @@ impl World {
     }
 
     /// Runs the checks that apply only to a quiet mesh.
-    pub fn look_quietly(&mut self) {
-        let views = self.whole_views();
+    pub fn check_quiet(&mut self) {
+        let views = self.views_with_digests();
         self.checkers.observe(self.queue.now(), &Fact::Quiet(&views));
         self.show_replicas();
     }
@@ -223,7 +225,7 @@ fn is_serving(node: &Node, chain: &Chain) -> bool {
 }
 
 /// The archived copy of a range that the node serves, if it is complete and ends with the same write as the replica.
-fn archived_equivalent<'a>(place: &'a Place, node: &Node, range: RangeId) -> Option<&'a Keyspace> {
+fn archived_equivalent<'a>(place: &'a HostState, node: &Node, range: RangeId) -> Option<&'a Keyspace> {
     let (archived, keyspace) = place.archive.copy(range)?;
     let progress = node.store_of(range).progress(range)?;
     let is_same_write = (archived.generation, archived.applied) == (progress.generation, progress.applied);

@@ -11,8 +11,8 @@ use keyval_types::{Generation, Instant, RangeId};
 use rand::Rng;
 
 use super::requests::Payload;
-use super::{Asker, Event, Told, World};
-use crate::checker::{Came, Fact, QueueEvent};
+use super::{Event, RequestOutcome, Requester, World};
+use crate::checker::{CallOutcome, Fact, QueueEvent};
 use crate::client::outcome_of;
 use crate::clock::Time;
 use crate::network::{Host, between};
@@ -129,15 +129,15 @@ impl World {
         let (element, host) = (self.next_id(), Host(self.random.gen_range(0..self.places.len())));
         let line = format!("RPUSH {} {element}", self.job_queue.keys()[self.random.gen_range(0..2)]);
         self.job_queue.push = Some((element, self.queue_generation()));
-        self.ask(host, arguments(&line), Asker::Producer, PUSH_TIMEOUT);
+        self.send_command(host, arguments(&line), Requester::Producer, PUSH_TIMEOUT);
     }
 
-    pub(super) fn on_producer_outcome(&mut self, outcome: &Told) {
+    pub(super) fn on_producer_outcome(&mut self, outcome: &RequestOutcome) {
         let (element, start) = self.job_queue.push.take().expect("a push is running");
         match outcome_of(outcome) {
-            Came::Answer(_) => self.report_queue_event(|_| QueueEvent::Pushed(element, start)),
-            Came::Refused => self.report_queue_event(|_| QueueEvent::Refused(element)),
-            Came::Unknown => {}
+            CallOutcome::Answer(_) => self.report_queue_event(|_| QueueEvent::Pushed(element, start)),
+            CallOutcome::Refused => self.report_queue_event(|_| QueueEvent::Refused(element)),
+            CallOutcome::Unknown => {}
         }
         // Bursts keep several elements in the queue.
         let pause = if self.random.gen_ratio(1, 2) { Duration::ZERO } else { between(&mut self.random, THINK) };
@@ -190,10 +190,10 @@ impl World {
         self.places[host.0].process == process && self.places[host.0].node.is_some()
     }
 
-    pub(super) fn on_consumer_outcome(&mut self, index: usize, name: u64, outcome: Told) {
+    pub(super) fn on_consumer_outcome(&mut self, index: usize, name: u64, outcome: RequestOutcome) {
         let Some(pop) = &mut self.job_queue.consumers[index].pop else { return };
         let Some((_, is_recall)) = pop.request.take_if(|(request, _)| *request == name) else { return };
-        let Told::Reply(reply) = outcome else { return self.lose_pop(index) };
+        let RequestOutcome::Reply(reply) = outcome else { return self.lose_pop(index) };
         self.job_queue.recalled += u64::from(is_recall && matches!(reply, Reply::Array(_)));
         self.step_pop(index, Input::Reply(reply));
     }
@@ -218,11 +218,12 @@ impl World {
             match effect {
                 Effect::Send { request, .. } => {
                     let is_recall = request.words[0] == "RECALL";
-                    let name = self.submit(host, Payload::InSession(request), Asker::Consumer(index), SESSION_TIMEOUT);
+                    let name =
+                        self.submit(host, Payload::InSession(request), Requester::Consumer(index), SESSION_TIMEOUT);
                     self.pop(index).request = Some((name, is_recall));
                 }
                 Effect::Notify(request) => {
-                    _ = self.submit(host, Payload::InSession(request), Asker::Consumer(index), SESSION_TIMEOUT)
+                    _ = self.submit(host, Payload::InSession(request), Requester::Consumer(index), SESSION_TIMEOUT)
                 }
                 Effect::Withdraw => {
                     self.later(Duration::ZERO, Event::Withdraw(host, connection.process, next_command.client))

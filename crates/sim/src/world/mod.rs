@@ -22,19 +22,19 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-pub use hosts::{Place, Spec};
-pub use inspect::Standing;
+pub use hosts::{HostState, NodeSpec};
+pub use inspect::CommanderInfo;
 pub use job_queue::JobQueue;
-pub use requests::{Asker, Told};
+pub use requests::{RequestOutcome, Requester};
 pub use tellers::Teller;
-pub use watch::{Deed, Sighting, Watch};
+pub use watch::{Watch, WatchAction, WatchHit};
 
 use super::archive::Archive;
 use super::checker::{Checkers, Fact};
-use super::client::{Client, Eras};
+use super::client::{Client, KeyRotation};
 use super::clock::Time;
 use super::network::{self, Host, Network, between};
-use super::node::{Mail, Node, Out, Room};
+use super::node::{MachineId, MachineInput, Node, Out};
 use super::queue::Queue;
 use super::trace::Trace;
 use keyval_engine::commands::KeyMap;
@@ -42,13 +42,15 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_machines::history::History;
 use keyval_machines::store::{Archiving, Lookup};
-use keyval_machines::{door, election, joining};
+use keyval_machines::{election, joining, router};
 use keyval_messages::client::Reply;
 use keyval_messages::events;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Cause, Chain, MeshSettings};
 use keyval_types::{Database, Generation, NodeId, Now, RangeId};
 use requests::PendingRequest;
+
+pub use crate::deprecated::world::*;
 
 /// How often the checkers get a snapshot of all nodes.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
@@ -86,7 +88,7 @@ enum Event {
     /// The request with this id reaches a process.
     Submitted(Host, u64, u64),
     /// The outcome of the request with this id reaches its sender.
-    Outcome(u64, Told),
+    Outcome(u64, RequestOutcome),
     /// The request with this id times out.
     TimedOut(u64),
     /// A background client sends its next request.
@@ -106,7 +108,7 @@ enum Event {
     /// A process without a commander asks its join addresses whether it is still a member. The duration is the current backoff.
     CheckMembership(Host, u64, Duration),
     /// A machine's stall ends.
-    Unstall(Host, u64, Room),
+    Unstall(Host, u64, MachineId),
 }
 
 /// A process that waits for the answer to its join request.
@@ -136,7 +138,7 @@ pub struct World {
     /// The seeded generator for delays, event order and client choices.
     pub random: ChaCha8Rng,
     /// The hosts, indexed by [`Host`].
-    pub places: Vec<Place>,
+    pub places: Vec<HostState>,
     /// The background clients.
     pub clients: Vec<Client>,
     /// The clients that make transfers between accounts.
@@ -148,7 +150,7 @@ pub struct World {
     /// The current round of the tellers whose keys span ranges.
     round: rounds::Round,
     /// The keys that the clients currently use for objects and collections.
-    eras: Eras,
+    eras: KeyRotation,
     /// The scheduled events, and the true time.
     queue: Queue<Event>,
     /// The name of every node that has ever started.
@@ -160,7 +162,7 @@ pub struct World {
     /// The ranges that clients have used.
     used_ranges: BTreeSet<RangeId>,
     /// The outcomes that a scenario has not collected yet, by request id.
-    told: BTreeMap<u64, (Time, Told)>,
+    told: BTreeMap<u64, (Time, RequestOutcome)>,
     /// The newest state that any node has published.
     newest: Option<Arc<Published>>,
     /// For each range, how many of its generations started with all acknowledged writes. The histories ignore those changes.
@@ -176,7 +178,7 @@ pub struct World {
     /// A reusable buffer for the events that the network schedules.
     later: Vec<(Time, network::Event)>,
     /// A reusable buffer for the network's notifications.
-    news: Vec<network::News>,
+    news: Vec<network::Notification>,
     /// The last id given to a process, request or connection.
     counter: u64,
     /// The number of periodic snapshots so far.
@@ -202,7 +204,7 @@ impl World {
             job_queue: JobQueue::default(),
             sites: false,
             round: rounds::Round::default(),
-            eras: Eras::default(),
+            eras: KeyRotation::default(),
             queue: Queue::default(),
             names: BTreeMap::new(),
             joiners: BTreeMap::new(),
@@ -231,7 +233,7 @@ impl World {
         let mut world = Self::new(7, MeshSettings { ranges: 16, factor: 2, ..MeshSettings::default() });
         for index in 0..3 {
             let join = if index == 0 { vec![] } else { vec!["n1:16234".to_string()] };
-            let host = world.add_place(Spec { join, ..Spec::default() });
+            let host = world.add_host(NodeSpec { join, ..NodeSpec::default() });
             world.start(host);
         }
         world
@@ -248,7 +250,7 @@ impl World {
         while self.queue.next_at().is_some_and(|at| at <= until) {
             self.step();
         }
-        self.queue.pass(until);
+        self.queue.advance_to(until);
     }
 
     /// Advances the time until `holds` is true, for at most `within`. Returns whether it became true.
@@ -276,7 +278,7 @@ impl World {
         let until = self.now() + within;
         while !holds(self) {
             if self.queue.next_at().is_none_or(|at| at > until) {
-                self.queue.pass(until);
+                self.queue.advance_to(until);
                 return false;
             }
             self.step();
@@ -316,18 +318,18 @@ impl World {
             Event::JoinAnswered(host, process, address, answer) => {
                 self.record(b'J', host, process);
                 let input = joining::Input::Answered { address, answer };
-                self.deliver_to(host, process, Mail::Joining(input));
+                self.deliver_to(host, process, MachineInput::Joining(input));
             }
             Event::JoinUnanswered(connection) => self.on_join_unanswered(connection),
             Event::Submitted(host, process, ask) => self.on_submitted(host, process, ask),
             Event::Outcome(ask, told) => self.on_outcome(ask, told),
-            Event::TimedOut(ask) => self.on_outcome(ask, Told::Nothing),
+            Event::TimedOut(ask) => self.on_outcome(ask, RequestOutcome::Nothing),
             Event::Client(client) => self.on_client(client),
             Event::Teller(teller) => self.on_teller(teller),
             Event::Producer => self.on_producer(),
             Event::Consumer(consumer) => self.on_consumer(consumer),
             Event::Withdraw(host, process, session) => {
-                self.deliver_to(host, process, Mail::Door(door::Input::Withdraw(session)))
+                self.deliver_to(host, process, MachineInput::Door(router::Input::Withdraw(session)))
             }
             Event::Sample => self.on_sample(),
             Event::CheckMembership(host, process, pause) => self.on_check_membership(host, process, pause),
@@ -351,7 +353,7 @@ impl World {
         self.later(SAMPLE_INTERVAL, Event::Sample);
         self.samples += 1;
         let views = match self.samples {
-            count if count.is_multiple_of(DIGEST_SAMPLE_PERIOD) => self.whole_views(),
+            count if count.is_multiple_of(DIGEST_SAMPLE_PERIOD) => self.views_with_digests(),
             count => self.views(count.is_multiple_of(QUEUE_SAMPLE_PERIOD)),
         };
         self.checkers.observe(self.queue.now(), &Fact::Sample(&views));
@@ -395,17 +397,17 @@ impl World {
     }
 
     /// Delivers an input to a machine, unless that process has exited.
-    fn deliver_to(&mut self, host: Host, process: u64, mail: Mail) {
+    fn deliver_to(&mut self, host: Host, process: u64, mail: MachineInput) {
         let now = self.read(host);
         let mut out = std::mem::take(&mut self.out_buffer);
         if let Some(node) = self.process(host, process) {
-            node.hear(mail, now, &mut out);
+            node.handle(mail, now, &mut out);
         }
         self.apply_effects(host, out);
     }
 
     /// Delivers an input to a machine of the host's current process.
-    pub fn tell(&mut self, host: Host, mail: Mail) {
+    pub fn deliver(&mut self, host: Host, mail: MachineInput) {
         let process = self.places[host.0].process;
         self.deliver_to(host, process, mail);
         self.arm_timer(host);
@@ -413,14 +415,14 @@ impl World {
 
     /// Fires a node's election timeout now.
     pub fn time_out(&mut self, host: Host) {
-        self.tell_of(host, || "has waited long enough for a commander".into());
-        self.tell(host, Mail::Election(election::Input::TimeOut));
+        self.log(host, || "has waited long enough for a commander".into());
+        self.deliver(host, MachineInput::Election(election::Input::TimeOut));
     }
 
     /// Stalls a machine for `span`, like an actor on a busy thread.
-    pub fn stall(&mut self, host: Host, room: Room, span: Duration) {
+    pub fn stall(&mut self, host: Host, room: MachineId, span: Duration) {
         let process = self.places[host.0].process;
-        self.tell_of(host, || format!("stalls: {room:?} hears nothing for {span:?}"));
+        self.log(host, || format!("stalls: {room:?} hears nothing for {span:?}"));
         if let Some(node) = &mut self.places[host.0].node {
             node.stall(room);
             self.places[host.0].blocked_until = self.places[host.0].blocked_until.max(self.now() + span);
@@ -456,15 +458,15 @@ impl World {
                 Out::Verified(id, result) => self.on_verified(host, id, result),
                 Out::Published(published) => self.on_published(host, published),
                 Out::Proposed(command) => self.on_proposed(host, &command),
-                Out::Requested(to, request) => self.watch_request(Deed::Says, (host, to), &request),
-                Out::Received(from, request) => self.watch_request(Deed::Hears, (host, from), &request),
+                Out::Requested(to, request) => self.watch_request(WatchAction::Says, (host, to), &request),
+                Out::Received(from, request) => self.watch_request(WatchAction::Hears, (host, from), &request),
                 Out::Executed(range, chain) => self.on_executed(host, range, &chain),
                 Out::Read(range, chain) => self.on_read(host, range, &chain),
                 Out::Announced(range, chain, all) => self.on_announced(range, &chain, &all),
                 Out::Note(event) => self.on_note(host, event),
                 Out::History(history) => self.on_history(host, history),
                 Out::Say(text) => {
-                    self.tell_of(host, || format!("says: {text}"));
+                    self.log(host, || format!("says: {text}"));
                 }
                 Out::End(reason) => self.on_end(host, reason),
                 Out::BeginAgain(reason) => self.on_restart(host, reason),
@@ -476,7 +478,7 @@ impl World {
     fn on_published(&mut self, host: Host, published: Arc<Published>) {
         let Some((node, life)) = self.places[host.0].node.as_ref().map(Node::me) else { return };
         self.record(b'P', host, published.dictionary.version.0 << 20 ^ published.term.0);
-        self.trace.line(self.queue.now(), || {
+        self.trace.log_detail(self.queue.now(), || {
             let Published { dictionary, term, commander, commanding, seats } = &*published;
             format!(
                 "{node:?}/{life} publishes version {} term {term} commander {commander:?} commanding {commanding} seats {seats:?}",
@@ -502,7 +504,7 @@ impl World {
             let known = before.and_then(|before| before.dictionary.chains.get(usize::from(range.0)));
             self.seamless(range, known, chain);
             if known.is_none_or(|known| known.epoch < chain.epoch) {
-                let copies = &self.copies(range);
+                let copies = &self.replicas(range);
                 self.checkers.observe(self.queue.now(), &Fact::Agreed { range, dictionary, copies });
             }
         }
@@ -512,9 +514,9 @@ impl World {
         let place = &self.places[host.0];
         let Some(node) = &place.node else { return };
         let (id, life) = node.me();
-        let others = self.answerers(range).into_iter().filter(|other| *other != id).collect();
+        let others = self.active_heads(range).into_iter().filter(|other| *other != id).collect();
         let Some(newest) = self.newest_chain(range).cloned() else { return };
-        let copies = &self.copies(range);
+        let copies = &self.replicas(range);
         let fact = Fact::Answered { node: id, life, range, chain, newest: &newest, copies, others };
         self.checkers.observe(self.queue.now(), &fact);
     }
@@ -534,7 +536,7 @@ impl World {
         let now = self.now();
         let place = &mut self.places[host.0];
         let name = &place.name;
-        self.trace.tell(now, Some(name), || format!("notes {:?}: {}", event.kind, event.text));
+        self.trace.log(now, Some(name), || format!("notes {:?}: {}", event.kind, event.text));
         place.note(now, event);
     }
 
@@ -579,7 +581,7 @@ impl World {
     }
 
     /// Replaces the node ids in a text with their names.
-    pub fn named(&self, text: &str) -> String {
+    pub fn with_node_names(&self, text: &str) -> String {
         let ids = self.names.iter().map(|(id, name)| (format!("{id}"), name));
         ids.fold(text.to_string(), |text, (id, name)| text.replace(&id, name))
     }
@@ -599,12 +601,12 @@ impl World {
     }
 
     /// Logs an event about a host in the trace.
-    pub fn tell_of(&mut self, host: Host, text: impl FnOnce() -> String) {
-        self.trace.tell(self.queue.now(), Some(&self.places[host.0].name), text);
+    pub fn log(&mut self, host: Host, text: impl FnOnce() -> String) {
+        self.trace.log(self.queue.now(), Some(&self.places[host.0].name), text);
     }
 
     fn record(&mut self, kind: u8, host: Host, what: u64) {
-        self.trace.fold(self.queue.now(), kind, host.0 as u64, what);
+        self.trace.hash_event(self.queue.now(), kind, host.0 as u64, what);
     }
 
     fn next_id(&mut self) -> u64 {
@@ -647,17 +649,19 @@ impl Event {
 }
 
 /// Formats a reply for a scenario's output.
-pub fn words(reply: &Reply) -> String {
+pub fn format_reply(reply: &Reply) -> String {
     match reply {
         Reply::Simple(text) => text.to_string(),
         Reply::Error(text) => format!("({text})"),
         Reply::Integer(number) => number.to_string(),
         Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         Reply::Null | Reply::NullArray => "nothing".into(),
-        Reply::Array(all) | Reply::Set(all) => all.iter().map(words).collect::<Vec<_>>().join(", "),
-        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) => {
-            pairs.iter().map(|(key, value)| format!("{} {}", words(key), words(value))).collect::<Vec<_>>().join(", ")
-        }
+        Reply::Array(all) | Reply::Set(all) => all.iter().map(format_reply).collect::<Vec<_>>().join(", "),
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) => pairs
+            .iter()
+            .map(|(key, value)| format!("{} {}", format_reply(key), format_reply(value)))
+            .collect::<Vec<_>>()
+            .join(", "),
         Reply::Double(number) => number.to_string(),
         Reply::Boolean(yes) => yes.to_string(),
         Reply::Verbatim(text) | Reply::Decimal(text) => text.clone(),

@@ -11,10 +11,10 @@ use bytes::BytesMut;
 use rand::Rng;
 
 use super::hosts::MEMBERSHIP_CHECK_INTERVAL;
-use super::{Deed, Event, Joiner, World};
+use super::{Event, Joiner, WatchAction, World};
 use crate::checker::Fact;
-use crate::network::{self, Greeting, Host, Kind, News, Parcel, Side};
-use crate::node::{Mail, Node};
+use crate::network::{self, DialResult, FramePayload, Host, Kind, Notification, Side};
+use crate::node::{MachineInput, Node};
 use crate::trace::fingerprint;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::{heartbeat, ownership};
@@ -24,7 +24,7 @@ use keyval_messages::joining::JoinAnswer;
 use keyval_messages::peer::{Lane, PROTOCOL, PeerMessage, PeerRefusal};
 use keyval_types::{Incarnation, NodeId, Version};
 use keyval_wire::frame;
-use keyval_wire::handshake::{Called, Caller, Known, TIME_LIMIT};
+use keyval_wire::handshake::{Called, Caller, LocalState, TIME_LIMIT};
 
 /// The initial capacity of a frame's buffer, which fits most frames.
 const TYPICAL_FRAME_BYTES: usize = 256;
@@ -37,7 +37,7 @@ impl World {
         if let PeerMessage::Election(message) = &message {
             self.on_election_message(from, message);
         }
-        self.watch_message(Deed::Says, (from, to), &message);
+        self.watch_message(WatchAction::Says, (from, to), &message);
         let lane = message.lane();
         let kind = match &message {
             PeerMessage::Election(_)
@@ -66,19 +66,19 @@ impl World {
             .published
             .as_ref()
             .is_some_and(|published| published.seats.voters == [node.me().0] && published.seats.outgoing.is_empty());
-        let reached = place.disk.reached(message.term);
+        let reached = place.disk.last_index_in_term(message.term);
         let fact = Fact::Said { node: node.me().0, message, stable: place.disk.stable(), reached, alone };
         self.checkers.observe(self.queue.now(), &fact);
     }
 
-    fn parcel(&mut self, message: PeerMessage) -> Parcel {
+    fn parcel(&mut self, message: PeerMessage) -> FramePayload {
         self.messages_sent += 1;
         let mut bytes = BytesMut::new();
         if self.messages_sent.is_multiple_of(ENCODE_PERIOD) {
             bytes.reserve(TYPICAL_FRAME_BYTES);
             frame::push_message(&message, &mut bytes).expect("no message is longer than its lane allows");
         }
-        Parcel { bytes, said: Some(Box::new(message)) }
+        FramePayload { bytes, said: Some(Box::new(message)) }
     }
 
     pub(super) fn send_back(&mut self, connection: u64, message: PeerMessage) {
@@ -95,7 +95,7 @@ impl World {
 
     pub(super) fn on_network(&mut self, event: network::Event) {
         if !matches!(event, network::Event::Dialled { .. }) {
-            let no_handshake = |_, _, _| Greeting::Silent;
+            let no_handshake = |_, _, _| DialResult::Silent;
             return self.on_network_change(|network, context| network.on_event(event, no_handshake, context));
         }
         // A handshake needs the whole world mutably, so the network is moved out for its duration.
@@ -115,18 +115,18 @@ impl World {
         self.on_news(&mut news);
     }
 
-    pub(super) fn on_news(&mut self, news: &mut Vec<News>) {
+    pub(super) fn on_news(&mut self, news: &mut Vec<Notification>) {
         for news in news.drain(..) {
             let host = match &news {
-                News::Frame { to, .. } => *to,
-                News::Up { host, .. }
-                | News::Down { host, .. }
-                | News::Called { host, .. }
-                | News::HungUp { host, .. }
-                | News::Unreached { host, .. }
-                | News::NotSent { host, .. } => *host,
+                Notification::Frame { to, .. } => *to,
+                Notification::Up { host, .. }
+                | Notification::Down { host, .. }
+                | Notification::Called { host, .. }
+                | Notification::HungUp { host, .. }
+                | Notification::Unreached { host, .. }
+                | Notification::NotSent { host, .. } => *host,
             };
-            let linked = if let News::Up { peer, lane: Lane::Control, .. } = news { Some(peer) } else { None };
+            let linked = if let Notification::Up { peer, lane: Lane::Control, .. } = news { Some(peer) } else { None };
             self.on_one_news(host, news);
             if let Some(peer) = linked {
                 self.report_feature_level(host, peer);
@@ -140,24 +140,27 @@ impl World {
         let (Some(local), Some(remote)) = (process(host), self.host_of(host, peer).and_then(process)) else { return };
         if local.published.as_ref().is_some_and(|it| it.dictionary.feature_level() < local.feature_level) {
             let ((node, incarnation), level) = (remote.me(), remote.feature_level.min(local.feature_level));
-            self.tell(host, Mail::Election(keyval_machines::election::Input::PeerLevel { node, incarnation, level }));
+            self.deliver(
+                host,
+                MachineInput::Election(keyval_machines::election::Input::PeerLevel { node, incarnation, level }),
+            );
         }
     }
 
-    fn on_one_news(&mut self, host: Host, news: News) {
+    fn on_one_news(&mut self, host: Host, news: Notification) {
         let at = self.queue.now();
         let now = self.read(host);
         let mut out = std::mem::take(&mut self.out_buffer);
         let place = &mut self.places[host.0];
         let Some(node) = &mut place.node else { return };
         match news {
-            News::Frame { from, connection, lane, parcel, .. } => {
+            Notification::Frame { from, connection, lane, parcel, .. } => {
                 let print = fingerprint(&parcel.bytes);
-                self.trace.fold(at, b'F', (from.host.0 as u64) << 32 | host.0 as u64, print);
+                self.trace.hash_event(at, b'F', (from.host.0 as u64) << 32 | host.0 as u64, print);
                 let message = unpack(parcel, lane);
-                if self.trace.keeps_all() {
+                if self.trace.logs_all() {
                     let name = |node| self.names.get(&node).map_or("?", String::as_str);
-                    self.trace.heard(at, name(from.node), name(node.me().0), &message);
+                    self.trace.log_message(at, name(from.node), name(node.me().0), &message);
                 }
                 if lane == Lane::Control {
                     place.heard.insert(from.node, (from.life, at));
@@ -165,40 +168,44 @@ impl World {
                 let watched = self.watched.is_some().then(|| message.clone());
                 node.on_peer((from.node, from.life), connection, message, now, &mut out);
                 if let Some(message) = watched {
-                    self.watch_message(Deed::Hears, (host, from.node), &message);
+                    self.watch_message(WatchAction::Hears, (host, from.node), &message);
                 }
             }
-            News::Up { peer, lane, .. } => {
-                self.trace.fold(at, b'U', host.0 as u64, peer.0);
+            Notification::Up { peer, lane, .. } => {
+                self.trace.hash_event(at, b'U', host.0 as u64, peer.0);
                 let name = &place.name;
-                self.trace.line(at, || format!("{name} has a link to {peer:?} for {lane:?}"));
+                self.trace.log_detail(at, || format!("{name} has a link to {peer:?} for {lane:?}"));
                 node.on_link(peer, lane, true, now, &mut out);
             }
-            News::Down { peer, lane, .. } => {
-                self.trace.fold(at, b'V', host.0 as u64, peer.0);
+            Notification::Down { peer, lane, .. } => {
+                self.trace.hash_event(at, b'V', host.0 as u64, peer.0);
                 let name = &place.name;
-                self.trace.line(at, || format!("{name} lost its link to {peer:?} for {lane:?}"));
+                self.trace.log_detail(at, || format!("{name} lost its link to {peer:?} for {lane:?}"));
                 node.on_link(peer, lane, false, now, &mut out);
             }
-            News::Called { caller, lane, .. } => match lane {
+            Notification::Called { caller, lane, .. } => match lane {
                 Lane::Control => drop(place.heard.insert(caller.node, (caller.life, at))),
-                Lane::Data => node.on_call(caller.node, true, now, &mut out),
+                Lane::Data => node.on_incoming_connection(caller.node, true, now, &mut out),
                 Lane::Bulk => {}
             },
-            News::HungUp { caller, lane, .. } => match lane {
+            Notification::HungUp { caller, lane, .. } => match lane {
                 Lane::Control => drop(place.heard.remove(&caller.node)),
-                Lane::Data => node.on_call(caller.node, false, now, &mut out),
+                Lane::Data => node.on_incoming_connection(caller.node, false, now, &mut out),
                 Lane::Bulk => {}
             },
-            News::Unreached { peer, lane, after_break, port_closed, refusal, .. } => {
+            Notification::Unreached { peer, lane, after_break, port_closed, refusal, .. } => {
                 let name = &place.name;
-                self.trace.line(at, || format!("{name} does not reach {peer:?} for {lane:?}: {refusal:?}"));
+                self.trace.log_detail(at, || format!("{name} does not reach {peer:?} for {lane:?}: {refusal:?}"));
                 if lane == Lane::Control && after_break {
-                    node.hear(Mail::Heartbeat(heartbeat::Input::LinkBroken(peer)), now, &mut out);
+                    node.handle(MachineInput::Heartbeat(heartbeat::Input::LinkBroken(peer)), now, &mut out);
                 }
                 if lane == Lane::Control && port_closed {
-                    node.hear(Mail::Heartbeat(heartbeat::Input::PortClosed(peer)), now, &mut out);
-                    node.hear(Mail::Election(keyval_machines::election::Input::PortClosed(peer)), now, &mut out);
+                    node.handle(MachineInput::Heartbeat(heartbeat::Input::PortClosed(peer)), now, &mut out);
+                    node.handle(
+                        MachineInput::Election(keyval_machines::election::Input::PortClosed(peer)),
+                        now,
+                        &mut out,
+                    );
                 }
                 if let Some(version) = refusal.as_ref().and_then(PeerRefusal::removed_as_of) {
                     let ours = node.published.as_ref().map_or(Version(0), |it| it.dictionary.version);
@@ -207,10 +214,10 @@ impl World {
                     }
                 }
             }
-            News::NotSent { peer, carries, .. } => {
+            Notification::NotSent { peer, carries, .. } => {
                 for id in carries {
-                    let input = keyval_machines::door::Input::NotSent { peer, id };
-                    node.hear(Mail::Door(input), now, &mut out);
+                    let input = keyval_machines::router::Input::NotSent { peer, id };
+                    node.handle(MachineInput::Door(input), now, &mut out);
                 }
             }
         }
@@ -219,25 +226,31 @@ impl World {
     }
 
     /// Decides the result of a dial by running the handshake between two hosts.
-    fn on_dial(&mut self, from: Host, (to, node): (Host, NodeId), lane: Lane) -> Greeting {
+    fn on_dial(&mut self, from: Host, (to, node): (Host, NodeId), lane: Lane) -> DialResult {
         if self.places[to.0].is_paused() {
-            return Greeting::Silent;
+            return DialResult::Silent;
         }
-        let Some(called) = self.known(to) else { return Greeting::Refused(None) };
-        let Some(caller) = self.known(from) else { return Greeting::Refused(None) };
+        let Some(called) = self.known(to) else { return DialResult::Refused(None) };
+        let Some(caller) = self.known(from) else { return DialResult::Refused(None) };
         match self.handshake(&caller, &called, Some(node), lane) {
-            Ok(()) => Greeting::Welcome(side(from, &caller), side(to, &called)),
-            Err(refusal) => Greeting::Refused(Some(refusal)),
+            Ok(()) => DialResult::Welcome(side(from, &caller), side(to, &called)),
+            Err(refusal) => DialResult::Refused(Some(refusal)),
         }
     }
 
-    fn handshake(&mut self, caller: &Known, called: &Known, to: Option<NodeId>, lane: Lane) -> Result<(), PeerRefusal> {
+    fn handshake(
+        &mut self,
+        caller: &LocalState,
+        called: &LocalState,
+        to: Option<NodeId>,
+        lane: Lane,
+    ) -> Result<(), PeerRefusal> {
         let (mut there, mut back) = (BytesMut::new(), BytesMut::new());
         let mut calling = Caller::new(caller, to, lane, self.random.r#gen(), &mut there);
         let mut listening = Called::new(self.random.r#gen());
         for _ in 0..4 {
-            let heard = listening.hear(called, &mut there, &mut back);
-            let told = calling.hear(caller, &mut back, &mut there).map_err(|refused| refused.why)?;
+            let heard = listening.receive(called, &mut there, &mut back);
+            let told = calling.receive(caller, &mut back, &mut there).map_err(|refused| refused.why)?;
             heard.map_err(|refused| refused.why)?;
             if told.is_some() {
                 return Ok(());
@@ -246,7 +259,7 @@ impl World {
         Err(PeerRefusal::Unexpected)
     }
 
-    fn known(&self, host: Host) -> Option<Known> {
+    fn known(&self, host: Host) -> Option<LocalState> {
         let place = &self.places[host.0];
         let process = place.node.as_ref()?;
         let (node, incarnation) = process.me();
@@ -255,7 +268,7 @@ impl World {
         let is_recent = |heard: &crate::clock::Time| self.now().since(*heard) <= recent;
         let living = place.heard.iter().filter(|(_, (_, heard))| is_recent(heard));
         let supported = (PROTOCOL.0, process.feature_level.protocol_version());
-        Some(Known {
+        Some(LocalState {
             versions: dictionary.as_ref().map_or(supported, |it| it.allowed_protocol_versions(supported)),
             mesh: process.mesh(),
             node,
@@ -287,10 +300,10 @@ impl World {
             .collect();
         self.on_network_change(|network, context| {
             for (node, other) in &listed {
-                network.want(host, *other, *node, Lane::Control, context);
-                network.want(host, *other, *node, Lane::Data, context);
+                network.ensure_link(host, *other, *node, Lane::Control, context);
+                network.ensure_link(host, *other, *node, Lane::Data, context);
             }
-            network.keep_links(host, |node| listed.contains_key(&node), context);
+            network.retain_links(host, |node| listed.contains_key(&node), context);
             let is_over = |node: NodeId, life: Incarnation| match dictionary.roster.get(&node) {
                 Some(member) => member.node.incarnation > life,
                 None => dictionary.gone.contains_key(&node),
@@ -357,7 +370,7 @@ impl World {
         let joiner = Joiner { host, process, address, contact: (contact, self.places[contact.0].process) };
         self.joiners.insert(connection, joiner);
         self.later(2 * TIME_LIMIT, Event::JoinUnanswered(connection));
-        self.tell(contact, Mail::Ownership(ownership::Input::Joining { connection, candidate }));
+        self.deliver(contact, MachineInput::Ownership(ownership::Input::Joining { connection, candidate }));
     }
 
     pub(super) fn on_join_answer(&mut self, connection: u64, answer: JoinAnswer) {
@@ -407,7 +420,7 @@ impl World {
             false => (self.network.weather.draw(&mut self.random), answer),
         };
         let name = self.places[host.0].name.clone();
-        self.trace.line(self.queue.now(), || format!("{name} asked at {address} to join: {answer:?}"));
+        self.trace.log_detail(self.queue.now(), || format!("{name} asked at {address} to join: {answer:?}"));
         self.later(span, Event::JoinAnswered(host, process, address, answer));
     }
 
@@ -419,7 +432,7 @@ impl World {
     }
 
     /// Resets all connections between two hosts, without a log entry.
-    pub fn snap(&mut self, one: Host, other: Host) {
+    pub fn reset_unlogged(&mut self, one: Host, other: Host) {
         self.record(b'B', one, other.0 as u64);
         self.on_network_change(|network, context| network.reset(one, other, context));
     }
@@ -434,10 +447,10 @@ impl World {
     /// Heals all cuts and releases all held lanes.
     pub fn heal_all(&mut self) {
         self.record(b'H', Host(0), u64::MAX);
-        self.trace.tell(self.queue.now(), None, || "all links are healed".into());
+        self.trace.log(self.queue.now(), None, || "all links are healed".into());
         self.on_network_change(|network, context| {
             network.heal_all(context);
-            network.let_all_go(context);
+            network.release_all(context);
         });
     }
 
@@ -449,10 +462,10 @@ impl World {
     }
 
     /// Releases the held frames from one host to another.
-    pub fn let_go(&mut self, from: Host, to: Host) {
+    pub fn release(&mut self, from: Host, to: Host) {
         self.record(b'G', from, to.0 as u64);
         self.log_link(from, to, "is heard again by");
-        self.on_network_change(|network, context| network.let_go(from, to, context));
+        self.on_network_change(|network, context| network.release(from, to, context));
     }
 
     /// Resets all connections between two hosts.
@@ -464,12 +477,12 @@ impl World {
 
     fn log_link(&mut self, from: Host, to: Host, text: &str) {
         let (from, to) = (&self.places[from.0].name, &self.places[to.0].name);
-        self.trace.tell(self.queue.now(), Some(from), || format!("{text} {to}"));
+        self.trace.log(self.queue.now(), Some(from), || format!("{text} {to}"));
     }
 }
 
 /// Takes the message out of a parcel. If it was also encoded, asserts that the bytes decode to the same message.
-fn unpack(Parcel { mut bytes, said }: Parcel, lane: Lane) -> PeerMessage {
+fn unpack(FramePayload { mut bytes, said }: FramePayload, lane: Lane) -> PeerMessage {
     let said = *said.expect("a message was sent");
     if !bytes.is_empty() {
         let frame =
@@ -480,7 +493,7 @@ fn unpack(Parcel { mut bytes, said }: Parcel, lane: Lane) -> PeerMessage {
     said
 }
 
-fn side(host: Host, known: &Known) -> Side {
+fn side(host: Host, known: &LocalState) -> Side {
     Side { host, node: known.node, life: known.incarnation }
 }
 

@@ -9,13 +9,13 @@ use rand::Rng;
 
 use super::{Event, World};
 use crate::checker::Fact;
-use crate::client::{Client, Habits, Learnt, chance};
+use crate::client::{Client, HistoryEntry, Workload, chance};
 use crate::clock::Time;
 use crate::network::{Host, between};
-use crate::node::Mail;
-use keyval_commands::view::{ConnectionState, Door, Identity, View};
+use crate::node::MachineInput;
+use keyval_commands::view::{ConnectionState, Identity, PortKind, View};
 use keyval_commands::{self as commands, Layout, Merge, Plan, Reach};
-use keyval_machines::{door, ownership};
+use keyval_machines::{ownership, router};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::ownership::Order;
 use keyval_messages::status::Verification;
@@ -23,7 +23,7 @@ use keyval_types::{Eviction, RangeId};
 
 /// The outcome of a request.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Told {
+pub enum RequestOutcome {
     /// The reply to a client's command.
     Reply(Reply),
     /// The output of an operator command, or why it was refused.
@@ -38,8 +38,8 @@ pub enum Told {
 
 /// The sender of a request, which receives its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asker {
-    /// A scenario or the nemesis, which polls for the outcome with [`World::told`].
+pub enum Requester {
+    /// A scenario or the nemesis, which polls for the outcome with [`World::take_outcome`].
     Story,
     /// The background client with this index.
     Client(usize),
@@ -56,7 +56,7 @@ pub enum Asker {
 /// The content of a request.
 #[derive(Clone, Debug)]
 pub(super) enum Payload {
-    Commands(Vec<Vec<Bytes>>, Door),
+    Commands(Vec<Vec<Bytes>>, PortKind),
     /// Requests that the sender has planned itself. The replies to several become one array.
     Requests(Vec<Request>),
     /// One such request in the router session that the request names.
@@ -68,7 +68,7 @@ pub(super) enum Payload {
 /// A request that has no complete outcome yet. The commands of a pipeline have consecutive ids.
 #[derive(Debug)]
 pub(super) struct PendingRequest {
-    asker: Asker,
+    requester: Requester,
     host: Host,
     process: u64,
     payload: Payload,
@@ -89,37 +89,37 @@ struct PendingCommand {
 
 impl World {
     /// Sends a command to a host's client port. Returns the id of the request.
-    pub fn ask(&mut self, host: Host, arguments: Vec<Bytes>, asker: Asker, timeout: Duration) -> u64 {
-        self.submit(host, Payload::Commands(vec![arguments], Door::Plain), asker, timeout)
+    pub fn send_command(&mut self, host: Host, arguments: Vec<Bytes>, requester: Requester, timeout: Duration) -> u64 {
+        self.submit(host, Payload::Commands(vec![arguments], PortKind::Plain), requester, timeout)
     }
 
     /// Sends an operator command to a host. Returns the id of the request.
     pub fn order(&mut self, host: Host, order: Order, timeout: Duration) -> u64 {
-        self.submit(host, Payload::Order(order), Asker::Story, timeout)
+        self.submit(host, Payload::Order(order), Requester::Story, timeout)
     }
 
     /// Asks a host to compare the replicas of one range, or of all. Returns the id of the request.
     pub fn verify(&mut self, host: Host, range: Option<RangeId>, timeout: Duration) -> u64 {
-        self.submit(host, Payload::Verify(range), Asker::Story, timeout)
+        self.submit(host, Payload::Verify(range), Requester::Story, timeout)
     }
 
-    pub(super) fn submit(&mut self, host: Host, payload: Payload, asker: Asker, timeout: Duration) -> u64 {
+    pub(super) fn submit(&mut self, host: Host, payload: Payload, requester: Requester, timeout: Duration) -> u64 {
         let count = if let Payload::Commands(all, _) = &payload { all.len() } else { 1 };
         let ids: Vec<u64> = (0..count).map(|_| self.next_id()).collect();
         let (id, process) = (ids[0], self.places[host.0].process);
         let commands = ids.into_iter().map(|_| PendingCommand::default()).collect();
-        self.requests.insert(id, PendingRequest { asker, host, process, payload, commands });
+        self.requests.insert(id, PendingRequest { requester, host, process, payload, commands });
         let latency = self.client_latency();
         match self.places[host.0].node {
             Some(_) => self.later(latency, Event::Submitted(host, process, id)),
-            None => self.later(latency, Event::Outcome(id, Told::Lost)),
+            None => self.later(latency, Event::Outcome(id, RequestOutcome::Lost)),
         }
         self.later(timeout, Event::TimedOut(id));
         id
     }
 
-    /// Takes the outcome of an [`Asker::Story`] request and the time of its arrival, if it has arrived.
-    pub fn told(&mut self, id: u64) -> Option<(Time, Told)> {
+    /// Takes the outcome of a [`Requester::Story`] request and the time of its arrival, if it has arrived.
+    pub fn take_outcome(&mut self, id: u64) -> Option<(Time, RequestOutcome)> {
         self.told.remove(&id)
     }
 
@@ -131,29 +131,29 @@ impl World {
         let Some(pending) = self.requests.get(&id) else { return };
         match pending.payload.clone() {
             Payload::Order(order) => {
-                self.deliver_to(host, process, Mail::Ownership(ownership::Input::Order { id, order }));
+                self.deliver_to(host, process, MachineInput::Ownership(ownership::Input::Order { id, order }));
             }
             Payload::Verify(range) => {
-                self.deliver_to(host, process, Mail::Ownership(ownership::Input::Verify { id, range }));
+                self.deliver_to(host, process, MachineInput::Ownership(ownership::Input::Verify { id, range }));
             }
             Payload::Requests(requests) => {
                 let requests = requests.into_iter().map(|request| Request { session: id, ..request }).collect();
                 self.on_requests(host, process, id, requests, true);
             }
             Payload::InSession(request) => self.on_requests(host, process, id, vec![request], false),
-            Payload::Commands(all, door) => self.on_batch(host, process, id, all, door),
+            Payload::Commands(all, port) => self.on_batch(host, process, id, all, port),
         }
     }
 
     fn on_requests(&mut self, host: Host, process: u64, ticket: u64, requests: Vec<Request>, reads_here: bool) {
         self.requests.get_mut(&ticket).expect("the request is pending").commands[0].parts = vec![None; requests.len()];
         let session = requests[0].session;
-        let input = door::Input::Submit { ticket, session, requests, passes_on: true, reads_here };
-        self.deliver_to(host, process, Mail::Door(input));
+        let input = router::Input::Submit { ticket, session, requests, passes_on: true, reads_here };
+        self.deliver_to(host, process, MachineInput::Door(input));
     }
 
     /// Plans a pipeline of commands and submits it to the router, as `actors::session` does.
-    fn on_batch(&mut self, host: Host, process: u64, id: u64, all: Vec<Vec<Bytes>>, door: Door) {
+    fn on_batch(&mut self, host: Host, process: u64, id: u64, all: Vec<Vec<Bytes>>, port: PortKind) {
         let mut requests = Vec::new();
         for (position, arguments) in all.into_iter().enumerate() {
             match self.plan_command(host, id, arguments) {
@@ -168,9 +168,9 @@ impl World {
             }
         }
         if !requests.is_empty() {
-            let passes_on = door == Door::Plain;
-            let input = door::Input::Submit { ticket: id, session: id, requests, passes_on, reads_here: passes_on };
-            self.deliver_to(host, process, Mail::Door(input));
+            let passes_on = port == PortKind::Plain;
+            let input = router::Input::Submit { ticket: id, session: id, requests, passes_on, reads_here: passes_on };
+            self.deliver_to(host, process, MachineInput::Door(input));
         }
     }
 
@@ -213,12 +213,12 @@ impl World {
             settings: BTreeMap::new(),
         };
         let (me, published, now) = (Arc::new(me), node.known().cloned(), self.read(host));
-        Some(View { me, published, door: Door::Plain, now, clients: Vec::new(), facts: None })
+        Some(View { me, published, door: PortKind::Plain, now, clients: Vec::new(), facts: None })
     }
 
     fn reply(&mut self, id: u64, reply: Reply) {
         let latency = self.client_latency();
-        self.later(latency, Event::Outcome(id, Told::Reply(reply)));
+        self.later(latency, Event::Outcome(id, RequestOutcome::Reply(reply)));
     }
 
     pub(super) fn on_answer(&mut self, host: Host, ticket: u64, position: u32, reply: Reply) {
@@ -250,37 +250,37 @@ impl World {
     pub(super) fn on_ordered(&mut self, host: Host, id: u64, result: Result<Vec<String>, String>) {
         self.record(b'O', host, id);
         let latency = self.client_latency();
-        self.later(latency, Event::Outcome(id, Told::Ordered(result)));
+        self.later(latency, Event::Outcome(id, RequestOutcome::Ordered(result)));
     }
 
     pub(super) fn on_verified(&mut self, host: Host, id: u64, result: Result<Verification, String>) {
         self.record(b'Y', host, id);
         let latency = self.client_latency();
-        self.later(latency, Event::Outcome(id, Told::Verified(result)));
+        self.later(latency, Event::Outcome(id, RequestOutcome::Verified(result)));
     }
 
-    pub(super) fn on_outcome(&mut self, id: u64, outcome: Told) {
+    pub(super) fn on_outcome(&mut self, id: u64, outcome: RequestOutcome) {
         let found = self.requests.range_mut(..=id).next_back();
         let Some((first, pending)) = found.filter(|(first, pending)| id - **first < pending.commands.len() as u64)
         else {
             return;
         };
         // A broken connection or a timeout ends all commands of the pipeline.
-        let all = matches!(outcome, Told::Lost | Told::Nothing);
-        let (first, asker) = (*first, pending.asker);
+        let all = matches!(outcome, RequestOutcome::Lost | RequestOutcome::Nothing);
+        let (first, requester) = (*first, pending.requester);
         let places = if all { 0..pending.commands.len() } else { (id - first) as usize..(id - first) as usize + 1 };
         let news: Vec<usize> =
             places.filter(|position| !std::mem::replace(&mut pending.commands[*position].is_settled, true)).collect();
         if pending.commands.iter().all(|command| command.is_settled) {
             self.requests.remove(&first);
         }
-        match asker {
-            Asker::Story => drop(self.told.insert(first, (self.queue.now(), outcome))),
-            Asker::Teller(teller) => self.on_teller_outcome(teller, &outcome),
-            Asker::Nobody => {}
-            Asker::Producer => self.on_producer_outcome(&outcome),
-            Asker::Consumer(consumer) => self.on_consumer_outcome(consumer, first, outcome),
-            Asker::Client(client) => {
+        match requester {
+            Requester::Story => drop(self.told.insert(first, (self.queue.now(), outcome))),
+            Requester::Teller(teller) => self.on_teller_outcome(teller, &outcome),
+            Requester::Nobody => {}
+            Requester::Producer => self.on_producer_outcome(&outcome),
+            Requester::Consumer(consumer) => self.on_consumer_outcome(consumer, first, outcome),
+            Requester::Client(client) => {
                 news.into_iter().for_each(|position| self.on_client_outcome(client, position, &outcome))
             }
         }
@@ -297,12 +297,12 @@ impl World {
             .collect();
         for id in lost {
             let latency = self.client_latency();
-            self.later(latency, Event::Outcome(id, Told::Lost));
+            self.later(latency, Event::Outcome(id, RequestOutcome::Lost));
         }
     }
 
     /// Starts a background client that is connected to `at`.
-    pub fn add_client(&mut self, habits: Habits, at: Host) {
+    pub fn add_client(&mut self, habits: Workload, at: Host) {
         let index = self.clients.len();
         self.clients.push(Client::new(index as u64 + 1, at, habits));
         self.clients[index].database = self.database;
@@ -310,7 +310,7 @@ impl World {
     }
 
     /// Makes all idle clients send their next request now.
-    pub fn hurry_clients(&mut self) {
+    pub fn wake_clients(&mut self) {
         for index in 0..self.clients.len() {
             if !self.clients[index].is_busy() {
                 self.wake_client(index, Duration::ZERO);
@@ -319,7 +319,7 @@ impl World {
     }
 
     /// Whether any client has ever used this range.
-    pub fn is_asked_for(&self, range: RangeId) -> bool {
+    pub fn is_range_used(&self, range: RangeId) -> bool {
         self.used_ranges.contains(&range)
     }
 
@@ -329,7 +329,7 @@ impl World {
     }
 
     /// Stops all clients and tellers after their current operations.
-    pub fn rest_clients(&mut self) {
+    pub fn stop_clients(&mut self) {
         self.clients.iter_mut().for_each(|client| client.works = false);
         self.tellers.iter_mut().for_each(|teller| teller.works = false);
     }
@@ -348,15 +348,15 @@ impl World {
         }
         let (now, ranges) = (self.now(), usize::from(self.settings.ranges));
         let (mut random, mut eras) = (self.random.clone(), std::mem::take(&mut self.eras));
-        let all = client.act(now, ranges, |range| self.generation(range), &mut eras, &mut random);
+        let all = client.next_commands(now, ranges, |range| self.generation(range), &mut eras, &mut random);
         (self.random, self.eras) = (random, eras);
         let straight = chance(client.habits.straight, &mut self.random);
-        let head = client.waits_for(0).filter(|_| straight).and_then(|range| self.head_known_at(client.at, range));
-        let (at, door) = head.map_or((client.at, Door::Plain), |head| (head, Door::Cluster));
+        let head = client.pending_range(0).filter(|_| straight).and_then(|range| self.head_known_at(client.at, range));
+        let (at, port) = head.map_or((client.at, PortKind::Plain), |head| (head, PortKind::Cluster));
         let timeout = client.habits.patience;
         self.used_ranges.extend(client.ranges());
         self.clients[index] = client;
-        self.submit(at, Payload::Commands(all, door), Asker::Client(index), timeout);
+        self.submit(at, Payload::Commands(all, port), Requester::Client(index), timeout);
     }
 
     /// The host of a range's head, according to the node on host `at`.
@@ -366,23 +366,23 @@ impl World {
         self.host(&head.node.name)
     }
 
-    fn on_client_outcome(&mut self, index: usize, position: usize, outcome: &Told) {
+    fn on_client_outcome(&mut self, index: usize, position: usize, outcome: &RequestOutcome) {
         let mut client = self.clients[index].clone();
-        let Some(range) = client.waits_for(position) else { return };
+        let Some(range) = client.pending_range(position) else { return };
         let now = (self.now(), self.generation(range));
-        let fact = client.hear(now, position, outcome, &mut self.eras);
+        let fact = client.record_outcome(now, position, outcome, &mut self.eras);
         match &fact {
-            Some(Learnt::Operation(operation)) => self.checkers.observe(now.0, &Fact::Operation(operation)),
-            Some(Learnt::Counted(counted)) => self.checkers.observe(now.0, &Fact::Counted(counted)),
-            Some(Learnt::Called(call)) => self.checkers.observe(now.0, &Fact::Called(call)),
-            Some(Learnt::CollectionCall(call)) => self.checkers.observe(now.0, &Fact::CollectionCall(call)),
+            Some(HistoryEntry::Operation(operation)) => self.checkers.observe(now.0, &Fact::Operation(operation)),
+            Some(HistoryEntry::Counted(counted)) => self.checkers.observe(now.0, &Fact::Counted(counted)),
+            Some(HistoryEntry::Called(call)) => self.checkers.observe(now.0, &Fact::Called(call)),
+            Some(HistoryEntry::CollectionCall(call)) => self.checkers.observe(now.0, &Fact::CollectionCall(call)),
             None => {}
         }
         if let Some(host) = self.moved(outcome) {
             client.at = host;
         }
-        let again = client.tries_again(&mut self.random);
-        if again || *outcome == Told::Lost {
+        let again = client.should_retry(&mut self.random);
+        if again || *outcome == RequestOutcome::Lost {
             client.at = Host(self.random.gen_range(0..self.places.len()));
         }
         if client.is_busy() {
@@ -395,8 +395,8 @@ impl World {
     }
 
     /// The host to which a `MOVED` reply redirects.
-    fn moved(&self, outcome: &Told) -> Option<Host> {
-        let Told::Reply(Reply::Error(error)) = outcome else { return None };
+    fn moved(&self, outcome: &RequestOutcome) -> Option<Host> {
+        let RequestOutcome::Reply(Reply::Error(error)) = outcome else { return None };
         let (_, address) = error.strip_prefix("MOVED ")?.split_once(' ')?;
         self.host(address.split_once(':')?.0)
     }

@@ -11,7 +11,7 @@ use keyval_types::Generation;
 use rand::Rng;
 
 use super::tellers::Work;
-use super::{Asker, World};
+use super::{Requester, World};
 use crate::checker::Fact;
 use crate::client::lists::ListTask;
 use crate::client::teller::{Keys, Method, Task};
@@ -93,7 +93,7 @@ impl World {
         let keys = (last.saturating_sub(1)..=last).flat_map(|round| Keys::Round(round).all());
         let command = std::iter::once("DEL".to_owned()).chain(keys).map(Bytes::from).collect();
         let at = Host(self.random.gen_range(0..self.places.len()));
-        self.ask(at, command, Asker::Nobody, DELETION_TIMEOUT);
+        self.send_command(at, command, Requester::Nobody, DELETION_TIMEOUT);
     }
 
     /// The sum of the generations of these keys' ranges. It rises whenever one of them loses acknowledged writes.

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use keyval_commands as commands;
 use keyval_commands::Layout;
 use keyval_commands::transaction::{Continuation, Routing, Step, Transaction};
-use keyval_messages::client::{Reply, Request, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use rand::Rng;
 
 use super::requests::Payload;
 use super::rounds::Assignment;
-use super::{Asker, Event, Told, World};
+use super::{Event, RequestOutcome, Requester, World};
 use crate::checker::{Fact, ListOutcome};
 use crate::client::is_refusal;
 use crate::client::lists::ListTask;
@@ -118,11 +118,11 @@ impl World {
         }
         let teller = &mut self.tellers[index];
         let Some(task) = &teller.task else { return };
-        let arguments: WordList = task.command().split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+        let arguments: CommandArgsVec = task.command().split(' ').map(|word| Bytes::from(word.to_owned())).collect();
         let spec = commands::resolve(&arguments).expect("a teller sends valid commands");
         if !teller.transaction.queues(spec) && !matches!(spec.work, commands::Work::Transaction(_)) {
             let (at, timeout) = (teller.at, teller.timeout());
-            self.ask(at, arguments.into_vec(), Asker::Teller(index), timeout);
+            self.send_command(at, arguments.into_vec(), Requester::Teller(index), timeout);
             return;
         }
         let known = self.places[teller.at.0].node.as_ref().and_then(|node| node.known());
@@ -158,13 +158,13 @@ impl World {
         teller.continuation = continuation;
         let (at, timeout) = (teller.at, teller.timeout());
         self.used_ranges.extend(requests.iter().map(|request| request.range));
-        self.submit(at, Payload::Requests(requests), Asker::Teller(index), timeout);
+        self.submit(at, Payload::Requests(requests), Requester::Teller(index), timeout);
     }
 
-    pub(super) fn on_teller_outcome(&mut self, index: usize, outcome: &Told) {
+    pub(super) fn on_teller_outcome(&mut self, index: usize, outcome: &RequestOutcome) {
         let teller = &mut self.tellers[index];
         let mut reply =
-            if let Told::Reply(reply) = outcome { reply.clone() } else { Reply::error("UNCERTAIN no reply") };
+            if let RequestOutcome::Reply(reply) = outcome { reply.clone() } else { Reply::error("UNCERTAIN no reply") };
         if let Some(continuation) = teller.continuation.take() {
             reply = teller.transaction.resume(continuation, reply, |_, _| unreachable!("it queues only data commands"));
         }

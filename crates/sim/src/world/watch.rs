@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::World;
 use crate::network::Host;
-use crate::trace::first_word;
+use crate::trace::variant_name;
 use keyval_messages::chain::ChainMessage;
 use keyval_messages::client::Request;
 use keyval_messages::cross_range::ParticipantRequest;
@@ -15,7 +15,7 @@ use keyval_wire::codec;
 
 /// The kind of event that a watch waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum WatchAction {
     /// The node has handed a message to the network.
     Says,
     /// The node has received and handled a message.
@@ -29,16 +29,16 @@ pub enum Deed {
 pub struct Watch {
     /// The name of the watched node, or None for any node.
     by: Option<String>,
-    action: Deed,
+    action: WatchAction,
     name: String,
     peer: Option<String>,
     range: Option<RangeId>,
-    seen: Option<Sighting>,
+    seen: Option<WatchHit>,
 }
 
 /// Where a watched event has happened.
 #[derive(Clone, Copy, Debug)]
-pub struct Sighting {
+pub struct WatchHit {
     /// The node that was watched.
     pub host: Host,
     /// The other end of the message, or the node itself.
@@ -49,12 +49,12 @@ pub struct Sighting {
 
 impl Watch {
     /// Watches the node named `by` for a message or proposal named `word`, optionally only with one peer or about one range.
-    pub fn new(by: String, action: Deed, word: String, with: Option<String>, range: Option<RangeId>) -> Self {
+    pub fn new(by: String, action: WatchAction, word: String, with: Option<String>, range: Option<RangeId>) -> Self {
         Self { by: Some(by), action, name: word, peer: with, range, seen: None }
     }
 
     /// Watches all nodes for a message with this name.
-    pub fn anywhere(action: Deed, word: &str) -> Self {
+    pub fn anywhere(action: WatchAction, word: &str) -> Self {
         Self { by: None, action, name: word.into(), peer: None, range: None, seen: None }
     }
 
@@ -75,27 +75,27 @@ impl World {
     }
 
     /// Lets time pass until just after an event, but for no longer than `within`.
-    pub fn wait_for(&mut self, watch: Watch, within: Duration) -> Option<Sighting> {
+    pub fn wait_for(&mut self, watch: Watch, within: Duration) -> Option<WatchHit> {
         self.watch(Some(watch));
         self.until_event(within, Self::has_seen);
         self.watched.take()?.seen
     }
 
-    pub(super) fn watch_message(&mut self, action: Deed, ends: (Host, NodeId), message: &PeerMessage) {
+    pub(super) fn watch_message(&mut self, action: WatchAction, ends: (Host, NodeId), message: &PeerMessage) {
         self.watch_exchange(action, ends, || name_and_range(message));
     }
 
     /// Matches a request of a transaction coordinator against the active watch.
-    pub(super) fn watch_request(&mut self, action: Deed, ends: (Host, NodeId), request: &Request) {
+    pub(super) fn watch_request(&mut self, action: WatchAction, ends: (Host, NodeId), request: &Request) {
         self.watch_exchange(action, ends, || {
             let payload: ParticipantRequest = codec::decode(&request.words[1]).expect("a coordinator has encoded it");
-            (first_word(&payload), Some(request.range))
+            (variant_name(&payload), Some(request.range))
         });
     }
 
     fn watch_exchange(
         &mut self,
-        action: Deed,
+        action: WatchAction,
         (host, peer): (Host, NodeId),
         name: impl FnOnce() -> (String, Option<RangeId>),
     ) {
@@ -103,20 +103,20 @@ impl World {
         let is_with = watch.peer.as_ref().is_none_or(|name| *name == self.name(peer));
         let (word, range) = name();
         if is_with && watch.is_about(&word, range) {
-            self.see(Sighting { host, peer, range });
+            self.see(WatchHit { host, peer, range });
         }
     }
 
     pub(super) fn on_proposed(&mut self, host: Host, command: &Command) {
-        let Some(watch) = self.watched_by(host, Deed::Proposes) else { return };
+        let Some(watch) = self.watched_by(host, WatchAction::Proposes) else { return };
         let is_meant = match command {
             Command::SetChains(changes) => {
-                changes.iter().any(|change| watch.is_about(&first_word(&change.cause), Some(change.range)))
+                changes.iter().any(|change| watch.is_about(&variant_name(&change.cause), Some(change.range)))
             }
-            command => watch.is_about(&first_word(command), None),
+            command => watch.is_about(&variant_name(command), None),
         };
         if is_meant {
-            self.see(Sighting {
+            self.see(WatchHit {
                 host,
                 peer: self.places[host.0].node.as_ref().expect("a watched node is running").me().0,
                 range: None,
@@ -124,14 +124,14 @@ impl World {
         }
     }
 
-    fn watched_by(&self, host: Host, action: Deed) -> Option<&Watch> {
+    fn watched_by(&self, host: Host, action: WatchAction) -> Option<&Watch> {
         let me = self.places[host.0].node.as_ref()?.me().0;
         self.watched
             .as_ref()
             .filter(|watch| watch.action == action && watch.by.as_ref().is_none_or(|by| *by == self.name(me)))
     }
 
-    fn see(&mut self, sighting: Sighting) {
+    fn see(&mut self, sighting: WatchHit) {
         self.watched.iter_mut().for_each(|watch| _ = watch.seen.get_or_insert(sighting));
     }
 }
@@ -139,8 +139,8 @@ impl World {
 /// The name of a message, and the range that it is about.
 fn name_and_range(message: &PeerMessage) -> (String, Option<RangeId>) {
     match message {
-        PeerMessage::Election(message) => (first_word(&message.kind), None),
-        PeerMessage::Heartbeat(message) => (first_word(message), None),
+        PeerMessage::Election(message) => (variant_name(&message.kind), None),
+        PeerMessage::Heartbeat(message) => (variant_name(message), None),
         PeerMessage::Ownership(message) => {
             let range = match message {
                 OwnershipMessage::CaughtUp { range, .. }
@@ -148,16 +148,16 @@ fn name_and_range(message: &PeerMessage) -> (String, Option<RangeId>) {
                 | OwnershipMessage::Park { range, .. } => Some(*range),
                 _ => None,
             };
-            (first_word(message), range)
+            (variant_name(message), range)
         }
         PeerMessage::Chain(frame) => match &frame.message {
             // A `Forward` without writes gets its own name, so that a watch for `forward` stops only at real writes.
             ChainMessage::Forward { writes, .. } if writes.is_empty() => ("comparison".into(), Some(frame.range)),
-            message => (first_word(message), Some(frame.range)),
+            message => (variant_name(message), Some(frame.range)),
         },
-        PeerMessage::Relay(message) => (first_word(message), None),
-        PeerMessage::Monitoring(message) => (first_word(message), None),
-        PeerMessage::Batch(message) => (first_word(message), None),
-        PeerMessage::PubSub(message) => (first_word(message), None),
+        PeerMessage::Relay(message) => (variant_name(message), None),
+        PeerMessage::Monitoring(message) => (variant_name(message), None),
+        PeerMessage::Batch(message) => (variant_name(message), None),
+        PeerMessage::PubSub(message) => (variant_name(message), None),
     }
 }

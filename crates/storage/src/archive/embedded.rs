@@ -22,14 +22,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use keyval_messages::archive::{Archived, Record};
+use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::Change;
 use keyval_messages::changes;
 use keyval_types::{Epoch, RangeId};
 use redb::{Database, DatabaseError};
 
-use super::{Archive, ArchiveError, Volume};
-use crate::doubt;
+use super::{Archive, ArchiveError, ArchiveSize};
+use crate::corruption;
 
 mod annex;
 mod catalog;
@@ -122,13 +122,13 @@ impl Embedded {
     pub const FILE: &str = "archive.redb";
 
     /// The name of the write-ahead log.
-    pub const PAD: &str = "archive.pad";
+    pub const WAL: &str = "archive.pad";
 
     /// The name of the value log, which holds the changes of large appends.
     pub const ANNEX: &str = "archive.annex";
 
     /// All files of an archive. The redb file is last, so that deleting them in this order never leaves the others without it.
-    pub const FILES: [&str; 3] = [Self::PAD, Self::ANNEX, Self::FILE];
+    pub const FILES: [&str; 3] = [Self::WAL, Self::ANNEX, Self::FILE];
 
     /// Opens the archive in a directory, creating both if necessary.
     ///
@@ -140,7 +140,7 @@ impl Embedded {
             .map_err(|error| ArchiveError::Unavailable { place: place.clone(), cause: store::io_cause(&error) })?;
         match Self::in_directory(directory).probe(|archive| archive.with(|_| Ok(()))) {
             // The process crashed while creating the archive, so it holds no data yet.
-            Err(ArchiveError::Ruined { .. }) if doubt::is_unfinished(&path) => {
+            Err(ArchiveError::Ruined { .. }) if corruption::is_unfinished(&path) => {
                 fs::remove_file(&path)
                     .map_err(|error| ArchiveError::Unavailable { place, cause: store::io_cause(&error) })?;
                 Self::open(directory)
@@ -155,9 +155,9 @@ impl Embedded {
     /// # Errors
     /// As [`Embedded::open`], and when the redb file is missing or empty.
     pub fn reopen(directory: &Path) -> Result<Self, ArchiveError> {
-        let what = match Self::is_in(directory) {
+        let what = match Self::exists_in(directory) {
             false => "is missing",
-            true if doubt::is_unfinished(&directory.join(Self::FILE)) => "is empty",
+            true if corruption::is_unfinished(&directory.join(Self::FILE)) => "is empty",
             true => {
                 // An older format lacks some of the files. If they cannot be created, opening them reports the error.
                 let _ = create_files(directory);
@@ -168,7 +168,7 @@ impl Embedded {
     }
 
     /// Whether a directory has an archive.
-    pub fn is_in(directory: &Path) -> bool {
+    pub fn exists_in(directory: &Path) -> bool {
         directory.join(Self::FILE).exists()
     }
 
@@ -191,7 +191,7 @@ impl Embedded {
     /// Makes the first access, during which a panic of redb means that the file is damaged.
     fn probe(self, access: impl FnOnce(&Self) -> Result<(), ArchiveError>) -> Result<Self, ArchiveError> {
         let corrupt = ArchiveError::Ruined { place: self.place.clone(), what: "its pages are inconsistent".into() };
-        doubt::doubting(&corrupt, || access(&self)).unwrap_or(Err(corrupt.clone()))?;
+        corruption::catch_corruption(&corrupt, || access(&self)).unwrap_or(Err(corrupt.clone()))?;
         Ok(self)
     }
 
@@ -271,7 +271,7 @@ impl Embedded {
         stored: &RangeState,
         snapshot: &Snapshot,
         each: &mut dyn FnMut(Vec<Change>),
-    ) -> Result<Archived, ArchiveError> {
+    ) -> Result<ArchivedCopy, ArchiveError> {
         if let Some(what) = &stored.damage {
             return Err(ArchiveError::Damaged { range, what: what.clone() });
         }
@@ -291,7 +291,7 @@ impl Embedded {
 /// Creates the missing files, and makes their names durable.
 fn create_files(directory: &Path) -> io::Result<()> {
     fs::create_dir_all(directory)?;
-    for file in [Embedded::FILE, Embedded::PAD, Embedded::ANNEX] {
+    for file in [Embedded::FILE, Embedded::WAL, Embedded::ANNEX] {
         SideFile::open(&directory.join(file))?;
     }
     File::open(directory)?.sync_all()
@@ -299,7 +299,7 @@ fn create_files(directory: &Path) -> io::Result<()> {
 
 fn open_files(directory: &Path) -> Result<Files, DatabaseError> {
     let store = Database::builder().set_cache_size(CACHE_BYTES).create(directory.join(Embedded::FILE))?;
-    let wal = SideFile::open_direct(&directory.join(Embedded::PAD))?;
+    let wal = SideFile::open_direct(&directory.join(Embedded::WAL))?;
     let annex = SideFile::open(&directory.join(Embedded::ANNEX))?;
     Ok(Files { store, wal: Some(Box::new(wal)), annex: Arc::new(annex) })
 }
@@ -307,7 +307,7 @@ fn open_files(directory: &Path) -> Result<Files, DatabaseError> {
 fn open_overlays(directory: &Path) -> Result<Files, DatabaseError> {
     let overlay = |file| SideFile::open_read_only(&directory.join(file)).and_then(Overlay::new);
     let store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(overlay(Embedded::FILE)?)?;
-    Ok(Files { store, wal: Some(Box::new(overlay(Embedded::PAD)?)), annex: Arc::new(overlay(Embedded::ANNEX)?) })
+    Ok(Files { store, wal: Some(Box::new(overlay(Embedded::WAL)?)), annex: Arc::new(overlay(Embedded::ANNEX)?) })
 }
 
 impl Archive for Embedded {
@@ -321,13 +321,13 @@ impl Archive for Embedded {
         Ok(())
     }
 
-    fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError> {
+    fn ranges(&self) -> Result<BTreeMap<RangeId, ArchivedCopy>, ArchiveError> {
         self.readable(|opened| {
             Ok(opened.ranges().iter().filter_map(|(range, stored)| Some((range, stored.copy?))).collect())
         })
     }
 
-    fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
+    fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<ArchivedCopy, ArchiveError> {
         let (stored, snapshot) = self.readable(|opened| {
             let stored = opened.ranges().get(range).ok_or(Fault::Refused(ArchiveError::Missing(range)))?;
             Ok((stored.clone(), opened.snapshot()?))
@@ -374,10 +374,10 @@ impl Archive for Embedded {
         Ok(damaged)
     }
 
-    fn volume(&self) -> Volume {
+    fn volume(&self) -> ArchiveSize {
         let length = |file| self.metadata(file).map_or(0, |file| file.len());
         let unfolded = self.with(|opened| Ok(opened.uncompacted_bytes()));
-        Volume { stored: Self::FILES.into_iter().map(length).sum(), unfolded: unfolded.unwrap_or_default() }
+        ArchiveSize { stored: Self::FILES.into_iter().map(length).sum(), unfolded: unfolded.unwrap_or_default() }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use keyval_messages::archive::{Archived, Record};
+use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::{Change, RecordKind, Value};
 use keyval_types::{Epoch, RangeId};
 
@@ -22,7 +22,7 @@ pub struct Memory {
 #[derive(Clone, Debug, Default)]
 struct StoredRange {
     fence: Epoch,
-    copy: Option<Archived>,
+    copy: Option<ArchivedCopy>,
     keys: Records,
 }
 
@@ -41,7 +41,7 @@ impl Archive for Memory {
         let mut held = self.held();
         let mut fences = BTreeMap::new();
         for Record { range, copy, .. } in records {
-            let Some(Archived { epoch, .. }) = *copy else { continue };
+            let Some(ArchivedCopy { epoch, .. }) = *copy else { continue };
             let fence = fences.entry(*range).or_insert_with(|| held.get(range).map_or(Epoch(0), |held| held.fence));
             if epoch < *fence {
                 return Err(ArchiveError::Fenced { range: *range, fence: *fence, epoch });
@@ -60,11 +60,11 @@ impl Archive for Memory {
         Ok(())
     }
 
-    fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError> {
+    fn ranges(&self) -> Result<BTreeMap<RangeId, ArchivedCopy>, ArchiveError> {
         Ok(self.held().iter().filter_map(|(range, held)| Some((*range, held.copy?))).collect())
     }
 
-    fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
+    fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<ArchivedCopy, ArchiveError> {
         let held = self.held().get(&range).cloned().unwrap_or_default();
         let copy = held.copy.ok_or(ArchiveError::Missing(range))?;
         let mut puts = held.keys.into_iter().map(|(key, (kind, value))| Change::put(kind, key.bytes, value)).peekable();

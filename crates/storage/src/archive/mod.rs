@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::SystemTime;
 
-use keyval_messages::archive::{Archived, Record};
+use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::Change;
 use keyval_types::{Epoch, FeatureLevel, MeshId, RangeId, Stamp};
 
@@ -39,13 +39,13 @@ pub trait Archive: Debug + Send + Sync {
     ///
     /// # Errors
     /// When the backend cannot be read.
-    fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError>;
+    fn ranges(&self) -> Result<BTreeMap<RangeId, ArchivedCopy>, ArchiveError>;
 
     /// Reads a copy, passing `each` bounded batches of the changes that rebuild the range from empty.
     ///
     /// # Errors
     /// When the copy is missing, damaged or unreadable. The caller must then discard the batches it has received.
-    fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError>;
+    fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<ArchivedCopy, ArchiveError>;
 
     /// Refuses all further records of the range whose epoch is below `epoch`.
     ///
@@ -87,7 +87,7 @@ pub trait Archive: Debug + Send + Sync {
         range: RangeId,
         _after: Option<Stamp>,
         _each: &mut dyn FnMut(Vec<Change>),
-    ) -> Result<Archived, ArchiveError> {
+    ) -> Result<ArchivedCopy, ArchiveError> {
         Err(ArchiveError::Missing(range))
     }
 
@@ -111,14 +111,14 @@ pub trait Archive: Debug + Send + Sync {
     fn rest(&self) {}
 
     /// The size of the archive, as far as it is known without a scan.
-    fn volume(&self) -> Volume {
-        Volume::default()
+    fn volume(&self) -> ArchiveSize {
+        ArchiveSize::default()
     }
 }
 
 /// The space that an archive uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Volume {
+pub struct ArchiveSize {
     /// Bytes of storage in use, including free space inside the files.
     pub stored: u64,
     /// Bytes of logged changes that [`Archive::compact`] has not compacted yet.

@@ -70,7 +70,7 @@ impl SegmentWriter {
 
     /// Appends a change.
     pub fn push(&mut self, change: &Change) {
-        self.make_room(changes::most_bytes(change.into()));
+        self.make_room(changes::max_encoded_len(change.into()));
         changes::put_change(&mut self.open, change.into());
     }
 
@@ -78,7 +78,7 @@ impl SegmentWriter {
     pub fn push_encoded(&mut self, mut some: &[u8]) {
         while !some.is_empty() {
             let room = self.limit.saturating_sub(self.open.len() + CHECKSUM);
-            let (fit, rest) = some.split_at(changes::whole_within(some, room));
+            let (fit, rest) = some.split_at(changes::prefix_within(some, room));
             self.make_room(fit.len());
             self.open.extend_from_slice(fit);
             some = rest;

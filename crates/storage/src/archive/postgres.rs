@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use keyval_messages::archive::{Archived, Record};
+use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::Change;
 use keyval_types::{Epoch, FeatureLevel, MeshId, NodeId, RangeId, Stamp};
 
@@ -130,7 +130,7 @@ impl Postgres {
         range: RangeId,
         selection: Selection<'_>,
         each: &mut dyn FnMut(Vec<Change>),
-    ) -> Result<Archived, ArchiveError> {
+    ) -> Result<ArchivedCopy, ArchiveError> {
         // The writer creates the tables. Once they exist, readers do not wait for it.
         if !self.has_tables.load(Ordering::Relaxed) {
             self.ranges()?;
@@ -153,12 +153,12 @@ impl Archive for Postgres {
         self.write(&self.append_deadline, |writer, context| writer.append(context, &batch))
     }
 
-    fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError> {
+    fn ranges(&self) -> Result<BTreeMap<RangeId, ArchivedCopy>, ArchiveError> {
         let versions = self.write(&self.deadline, Writer::versions)?;
         Ok(versions.into_iter().map(|(range, version)| (range, version.copy)).collect())
     }
 
-    fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
+    fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<ArchivedCopy, ArchiveError> {
         self.read_selection(range, Selection::OfNode(self.node), each)
     }
 
@@ -210,7 +210,7 @@ impl Archive for Postgres {
         range: RangeId,
         after: Option<Stamp>,
         each: &mut dyn FnMut(Vec<Change>),
-    ) -> Result<Archived, ArchiveError> {
+    ) -> Result<ArchivedCopy, ArchiveError> {
         self.read_selection(range, Selection::OfMesh { mesh: self.mesh(), after }, each)
     }
 

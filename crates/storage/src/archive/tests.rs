@@ -17,9 +17,14 @@ pub const A: RangeId = RangeId(0);
 pub const B: RangeId = RangeId(1023);
 
 /// The metadata of a copy whose last write has this epoch and sequence number.
-pub fn copy(epoch: u64, sequence: u64) -> Archived {
+pub fn copy(epoch: u64, sequence: u64) -> ArchivedCopy {
     let epoch = Epoch(epoch);
-    Archived { epoch, generation: Generation(3), applied: Stamp { epoch, sequence: Sequence(sequence) }, whole: true }
+    ArchivedCopy {
+        epoch,
+        generation: Generation(3),
+        applied: Stamp { epoch, sequence: Sequence(sequence) },
+        whole: true,
+    }
 }
 
 pub fn put(key: &str, data: &str) -> Change {
@@ -29,7 +34,7 @@ pub fn put(key: &str, data: &str) -> Change {
     )
 }
 
-pub fn record(range: RangeId, copy: Archived, changes: &[Change]) -> Record {
+pub fn record(range: RangeId, copy: ArchivedCopy, changes: &[Change]) -> Record {
     Record { range, copy: Some(copy), changes: changes.to_vec().into() }
 }
 
@@ -38,7 +43,7 @@ fn gone(range: RangeId) -> Record {
 }
 
 /// Loads a copy as a starting node does.
-pub fn read(archive: &dyn Archive, range: RangeId) -> Result<(Archived, Content), ArchiveError> {
+pub fn read(archive: &dyn Archive, range: RangeId) -> Result<(ArchivedCopy, Content), ArchiveError> {
     let mut content = Content::new();
     let copy = archive.read(range, &mut |changes| {
         changes.iter().for_each(|change| memory::apply(&mut content, change));
@@ -126,7 +131,7 @@ fn an_append_with_a_fenced_record_writes_nothing() {
 #[test]
 fn a_partial_copy_stays_partial() {
     with_each(|archive| {
-        let half = Archived { whole: false, ..copy(1, 4) };
+        let half = ArchivedCopy { whole: false, ..copy(1, 4) };
         archive.append(&[record(A, half, &[put("a", "1")])]).unwrap();
         assert_eq!(read(archive, A).expect("held").0, half);
         assert_eq!(archive.ranges(), Ok([(A, half)].into()));

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use keyval_messages::election::{HardState, Payload, Seats, SeatsChange, Snapshot};
+use keyval_messages::election::{HardState, Membership, MembershipChange, Payload, Snapshot};
 use keyval_types::Term;
 use proptest::prelude::*;
 use rand::{Rng, SeedableRng};
@@ -15,13 +15,13 @@ fn entry(index: u64, term: u64) -> Entry {
     let payload = match index % 3 {
         0 => Payload::Empty,
         1 => Payload::Command(vec![index as u8; 40]),
-        _ => Payload::Seats(SeatsChange { voters: vec![NodeId(index)], ..SeatsChange::default() }),
+        _ => Payload::Seats(MembershipChange { voters: vec![NodeId(index)], ..MembershipChange::default() }),
     };
     Entry { index, term: Term(term), payload }
 }
 
 fn snapshot(index: u64, term: u64) -> Snapshot {
-    let seats = Seats { voters: vec![NodeId(1)], ..Seats::default() };
+    let seats = Membership { voters: vec![NodeId(1)], ..Membership::default() };
     Snapshot { index, term: Term(term), seats, data: vec![7; 100] }
 }
 
@@ -38,15 +38,15 @@ fn inspection_changes_nothing_and_refuses_a_running_node() {
     let directory = tempfile::tempdir().unwrap();
     let mut journal = Journal::open(directory.path()).unwrap();
     journal.set_mesh(MeshId(5)).unwrap();
-    journal.write(&[Save { hard: hard(4), entries: entries(1..=3, 4), ..Save::default() }]).unwrap();
-    assert!(matches!(look(directory.path()), Err(JournalError::InUse { .. })));
+    journal.write(&[JournalWrite { hard: hard(4), entries: entries(1..=3, 4), ..JournalWrite::default() }]).unwrap();
+    assert!(matches!(inspect(directory.path()), Err(JournalError::InUse { .. })));
     let identity = journal.identity();
     drop(journal);
     let before = fs::read(directory.path().join(FILE)).unwrap();
-    let kept = look(directory.path()).unwrap();
+    let kept = inspect(directory.path()).unwrap();
     assert_eq!((kept.identity, kept.mesh, kept.recovered.entries.len()), (identity, Some(MeshId(5)), 3));
     assert!(before == fs::read(directory.path().join(FILE)).unwrap());
-    assert!(look(&directory.path().join("nowhere")).is_err());
+    assert!(inspect(&directory.path().join("nowhere")).is_err());
 }
 
 #[test]
@@ -71,10 +71,10 @@ fn a_restart_keeps_the_id_and_raises_the_incarnation() {
 fn what_was_written_is_there_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut journal = Journal::open(directory.path()).unwrap();
-    let first = Save { number: 0, hard: hard(1), snapshot: Some(snapshot(1, 1)), entries: vec![] };
-    let second = Save { number: 1, hard: None, snapshot: None, entries: entries(2..=9, 1) };
+    let first = JournalWrite { number: 0, hard: hard(1), snapshot: Some(snapshot(1, 1)), entries: vec![] };
+    let second = JournalWrite { number: 1, hard: None, snapshot: None, entries: entries(2..=9, 1) };
     journal.write(&[first, second]).unwrap();
-    let third = Save { number: 2, hard: hard(2), snapshot: None, entries: entries(7..=8, 2) };
+    let third = JournalWrite { number: 2, hard: hard(2), snapshot: None, entries: entries(7..=8, 2) };
     journal.write(&[third]).unwrap();
     drop(journal);
     let recovered = Journal::open(directory.path()).unwrap().recover().unwrap();
@@ -95,14 +95,14 @@ proptest! {
         let mut expected = Recovered::default();
         let mut batch = Vec::new();
         for (number, (kind, at, term, count)) in steps.into_iter().enumerate() {
-            let mut save = Save { number: number as u64, ..Save::default() };
+            let mut save = JournalWrite { number: number as u64, ..JournalWrite::default() };
             match kind {
                 0 => save.hard = hard(term),
                 1 => save.snapshot = Some(snapshot(at, term)),
                 2 => save.entries = entries(at..=at + count, term),
                 _ => (save.hard, save.snapshot, save.entries) = (hard(term), Some(snapshot(at, term)), entries(at + 1..=at + count, term)),
             }
-            expected.absorb(&save);
+            expected.apply(&save);
             batch.push(save);
             if kind == 0 {
                 journal.write(&std::mem::take(&mut batch)).unwrap();
@@ -155,7 +155,7 @@ fn another_format_is_refused() {
 fn a_flipped_byte_names_the_record() {
     let directory = tempfile::tempdir().unwrap();
     let mut journal = Journal::open(directory.path()).unwrap();
-    journal.write(&[Save { hard: hard(1), entries: entries(1..=20, 1), ..Save::default() }]).unwrap();
+    journal.write(&[JournalWrite { hard: hard(1), entries: entries(1..=20, 1), ..JournalWrite::default() }]).unwrap();
     let flip = |transaction: &WriteTransaction| {
         let mut log = transaction.open_table(LOG)?;
         let mut sealed = log.get(13)?.expect("record 13").value().to_vec();
@@ -173,7 +173,12 @@ fn a_flipped_byte_names_the_record() {
 fn a_flipped_byte_of_the_file_is_found_or_does_no_harm() {
     let directory = tempfile::tempdir().unwrap();
     let mut journal = Journal::open(directory.path()).unwrap();
-    let whole = Save { hard: hard(1), snapshot: Some(snapshot(1, 1)), entries: entries(2..=40, 1), ..Save::default() };
+    let whole = JournalWrite {
+        hard: hard(1),
+        snapshot: Some(snapshot(1, 1)),
+        entries: entries(2..=40, 1),
+        ..JournalWrite::default()
+    };
     journal.write(&[whole]).unwrap();
     let expected = journal.recover().unwrap();
     let node = journal.identity().node;
@@ -215,14 +220,14 @@ fn a_write_is_atomic_across_power_loss() {
     let (mut whole, mut gone, mut unfinished) = (0, 0, 0);
     for seed in 0..200 {
         let random = &mut ChaCha8Rng::seed_from_u64(seed);
-        let (mut disk, mut known, mut in_flight) = (Disk::default(), Recovered::default(), Save::default());
+        let (mut disk, mut known, mut in_flight) = (Disk::default(), Recovered::default(), JournalWrite::default());
         let mut node = None;
         for life in 1..=6 {
             disk.lose_power_after(random.gen_range(0..if life == 1 { 10 } else { 80 }));
-            match Journal::open_made_up(disk.clone(), NodeId(life), life) {
+            match Journal::open_simulated(disk.clone(), NodeId(life), life) {
                 Ok(mut journal) => {
                     let (found, mut with) = (journal.recover().unwrap(), known.clone());
-                    with.absorb(&in_flight);
+                    with.apply(&in_flight);
                     assert!(found == known || found == with, "seed {seed}, life {life}: not all of {in_flight:?}");
                     if found == with {
                         whole += 1
@@ -254,10 +259,10 @@ fn a_write_is_atomic_across_power_loss() {
 }
 
 /// Writes until the disk fails, and returns the unacknowledged write.
-fn write_until_failure(journal: &mut Journal, known: &mut Recovered, random: &mut ChaCha8Rng) -> Save {
+fn write_until_failure(journal: &mut Journal, known: &mut Recovered, random: &mut ChaCha8Rng) -> JournalWrite {
     loop {
-        let (last, term) = (known.last(), known.hard.term.0 + 1);
-        let mut save = Save { hard: hard(term), ..Save::default() };
+        let (last, term) = (known.last_index(), known.hard.term.0 + 1);
+        let mut save = JournalWrite { hard: hard(term), ..JournalWrite::default() };
         if random.gen_bool(0.2) {
             save.snapshot = Some(snapshot(last, term));
         } else {
@@ -267,6 +272,6 @@ fn write_until_failure(journal: &mut Journal, known: &mut Recovered, random: &mu
         if journal.write(std::slice::from_ref(&save)).is_err() {
             return save;
         }
-        known.absorb(&save);
+        known.apply(&save);
     }
 }

@@ -132,7 +132,7 @@ impl Connection {
         if self.failing_since.get_or_insert_with(Instant::now).elapsed() > UNAVAILABLE_TIMEOUT {
             return Err(cause.into());
         }
-        thread::sleep(RETRY_PAUSE); // between looks
+        thread::sleep(RETRY_PAUSE); // polling interval
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_messages::follow::{Followed, Headed};
+use keyval_messages::follow::{FollowReply, HeadPosition};
 use keyval_os::clock::wall_ms;
 use keyval_types::{RangeId, Stamp};
 use keyval_wire::codec;
@@ -110,12 +110,12 @@ impl<'a, P: Progress> Copier<'a, P> {
             self.catch_up()?;
             if !self.heads_reply_within(MAX_HEAD_LATENCY * tries)? {
                 self.progress.notice("ranges are moving, so client writes would be paused for too long; retrying");
-                thread::sleep(MAX_POLL_INTERVAL); // between looks
+                thread::sleep(MAX_POLL_INTERVAL); // polling interval
                 continue;
             }
             let Some(cut) = self.cut()? else {
                 self.progress.notice("not all heads paused in time; client writes have resumed; retrying");
-                thread::sleep(MAX_POLL_INTERVAL * tries); // between looks
+                thread::sleep(MAX_POLL_INTERVAL * tries); // polling interval
                 continue;
             };
             if self.complete(&cut)? {
@@ -194,7 +194,7 @@ impl<'a, P: Progress> Copier<'a, P> {
             self.ranges.follow(*range, self.data.place(*range), last)
         };
         let commands: Vec<Vec<Bytes>> = ranges.iter().map(args).collect();
-        for (range, reply) in ranges.iter().zip(self.connection.read_all::<Followed>(&commands)?) {
+        for (range, reply) in ranges.iter().zip(self.connection.read_all::<FollowReply>(&commands)?) {
             let Some(reply) = reply else { continue };
             answered = true;
             let before = self.data.length();
@@ -273,7 +273,7 @@ impl<'a, P: Progress> Copier<'a, P> {
     }
 
     /// The stamp and pause state of every head. Empty if some range cannot reply now.
-    fn heads(&mut self) -> Result<Vec<Headed>, Failure> {
+    fn heads(&mut self) -> Result<Vec<HeadPosition>, Failure> {
         let heads = match self.connection.call(&["MESH", "STAMPS"]) {
             Ok(Reply::Array(heads)) => heads,
             Ok(other) => return Err(Failure::BadReply(format!("{other:?}"))),
@@ -316,7 +316,7 @@ mod tests {
     use bytes::BytesMut;
     use keyval_engine::resp::{self, Protocol};
     use keyval_messages::chain::{Change, Value};
-    use keyval_messages::follow::Place;
+    use keyval_messages::follow::FollowPosition;
     use keyval_types::{Epoch, MeshId, Sequence};
 
     use super::*;
@@ -345,7 +345,7 @@ mod tests {
             let args: Vec<&str> = args.iter().map(String::as_str).collect();
             match args[..] {
                 ["MESH", "STAMPS"] => {
-                    let head = Headed { applied: self.stamp(), paused: self.paused.then_some((1, 1)) };
+                    let head = HeadPosition { applied: self.stamp(), paused: self.paused.then_some((1, 1)) };
                     return Reply::Array(vec![Reply::bulk(codec::encode(&head))]);
                 }
                 ["MESH", "PAUSE", _] => {
@@ -359,14 +359,14 @@ mod tests {
             Reply::ok()
         }
 
-        fn follow(&self, place: &[&str]) -> Followed {
+        fn follow(&self, place: &[&str]) -> FollowReply {
             let reply = |anew, key: Option<&'static str>, after: Option<&'static str>| {
                 let value = Value { data: "v".into(), expires_ms: None };
                 let changes = key.map(|key| Change::Put(key.into(), value)).into_iter().collect();
-                Followed {
+                FollowReply {
                     anew,
                     changes,
-                    place: Place { applied: self.stamp(), after: after.map(Bytes::from), in_elements: false },
+                    place: FollowPosition { applied: self.stamp(), after: after.map(Bytes::from), in_elements: false },
                     behind: 0,
                 }
             };

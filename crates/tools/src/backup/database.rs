@@ -102,7 +102,7 @@ impl LostMesh {
                 Err(_) if retries < MAX_RETRIES => retries += 1,
                 Err(error) => return Err(Failure::Input(format!("{error}; run the command again with --over"))),
             }
-            thread::sleep(RETRY_DELAY); // not a guess: retry delay
+            thread::sleep(RETRY_DELAY); // deliberate delay: before a retry
         };
         self.losses.push(format!("range {range} was not restored: {loss}"));
         Ok(Keyspace::new())

@@ -10,8 +10,8 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::chain::{Change, Contents};
-use keyval_messages::follow::{Followed, Place};
+use keyval_messages::chain::{Change, IntervalDigest};
+use keyval_messages::follow::{FollowPosition, FollowReply};
 use keyval_os::files;
 use keyval_types::{Database, MeshId, RangeId, Stamp};
 use keyval_wire::codec;
@@ -113,7 +113,7 @@ pub struct Manifest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Cut {
     applied: Stamp,
-    contents: Contents,
+    contents: IntervalDigest,
 }
 
 /// The count, size and digest of a set of keys. The digest does not depend on how the keys are spread over ranges.
@@ -170,7 +170,7 @@ pub struct Data {
 #[derive(Clone, Debug, Default)]
 struct RangeIndex {
     /// How far the range has been copied. `None` before its first record.
-    place: Option<Place>,
+    place: Option<FollowPosition>,
     /// The offset and length of each record since the range's copy last restarted.
     records: Vec<(u64, u32)>,
     /// Whether any record, even a superseded one, changes a collection.
@@ -314,7 +314,7 @@ impl Data {
                     return Ok(origin);
                 }
             } else {
-                let (range, reply): (RangeId, Followed) = codec::decode(&payload).map_err(unknown)?;
+                let (range, reply): (RangeId, FollowReply) = codec::decode(&payload).map_err(unknown)?;
                 self.include(usize::from(range.0) + 1);
                 let kept = self.ranges.get_mut(usize::from(range.0));
                 let kept = kept.ok_or_else(|| ScanError::Damage(format!("{place}: range {range} does not exist")))?;
@@ -355,7 +355,7 @@ impl Data {
     }
 
     /// How far a range has been copied. `None` before its first record.
-    pub fn place(&self, range: RangeId) -> Option<&Place> {
+    pub fn place(&self, range: RangeId) -> Option<&FollowPosition> {
         self.ranges[usize::from(range.0)].place.as_ref()
     }
 
@@ -363,7 +363,7 @@ impl Data {
     ///
     /// # Errors
     /// When it cannot be written.
-    pub fn add(&mut self, range: RangeId, reply: &Followed) -> Result<(), FolderError> {
+    pub fn add(&mut self, range: RangeId, reply: &FollowReply) -> Result<(), FolderError> {
         let kept = &self.ranges[usize::from(range.0)];
         if !reply.anew && kept.place.as_ref() == Some(&reply.place) {
             return Ok(());
@@ -395,7 +395,7 @@ impl Data {
             let mut record = vec![0; HEADER_BYTES + *length as usize];
             self.file.read_exact_at(&mut record, *at).map_err(|error| self.failed(error))?;
             let reply = check(&record[..HEADER_BYTES], &record[HEADER_BYTES..], *at).and_then(|()| {
-                codec::decode::<(RangeId, Followed)>(&record[HEADER_BYTES..]).map_err(|error| error.to_string())
+                codec::decode::<(RangeId, FollowReply)>(&record[HEADER_BYTES..]).map_err(|error| error.to_string())
             });
             let (_, reply) = reply.map_err(|what| self.damaged(what))?;
             reply.changes.iter().for_each(|change| keyspace.apply(change));
@@ -448,7 +448,7 @@ impl Data {
 }
 
 impl RangeIndex {
-    fn note(&mut self, reply: &Followed, record: (u64, u32)) {
+    fn note(&mut self, reply: &FollowReply, record: (u64, u32)) {
         if reply.anew {
             self.records.clear();
         }

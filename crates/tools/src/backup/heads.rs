@@ -112,19 +112,19 @@ impl<'a> Heads<'a> {
 
     /// Refreshes the slot map and pauses before a retry. Fails with `cause` after a minute without progress.
     pub fn wait(&mut self, cause: ClientError) -> Result<(), Failure> {
-        self.slots.refresh(self.slots.door(0).0, None);
+        self.slots.refresh(self.slots.address_of(0).0, None);
         self.pinned.clear();
         self.connection.wait(cause)
     }
 
     /// While the head of a pinned database is unknown, the node of the slot forwards to it.
     fn address(&self, slot: Slot) -> String {
-        let head = self.pinned.get(&self.database).cloned().or_else(|| self.slots.door(slot.0).1);
+        let head = self.pinned.get(&self.database).cloned().or_else(|| self.slots.address_of(slot.0).1);
         head.unwrap_or_else(|| self.connection.address().to_owned())
     }
 
     fn find_pinned_head(&self) -> Option<String> {
-        let any = self.slots.door(0).1?;
+        let any = self.slots.address_of(0).1?;
         let mut client = self.connection.connect_options().connect(&any).ok()?;
         let (map, nodes): (Map, Nodes) = (client.json(&["MESH", "MAP"]).ok()?, client.json(&["MESH", "NODES"]).ok()?);
         let pinned = map.databases.iter().find(|pinned| pinned.database == self.database.number());

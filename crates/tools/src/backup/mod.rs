@@ -2,7 +2,7 @@
 //!
 //! A backup reads the ranges with `MESH FOLLOW` and `MESH STAMPS` (`copying`) and stores their records as they are (`folder`,
 //! `objects`). Everything else works with plain values (`value`), which `extract` takes out of a keyspace. An export writes them
-//! (`outlet`) as JSON (`lines`) or CBOR (`items`). A restore or import writes them to a mesh with ordinary commands (`writing`).
+//! (`export_writer`) as JSON (`lines`) or CBOR (`items`). A restore or import writes them to a mesh with ordinary commands (`writing`).
 //! `rdb` does both for the files of Redis and Valkey.
 
 mod assembly;
@@ -11,6 +11,7 @@ pub(super) mod connection;
 mod copying;
 mod database;
 mod digest;
+mod export_writer;
 mod extract;
 mod folder;
 pub(super) mod heads;
@@ -20,7 +21,6 @@ mod items;
 mod libraries;
 mod lines;
 mod objects;
-mod outlet;
 mod ranges;
 pub(super) mod rdb;
 mod rebuild;
@@ -46,7 +46,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use keyval_client::{ClientError, Endpoint, TlsArguments};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::Reply;
-use keyval_messages::follow::Followed;
+use keyval_messages::follow::FollowReply;
 use keyval_messages::status::{Map, Status};
 use keyval_os::clock::wall_ms;
 use keyval_os::output::{complain, say_to};
@@ -55,6 +55,7 @@ use serde::Serialize;
 
 use self::connection::Connection;
 use self::copying::{Copier, Progress};
+pub use self::export_writer::ExportWriter;
 use self::folder::{Data, FolderError, Manifest, Sum};
 use self::import::ImportStopped;
 pub use self::import::{ImportFile, import};
@@ -62,7 +63,6 @@ use self::libraries::Libraries;
 pub use self::objects::Target;
 pub(super) use self::objects::temporary_folder;
 use self::objects::{Objects, Place};
-pub use self::outlet::Outlet;
 use self::ranges::Ranges;
 pub use self::ranges::database_of;
 pub use self::rdb::{RdbOptions, Server, export_rdb};
@@ -384,13 +384,13 @@ pub(super) fn export(
     }
     let mut connection = Connection::new(at, password);
     let (_, ranges) = describe_mesh(&mut connection)?;
-    let (mut outlet, line) = (Outlet::open(file, cbor, output)?, ProgressLine::new(ranges.total, "exporting"));
+    let (mut outlet, line) = (ExportWriter::open(file, cbor, output)?, ProgressLine::new(ranges.total, "exporting"));
     for range in (0..ranges.total as u16).map(RangeId) {
         outlet.put(database_of(range, ranges.sharded), &fetch(&mut connection, range, ranges)?)?;
         line.copied(usize::from(range.0) + 1, outlet.sum.bytes);
     }
     outlet.put_libraries(&libraries::fetch(&mut connection)?)?;
-    let sum = outlet.end()?;
+    let sum = outlet.finish()?;
     drop(line);
     report_export(&sum, file, json, output);
     Ok(())
@@ -432,7 +432,7 @@ fn fetch(connection: &mut Connection, range: RangeId, ranges: Ranges) -> Result<
     let mut first = None;
     loop {
         let question = ranges.follow(range, place.as_ref(), None);
-        let Some(told) = connection.read_all::<Followed>(&[question])?.pop().flatten() else { continue };
+        let Some(told) = connection.read_all::<FollowReply>(&[question])?.pop().flatten() else { continue };
         if told.anew {
             keyspace = Keyspace::new();
         }
@@ -446,7 +446,7 @@ fn fetch(connection: &mut Connection, range: RangeId, ranges: Ranges) -> Result<
             if since.elapsed() > INTENT_TIMEOUT {
                 return Err(Failure::Undecided(range));
             }
-            thread::sleep(INTENT_POLL); // between looks
+            thread::sleep(INTENT_POLL); // polling interval
         }
         place = Some(told.place);
     }

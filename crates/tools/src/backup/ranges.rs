@@ -1,7 +1,7 @@
 //! The ranges of a mesh, and which database each belongs to.
 
 use bytes::Bytes;
-use keyval_messages::follow::{Place, question};
+use keyval_messages::follow::{FollowPosition, follow_command};
 use keyval_messages::status::{Map, Status};
 use keyval_types::{Database, FeatureLevel, RangeId, Sequence};
 
@@ -21,9 +21,9 @@ impl Ranges {
         Self { sharded: map.ranges, total: map.ranges + map.databases.len(), are_named }
     }
 
-    /// The `MESH FOLLOW` command for a range. See [`question`].
-    pub fn follow(self, range: RangeId, place: Option<&Place>, last: Option<Sequence>) -> Vec<Bytes> {
-        let mut command = question(range.slots(self.sharded).0, place, last);
+    /// The `MESH FOLLOW` command for a range. See [`follow_command`].
+    pub fn follow(self, range: RangeId, place: Option<&FollowPosition>, last: Option<Sequence>) -> Vec<Bytes> {
+        let mut command = follow_command(range.slots(self.sharded).0, place, last);
         if self.are_named {
             command[2] = format!("range:{range}").into();
         }

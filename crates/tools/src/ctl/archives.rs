@@ -3,7 +3,7 @@
 use std::thread;
 
 use keyval_client::{Client, ClientError};
-use keyval_messages::status::{ArchiveChecked, Nodes};
+use keyval_messages::status::{ArchiveCheck, Nodes};
 use keyval_os::output::table;
 use serde::Serialize;
 
@@ -14,7 +14,7 @@ use super::VERIFY_TIMEOUT;
 pub(super) struct Checked {
     name: String,
     #[serde(flatten)]
-    found: Option<ArchiveChecked>,
+    found: Option<ArchiveCheck>,
     /// Why the node gave no result.
     #[serde(skip_serializing_if = "Option::is_none")]
     silent: Option<String>,
@@ -36,7 +36,7 @@ pub(super) fn check(client: &mut Client, password: Option<&str>) -> Result<Vec<C
     let drones = roster.nodes.iter().filter(|node| node.role == "drone");
     Ok(thread::scope(|scope| {
         let ask = |address: &str| {
-            Client::connect(address, password, VERIFY_TIMEOUT)?.json::<ArchiveChecked>(&["MESH", "CHECK"])
+            Client::connect(address, password, VERIFY_TIMEOUT)?.json::<ArchiveCheck>(&["MESH", "CHECK"])
         };
         let asked: Vec<_> = drones.map(|node| (node, scope.spawn(move || ask(&node.client)))).collect();
         let heard = asked.into_iter().map(|(node, answer)| {
@@ -80,9 +80,9 @@ mod tests {
     #[test]
     fn damaged_and_unresponsive_nodes_are_listed() {
         let damage = ArchiveDamage { range: 7, what: "its checksum is wrong".into() };
-        let well = ArchiveChecked { archives: true, ranges: 12, bytes: 4096, damaged: Vec::new() };
-        let damaged = ArchiveChecked { damaged: vec![damage], ..well.clone() };
-        let node = |name: &str, found: Option<ArchiveChecked>| Checked {
+        let well = ArchiveCheck { archives: true, ranges: 12, bytes: 4096, damaged: Vec::new() };
+        let damaged = ArchiveCheck { damaged: vec![damage], ..well.clone() };
+        let node = |name: &str, found: Option<ArchiveCheck>| Checked {
             name: name.into(),
             silent: found.is_none().then(|| "no answer in time".into()),
             found,

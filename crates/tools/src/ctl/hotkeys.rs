@@ -70,7 +70,7 @@ fn complete_reports(client: &mut Client) -> Result<Vec<NodeReport<KeyReport>>, C
     let is_scanning = |node: &NodeReport<KeyReport>| node.report.as_ref().is_some_and(|report| report.scanning);
     let Reports { mut nodes } = client.json(&["MESH", "HOTKEYS", &count, "RESCAN"])?;
     while nodes.iter().any(is_scanning) {
-        thread::sleep(POLL_INTERVAL); // not a guess: poll interval
+        thread::sleep(POLL_INTERVAL); // polling interval
         let newer: Reports<KeyReport> = client.json(&["MESH", "HOTKEYS", &count])?;
         let newest = |node: NodeReport<KeyReport>| match is_scanning(&node) {
             true => newer.nodes.iter().find(|newer| newer.id == node.id).cloned(),

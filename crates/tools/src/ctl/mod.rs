@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use keyval_client::{Client, ClientError, TlsArguments};
-use keyval_messages::status::{Explanation, Location, Map, Nodes, OrderDone, Status, Verification, Watched};
+use keyval_messages::status::{Explanation, Location, Map, Nodes, OrderDone, Status, Verification, WatchReply};
 use keyval_os::output::{complain, say, say_to};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -365,7 +365,7 @@ impl Session<'_> {
     fn watch(&mut self, mut after: u64, once: bool) -> Result<bool, ClientError> {
         loop {
             let asked = Instant::now();
-            let watched: Watched = self.client.json(&["MESH", "WATCH", &after.to_string()])?;
+            let watched: WatchReply = self.client.json(&["MESH", "WATCH", &after.to_string()])?;
             if watched.missed > 0 && !self.json {
                 say_to(self.output, format_args!("({} older events are no longer kept)", watched.missed));
             }
@@ -378,7 +378,7 @@ impl Session<'_> {
             }
             // Avoid a busy loop if the node replies immediately without events.
             if watched.events.is_empty() && asked.elapsed() < POLL_INTERVAL {
-                thread::sleep(POLL_INTERVAL); // between looks
+                thread::sleep(POLL_INTERVAL); // polling interval
             }
         }
     }

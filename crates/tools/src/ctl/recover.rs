@@ -103,7 +103,7 @@ pub(super) fn take_over(version: u64, client: &mut Client, password: Option<&str
             Err(ClientError::Refused(_)) if !done.lines.is_empty() => {}
             Err(error) => return Err(error),
         }
-        thread::sleep(RETRY_PAUSE); // not a guess: between two tries
+        thread::sleep(RETRY_PAUSE); // deliberate delay: before a retry
     }
     for lost in survivors.iter().filter(|one| one.silent.is_some()) {
         done.lines.extend(drop_lost(&mut door, lost)?);
@@ -117,7 +117,7 @@ fn drop_lost(commander: &mut Client, lost: &Survivor) -> Result<Vec<String>, Cli
     loop {
         match commander.json::<OrderDone>(&["MESH", "DROP", &lost.id]) {
             Ok(done) => return Ok(done.lines),
-            Err(ClientError::Refused(_)) if started.elapsed() < ORDER_TIMEOUT => thread::sleep(POLL_INTERVAL), // not a guess: between two tries
+            Err(ClientError::Refused(_)) if started.elapsed() < ORDER_TIMEOUT => thread::sleep(POLL_INTERVAL), // deliberate delay: before a retry
             Err(error) => return Err(error),
         }
     }

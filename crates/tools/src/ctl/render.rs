@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use keyval_messages::status::{
-    Compared, EventStatus, Explanation, FeatureLevelStatus, HolderCompared, HolderStatus, Location, Map, NodeStatus,
-    Nodes, OrderDone, Problem, RangeCompared, Run, Status, TlsStatus, Verification,
+    ComparisonResult, EventStatus, Explanation, FeatureLevelStatus, Location, Map, NodeStatus, Nodes, OrderDone,
+    Problem, RangeComparison, ReplicaComparison, ReplicaStatus, Run, Status, TlsStatus, Verification,
 };
 use keyval_os::output::table;
 
@@ -150,11 +150,11 @@ fn span((first, last): (u16, u16)) -> String {
     if first == last { first.to_string() } else { format!("{first}-{last}") }
 }
 
-fn holders(holders: &[HolderStatus]) -> String {
+fn holders(holders: &[ReplicaStatus]) -> String {
     if holders.is_empty() {
         return "none".to_owned();
     }
-    let shown = |holder: &HolderStatus| match holder.state.as_str() {
+    let shown = |holder: &ReplicaStatus| match holder.state.as_str() {
         "serving" => holder.name.clone(),
         state => format!("{} ({state})", holder.name),
     };
@@ -183,7 +183,7 @@ pub(super) fn location(location: &Location) -> String {
 
 /// `keyval ctl verify`. Lists every replica if one range was requested, and otherwise only the ranges with a problem.
 pub(super) fn verification(verification: &Verification, all: bool) -> String {
-    let told: Vec<&RangeCompared> = verification.ranges.iter().filter(|range| !all || !range.well).collect();
+    let told: Vec<&RangeComparison> = verification.ranges.iter().filter(|range| !all || !range.well).collect();
     let mut lines = Vec::new();
     if !told.is_empty() {
         let head = ["range", "slots", "epoch", "replica", "state", "keys", "digest", "compared"];
@@ -201,13 +201,13 @@ pub(super) fn verification(verification: &Verification, all: bool) -> String {
     lines.join("\n")
 }
 
-fn copy_row(range: &RangeCompared, holder: &HolderCompared) -> Vec<String> {
+fn copy_row(range: &RangeComparison, holder: &ReplicaComparison) -> Vec<String> {
     let compared = match holder.compared {
-        Compared::Same => "same",
-        Compared::Differs => "DIFFERS",
-        Compared::Silent => "SILENT",
-        Compared::Unsettled => "unsettled",
-        Compared::Loading => "not compared",
+        ComparisonResult::Same => "same",
+        ComparisonResult::Differs => "DIFFERS",
+        ComparisonResult::Silent => "SILENT",
+        ComparisonResult::Unsettled => "unsettled",
+        ComparisonResult::Loading => "not compared",
     };
     vec![
         range.range.to_string(),
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn the_map_shows_states_where_they_are_not_the_usual_one() {
-        let holder = |name: &str, state: &str| HolderStatus { id: "1".into(), name: name.into(), state: state.into() };
+        let holder = |name: &str, state: &str| ReplicaStatus { id: "1".into(), name: name.into(), state: state.into() };
         let run = |slots, ranges, served, holders| Run { slots, ranges, served, holders };
         let text = map(&Map {
             version: 1,

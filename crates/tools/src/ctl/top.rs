@@ -70,7 +70,7 @@ pub(super) fn run(
     let (mut asked, mut is_complete) = (Instant::now(), true);
     let mut previous: Reports<Activity> = client.json(&["MESH", "TOP"])?;
     for _ in 0..options.count.unwrap_or(u64::MAX) {
-        thread::sleep(options.interval.saturating_sub(asked.elapsed())); // not a guess: the sampling interval
+        thread::sleep(options.interval.saturating_sub(asked.elapsed())); // deliberate delay: the sampling interval
         asked = Instant::now();
         let current = client.json(&["MESH", "TOP"])?;
         let sample = Sample::between(&previous, &current, keyval_os::clock::wall_ms());

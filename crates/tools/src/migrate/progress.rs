@@ -132,9 +132,9 @@ impl Progress {
         let shared = Arc::new(Shared { status: Mutex::default(), bar, json });
         let reporter = Arc::clone(&shared);
         thread::spawn(move || {
-            thread::sleep(INTERVAL); // between looks
+            thread::sleep(INTERVAL); // polling interval
             while reporter.show() {
-                thread::sleep(INTERVAL); // between looks
+                thread::sleep(INTERVAL); // polling interval
             }
         });
         Self(shared)

@@ -206,7 +206,7 @@ impl Target {
             client.send(&command(arguments)).and_then(|()| receive(client))
         })?;
         if attempts > 1 {
-            thread::sleep(SETTLE_TIME); // not a guess: see `SETTLE_TIME`
+            thread::sleep(SETTLE_TIME); // deliberate delay: see `SETTLE_TIME`
         }
         Ok(())
     }
@@ -226,7 +226,7 @@ impl Target {
                 Err(ClientError::Refused(why)) if is_transient(&why) && !why.starts_with("MOVED") => {}
                 Err(error) => return Err(Error::mesh(error)),
             }
-            thread::sleep(RETRY_PAUSE); // not a guess: a pause between tries
+            thread::sleep(RETRY_PAUSE); // deliberate delay: before a retry
         }
     }
 

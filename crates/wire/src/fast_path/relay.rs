@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{ARRAY, FALSE, MAP, Reader, TRUE, put_bytes, put_number};
 use crate::codec;
-use keyval_messages::client::{Outcome, RelayMessage, Reply, Request, WordList};
+use keyval_messages::client::{CommandArgsVec, Outcome, RelayMessage, Reply, Request};
 use keyval_types::RangeId;
 
 /// The prefix of every relay message.
@@ -76,7 +76,7 @@ pub(super) fn write(message: &RelayMessage, buffer: &mut BytesMut) -> bool {
         RelayMessage::Carried { id, from, outcomes } => {
             if outcomes
                 .iter()
-                .any(|outcome| matches!(outcome, Outcome::Replied(reply) if reply.weight() > MAX_FAST_PATH_BYTES))
+                .any(|outcome| matches!(outcome, Outcome::Replied(reply) if reply.bulk_bytes() > MAX_FAST_PATH_BYTES))
             {
                 return false;
             }
@@ -118,7 +118,7 @@ impl Reader<'_> {
         self.expect(&[MAP + 4, 0])?;
         let range = RangeId(u16::try_from(self.number(0)?).ok()?);
         self.expect(&[1])?;
-        let mut words = WordList::new();
+        let mut words = CommandArgsVec::new();
         for _ in 0..self.number(ARRAY)? {
             words.push(self.slice()?);
         }

@@ -27,10 +27,12 @@ use bytes::{Buf, BytesMut};
 
 use super::codec;
 use super::frame::{self, Frames, HANDSHAKE_LIMIT};
-use keyval_messages::peer::{Answer, Credentials, Greeting, Lane, MAGIC, PeerKey, PeerRefusal, Proof};
+use keyval_messages::peer::{Credentials, Greeting, HandshakeReply, Lane, MAGIC, PeerKey, PeerRefusal, Proof};
 use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
 pub use proof::key_of_password;
 use proof::{Direction, Transcript};
+
+pub use crate::deprecated::handshake::*;
 
 /// The actor closes a connection without a refusal if its handshake takes longer. Such a peer is unhealthy or not a keyval node.
 pub const TIME_LIMIT: Duration = Duration::from_secs(2);
@@ -40,7 +42,7 @@ pub type Nonce = [u8; 16];
 
 /// The local state that a handshake is checked against. Its owner rebuilds it whenever the dictionary changes.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Known {
+pub struct LocalState {
     /// The oldest and the newest protocol version that this node supports.
     pub versions: (u16, u16),
     /// This node's mesh, if it has joined one.
@@ -141,7 +143,7 @@ enum CallerState {
 impl Caller {
     /// Starts a handshake, and appends the magic bytes and the greeting to `output`. `to` is the node that the roster lists at the dialled
     /// address, or `None` if only the address is known.
-    pub fn new(known: &Known, to: Option<NodeId>, lane: Lane, nonce: Nonce, output: &mut BytesMut) -> Self {
+    pub fn new(known: &LocalState, to: Option<NodeId>, lane: Lane, nonce: Nonce, output: &mut BytesMut) -> Self {
         let greeting = Greeting {
             versions: known.versions,
             mesh: known.mesh,
@@ -162,9 +164,9 @@ impl Caller {
     ///
     /// # Errors
     /// When either side refuses.
-    pub fn hear(
+    pub fn receive(
         &mut self,
-        known: &Known,
+        known: &LocalState,
         input: &mut BytesMut,
         output: &mut BytesMut,
     ) -> Result<Option<Peer>, Refused> {
@@ -176,7 +178,7 @@ impl Caller {
                     }
                     self.state = CallerState::Challenge;
                 }
-                CallerState::Challenge => match take::<Answer>(input)? {
+                CallerState::Challenge => match take::<HandshakeReply>(input)? {
                     None => return Ok(None),
                     Some(answer) => self.state = self.on_challenge(known, answer, output)?,
                 },
@@ -187,11 +189,17 @@ impl Caller {
         }
     }
 
-    fn on_welcome(&self, known: &Known, peer: Peer, nonce: Nonce, answer: Answer) -> Result<Peer, Refused> {
+    fn on_welcome(
+        &self,
+        known: &LocalState,
+        peer: Peer,
+        nonce: Nonce,
+        answer: HandshakeReply,
+    ) -> Result<Peer, Refused> {
         match answer {
-            Answer::Welcome if known.requires_key => Err(PeerRefusal::BadSecret.into()),
-            Answer::Welcome => Ok(peer),
-            Answer::KeyedWelcome { proof, is_required } => {
+            HandshakeReply::Welcome if known.requires_key => Err(PeerRefusal::BadSecret.into()),
+            HandshakeReply::Welcome => Ok(peer),
+            HandshakeReply::KeyedWelcome { proof, is_required } => {
                 let Peer { version, mesh, node, incarnation, .. } = peer;
                 let transcript = Transcript { greeting: &self.greeting, version, mesh, node, incarnation, nonce };
                 transcript
@@ -199,18 +207,23 @@ impl Caller {
                     .ok_or(PeerRefusal::BadSecret)?;
                 Ok(Peer { shares_key: true, requires_key: is_required, ..peer })
             }
-            Answer::Refused(why) => Err(Refused { by: Side::Theirs, why }),
-            Answer::Challenge { .. } => Err(PeerRefusal::Unexpected.into()),
+            HandshakeReply::Refused(why) => Err(Refused { by: Side::Theirs, why }),
+            HandshakeReply::Challenge { .. } => Err(PeerRefusal::Unexpected.into()),
         }
     }
 
-    fn on_challenge(&self, known: &Known, answer: Answer, output: &mut BytesMut) -> Result<CallerState, Refused> {
+    fn on_challenge(
+        &self,
+        known: &LocalState,
+        answer: HandshakeReply,
+        output: &mut BytesMut,
+    ) -> Result<CallerState, Refused> {
         let (version, mesh, node, incarnation, nonce, proof) = match answer {
-            Answer::Challenge { version, mesh, node, incarnation, nonce, proof } => {
+            HandshakeReply::Challenge { version, mesh, node, incarnation, nonce, proof } => {
                 (version, mesh, node, incarnation, nonce, proof)
             }
-            Answer::Refused(why) => return Err(Refused { by: Side::Theirs, why }),
-            Answer::Welcome | Answer::KeyedWelcome { .. } => return Err(PeerRefusal::Unexpected.into()),
+            HandshakeReply::Refused(why) => return Err(Refused { by: Side::Theirs, why }),
+            HandshakeReply::Welcome | HandshakeReply::KeyedWelcome { .. } => return Err(PeerRefusal::Unexpected.into()),
         };
         if !(known.versions.0..=known.versions.1).contains(&version) {
             return Err(PeerRefusal::BadVersion { mine: known.versions }.into());
@@ -257,9 +270,9 @@ impl Called {
     /// # Errors
     /// When either side refuses. `output` then holds the refusal as a frame. If the magic bytes were wrong, it holds an error line that a
     /// person or a Redis client can read.
-    pub fn hear(
+    pub fn receive(
         &mut self,
-        known: &Known,
+        known: &LocalState,
         input: &mut BytesMut,
         output: &mut BytesMut,
     ) -> Result<Option<Peer>, Refused> {
@@ -267,13 +280,18 @@ impl Called {
         if let Err(Refused { by: Side::Ours, why }) = &result {
             match why {
                 PeerRefusal::BadMagic => output.extend_from_slice(format!("-ERR {why}\r\n").as_bytes()),
-                _ => send(&Answer::Refused(why.clone()), output),
+                _ => send(&HandshakeReply::Refused(why.clone()), output),
             }
         }
         result
     }
 
-    fn advance(&mut self, known: &Known, input: &mut BytesMut, output: &mut BytesMut) -> Result<Option<Peer>, Refused> {
+    fn advance(
+        &mut self,
+        known: &LocalState,
+        input: &mut BytesMut,
+        output: &mut BytesMut,
+    ) -> Result<Option<Peer>, Refused> {
         loop {
             match &self.state {
                 CalledState::Magic => {
@@ -293,23 +311,23 @@ impl Called {
                     let key = known.authenticate(&transcript, credentials)?;
                     // Check again, because the caller may have been removed since its greeting.
                     known.check_greeting(greeting)?;
-                    let keyed_welcome = |key: PeerKey| Answer::KeyedWelcome {
+                    let keyed_welcome = |key: PeerKey| HandshakeReply::KeyedWelcome {
                         proof: transcript.proof(&key.0, Direction::FromCalled),
                         is_required: known.requires_key,
                     };
-                    send(&key.map_or(Answer::Welcome, keyed_welcome), output);
+                    send(&key.map_or(HandshakeReply::Welcome, keyed_welcome), output);
                     return Ok(Some(Peer { shares_key: key.is_some(), ..peer_of(greeting, *version) }));
                 }
             }
         }
     }
 
-    fn on_greeting(&mut self, known: &Known, greeting: Greeting, output: &mut BytesMut) -> Result<(), Refused> {
+    fn on_greeting(&mut self, known: &LocalState, greeting: Greeting, output: &mut BytesMut) -> Result<(), Refused> {
         let mine = known.versions;
         let version = common_version(greeting.versions, mine).ok_or(PeerRefusal::BadVersion { mine })?;
         known.check_greeting(&greeting)?;
         let proof = self.transcript(known, &greeting, version).proof(&known.secret, Direction::FromCalled);
-        let challenge = Answer::Challenge {
+        let challenge = HandshakeReply::Challenge {
             version,
             mesh: known.mesh,
             node: known.node,
@@ -322,13 +340,13 @@ impl Called {
         Ok(())
     }
 
-    fn transcript<'a>(&self, known: &Known, greeting: &'a Greeting, version: u16) -> Transcript<'a> {
+    fn transcript<'a>(&self, known: &LocalState, greeting: &'a Greeting, version: u16) -> Transcript<'a> {
         let (mesh, node, incarnation) = (known.mesh, known.node, known.incarnation);
         Transcript { greeting, version, mesh, node, incarnation, nonce: self.nonce }
     }
 }
 
-impl Known {
+impl LocalState {
     /// Checks a caller's proofs, and returns the peer key that both sides have.
     fn authenticate(
         &self,
@@ -397,7 +415,7 @@ impl Known {
     }
 }
 
-impl fmt::Debug for Known {
+impl fmt::Debug for LocalState {
     // The secret stays out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Known")

@@ -11,8 +11,8 @@ const MESH: MeshId = MeshId(u128::MAX - 77);
 const A: NodeId = NodeId(0xa);
 const B: NodeId = NodeId(0xb);
 
-fn known(node: NodeId) -> Known {
-    Known {
+fn known(node: NodeId) -> LocalState {
+    LocalState {
         versions: PROTOCOL,
         mesh: Some(MESH),
         node,
@@ -28,8 +28,8 @@ fn known(node: NodeId) -> Known {
     }
 }
 
-fn without_mesh(node: NodeId) -> Known {
-    Known { mesh: None, roster: None, version: Version(0), ..known(node) }
+fn without_mesh(node: NodeId) -> LocalState {
+    LocalState { mesh: None, roster: None, version: Version(0), ..known(node) }
 }
 
 type HandshakeResult = Result<Option<Peer>, Refused>;
@@ -40,17 +40,17 @@ struct Results {
 }
 
 /// Passes bytes between the two sides until both have finished or stalled.
-fn handshake(caller: &Known, called: &Known, to: Option<NodeId>, lane: Lane) -> Results {
+fn handshake(caller: &LocalState, called: &LocalState, to: Option<NodeId>, lane: Lane) -> Results {
     let (mut outbound, mut inbound) = (BytesMut::new(), BytesMut::new());
     let mut calling = Caller::new(caller, to, lane, [1; 16], &mut outbound);
     let mut answering = Called::new([2; 16]);
     let mut handshake = Results { caller: Ok(None), called: Ok(None) };
     for _ in 0..4 {
         if handshake.called == Ok(None) {
-            handshake.called = answering.hear(called, &mut outbound, &mut inbound);
+            handshake.called = answering.receive(called, &mut outbound, &mut inbound);
         }
         if handshake.caller == Ok(None) {
-            handshake.caller = calling.hear(caller, &mut inbound, &mut outbound);
+            handshake.caller = calling.receive(caller, &mut inbound, &mut outbound);
         }
     }
     handshake
@@ -71,12 +71,12 @@ fn refused_by_caller(handshake: Results) -> PeerRefusal {
 
 fn answer_to(bytes: &[u8]) -> (HandshakeResult, BytesMut) {
     let (mut input, mut output) = (BytesMut::from(bytes), BytesMut::new());
-    let result = Called::new([2; 16]).hear(&known(B), &mut input, &mut output);
+    let result = Called::new([2; 16]).receive(&known(B), &mut input, &mut output);
     (result, output)
 }
 
 fn greeting() -> Greeting {
-    let Known { mesh, node, incarnation, version, .. } = known(A);
+    let LocalState { mesh, node, incarnation, version, .. } = known(A);
     Greeting { versions: PROTOCOL, mesh, node, incarnation, to: Some(B), lane: Lane::Control, nonce: [1; 16], version }
 }
 
@@ -107,7 +107,7 @@ fn two_roster_members_identify_each_other() {
 
 #[test]
 fn without_a_secret_the_flow_is_the_same() {
-    let open = |node| Known { secret: Vec::new(), ..known(node) };
+    let open = |node| LocalState { secret: Vec::new(), ..known(node) };
     assert!(matches!(handshake(&open(A), &open(B), Some(B), Lane::Data).called, Ok(Some(_))));
 }
 
@@ -126,11 +126,11 @@ fn bytes_after_the_welcome_stay_in_the_input() {
     let (mut outbound, mut inbound) = (BytesMut::new(), BytesMut::new());
     let mut caller = Caller::new(&known(A), Some(B), Lane::Control, [1; 16], &mut outbound);
     let mut called = Called::new([2; 16]);
-    called.hear(&known(B), &mut outbound, &mut inbound).unwrap();
-    caller.hear(&known(A), &mut inbound, &mut outbound).unwrap();
-    called.hear(&known(B), &mut outbound, &mut inbound).unwrap().unwrap();
+    called.receive(&known(B), &mut outbound, &mut inbound).unwrap();
+    caller.receive(&known(A), &mut inbound, &mut outbound).unwrap();
+    called.receive(&known(B), &mut outbound, &mut inbound).unwrap().unwrap();
     inbound.extend_from_slice(b"more");
-    assert!(caller.hear(&known(A), &mut inbound, &mut outbound).unwrap().is_some());
+    assert!(caller.receive(&known(A), &mut inbound, &mut outbound).unwrap().is_some());
     assert_eq!(&inbound[..], b"more");
 }
 
@@ -142,7 +142,7 @@ fn another_protocol_is_refused() {
     assert!(output.starts_with(b"-ERR BadMagic: ") && output.ends_with(b"\r\n"));
     // The caller also refuses another protocol at the first wrong byte.
     let mut caller = Caller::new(&known(A), Some(B), Lane::Control, [1; 16], &mut BytesMut::new());
-    let result = caller.hear(&known(A), &mut BytesMut::from("H"), &mut BytesMut::new());
+    let result = caller.receive(&known(A), &mut BytesMut::from("H"), &mut BytesMut::new());
     assert_eq!(result, Err(PeerRefusal::BadMagic.into()));
 }
 
@@ -156,7 +156,7 @@ fn a_peer_without_a_common_version_is_refused() {
 
 #[test]
 fn a_node_of_another_mesh_is_refused() {
-    let other = Known { mesh: Some(MeshId(1)), ..known(B) };
+    let other = LocalState { mesh: Some(MeshId(1)), ..known(B) };
     let why = refused_by_called(handshake(&known(A), &other, Some(B), Lane::Control));
     assert_eq!(why, PeerRefusal::WrongMesh { mine: Some(MeshId(1)) });
     // A node without a mesh refuses a member of any mesh.
@@ -175,20 +175,20 @@ fn a_call_meant_for_another_node_is_refused() {
 
 #[test]
 fn a_second_process_with_the_same_id_is_refused() {
-    let in_use = |caller: Known, called: Known| {
+    let in_use = |caller: LocalState, called: LocalState| {
         assert_eq!(refused_by_called(handshake(&caller, &called, Some(B), Lane::Control)), PeerRefusal::NodeIdInUse);
     };
-    let older = Known { incarnation: Incarnation(4), ..known(A) };
-    let newer = Known { incarnation: Incarnation(6), ..known(A) };
+    let older = LocalState { incarnation: Incarnation(4), ..known(A) };
+    let newer = LocalState { incarnation: Incarnation(6), ..known(A) };
     // The roster lists a newer incarnation.
     in_use(older, known(B));
     // A newer incarnation is refused while the old one is connected. Otherwise it is a normal restart.
-    in_use(newer.clone(), Known { living: BTreeMap::from([(A, Incarnation(5))]), ..known(B) });
+    in_use(newer.clone(), LocalState { living: BTreeMap::from([(A, Incarnation(5))]), ..known(B) });
     assert!(matches!(handshake(&newer, &known(B), Some(B), Lane::Control).called, Ok(Some(_))));
     // The caller has the called node's own id, with another incarnation.
-    in_use(Known { incarnation: Incarnation(6), ..known(B) }, known(B));
+    in_use(LocalState { incarnation: Incarnation(6), ..known(B) }, known(B));
     // The caller reaches a stale process at the old address of a node that has restarted elsewhere.
-    let stale = Known { incarnation: Incarnation(4), ..known(B) };
+    let stale = LocalState { incarnation: Incarnation(4), ..known(B) };
     assert_eq!(refused_by_caller(handshake(&known(A), &stale, Some(B), Lane::Control)), PeerRefusal::NodeIdInUse);
 }
 
@@ -197,52 +197,52 @@ fn a_node_that_is_not_on_the_roster_is_refused() {
     let c = NodeId(0xc);
     let why = refused_by_called(handshake(&known(c), &known(B), Some(B), Lane::Data));
     assert_eq!(why, PeerRefusal::NotOnRoster { version: Version(9), removed: false });
-    let after_drop = Known { gone: BTreeSet::from([c]), ..known(B) };
+    let after_drop = LocalState { gone: BTreeSet::from([c]), ..known(B) };
     let removed = PeerRefusal::NotOnRoster { version: Version(9), removed: true };
     assert_eq!(refused_by_called(handshake(&known(c), &after_drop, Some(B), Lane::Data)), removed);
     // A removed node learns of its removal even when it expected another node, since all nodes that it knows may be gone.
     assert_eq!(refused_by_called(handshake(&known(c), &after_drop, Some(A), Lane::Control)), removed);
-    let elsewhere = Known { mesh: Some(MeshId(1)), ..known(c) };
+    let elsewhere = LocalState { mesh: Some(MeshId(1)), ..known(c) };
     let why = refused_by_called(handshake(&elsewhere, &after_drop, Some(A), Lane::Control));
     assert_eq!(why, PeerRefusal::WrongNode { mine: B }, "an id of another mesh");
     // A removed node cannot join again under the same id.
     assert_eq!(refused_by_called(handshake(&without_mesh(c), &after_drop, None, Lane::Control)), removed);
     // A caller with a newer dictionary may have been admitted in it.
-    let newer = Known { version: Version(10), ..known(c) };
+    let newer = LocalState { version: Version(10), ..known(c) };
     assert!(matches!(handshake(&newer, &known(B), Some(B), Lane::Data).called, Ok(Some(_))));
     // A node without a dictionary accepts any node of its mesh.
-    let empty = Known { roster: None, version: Version(0), ..known(B) };
+    let empty = LocalState { roster: None, version: Version(0), ..known(B) };
     assert!(matches!(handshake(&known(c), &empty, Some(B), Lane::Data).called, Ok(Some(_))));
 }
 
 #[test]
 fn an_expired_caller_learns_why_unless_it_could_not_read_that() {
     let c = NodeId(0xc);
-    let called = Known { gone: BTreeSet::from([c]), expired: BTreeSet::from([c]), ..known(B) };
-    let refusal = |caller: &Known| refused_by_called(handshake(caller, &called, Some(B), Lane::Control));
+    let called = LocalState { gone: BTreeSet::from([c]), expired: BTreeSet::from([c]), ..known(B) };
+    let refusal = |caller: &LocalState| refused_by_called(handshake(caller, &called, Some(B), Lane::Control));
     assert_eq!(refusal(&known(c)), PeerRefusal::Expired { version: Version(9) });
-    let released = Known { versions: (3, 3), ..known(c) };
+    let released = LocalState { versions: (3, 3), ..known(c) };
     assert_eq!(refusal(&released), PeerRefusal::NotOnRoster { version: Version(9), removed: true });
 }
 
 #[test]
 fn a_wrong_secret_is_refused() {
-    let guess = Known { secret: b"guess".to_vec(), ..known(A) };
+    let guess = LocalState { secret: b"guess".to_vec(), ..known(A) };
     assert_eq!(refused_by_caller(handshake(&guess, &known(B), Some(B), Lane::Control)), PeerRefusal::BadSecret);
     // A caller that skips verification is still refused, even if it reflects the called side's own proof.
     let (mut input, mut output) = (after_magic(&greeting()), BytesMut::new());
     let mut called = Called::new([2; 16]);
-    assert_eq!(called.hear(&known(B), &mut input, &mut output), Ok(None));
+    assert_eq!(called.receive(&known(B), &mut input, &mut output), Ok(None));
     output.advance(MAGIC.len());
-    let Ok(Some(Answer::Challenge { proof, .. })) = take(&mut output) else { panic!("challenged") };
+    let Ok(Some(HandshakeReply::Challenge { proof, .. })) = take(&mut output) else { panic!("challenged") };
     send(&Proof(proof), &mut input);
-    assert_eq!(called.hear(&known(B), &mut input, &mut output), Err(PeerRefusal::BadSecret.into()));
-    assert_eq!(take::<Answer>(&mut output), Ok(Some(Answer::Refused(PeerRefusal::BadSecret))));
+    assert_eq!(called.receive(&known(B), &mut input, &mut output), Err(PeerRefusal::BadSecret.into()));
+    assert_eq!(take::<HandshakeReply>(&mut output), Ok(Some(HandshakeReply::Refused(PeerRefusal::BadSecret))));
 }
 
 /// A node without a mesh secret.
-fn keyed(node: NodeId, keys: &[u8], requires_key: bool) -> Known {
-    Known {
+fn keyed(node: NodeId, keys: &[u8], requires_key: bool) -> LocalState {
+    LocalState {
         secret: Vec::new(),
         keys: keys.iter().map(|key| PeerKey([*key; 32])).collect(),
         requires_key,
@@ -263,9 +263,9 @@ fn one_shared_key_is_enough() {
 fn a_caller_without_a_required_key_can_neither_join_nor_pass_as_a_member() {
     for keys in [&[][..], &[9]] {
         let member = keyed(A, keys, false);
-        let newer = Known { node: NodeId(0xc), version: Version(99), ..member.clone() };
-        let joiner = Known { mesh: None, roster: None, ..newer.clone() };
-        let released = Known { versions: (3, 3), ..member.clone() };
+        let newer = LocalState { node: NodeId(0xc), version: Version(99), ..member.clone() };
+        let joiner = LocalState { mesh: None, roster: None, ..newer.clone() };
+        let released = LocalState { versions: (3, 3), ..member.clone() };
         for caller in [member, newer, joiner, released] {
             let handshake = handshake(&caller, &keyed(B, &[1, 2], true), None, Lane::Control);
             assert_eq!(refused_by_called(handshake), PeerRefusal::BadSecret);
@@ -283,16 +283,16 @@ fn a_caller_that_requires_a_key_refuses_a_welcome_without_one() {
 fn a_caller_refuses_its_own_key_proof_as_a_welcome() {
     let (a, mut outbound, mut inbound) = (keyed(A, &[1], true), BytesMut::new(), BytesMut::new());
     let mut caller = Caller::new(&a, Some(B), Lane::Control, [1; 16], &mut outbound);
-    Called::new([2; 16]).hear(&keyed(B, &[], false), &mut outbound, &mut inbound).unwrap();
-    caller.hear(&a, &mut inbound, &mut outbound).unwrap();
+    Called::new([2; 16]).receive(&keyed(B, &[], false), &mut outbound, &mut inbound).unwrap();
+    caller.receive(&a, &mut inbound, &mut outbound).unwrap();
     let Ok(Some(Credentials::Keyed { keys, .. })) = take(&mut outbound) else { panic!("no key proofs") };
-    send(&Answer::KeyedWelcome { proof: keys[0].0, is_required: true }, &mut inbound);
-    assert_eq!(caller.hear(&a, &mut inbound, &mut outbound), Err(PeerRefusal::BadSecret.into()));
+    send(&HandshakeReply::KeyedWelcome { proof: keys[0].0, is_required: true }, &mut inbound);
+    assert_eq!(caller.receive(&a, &mut inbound, &mut outbound), Err(PeerRefusal::BadSecret.into()));
 }
 
 #[test]
 fn keys_are_not_offered_to_an_older_node() {
-    let released = Known { versions: (3, 3), ..keyed(B, &[1], false) };
+    let released = LocalState { versions: (3, 3), ..keyed(B, &[1], false) };
     let handshake = handshake(&keyed(A, &[1], false), &released, Some(B), Lane::Data);
     assert!(!handshake.caller.unwrap().unwrap().shares_key && !handshake.called.unwrap().unwrap().shares_key);
 }
@@ -303,7 +303,7 @@ fn malformed_frames_are_refused() {
         let (result, mut output) = answer_to(&[&MAGIC[..], bytes].concat());
         assert!(matches!(result, Err(Refused { by: Side::Ours, why: PeerRefusal::Malformed(_) })), "{result:?}");
         output.advance(MAGIC.len());
-        assert!(matches!(take(&mut output), Ok(Some(Answer::Refused(PeerRefusal::Malformed(_))))));
+        assert!(matches!(take(&mut output), Ok(Some(HandshakeReply::Refused(PeerRefusal::Malformed(_))))));
     };
     is_malformed(&[0, 0, 0, 2, 0xff, 0xff]);
     is_malformed(&[0, 0, 0, 0]);
@@ -317,7 +317,7 @@ fn messages_out_of_order_are_refused() {
     assert_eq!(answer_to(&after_magic(&probe)).0, unexpected);
     let answer = JoinMessage::Answer(keyval_messages::joining::JoinAnswer::NoMesh);
     assert_eq!(answer_to(&after_magic(&answer)).0, unexpected);
-    assert_eq!(answer_to(&after_magic(&Answer::Welcome)).0, unexpected);
+    assert_eq!(answer_to(&after_magic(&HandshakeReply::Welcome)).0, unexpected);
     // Only the proof may follow the greeting.
     let mut bytes = after_magic(&greeting());
     send(&probe, &mut bytes);
@@ -338,7 +338,7 @@ proptest! {
         let bytes = if magic { [&MAGIC[..], &bytes].concat() } else { bytes };
         prop_assert!(!matches!(answer_to(&bytes).0, Ok(Some(_))));
         let mut caller = Caller::new(&known(A), Some(B), Lane::Data, [1; 16], &mut BytesMut::new());
-        let result = caller.hear(&known(A), &mut BytesMut::from(&bytes[..]), &mut BytesMut::new());
+        let result = caller.receive(&known(A), &mut BytesMut::from(&bytes[..]), &mut BytesMut::new());
         prop_assert!(!matches!(result, Ok(Some(_))));
     }
 
@@ -352,9 +352,9 @@ proptest! {
         for _ in 0..1000 {
             to_called.unsplit(outbound.split_to(cut.min(outbound.len())));
             to_caller.unsplit(inbound.split_to(cut.min(inbound.len())));
-            welcomed.0 = welcomed.0.or(called.hear(&known(B), &mut to_called, &mut inbound).unwrap_or(None));
+            welcomed.0 = welcomed.0.or(called.receive(&known(B), &mut to_called, &mut inbound).unwrap_or(None));
             if welcomed.1.is_none() {
-                welcomed.1 = caller.hear(&known(A), &mut to_caller, &mut outbound).unwrap();
+                welcomed.1 = caller.receive(&known(A), &mut to_caller, &mut outbound).unwrap();
             }
         }
         prop_assert!(welcomed.0.is_some() && welcomed.1.is_some());

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use keyval_commands::key_walk::{KeyWalk, Step};
 use keyval_commands::{Merge, Spec, errors, transaction};
 use keyval_engine::resp::Protocol;
-use keyval_messages::client::{Reply, Request, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_types::RangeId;
 
 use super::large_reply::LargeReply;
@@ -29,7 +29,7 @@ pub struct Batch {
     /// The part of `places` that was submitted last.
     submitted: Range<usize>,
     /// The number of submitted requests that have no reply yet.
-    out: usize,
+    in_flight: usize,
     /// A filter of the ranges that have requests: one bit per range number, modulo 256.
     requested: [u64; 4],
     /// The bytes of memory held by all slots.
@@ -143,11 +143,11 @@ impl Batch {
     }
 
     /// The approximate size in bytes of the replies that have arrived and are not written yet.
-    pub fn known(&self) -> usize {
+    pub fn unwritten_bytes(&self) -> usize {
         let known = self.slots.iter().map(|slot| match &slot.state {
-            State::Ready(reply) => reply.weight(),
+            State::Ready(reply) => reply.bulk_bytes(),
             State::Encoded(bytes) => bytes.len(),
-            State::Many { replies, .. } => replies.iter().map(Reply::weight).sum(),
+            State::Many { replies, .. } => replies.iter().map(Reply::bulk_bytes).sum(),
             State::Begun | State::Waiting | State::Deferred(..) | State::Intercepted(..) => 0,
         });
         known.sum::<usize>() + self.large_reply.left()
@@ -159,7 +159,7 @@ impl Batch {
     }
 
     /// Recounts the memory of unwritten replies. A value that was shared with the keyspace may now be held only by its reply.
-    pub fn count_anew(&mut self) {
+    pub fn recount_memory(&mut self) {
         for slot in &mut self.slots {
             let State::Ready(reply) = &slot.state else { continue };
             let before = std::mem::replace(&mut slot.held, reply.footprint());
@@ -181,7 +181,7 @@ impl Batch {
     }
 
     /// Adds a command that an actor answers later, and returns its position for [`Batch::answer_later`].
-    pub fn later(&mut self, protocol: Protocol) -> usize {
+    pub fn add_pending(&mut self, protocol: Protocol) -> usize {
         self.slots.push_back(Slot { protocol, write: true, state: State::Waiting, held: 0 });
         self.written + self.slots.len() - 1
     }
@@ -207,7 +207,7 @@ impl Batch {
     }
 
     /// Adds a command for one range.
-    pub fn one(&mut self, protocol: Protocol, request: Request) {
+    pub fn add_single_range(&mut self, protocol: Protocol, request: Request) {
         let write = request.write;
         self.places.push((self.next_place(), 0));
         self.add_request(request);
@@ -215,7 +215,7 @@ impl Batch {
     }
 
     /// Adds a command for any number of ranges, whose replies are merged.
-    pub fn many(&mut self, protocol: Protocol, requests: Vec<Request>, merge: Merge) {
+    pub fn add_multi_range(&mut self, protocol: Protocol, requests: Vec<Request>, merge: Merge) {
         if requests.is_empty() {
             return self.ready(protocol, merge.finish(Vec::new()));
         }
@@ -232,7 +232,7 @@ impl Batch {
     }
 
     /// Adds a connection command that has to wait for the replies before it, and seals the batch.
-    pub fn defer(&mut self, protocol: Protocol, spec: &'static Spec, arguments: WordList) {
+    pub fn defer(&mut self, protocol: Protocol, spec: &'static Spec, arguments: CommandArgsVec) {
         self.slots.push_back(Slot {
             protocol,
             write: false,
@@ -250,7 +250,7 @@ impl Batch {
 
     /// Adds a command for one range that the session finishes, and seals the batch.
     pub fn intercept(&mut self, protocol: Protocol, request: Request, continuation: transaction::Continuation) {
-        self.one(protocol, request);
+        self.add_single_range(protocol, request);
         self.slots.back_mut().expect("it was just added").state = State::Intercepted(Box::new(continuation), None);
         self.is_sealed = true;
     }
@@ -300,7 +300,7 @@ impl Batch {
 
     /// Whether more requests can be submitted: some are queued, and all submitted ones have their replies.
     pub fn has_more(&self) -> bool {
-        self.out == 0 && !self.requests.is_empty()
+        self.in_flight == 0 && !self.requests.is_empty()
     }
 
     /// Removes the next requests to submit, up to [`MAX_SUBMITTED_ARGUMENTS`].
@@ -313,9 +313,9 @@ impl Batch {
             words += request.words.len();
             words <= MAX_SUBMITTED_ARGUMENTS
         };
-        self.out = self.requests.iter().take_while(fits).count().max(1);
-        self.submitted = self.submitted.end..self.submitted.end + self.out;
-        let rest = self.requests.split_off(self.out);
+        self.in_flight = self.requests.iter().take_while(fits).count().max(1);
+        self.submitted = self.submitted.end..self.submitted.end + self.in_flight;
+        let rest = self.requests.split_off(self.in_flight);
         Some(std::mem::replace(&mut self.requests, rest))
     }
 
@@ -327,17 +327,17 @@ impl Batch {
     /// Records the reply to a request. `place` is the request's index among those submitted last.
     pub fn answer(&mut self, place: u32, reply: Reply) {
         let Some(&(slot, part)) = self.places[self.submitted.clone()].get(place as usize) else { return };
-        self.out -= 1;
+        self.in_flight -= 1;
         // After a timeout, refuse the unsent requests. Each might wait as long again, and run long after the client has given up.
         if !self.requests.is_empty() && errors::is_for_waiting(&reply) {
             for unsent in self.submitted.end..self.submitted.end + std::mem::take(&mut self.requests).len() {
-                self.enter(self.places[unsent], errors::behind_refused());
+                self.record_reply(self.places[unsent], errors::behind_refused());
             }
         }
-        self.enter((slot, part), reply);
+        self.record_reply((slot, part), reply);
     }
 
-    fn enter(&mut self, (place, part): (u32, u32), reply: Reply) {
+    fn record_reply(&mut self, (place, part): (u32, u32), reply: Reply) {
         let Some(index) = (place as usize).checked_sub(self.written).filter(|index| *index < self.slots.len()) else {
             return;
         };
@@ -365,9 +365,9 @@ impl Batch {
         }
     }
 
-    /// Records the reply to a command that was added with [`Batch::later`].
+    /// Records the reply to a command that was added with [`Batch::add_pending`].
     pub fn answer_later(&mut self, place: usize, reply: Reply) {
-        self.enter((place as u32, 0), reply);
+        self.record_reply((place as u32, 0), reply);
     }
 
     /// Encodes the replies at the front that are complete, until `output` has `enough` bytes. Returns whether more are ready.
@@ -402,7 +402,7 @@ impl Batch {
             self.slots.pop_front();
             self.written += 1;
         }
-        (self.written, self.submitted, self.out, self.requested) = (0, 0..0, 0, [0; 4]);
+        (self.written, self.submitted, self.in_flight, self.requested) = (0, 0..0, 0, [0; 4]);
         self.is_sealed = false;
         self.places.clear();
         // Batches with this many requests are rare, so free the memory.
@@ -413,7 +413,7 @@ impl Batch {
     }
 
     /// Fails every unanswered command because the connection is closing: writes with `UNCERTAIN`, reads with `TRYAGAIN`.
-    pub fn give_up(&mut self) {
+    pub fn fail_unanswered(&mut self) {
         // Ignore late replies, which must not replace an error that is already partly written.
         self.submitted = 0..0;
         self.requests.clear();
@@ -434,7 +434,7 @@ fn filter_position(range: RangeId) -> (usize, u64) {
 mod tests {
     use keyval_engine::resp;
 
-    use super::super::large_value::PIECE;
+    use super::super::large_value::CHUNK_BYTES;
     use super::*;
 
     fn request(write: bool) -> Request {
@@ -450,10 +450,10 @@ mod tests {
     #[test]
     fn replies_leave_in_the_order_of_the_commands() {
         let mut batch = Batch::default();
-        batch.one(Protocol::Resp2, request(false));
+        batch.add_single_range(Protocol::Resp2, request(false));
         batch.ready(Protocol::Resp2, Reply::Integer(2));
-        let later = batch.later(Protocol::Resp2);
-        batch.one(Protocol::Resp2, request(false));
+        let later = batch.add_pending(Protocol::Resp2);
+        batch.add_single_range(Protocol::Resp2, request(false));
         assert_eq!(batch.take_requests().map(|all| all.len()), Some(2));
         batch.answer(1, Reply::Integer(4));
         batch.answer_later(later, Reply::Integer(3));
@@ -467,7 +467,7 @@ mod tests {
     fn ready_replies_at_the_front_do_not_wait_for_later_ones() {
         let mut batch = Batch::default();
         batch.ready(Protocol::Resp2, Reply::Integer(1));
-        batch.one(Protocol::Resp2, request(false));
+        batch.add_single_range(Protocol::Resp2, request(false));
         batch.ready(Protocol::Resp3, Reply::Null);
         batch.take_requests();
         assert_eq!(written(&mut batch), ":1\r\n");
@@ -486,14 +486,17 @@ mod tests {
         assert!(!batch.write(&mut output, 5, |_| {}));
         assert_eq!((&output[..], batch.is_done()), (&b":3\r\n"[..], true));
         batch.ready(Protocol::Resp2, Reply::Array(vec![Reply::text("four"), Reply::Null]));
-        assert_eq!(batch.known(), 4);
+        assert_eq!(batch.unwritten_bytes(), 4);
     }
 
     #[test]
     fn a_large_batch_is_submitted_in_parts_one_at_a_time() {
         let mut batch = Batch::default();
         for words in [MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS + 1, 1] {
-            batch.one(Protocol::Resp2, Request { words: vec!["word".into(); words].into(), ..request(true) });
+            batch.add_single_range(
+                Protocol::Resp2,
+                Request { words: vec!["word".into(); words].into(), ..request(true) },
+            );
         }
         for (first, count) in [(0, 2), (2, 1), (3, 1)] {
             assert_eq!(batch.take_requests().map(|all| all.len()), Some(count as usize));
@@ -509,7 +512,7 @@ mod tests {
     fn unsent_requests_are_refused_after_a_timeout() {
         let mut batch = Batch::default();
         for _ in 0..3 {
-            batch.one(
+            batch.add_single_range(
                 Protocol::Resp2,
                 Request { words: vec!["word".into(); MAX_SUBMITTED_ARGUMENTS].into(), ..request(true) },
             );
@@ -530,16 +533,16 @@ mod tests {
         let (mut batch, mut output) = (Batch::default(), BytesMut::new());
         batch.ready(Protocol::Resp2, Reply::Array(vec![Reply::text("a"), Reply::text("bc"), Reply::Null]));
         assert!(batch.write(&mut output, 5, |_| {}));
-        assert_eq!((&output[..], batch.known()), (&b"*3\r\n$1\r\na\r\n"[..], 2));
+        assert_eq!((&output[..], batch.unwritten_bytes()), (&b"*3\r\n$1\r\na\r\n"[..], 2));
         assert_eq!(written(&mut batch), "$2\r\nbc\r\n$-1\r\n");
     }
 
     #[test]
     fn writing_long_values_in_chunks_gives_the_same_bytes() {
         let value = |length: usize| Reply::bulk((0..length).map(|at| (at % 251) as u8).collect::<Vec<_>>());
-        let list = Reply::Array(vec![value(PIECE + 1), Reply::Null, value(3 * PIECE), value(PIECE)]);
+        let list = Reply::Array(vec![value(CHUNK_BYTES + 1), Reply::Null, value(3 * CHUNK_BYTES), value(CHUNK_BYTES)]);
         let (mut batch, mut whole) = (Batch::default(), BytesMut::new());
-        for reply in [value(4 * PIECE), list, value(2 * PIECE - 1), Reply::ok()] {
+        for reply in [value(4 * CHUNK_BYTES), list, value(2 * CHUNK_BYTES - 1), Reply::ok()] {
             resp::encode(&reply, Protocol::Resp2, &mut whole);
             batch.ready(Protocol::Resp2, reply);
         }
@@ -547,24 +550,24 @@ mod tests {
         while !batch.is_done() {
             let mut output = BytesMut::new();
             batch.write(&mut output, 100, |_| {});
-            assert!(output.len() < PIECE + 200, "{}", output.len());
+            assert!(output.len() < CHUNK_BYTES + 200, "{}", output.len());
             encoded_replies.extend_from_slice(&output);
         }
-        assert!(encoded_replies == whole && (batch.known(), batch.held()) == (0, 0));
+        assert!(encoded_replies == whole && (batch.unwritten_bytes(), batch.held()) == (0, 0));
     }
 
     #[test]
     fn queued_replies_count_only_their_unshared_memory() {
         let (mut batch, key) = (Batch::default(), Bytes::from(vec![7; 1 << 20]));
-        let first = batch.later(Protocol::Resp2);
+        let first = batch.add_pending(Protocol::Resp2);
         batch.ready(Protocol::Resp2, Reply::Bulk(key.clone()));
         batch.ready(Protocol::Resp2, Reply::Verbatim("v".repeat(2 << 20)));
-        batch.one(Protocol::Resp2, request(false));
+        batch.add_single_range(Protocol::Resp2, request(false));
         batch.take_requests();
         batch.answer(0, Reply::Array(vec![Reply::bulk(vec![7; 4 << 20])]));
         assert_eq!((written(&mut batch).len(), batch.held() >> 20), (0, 6));
         drop(key);
-        batch.count_anew();
+        batch.recount_memory();
         assert_eq!(batch.held() >> 20, 7);
         batch.answer_later(first, Reply::ok());
         assert_eq!((written(&mut batch).len() >> 20, batch.held()), (7, 0));
@@ -573,9 +576,9 @@ mod tests {
     #[test]
     fn closing_reports_writes_as_uncertain_and_reads_as_retryable() {
         let mut batch = Batch::default();
-        batch.one(Protocol::Resp2, request(true));
-        batch.one(Protocol::Resp2, request(false));
-        batch.give_up();
+        batch.add_single_range(Protocol::Resp2, request(true));
+        batch.add_single_range(Protocol::Resp2, request(false));
+        batch.fail_unanswered();
         let text = written(&mut batch);
         let codes: Vec<&str> = text.lines().filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(codes, ["-UNCERTAIN", "-TRYAGAIN"]);

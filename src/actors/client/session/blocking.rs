@@ -6,8 +6,8 @@ use actix::{AsyncContext, Context, Handler, Message, SpawnHandle};
 use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
 use keyval_commands::{Flags, Plan, Reach, Spec, plan_in};
 use keyval_engine::commands::{Args, Call, DataCommand, arg_list};
-use keyval_machines::{Machine, door};
-use keyval_messages::client::{Reply, WordList, Words};
+use keyval_machines::{Machine, router};
+use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_types::{FeatureLevel, Instant};
 
 use super::Session;
@@ -39,7 +39,11 @@ struct Tick;
 impl Session {
     /// The timeout of a data command, if it may block.
     #[inline]
-    pub(super) fn blocking_timeout(&self, command: &'static DataCommand, arguments: &WordList) -> Option<Duration> {
+    pub(super) fn blocking_timeout(
+        &self,
+        command: &'static DataCommand,
+        arguments: &CommandArgsVec,
+    ) -> Option<Duration> {
         let timeout = || Call { command, args: Args(&arg_list(arguments)) }.timeout(self.node.now().wall_ms);
         command.flags.has(Flags::BLOCKING).then(timeout).flatten()
     }
@@ -48,7 +52,7 @@ impl Session {
     pub(super) fn on_blocking(
         &mut self,
         spec: &Spec,
-        arguments: WordList,
+        arguments: CommandArgsVec,
         timeout: Duration,
         context: &mut Context<Self>,
     ) {
@@ -88,7 +92,7 @@ impl Session {
     }
 
     /// The command that is running.
-    pub(super) fn blocked_arguments(&self) -> Option<Words> {
+    pub(super) fn blocked_arguments(&self) -> Option<CommandArgs> {
         self.blocking.command.as_ref().map(|command| command.arguments().clone())
     }
 
@@ -124,14 +128,13 @@ impl Session {
         // The router's mailbox is bounded by the number of clients, each of which has one command and its last `LEAVE`.
         match effect {
             Effect::Send { request, may_redirect } => {
-                let (passes_on, reply_to) =
-                    (self.connection.forwards() || !may_redirect, Some((context.address(), id)));
-                deliver(&self.router, SubmitBlocking { request, passes_on, reply_to });
+                let (forwards, reply_to) = (self.connection.forwards() || !may_redirect, Some((context.address(), id)));
+                deliver(&self.router, SubmitBlocking { request, forwards, reply_to });
             }
             Effect::Notify(request) => {
-                deliver(&self.router, SubmitBlocking { request, passes_on: true, reply_to: None })
+                deliver(&self.router, SubmitBlocking { request, forwards: true, reply_to: None })
             }
-            Effect::Withdraw => deliver(&self.router, door::Input::Withdraw(self.client.id)),
+            Effect::Withdraw => deliver(&self.router, router::Input::Withdraw(self.client.id)),
             Effect::Finish(reply) => {
                 (self.blocking.command, self.suspension, self.answered) = (None, Suspension::None, true);
                 self.node.clients.set_blocked(&self.client, false);

@@ -15,8 +15,8 @@ use keyval_engine::commands::ArgList;
 use keyval_engine::resp;
 use keyval_engine::resp::borrow_arguments;
 use keyval_machines::forwarding::overtaken;
-use keyval_machines::store::GROUP;
-use keyval_messages::chain::COPIED;
+use keyval_machines::store::PREFETCH_GROUP;
+use keyval_messages::chain::MAX_COPIED_BYTES;
 use keyval_messages::client::Reply;
 use keyval_types::{Instant, RangeId};
 
@@ -57,14 +57,15 @@ impl Session {
         };
         let me = Destination::Worker(self.worker.number);
         // The rest of the input has to wait for the round, which is not worth it for a few commands.
-        if shares.iter().all(|share| share.destination == me) || consumed < input.len() && order.len() < GROUP {
+        if shares.iter().all(|share| share.destination == me) || consumed < input.len() && order.len() < PREFETCH_GROUP
+        {
             turn.unbundled_until = turn.commands + commands;
             return 0;
         }
         let since = if turn.commands == 0 { turn.now.instant } else { self.node.environment.instant() };
         turn.commands += commands;
         self.round = self.round.wrapping_add(1);
-        let reply_bytes = self.last_write_bytes.div_ceil(order.len()).min(COPIED);
+        let reply_bytes = self.last_write_bytes.div_ceil(order.len()).min(MAX_COPIED_BYTES);
         let (input, returned) = (BytesMut::from(&input[..consumed]), shares.iter().map(|_| None).collect());
         self.bundles = Some(Box::new(Bundles { since, order, input, returned, outstanding: shares.len() }));
         let (session, client, mut own) = (Arc::new(context.address().recipient()), self.client_state(), None);
@@ -103,7 +104,7 @@ impl Session {
 
     /// Abandons the round if a worker has stalled, unless a large value may be the reason.
     pub(super) fn check_bundles(&mut self, context: &mut Context<Self>) {
-        let timeout = self.worker.store().patience() + GRACE;
+        let timeout = self.worker.store().write_timeout() + GRACE;
         let is_overdue =
             self.bundles.as_ref().is_some_and(|bundles| self.node.now().instant >= bundles.since + timeout);
         if is_overdue && !self.node.has_large_transfer() {

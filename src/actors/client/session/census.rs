@@ -9,7 +9,7 @@ use bytes::Bytes;
 use keyval_commands::Spec;
 use keyval_commands::keyspace_census::{self, reports_keyspace};
 use keyval_machines::availability::commander_lease_expired;
-use keyval_messages::client::{Request, WordList};
+use keyval_messages::client::{CommandArgsVec, Request};
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::Session;
@@ -33,7 +33,7 @@ impl Session {
     }
 
     /// Takes a census once the earlier commands are answered, and then dispatches the command again.
-    pub(super) fn take_census(&mut self, arguments: WordList, context: &mut Context<Self>) {
+    pub(super) fn take_census(&mut self, arguments: CommandArgsVec, context: &mut Context<Self>) {
         let Some(published) = self.connection.published.as_ref().filter(|_| self.batch.is_done()) else {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::{AsyncContext, Context, Handler, Message};
 use keyval_commands::client_control::{Action, ReplyMode};
 use keyval_commands::resolve;
-use keyval_messages::client::WordList;
+use keyval_messages::client::CommandArgsVec;
 use keyval_types::Instant;
 
 use super::Session;
@@ -35,7 +35,7 @@ impl Session {
     }
 
     /// Dispatches a command unless a pause holds it, and drops its reply if the client wants none.
-    pub(super) fn start(&mut self, arguments: WordList, now: Instant, context: &mut Context<Self>) {
+    pub(super) fn start(&mut self, arguments: CommandArgsVec, now: Instant, context: &mut Context<Self>) {
         if self.is_paused(&arguments, now) {
             self.held_command = Some(arguments);
             context.run_later(PAUSE_CHECK_INTERVAL, |_, context| deliver(&context.address(), RetryHeld));
@@ -55,7 +55,7 @@ impl Session {
         self.is_suspended_mute = !self.suspension.is_none();
     }
 
-    fn is_paused(&self, arguments: &WordList, now: Instant) -> bool {
+    fn is_paused(&self, arguments: &CommandArgsVec, now: Instant) -> bool {
         let Some(mode) = self.node.clients.pause.mode(now) else { return false };
         resolve(arguments)
             .is_ok_and(|spec| mode.holds(spec, spec.writes() || spec.name == "exec" && self.transaction.writes()))

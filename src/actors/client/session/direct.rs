@@ -3,11 +3,11 @@
 use keyval_engine::commands::{Args, Call, Join, ReplyWriter, Route};
 use keyval_engine::resp;
 use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead, TransactionLookahead};
-use keyval_machines::store::{GROUP, Store, Way};
+use keyval_machines::store::{KeyLocation, PREFETCH_GROUP, Store};
 use keyval_types::Instant;
 
 use super::Session;
-use super::large_value::PIECE;
+use super::large_value::CHUNK_BYTES;
 use super::pipeline::Turn;
 use super::statistics::{Run, Summary};
 use crate::actors::runtime::read_batching;
@@ -25,8 +25,10 @@ impl Session {
         {
             return false;
         }
-        let Some(glance) = resp::glance(input).filter(|glance| glance.length == input.len()) else { return false };
-        matches!(glance.words(), [_, key, rest @ ..] if self.worker.expect(self.connection.database(), key, !rest.is_empty()))
+        let Some(glance) = resp::borrow_command(input).filter(|glance| glance.length == input.len()) else {
+            return false;
+        };
+        matches!(glance.arguments(), [_, key, rest @ ..] if self.worker.queue_prefetch(self.connection.database(), key, !rest.is_empty()))
     }
 
     /// Executes commands from the front of `input` up to the first that the store cannot run. Returns their length in bytes.
@@ -59,7 +61,7 @@ impl Session {
                 turn.lookahead = 1;
                 break;
             }
-            turn.lookahead = GROUP.min(2 * turn.lookahead);
+            turn.lookahead = PREFETCH_GROUP.min(2 * turn.lookahead);
         }
         worker.collect_tally(&mut store);
         consumed
@@ -89,7 +91,7 @@ impl Session {
     /// Registers for the replies to this turn's writes, and has their ranges settled.
     pub(super) fn finish_direct(&self, turn: &Turn) {
         if turn.waiting_writes > 0 {
-            self.worker.waiting.enter_session(turn.ticket, &self.reply_inbox, turn.waiting_writes);
+            self.worker.waiting.register_session(turn.ticket, &self.reply_inbox, turn.waiting_writes);
         }
         if self.worker.store().is_unsettled() {
             self.worker.settle();
@@ -115,7 +117,7 @@ impl Session {
         let (client, protocol) = (self.direct_client(turn), self.connection.protocol());
         let (command, start) = ((self.begin_direct(call.call, run), call.call, length), self.output.len());
         let mut reply = match self.batch.is_done() {
-            true => ReplyWriter::encoding(&mut self.output, protocol, PIECE),
+            true => ReplyWriter::encoding(&mut self.output, protocol, CHUNK_BYTES),
             false => ReplyWriter::building(),
         };
         match call.execute(store, turn.now, client, &mut reply) {
@@ -127,7 +129,7 @@ impl Session {
                 }
             },
             Execution::Waiting => {
-                self.batch.later(protocol);
+                self.batch.add_pending(protocol);
                 self.await_direct(command, client.place, run);
                 turn.waiting_writes += 1;
             }
@@ -154,10 +156,12 @@ impl Session {
         let mut run = Run::new(self.node.environment.instant());
         let (command, tally) = (self.begin_direct(call, &mut run), store.tally().mark());
         resp::encode_array(call.args.len() - 1, &mut self.output);
-        for keys in call.args[1..].chunks(GROUP) {
-            let mut ways = [Way::default(); GROUP];
-            ways.iter_mut().zip(keys).for_each(|(way, key)| *way = store.way_by(map, key, false).unwrap_or_default());
-            store.approach(&mut ways[..keys.len()]);
+        for keys in call.args[1..].chunks(PREFETCH_GROUP) {
+            let mut ways = [KeyLocation::default(); PREFETCH_GROUP];
+            ways.iter_mut()
+                .zip(keys)
+                .for_each(|(way, key)| *way = store.locate_with(map, key, false).unwrap_or_default());
+            store.prefetch(&mut ways[..keys.len()]);
             for (key, way) in keys.iter().zip(ways) {
                 let (args, mut reply) =
                     ([call.args[0], key], ReplyWriter::encoding_elements(&mut self.output, protocol));

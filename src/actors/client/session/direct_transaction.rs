@@ -4,7 +4,7 @@
 
 use keyval_engine::commands::ReplyWriter;
 use keyval_machines::direct::{Client, DirectTransaction, Execution, TransactionLookahead};
-use keyval_machines::store::{GROUP, Store};
+use keyval_machines::store::{PREFETCH_GROUP, Store};
 use keyval_messages::client::Reply;
 
 use super::Session;
@@ -26,7 +26,7 @@ impl Session {
             }
             consumed += transaction.length;
         }
-        turn.lookahead = GROUP.min(2 * turn.lookahead);
+        turn.lookahead = PREFETCH_GROUP.min(2 * turn.lookahead);
         consumed
     }
 
@@ -55,7 +55,7 @@ impl Session {
         match replies {
             Some(replies) => self.reply(replies),
             None => {
-                self.batch.later(self.connection.protocol());
+                self.batch.add_pending(self.connection.protocol());
                 self.after_dispatch();
                 turn.waiting_writes += 1;
             }

@@ -9,13 +9,13 @@ use keyval_commands::connection::{self as connection_commands, Need};
 use keyval_commands::errors;
 use keyval_commands::sentinel;
 use keyval_commands::server::runs_alone;
-use keyval_commands::view::{ConnectionState, Door, Facts, Identity, View, headed};
+use keyval_commands::view::{ConnectionState, Identity, NodeStats, PortKind, View, headed_ranges};
 use keyval_commands::{Flags, KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
 use keyval_engine::commands::cross_range::may_escape;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_engine::resp::{self, Limits, Protocol};
 use keyval_machines::election::Published;
-use keyval_messages::client::{Reply, Request, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_settings::Settings;
 use keyval_types::{Database, NodeId, RangeId, Version};
 
@@ -34,7 +34,7 @@ use crate::actors::state::sentinel::discovery_state;
 #[derive(Clone)]
 pub struct Connection {
     pub(super) state: ConnectionState,
-    door: Door,
+    port: PortKind,
     /// The mesh's state when this batch began.
     pub(super) published: Option<Arc<Published>>,
     /// The ranges that this node headed at that version, for the cluster port.
@@ -51,7 +51,7 @@ impl Connection {
         let state = ConnectionState::new(client.id, true);
         Self {
             state,
-            door: client.door,
+            port: client.port,
             published: None,
             headed: (Version(0), Vec::new()),
             ranges_in_use: 0,
@@ -76,7 +76,7 @@ impl Connection {
 
     /// The limits on its input.
     pub fn limits(&self) -> Limits {
-        if self.state.authenticated { Limits::CLIENT } else { Limits::STRANGER }
+        if self.state.authenticated { Limits::CLIENT } else { Limits::UNAUTHENTICATED }
     }
 
     /// Whether the client has authenticated, or need not.
@@ -86,7 +86,7 @@ impl Connection {
 
     /// Whether commands for other nodes are forwarded, rather than answered with `MOVED`.
     pub fn forwards(&self) -> bool {
-        self.door == Door::Plain
+        self.port == PortKind::Plain
     }
 
     /// Whether a replica that is not the head may serve its reads. A cluster client must opt in, or it would never learn of a new head.
@@ -100,7 +100,7 @@ impl Connection {
         View {
             me: if need == Some(Need::Settings) { Arc::new(self.identity(node)) } else { node.identity.clone() },
             published: if sentinel::is_discovery(spec) { discovery_state(node) } else { self.published.clone() },
-            door: self.door,
+            door: self.port,
             now: node.now(),
             clients: match need {
                 Some(Need::Clients) => node.clients.list(..),
@@ -111,7 +111,7 @@ impl Connection {
         }
     }
 
-    fn facts(&self, node: &Node, need: Need) -> Arc<Facts> {
+    fn facts(&self, node: &Node, need: Need) -> Arc<NodeStats> {
         let mut facts = info::facts_since_reset(node, need);
         if let (Need::Statistics, Some(published)) = (need, &self.published) {
             lock(&node.activity.key_counts).apply(&mut facts, published, self.only_head(node));
@@ -131,7 +131,7 @@ impl Connection {
             .settings
             .extend(node.effective_settings().entries().into_iter().map(|(key, value)| (key.into(), value)));
         if let Some(published) = &self.published {
-            let of_mesh = Settings::of_mesh(&published.dictionary.settings).into_iter();
+            let of_mesh = Settings::mesh_entries(&published.dictionary.settings).into_iter();
             identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
         }
         identity
@@ -165,14 +165,14 @@ impl Connection {
         let Some(published) = &self.published else { return };
         let version = published.dictionary.version;
         if self.headed.0 != version {
-            self.headed = (version, headed(published, node.me.id));
+            self.headed = (version, headed_ranges(published, node.me.id));
         }
     }
 }
 
 impl Session {
     /// Answers a command, or adds its requests to the batch.
-    pub(super) fn dispatch(&mut self, arguments: WordList, context: &mut Context<Self>) {
+    pub(super) fn dispatch(&mut self, arguments: CommandArgsVec, context: &mut Context<Self>) {
         self.follow_users(context);
         match admit(&self.connection.state, &arguments) {
             Ok(spec) => {
@@ -184,7 +184,7 @@ impl Session {
         }
     }
 
-    fn dispatch_admitted(&mut self, spec: &'static Spec, arguments: WordList, context: &mut Context<Self>) {
+    fn dispatch_admitted(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
         self.connection.command = spec.name;
         let Some(arguments) = self.authorize(spec, arguments, context) else { return };
         if self.needs_census(spec, &arguments) {
@@ -236,7 +236,7 @@ impl Session {
 
     /// Refuses a command, unless it only lacks a login and `sentinel.open_discovery` allows it.
     #[cold]
-    fn on_not_admitted(&mut self, arguments: WordList, refusal: Reply, context: &mut Context<Self>) {
+    fn on_not_admitted(&mut self, arguments: CommandArgsVec, refusal: Reply, context: &mut Context<Self>) {
         let is_open = self.node.settings.sentinel.open_discovery && !self.connection.is_authenticated();
         let spec = is_open.then(|| sentinel::admit_unauthenticated(&self.connection.state, &arguments)).flatten();
         let Some(spec) = spec else {
@@ -304,7 +304,7 @@ impl Session {
         let protocol = self.connection.protocol();
         let is_map = spec.name.starts_with("cluster|");
         if is_map && let Some(hold) = SlotMapDelay::of(&self.node) {
-            let place = self.batch.later(protocol);
+            let place = self.batch.add_pending(protocol);
             let (session, node, arguments) = (context.address(), self.node.clone(), arguments.to_vec());
             let mut connection = self.connection.clone();
             actix_rt::spawn(async move {
@@ -317,7 +317,7 @@ impl Session {
             return;
         }
         let Self { connection, node, reply_cache, .. } = self;
-        let key = (spec.name, connection.door, connection.state.readonly, protocol);
+        let key = (spec.name, connection.port, connection.state.readonly, protocol);
         let published = connection.published.clone();
         let bytes = reply_cache.borrow_mut().reply(key, published.as_ref(), || {
             let view = connection.view(node, spec);
@@ -327,24 +327,24 @@ impl Session {
         self.batch.encoded(bytes, 0);
     }
 
-    fn on_data(&mut self, spec: &'static Spec, covers_all_ranges: bool, mut arguments: WordList) {
+    fn on_data(&mut self, spec: &'static Spec, covers_all_ranges: bool, mut arguments: CommandArgsVec) {
         self.mark_script(spec, &mut arguments);
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
-        if self.connection.door == Door::Cluster && covers_all_ranges {
+        if self.connection.port == PortKind::Cluster && covers_all_ranges {
             if self.connection.published.is_none() {
                 return self.reply(errors::joining());
             }
             self.connection.count_headed(&self.node);
         }
-        let reach = match self.connection.door {
-            Door::Plain => Reach::Mesh,
-            Door::Cluster => Reach::Node(&self.connection.headed.1),
+        let reach = match self.connection.port {
+            PortKind::Plain => Reach::Mesh,
+            PortKind::Cluster => Reach::Node(&self.connection.headed.1),
         };
         let protocol = self.connection.protocol();
         match plan_in(spec, arguments, layout, reach) {
             Ok(Plan::One(request)) => self.add_request(request),
-            Ok(Plan::Many(requests, merge)) => self.batch.many(protocol, requests, merge),
+            Ok(Plan::Many(requests, merge)) => self.batch.add_multi_range(protocol, requests, merge),
             Ok(Plan::Walk(walk)) => {
                 let seed = self.node.now().instant.0 ^ (self.worker.waiting.next_ticket() << 32);
                 self.batch.walk(protocol, walk, seed);
@@ -358,7 +358,7 @@ impl Session {
     pub(super) fn add_request(&mut self, request: Request) {
         let is_barrier = request.range.spanned_database().is_some()
             || may_escape(&request.words) && !self.is_confined(Args(&arg_list(&request.words)));
-        self.batch.one(self.connection.protocol(), request);
+        self.batch.add_single_range(self.connection.protocol(), request);
         if is_barrier {
             self.batch.seal();
         }
@@ -379,7 +379,7 @@ impl Session {
         match admin::mesh(&self.node, arguments) {
             admin::Answer::Now(reply) => self.reply(reply),
             admin::Answer::Later(answer) => {
-                let place = self.batch.later(protocol);
+                let place = self.batch.add_pending(protocol);
                 let session = context.address();
                 actix_rt::spawn(async move {
                     let reply: Reply = answer.await;

@@ -23,7 +23,7 @@ pub(super) struct Draining(Pin<Box<Sleep>>);
 
 impl Default for Draining {
     fn default() -> Self {
-        Self(Box::pin(sleep(STUCK_AFTER))) // not a guess: a deadline, which each write puts off
+        Self(Box::pin(sleep(STUCK_AFTER))) // deliberate delay: a deadline, which each write puts off
     }
 }
 
@@ -38,8 +38,8 @@ impl ActorFuture<Session> for Draining {
     ) -> Poll<()> {
         while self.0.as_mut().poll(task).is_ready() {
             self.0.as_mut().reset(Instant::now() + RECOUNT_INTERVAL);
-            session.batch.count_anew();
-            session.count_held(context);
+            session.batch.recount_memory();
+            session.report_memory(context);
             if !std::mem::replace(&mut session.stuck, true) {
                 // Wake the reading future, which may already have been polled in this turn.
                 task.waker().wake_by_ref();

@@ -55,7 +55,7 @@ impl Elements {
 impl LargeReply {
     /// Appends a short reply, or the start of an aggregate or a long string. The previous reply must be done.
     pub fn begin(&mut self, reply: Reply, protocol: Protocol, output: &mut BytesMut) {
-        (self.protocol, self.weight) = (protocol, reply.weight());
+        (self.protocol, self.weight) = (protocol, reply.bulk_bytes());
         self.begin_element(reply, output);
     }
 
@@ -67,7 +67,7 @@ impl LargeReply {
                 self.open.push(Elements::Pairs { rest: pairs.into_iter(), second: None, is_nested });
             }
             scalar => {
-                self.weight -= scalar.weight();
+                self.weight -= scalar.bulk_bytes();
                 self.value.begin(&scalar, self.protocol, output);
             }
         }
@@ -77,7 +77,7 @@ impl LargeReply {
     pub fn continue_until(&mut self, enough: usize, output: &mut BytesMut) {
         while output.len() < enough {
             if self.value.left() > 0 {
-                self.value.go_on(output);
+                self.value.write_chunk(output);
                 continue;
             }
             match self.open.last_mut().map(|elements| elements.next(output)) {
@@ -106,21 +106,21 @@ impl LargeReply {
 
 #[cfg(test)]
 mod tests {
-    use super::super::large_value::PIECE;
+    use super::super::large_value::CHUNK_BYTES;
     use super::*;
 
     #[test]
     fn nested_aggregates_are_encoded_in_bounded_steps_to_the_same_bytes() {
         let pairs = |value: Reply| vec![(Reply::text("field"), value); 3];
         let scores = Reply::Pairs(vec![(Reply::text("member"), Reply::Double(1.5)); 50_000]);
-        let long = Reply::Map(pairs(Reply::bulk(vec![7; 3 * PIECE])));
+        let long = Reply::Map(pairs(Reply::bulk(vec![7; 3 * CHUNK_BYTES])));
         let reply = Reply::NestedMap(pairs(Reply::Set(vec![scores, long, Reply::Array(Vec::new()), Reply::NullArray])));
         for protocol in [Protocol::Resp2, Protocol::Resp3] {
             let (mut large, mut output, mut sent) = (LargeReply::default(), BytesMut::new(), Vec::new());
             large.begin(reply.clone(), protocol, &mut output);
             while !large.is_done() {
                 large.continue_until(1_000, &mut output);
-                assert!(output.len() < PIECE + 2_000, "{}", output.len());
+                assert!(output.len() < CHUNK_BYTES + 2_000, "{}", output.len());
                 sent.extend_from_slice(&output.split());
             }
             assert!(sent == resp::encode_flat(&reply, protocol) && large.left() == 0);

@@ -7,7 +7,7 @@ use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
 
 /// A longer value is written in chunks of this size.
-pub const PIECE: usize = 256 << 10;
+pub const CHUNK_BYTES: usize = 256 << 10;
 
 /// The unwritten part of a value. Usually empty.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ impl LargeValue {
     /// Appends a reply, or only the header of a long value. The previous value must be fully written.
     pub fn begin(&mut self, reply: &Reply, protocol: Protocol, output: &mut BytesMut) {
         match reply {
-            Reply::Bulk(value) if value.len() > PIECE => {
+            Reply::Bulk(value) if value.len() > CHUNK_BYTES => {
                 resp::encode_length(value.len(), output);
                 self.shared = if value.is_unique() { 0 } else { value.len() };
                 self.rest = value.clone();
@@ -31,8 +31,8 @@ impl LargeValue {
     }
 
     /// Appends the next piece.
-    pub fn go_on(&mut self, output: &mut BytesMut) {
-        let length = self.rest.len().min(PIECE);
+    pub fn write_chunk(&mut self, output: &mut BytesMut) {
+        let length = self.rest.len().min(CHUNK_BYTES);
         resp::encode_piece(&self.rest[..length], length == self.rest.len(), output);
         self.rest.advance(length);
         if self.rest.is_empty() {

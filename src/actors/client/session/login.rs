@@ -16,7 +16,7 @@ use keyval_commands::{Spec, Work, acl, connection, errors, mesh, resolve};
 use keyval_engine::commands::permissions::{Denial, FastPermissions};
 use keyval_engine::commands::scripting::caller_argument;
 use keyval_engine::commands::{Args, Call, arg_list};
-use keyval_messages::client::{Reply, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::Topic;
 use keyval_types::{Database, Instant};
 
@@ -87,7 +87,7 @@ impl Login {
     }
 
     /// Appends to a command that runs a script what its head must know of the user.
-    fn mark_script(&self, name: &[u8], spec: &Spec, arguments: &mut WordList) {
+    fn mark_script(&self, name: &[u8], spec: &Spec, arguments: &mut CommandArgsVec) {
         if matches!(spec.work, Work::Data(_, command) if command.work.is_compound) {
             let restricted = self.restrictions.as_ref().map(|_| (name, self.revision));
             let caller = caller_argument(restricted, &arguments[arguments.len() - 1]);
@@ -161,9 +161,9 @@ impl Session {
     pub(super) fn authorize(
         &mut self,
         spec: &Spec,
-        arguments: WordList,
+        arguments: CommandArgsVec,
         context: &mut Context<Self>,
-    ) -> Option<WordList> {
+    ) -> Option<CommandArgsVec> {
         let mut refusal = self.denial_of(&arguments);
         if refusal.is_none() && self.login.knowledge != Knowledge::Current && acl::reaches_mesh(spec) {
             if let Some(deadline) = self.joining_deadline() {
@@ -179,7 +179,7 @@ impl Session {
             let is_recovery = spec.name == "mesh|takeover"
                 && self.node.observed().is_some_and(|observed| self.node.awaits_acl_file(&observed.dictionary));
             refusal = (self.login.knowledge == Knowledge::Unknown && !is_recovery).then(|| match spec.work {
-                Work::Mesh => mesh::ordered(Err("this node belongs to no mesh".into())),
+                Work::Mesh => mesh::order_reply(Err("this node belongs to no mesh".into())),
                 _ => errors::joining(),
             });
         }
@@ -203,7 +203,7 @@ impl Session {
 
     /// Names the user in a command that runs a script.
     #[inline]
-    pub(super) fn mark_script(&self, spec: &Spec, arguments: &mut WordList) {
+    pub(super) fn mark_script(&self, spec: &Spec, arguments: &mut CommandArgsVec) {
         self.login.mark_script(self.connection.state.user_name(), spec, arguments);
     }
 
@@ -231,7 +231,7 @@ impl Session {
     }
 
     /// Runs `AUTH` or `HELLO`. A failed login is tried once more after its delay, in which the node may learn of a new user.
-    pub(super) fn on_login(&mut self, spec: &'static Spec, arguments: WordList, context: &mut Context<Self>) {
+    pub(super) fn on_login(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
         let reply = self.run_locally(spec, &arguments);
         if !matches!(reply, Reply::Error(_)) {
             self.switch_user();
@@ -246,7 +246,7 @@ impl Session {
         let delay = FAILED_LOGIN_DELAY * (1 << self.login.failures.min(MAX_DELAY_DOUBLINGS));
         self.login.failures = self.login.failures.saturating_add(1);
         let retry = async move {
-            sleep(delay).await; // not a guess: it slows guessing down
+            sleep(delay).await; // deliberate delay: it slows guessing down
             await_users(&node, now + node.settings.client.park).await;
             Resume::CaughtUp(arguments)
         };
@@ -254,7 +254,7 @@ impl Session {
     }
 
     /// Runs a subcommand of `ACL` in the background, once the commands before it are answered.
-    pub(super) fn on_acl(&mut self, spec: &'static Spec, arguments: WordList, context: &mut Context<Self>) {
+    pub(super) fn on_acl(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
         if !self.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;

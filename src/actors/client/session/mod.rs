@@ -43,7 +43,7 @@ use bytes::{Buf, BytesMut};
 use keyval_commands::errors;
 use keyval_commands::transaction::Transaction;
 use keyval_engine::resp::{self, Parser};
-use keyval_messages::client::{Reply, Request, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply, Request};
 
 use crate::actors::client::gateway::{Ended, Gateway};
 use crate::actors::client::router::{Answers, Router, Submit};
@@ -54,7 +54,7 @@ use crate::actors::state::clients::Client;
 use crate::actors::state::messages::Evict;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::store::waiting::ReplyInbox;
-use crate::actors::store::worker::{Use, Worker};
+use crate::actors::store::worker::{BufferKind, Worker};
 use crate::io::streams::{Reader, Stream, Writer};
 
 use batch::Batch;
@@ -152,7 +152,7 @@ pub struct Session {
     transaction: Transaction,
     listening: Listening,
     /// The command that `CLIENT PAUSE` holds.
-    held_command: Option<WordList>,
+    held_command: Option<CommandArgsVec>,
     suspension: Suspension,
     blocking: Blocking,
     /// The command that is dispatched again has waited for this node to catch up with the commander.
@@ -264,8 +264,9 @@ impl Session {
     /// Borrows the worker's output buffer, unless the session has one.
     fn prepare_output(&mut self) {
         if self.output.capacity() == 0 {
-            self.output =
-                self.worker.borrow(Use::Output, self.last_write_bytes.next_multiple_of(OUTPUT_STEP).max(OUTPUT_STEP));
+            self.output = self
+                .worker
+                .borrow(BufferKind::Output, self.last_write_bytes.next_multiple_of(OUTPUT_STEP).max(OUTPUT_STEP));
         }
     }
 
@@ -276,7 +277,7 @@ impl Session {
         let reply = if needs_advice { errors::cross_slot_with_advice() } else { reply };
         self.end_command(Some(&reply));
         let protocol = self.connection.protocol();
-        if !self.batch.is_done() || reply.weight().max(reply.footprint()) > MAX_EAGER_REPLY_BYTES {
+        if !self.batch.is_done() || reply.bulk_bytes().max(reply.footprint()) > MAX_EAGER_REPLY_BYTES {
             return self.batch.ready(protocol, reply);
         }
         if let Reply::Error(text) = &reply {
@@ -304,8 +305,8 @@ impl Session {
             session: context.address(),
             client: self.client.id | if self.connection.state.no_touch { Request::NO_TOUCH } else { 0 },
             requests,
-            passes_on: self.connection.forwards(),
-            reads_here: self.connection.accepts_replica_reads(),
+            forwards: self.connection.forwards(),
+            accepts_replica_reads: self.connection.accepts_replica_reads(),
         };
         // Bounded: each client has at most one batch in flight, and there are at most `client.max_clients` clients.
         deliver(&self.router, submit);
@@ -335,21 +336,21 @@ impl Session {
                 break;
             }
         }
-        self.wait_for(self.patience());
-        self.count_held(context);
+        self.set_timeout(self.progress_timeout());
+        self.report_memory(context);
         if self.closing && self.is_answered() && self.output.is_empty() {
             self.close_gracefully(context);
         }
     }
 
     /// How long the client may make no progress from now on. None means indefinitely.
-    fn patience(&self) -> Option<Duration> {
+    fn progress_timeout(&self) -> Option<Duration> {
         let settings = &self.node.settings.client;
         match () {
             // The client waits for us. This deadline checks on the bundles.
             () if self.bundles.is_some() => Some(settings.park),
             () if !self.output.is_empty() => {
-                let unread = self.output.len() + self.batch.known();
+                let unread = self.output.len() + self.batch.unwritten_bytes();
                 Some(if unread > settings.output_limit { OVER_LIMIT_TIMEOUT } else { STALL_TIMEOUT })
             }
             // The client waits for us, so it has no deadline.
@@ -360,14 +361,14 @@ impl Session {
         }
     }
 
-    fn wait_for(&self, timeout: Option<Duration>) {
+    fn set_timeout(&self, timeout: Option<Duration>) {
         self.client.set_deadline(timeout.map(|timeout| self.node.now().instant + timeout));
     }
 
     /// Reports this client's memory, if it has changed much.
-    fn count_held(&mut self, context: &mut Context<Self>) {
+    fn report_memory(&mut self, context: &mut Context<Self>) {
         let unanswered = if self.is_answered() && self.held_command.is_none() { 0 } else { self.parsed };
-        let input_bytes = self.read_ahead.held() + self.input.len() + self.parser.held() + unanswered;
+        let input_bytes = self.read_ahead.held() + self.input.len() + self.parser.held_bytes() + unanswered;
         let held =
             input_bytes + self.transaction.memory() + self.batch.held() + self.longest + self.client.pushes.bytes();
         let held = if self.connection.state.no_evict { 0 } else { held - held % STEP };
@@ -406,7 +407,7 @@ impl Session {
         self.longest = 0;
         let output = std::mem::take(&mut self.output);
         if (1..=MAX_UNREAD_BYTES).contains(&output.capacity()) {
-            self.worker.give_back(Use::Output, output);
+            self.worker.give_back(BufferKind::Output, output);
         }
     }
 
@@ -491,7 +492,7 @@ impl Handler<Answers> for Session {
             self.batch.answer(place, reply);
         }
         if self.draining {
-            self.batch.count_anew();
+            self.batch.recount_memory();
         }
         if self.batch.has_more() {
             // A timer lets the thread serve other connections first.
@@ -521,7 +522,7 @@ impl Handler<Overdue> for Session {
         if self.write_deferred || self.answered || self.announced && self.accepts_commands() {
             return;
         }
-        match self.output.len() + self.batch.known() {
+        match self.output.len() + self.batch.unwritten_bytes() {
             0 => tracing::debug!(client = %self.client.from, "closed a connection that timed out"),
             unread => {
                 tracing::info!(client = %self.client.from, unread, "disconnected a client that does not read its replies")
@@ -548,7 +549,7 @@ impl Handler<Part> for Session {
         // Commands in flight may still be answered.
         context.run_later(CLIENT_DRAIN_TIME * 4 / 5, |session, context| {
             session.unpack_bundles(context);
-            session.batch.give_up();
+            session.batch.fail_unanswered();
             session.settle(context);
         });
     }

@@ -10,7 +10,7 @@
 use actix::Context;
 use bytes::{Buf, BytesMut};
 use keyval_engine::resp::ProtocolError;
-use keyval_machines::store::GROUP;
+use keyval_machines::store::PREFETCH_GROUP;
 use keyval_types::Now;
 
 use super::{MAX_BATCH_COMMANDS, MAX_UNREAD_BYTES, Session};
@@ -42,7 +42,7 @@ pub(super) struct Turn {
 impl Session {
     /// Executes the session's buffered input. Returns whether that used up a turn: a whole command, or part of a very long one.
     pub(super) fn process_input(&mut self, context: &mut Context<Self>) -> bool {
-        self.worker.approach_expected();
+        self.worker.prefetch_queued();
         let (mut turn, length) = (self.begin_turn(), self.input.len());
         self.execute_buffered(&mut turn, context);
         self.finish_turn(turn, length, context)
@@ -74,7 +74,15 @@ impl Session {
 
     fn begin_turn(&self) -> Turn {
         let (now, ticket) = (self.node.now(), self.worker.waiting.next_ticket());
-        Turn { now, commands: 0, parsed_commands: 0, ticket, waiting_writes: 0, lookahead: GROUP, unbundled_until: 0 }
+        Turn {
+            now,
+            commands: 0,
+            parsed_commands: 0,
+            ticket,
+            waiting_writes: 0,
+            lookahead: PREFETCH_GROUP,
+            unbundled_until: 0,
+        }
     }
 
     /// Starts the commands at the front of `input` that need no parser. Returns their length in bytes.
@@ -95,7 +103,7 @@ impl Session {
         }
         if consumed > 0 {
             // The parser may have read the start of the first of these commands in an earlier turn.
-            self.parser.begin_anew();
+            self.parser.discard_partial();
         }
         consumed
     }
@@ -162,8 +170,8 @@ impl Session {
         let is_short = self.batch.is_done() && self.output.len() <= MAX_DEFERRED_OUTPUT_BYTES;
         if self.bundles.is_some() {
             // The replies so far are written together with those of the bundles.
-            self.wait_for(self.patience());
-            self.count_held(context);
+            self.set_timeout(self.progress_timeout());
+            self.report_memory(context);
         } else if !has_waited && read_batching::has_many_clients() && is_short {
             // With many clients, all are read before the first is answered, which saves wake-ups.
             self.write_deferred = true;

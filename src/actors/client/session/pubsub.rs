@@ -14,7 +14,7 @@ use keyval_commands::pubsub::tracking::{self, Mode, Tracking};
 use keyval_commands::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
 use keyval_commands::{Spec, errors};
 use keyval_machines::broker::{Push, Scope, TRACKING};
-use keyval_messages::client::{Reply, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::{Publication, Topic};
 use keyval_types::FeatureLevel;
 
@@ -46,7 +46,7 @@ impl Session {
         &mut self,
         spec: &Spec,
         command: Command,
-        arguments: WordList,
+        arguments: CommandArgsVec,
         context: &mut Context<Self>,
     ) {
         let Some(published) = &self.connection.published else { return self.reply(errors::joining()) };
@@ -104,7 +104,12 @@ impl Session {
         });
     }
 
-    fn publish(&mut self, is_sharded: bool, arguments: WordList, context: &mut Context<Self>) -> Result<(), Reply> {
+    fn publish(
+        &mut self,
+        is_sharded: bool,
+        arguments: CommandArgsVec,
+        context: &mut Context<Self>,
+    ) -> Result<(), Reply> {
         if self.has_caught_up || self.node.pubsub.is_ready(self.node.now().instant) {
             let publication = Publication { is_sharded, channel: arguments[1].clone(), message: arguments[2].clone() };
             let receivers = self.node.pubsub.with(|broker, effects| broker.publish(publication, effects));
@@ -118,7 +123,7 @@ impl Session {
                 if node.now().instant >= deadline {
                     return Resume::Reply(errors::busy());
                 }
-                sleep(PUBLISH_CHECK_INTERVAL).await; // not a guess: poll interval
+                sleep(PUBLISH_CHECK_INTERVAL).await; // polling interval
             }
             Resume::CaughtUp(arguments)
         };

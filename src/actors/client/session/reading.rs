@@ -12,7 +12,7 @@ use tokio::task::yield_now;
 use super::read_ahead::ReadAhead;
 use super::{STALL_TIMEOUT, Session};
 use crate::actors::runtime::read_buffer::reserve_for_read;
-use crate::actors::store::worker::Use;
+use crate::actors::store::worker::BufferKind;
 use crate::io::streams::Reader;
 
 /// The most bytes taken from the socket in one read.
@@ -110,19 +110,19 @@ impl Reading {
             session.input.clear();
         }
         if session.input.len() > MAX_COPIED_BYTES {
-            let wanting = session.parser.wanting(&session.input);
+            let wanting = session.parser.bytes_needed(&session.input);
             reserve_for_read(&mut session.input, wanting);
             let read = self.read(&mut session.read_ahead, &mut session.input, task);
             return read
                 .map_ok(|count| if count == 0 { ReadResult::End } else { result_of(session.process_input(context)) });
         }
-        let mut buffer = session.worker.borrow(Use::Input, MAX_COPIED_BYTES + MAX_READ_BYTES);
+        let mut buffer = session.worker.borrow(BufferKind::Input, MAX_COPIED_BYTES + MAX_READ_BYTES);
         buffer.extend_from_slice(&session.input);
         let read = self.read(&mut session.read_ahead, &mut buffer, task).map_ok(|count| match count {
             0 => ReadResult::End,
             _ => result_of(!is_discarding && session.process_shared_input(&buffer, context)),
         });
-        session.worker.give_back(Use::Input, buffer);
+        session.worker.give_back(BufferKind::Input, buffer);
         read
     }
 
@@ -130,7 +130,7 @@ impl Reading {
     /// it is noticed again after the buffered commands, or by a write.
     fn buffer_input(&mut self, session: &mut Session, context: &mut Context<Session>, task: &mut Task<'_>) -> bool {
         let (mut buffer, mut reads, before) =
-            (session.worker.borrow(Use::Input, MAX_READ_BYTES), 0, session.read_ahead.held());
+            (session.worker.borrow(BufferKind::Input, MAX_READ_BYTES), 0, session.read_ahead.held());
         let mut has_ended = false;
         while reads < MAX_READS_PER_TURN
             && let Poll::Ready(result) = self.receive(&mut buffer, task)
@@ -143,7 +143,7 @@ impl Reading {
             buffer.clear();
             reads += 1;
         }
-        session.worker.give_back(Use::Input, buffer);
+        session.worker.give_back(BufferKind::Input, buffer);
         // Beyond the limit, nobody would notice that a blocked client has gone.
         let is_over_limit = session.read_ahead.held() >= session.node.settings.client.query_limit;
         if session.blocking.is_running() && (has_ended || is_over_limit) {
@@ -152,9 +152,9 @@ impl Reading {
         }
         // The client is making real progress in sending, so extend its deadline, unless its unread replies exceed the limit.
         if session.read_ahead.held() > before {
-            session.count_held(context);
-            if session.patience() == Some(STALL_TIMEOUT) {
-                session.wait_for(Some(STALL_TIMEOUT));
+            session.report_memory(context);
+            if session.progress_timeout() == Some(STALL_TIMEOUT) {
+                session.set_timeout(Some(STALL_TIMEOUT));
             }
         }
         reads == MAX_READS_PER_TURN

@@ -7,12 +7,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_commands::view::Door;
+use keyval_commands::view::PortKind;
 use keyval_engine::resp::Protocol;
 use keyval_machines::election::Published;
 
 /// The cache key: the command's name in the table, the port, whether the client is read-only, and the protocol.
-type CacheKey = (&'static str, Door, bool, Protocol);
+type CacheKey = (&'static str, PortKind, bool, Protocol);
 
 /// The encoded replies, each with the published state that it describes.
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ mod tests {
         let mut reply_cache = ReplyCache::default();
         let mut encoded = 0;
         for protocol in [Protocol::Resp2, Protocol::Resp2, Protocol::Resp3, Protocol::Resp2] {
-            reply_cache.reply(("command", Door::Plain, false, protocol), None, || {
+            reply_cache.reply(("command", PortKind::Plain, false, protocol), None, || {
                 encoded += 1;
                 Bytes::from_static(b"*0\r\n")
             });

@@ -16,7 +16,7 @@ use keyval_machines::direct::MAX_ARGUMENTS;
 use keyval_types::RangeId;
 use smallvec::SmallVec;
 
-use super::large_value::PIECE;
+use super::large_value::CHUNK_BYTES;
 use super::statistics::Sent;
 use super::{MAX_BATCH_COMMANDS, Session};
 use crate::actors::store::routes::{Destination, Routes};
@@ -92,7 +92,8 @@ impl Assembly<'_> {
         if order.is_empty() {
             order.reserve_exact(MAX_BATCH_COMMANDS.min(rest.div_ceil(SHORT_COMMAND_BYTES)));
         }
-        let (destination, commands) = (self.routes.destination(route), BytesMut::with_capacity(rest.min(PIECE / 4)));
+        let (destination, commands) =
+            (self.routes.destination(route), BytesMut::with_capacity(rest.min(CHUNK_BYTES / 4)));
         shares.push(Share { destination, route, count: 0, writes: false, commands });
         shares.len() - 1
     }

@@ -11,7 +11,7 @@ use keyval_commands::{Spec, errors};
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
 use keyval_engine::commands::{Call, DataCommand};
 use keyval_machines::dictionary::Dictionary;
-use keyval_messages::client::{Reply, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_types::FeatureLevel;
 
 use super::Session;
@@ -27,7 +27,7 @@ pub(super) enum Suspension {
     #[default]
     None,
     /// This command is dispatched again when the commands before it are answered.
-    AfterBatch(Box<WordList>),
+    AfterBatch(Box<CommandArgsVec>),
     /// A [`Resume`] will arrive, or a blocking command is running.
     Waiting,
 }
@@ -46,9 +46,9 @@ pub(crate) enum Resume {
     /// The command has this reply.
     Reply(Reply),
     /// The node has caught up with the commander, so this command is dispatched again.
-    CaughtUp(WordList),
+    CaughtUp(CommandArgsVec),
     /// This command is dispatched again as if it were new.
-    Again(WordList),
+    Again(CommandArgsVec),
 }
 
 impl Session {
@@ -56,9 +56,9 @@ impl Session {
     pub(super) fn prepare_script(
         &mut self,
         command: &DataCommand,
-        mut arguments: WordList,
+        mut arguments: CommandArgsVec,
         context: &mut Context<Self>,
-    ) -> Option<WordList> {
+    ) -> Option<CommandArgsVec> {
         let Some(dictionary) = self.dictionary() else { return Some(arguments) };
         match with_catalog(&self.node, &dictionary, |catalog| {
             catalog.prepare(command, &mut arguments, self.has_caught_up)
@@ -93,7 +93,7 @@ impl Session {
         &mut self,
         spec: &Spec,
         handler: scripting::Handler,
-        arguments: WordList,
+        arguments: CommandArgsVec,
         context: &mut Context<Self>,
     ) {
         let Some(dictionary) = self.dictionary() else { return self.reply(errors::joining()) };
@@ -117,7 +117,7 @@ impl Session {
             }
             Ok(Step::Kill) => {
                 let (requests, merge) = kill_requests(dictionary.chains.len());
-                self.batch.many(self.connection.protocol(), requests, merge);
+                self.batch.add_multi_range(self.connection.protocol(), requests, merge);
             }
         }
     }
@@ -144,7 +144,7 @@ impl Session {
         self.connection.published.as_ref().map(|published| published.dictionary.clone())
     }
 
-    fn catch_up(&mut self, arguments: WordList, context: &mut Context<Self>) {
+    fn catch_up(&mut self, arguments: CommandArgsVec, context: &mut Context<Self>) {
         let node = self.node.clone();
         let caught_up = async move {
             script_orders::catch_up(&node).await;

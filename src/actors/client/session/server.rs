@@ -3,8 +3,8 @@
 use actix::{Context, Handler, Message};
 use keyval_commands::Spec;
 use keyval_commands::client_control::Action;
-use keyval_commands::connection::{self, Ran};
-use keyval_messages::client::WordList;
+use keyval_commands::connection::{self, CommandOutcome};
+use keyval_messages::client::CommandArgsVec;
 
 use super::Session;
 use super::scripting::{Resume, Suspension};
@@ -16,14 +16,14 @@ use crate::actors::client::server_actions;
 pub struct IdleTimeoutChanged;
 
 impl Session {
-    pub(super) fn run_alone(&mut self, spec: &'static Spec, arguments: WordList, context: &mut Context<Self>) {
+    pub(super) fn run_alone(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
         if !self.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
         }
         self.worker.count_now();
         let view = self.connection.view(&self.node, spec);
-        let Ran { reply, action, .. } = connection::run(&mut self.connection.state, &view, spec, &arguments);
+        let CommandOutcome { reply, action, .. } = connection::run(&mut self.connection.state, &view, spec, &arguments);
         let Some(Action::Server(action)) = action else { return self.reply(reply) };
         match server_actions::start(&self.node, action) {
             Some(pending) => self.suspend(async { Resume::Reply(pending.await.err().unwrap_or(reply)) }, context),
@@ -39,7 +39,7 @@ impl Handler<IdleTimeoutChanged> for Session {
         let is_idle = self.is_answered() && self.input.is_empty() && self.output.is_empty();
         // A connection that has sent nothing keeps the deadline for its first command.
         if is_idle && !self.connection.command.is_empty() {
-            self.wait_for(self.patience());
+            self.set_timeout(self.progress_timeout());
         }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keyval_commands::Spec;
 use keyval_commands::transaction::{Continuation, Routing, Step};
-use keyval_messages::client::{Reply, WordList};
+use keyval_messages::client::{CommandArgsVec, Reply};
 
 use super::Session;
 use crate::actors::client::router::Notify;
@@ -11,7 +11,7 @@ use crate::actors::runtime::mailbox::deliver;
 
 impl Session {
     /// Runs a transaction command, or queues any other.
-    pub(super) fn on_transaction(&mut self, spec: &'static Spec, arguments: WordList) {
+    pub(super) fn on_transaction(&mut self, spec: &'static Spec, arguments: CommandArgsVec) {
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
         let routing = Routing {

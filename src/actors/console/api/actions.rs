@@ -79,5 +79,5 @@ fn preview_locally(caller: &Caller, command: &Command) -> ApiResult<Reply> {
         mesh::Answer::Reply(refusal) => return Err(refusal.into()),
         _ => unreachable!("an action is one of these orders"),
     };
-    Ok(mesh::ordered(lines))
+    Ok(mesh::order_reply(lines))
 }

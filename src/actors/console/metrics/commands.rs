@@ -3,7 +3,7 @@
 use std::fmt;
 
 use keyval_commands::statistics::CommandStats;
-use keyval_commands::view::Facts;
+use keyval_commands::view::NodeStats;
 
 use super::output::{Histogram, Output};
 use crate::actors::state::activity::command_stats;
@@ -13,7 +13,7 @@ use crate::actors::state::node::Node;
 const BOUNDS_US: [u64; 15] =
     [4, 16, 64, 128, 256, 512, 1 << 10, 1 << 11, 1 << 12, 1 << 13, 1 << 14, 1 << 16, 1 << 18, 1 << 20, 1 << 22];
 
-pub fn encode(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
+pub fn encode(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Result {
     let errors = facts.errors.iter().map(|(code, count)| (code.as_str(), *count));
     out.counter("commands", "Commands received from clients.", facts.commands)?;
     out.counters("errors", "Error replies sent to clients.", "code", errors)?;

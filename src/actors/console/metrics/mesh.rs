@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use keyval_commands::view::Facts;
+use keyval_commands::view::NodeStats;
 use keyval_machines::availability::Availability;
 use keyval_machines::election::Published;
 
@@ -11,7 +11,7 @@ use super::output::Output;
 use crate::actors::state::node::Node;
 use crate::actors::state::stats::WorkerStats;
 
-pub fn encode(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
+pub fn encode(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Result {
     let Some(published) = node.observed() else { return Ok(()) };
     data(out, node, facts)?;
     durability(out, node, facts)?;
@@ -20,7 +20,7 @@ pub fn encode(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
     availability(out, &Availability::new(&published, facts.commander_lease_expired))
 }
 
-fn data(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
+fn data(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Result {
     let memory = &node.effective_settings().memory;
     out.gauge("keys", "Keys in the ranges that this node heads.", facts.keys)?;
     out.gauge("keyspace_bytes", "Estimated size of the keys and values on this node.", facts.dataset_bytes)?;
@@ -31,7 +31,7 @@ fn data(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
     out.counter("keys_evicted", "Keys evicted by this node.", facts.evicted)
 }
 
-fn durability(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
+fn durability(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Result {
     let writes = node.sum(|stats| &stats.unreplicated_writes);
     let replication_lag = longest_s(node, |stats| &stats.replication_lag_ms);
     let archive_lag = longest_s(node, |stats| &stats.archive_lag_ms);

@@ -3,13 +3,13 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use keyval_commands::view::{Facts, KEYVAL_VERSION};
+use keyval_commands::view::{KEYVAL_VERSION, NodeStats};
 
 use super::output::Output;
 use crate::actors::state::node::Node;
 use crate::actors::state::security::tls_status;
 
-pub fn encode(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
+pub fn encode(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Result {
     out.info("node_info", "The node's name and version.", &[("name", &node.me.name), ("version", KEYVAL_VERSION)])?;
     out.gauge("uptime_seconds", "Time since the process started.", facts.uptime_s)?;
     out.gauge("memory_resident_bytes", "Resident set size.", facts.rss_bytes)?;
@@ -18,7 +18,7 @@ pub fn encode(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
     tls(out, node)
 }
 
-fn clients(out: &mut Output<'_>, facts: &Facts) -> fmt::Result {
+fn clients(out: &mut Output<'_>, facts: &NodeStats) -> fmt::Result {
     out.gauge("clients", "Connected clients.", facts.clients)?;
     out.gauge("clients_blocked", "Clients in a blocking command.", facts.blocked_clients)?;
     out.gauge("clients_subscribed", "Clients with a subscription.", facts.pubsub.subscribers)?;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use keyval_machines::chronicle::Unrecorded;
 use keyval_machines::election::{self, Published};
+use keyval_machines::event_log::UnrecordedEvent;
 use keyval_machines::history::{ChainChange, History};
 use keyval_messages::events::{Event, EventKind};
 
@@ -27,7 +27,7 @@ impl MeshCounters {
         if Arc::ptr_eq(&previous.dictionary, &published.dictionary) {
             return;
         }
-        for (range, chain) in published.dictionary.news(Some(&previous.dictionary)) {
+        for (range, chain) in published.dictionary.changed_ranges(Some(&previous.dictionary)) {
             let old = previous.dictionary.chains.get(usize::from(range.0));
             let counter = match old.and_then(|old| ChainChange::between(old, chain, &published.dictionary)) {
                 Some(ChainChange::Failover) => &self.failovers,
@@ -60,7 +60,7 @@ impl Node {
         self.record_event(event);
     }
 
-    pub fn follow_history(&self, history: Arc<History>, unrecorded: Vec<Unrecorded>) {
+    pub fn follow_history(&self, history: Arc<History>, unrecorded: Vec<UnrecordedEvent>) {
         lock(&self.events).follow(history, unrecorded);
         self.event_recorded.notify_waiters();
     }
@@ -69,8 +69,8 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use keyval_machines::dictionary::Dictionary;
-    use keyval_messages::ownership::HolderState::{Loading, Serving};
-    use keyval_messages::ownership::{Cause, Command, Holder, MeshSettings};
+    use keyval_messages::ownership::ReplicaState::{Loading, Serving};
+    use keyval_messages::ownership::{Cause, Command, MeshSettings, Replica};
     use keyval_settings::Settings;
     use keyval_types::{Incarnation, MeshId, NodeId, Term};
 
@@ -80,7 +80,7 @@ mod tests {
     fn copies_and_hand_overs_count_as_moves_and_a_lost_head_as_a_failover() {
         let (a, b, incarnation) = (NodeId(1), NodeId(2), Incarnation(1));
         let candidate = |node| Settings::default().candidate(node, incarnation);
-        let mut dictionary = Dictionary::found(MeshId(1), MeshSettings::default(), candidate(a));
+        let mut dictionary = Dictionary::bootstrap(MeshId(1), MeshSettings::default(), candidate(a));
         dictionary.apply(&Command::Admit(candidate(b)));
         let (dictionary, seats) = (Arc::new(dictionary), Default::default());
         let mut published = Published { dictionary, term: Term(1), commander: None, commanding: false, seats };
@@ -94,7 +94,7 @@ mod tests {
         for (holders, cause, expected) in steps {
             let previous = published.clone();
             let chain = Arc::make_mut(&mut Arc::make_mut(&mut published.dictionary).chains[0]);
-            chain.holders = holders.into_iter().map(|(node, state)| Holder { node, incarnation, state }).collect();
+            chain.holders = holders.into_iter().map(|(node, state)| Replica { node, incarnation, state }).collect();
             chain.cause = cause;
             counters.count(&previous, &published);
             let counted = [&counters.failovers, &counters.range_moves].map(|counter| counter.load(Ordering::Relaxed));

@@ -71,7 +71,7 @@ impl Node {
     pub(super) fn track_membership(&self, dictionary: &Dictionary) {
         if let Some(member) = dictionary.member(self.me.id) {
             self.lifecycle.draining.store(member.drains, Ordering::SeqCst);
-            self.lifecycle.drained.store(member.drains && !dictionary.needs(member), Ordering::SeqCst);
+            self.lifecycle.drained.store(member.drains && !dictionary.depends_on(member), Ordering::SeqCst);
             // Last, so that a thread that sees the admission also sees the drain mark.
             self.lifecycle.admitted.fetch_or(member.node.incarnation == self.me.incarnation, Ordering::SeqCst);
         }
@@ -128,7 +128,7 @@ impl Node {
     pub fn is_drained(&self) -> bool {
         let Some(published) = self.published() else { return false };
         let dictionary = &published.dictionary;
-        dictionary.member(self.me.id).is_some_and(|member| member.drains && !dictionary.needs(member))
+        dictionary.member(self.me.id).is_some_and(|member| member.drains && !dictionary.depends_on(member))
     }
 
     /// How the process exits after leaving the roster.

@@ -45,7 +45,7 @@ impl Node {
         if let Some(previous) = &previous {
             self.mesh_counters.count(previous, published);
         } else {
-            for (key, local, effective) in self.settings.overruled(&published.dictionary.settings) {
+            for (key, local, effective) in self.settings.overridden_by_mesh(&published.dictionary.settings) {
                 tracing::warn!(
                     "{key} = {local} has no effect: the mesh uses {effective}, set by its founding node or by an operator"
                 );

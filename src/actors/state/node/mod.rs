@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use actix::Recipient;
 use keyval_commands::view::Identity;
-use keyval_machines::chronicle::Chronicle;
 use keyval_machines::election;
-use keyval_messages::ownership::Candidate;
+use keyval_machines::event_log::EventLog;
+use keyval_messages::ownership::NodeDescriptor;
 use keyval_settings::Settings;
 use keyval_types::{Instant, Now};
 use tokio::sync::Notify;
@@ -55,7 +55,7 @@ pub struct Node {
     pub settings: Settings,
     pub environment: Environment,
     /// This node as it presents itself to peers.
-    pub me: Candidate,
+    pub me: NodeDescriptor,
     /// This node as commands report it. Constant for the life of the process.
     pub identity: Arc<Identity>,
     /// The number of worker threads.
@@ -79,7 +79,7 @@ pub struct Node {
     /// None if the node has no certificate.
     pub tls: Option<Arc<Tls>>,
     /// Recent events, for operators.
-    pub events: Mutex<Chronicle>,
+    pub events: Mutex<EventLog>,
     pub event_recorded: Notify,
     pub mesh_counters: MeshCounters,
     pub large_keys: LargeKeys,
@@ -100,7 +100,7 @@ impl Node {
         settings: Settings,
         environment: Environment,
         tls: Option<Arc<Tls>>,
-        me: Candidate,
+        me: NodeDescriptor,
         supervisor: Recipient<Shutdown>,
     ) -> Self {
         let workers = settings.workers();
@@ -225,7 +225,7 @@ impl Node {
     }
 }
 
-fn identity(settings: &Settings, me: &Candidate) -> Identity {
+fn identity(settings: &Settings, me: &NodeDescriptor) -> Identity {
     Identity {
         node: me.id,
         incarnation: me.incarnation,

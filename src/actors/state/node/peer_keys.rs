@@ -79,7 +79,7 @@ impl Node {
             return pending().await;
         }
         self.wait_until(|node| node.stored_peer_key().is_some()).await;
-        sleep(self.peer_ack_timeout()).await; // not a guess: the grace period
+        sleep(self.peer_ack_timeout()).await; // deliberate delay: the grace period
     }
 
     fn stored_peer_key(&self) -> Option<PeerKey> {

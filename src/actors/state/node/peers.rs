@@ -7,7 +7,7 @@ use keyval_messages::heartbeat::HeartbeatMessage;
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{Incarnation, NodeId, Version};
-use keyval_wire::handshake::Known;
+use keyval_wire::handshake::LocalState;
 
 use super::Node;
 use crate::actors::runtime::mailbox::offer;
@@ -68,11 +68,11 @@ impl Node {
     }
 
     /// The state against which a handshake is checked.
-    pub fn known(&self) -> Known {
+    pub fn known(&self) -> LocalState {
         let published = self.published();
         let dictionary = published.as_ref().map(|published| &published.dictionary);
         let supported = self.environment.versions();
-        Known {
+        LocalState {
             versions: dictionary.map_or(supported, |dictionary| dictionary.allowed_protocol_versions(supported)),
             mesh: self.mesh(),
             node: self.me.id,

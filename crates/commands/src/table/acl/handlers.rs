@@ -10,7 +10,7 @@ use keyval_engine::resp;
 use keyval_messages::client::Reply;
 
 use super::find_name;
-use crate::action::{AclAction, Action, Ran};
+use crate::action::{AclAction, Action, CommandOutcome};
 use crate::errors;
 use crate::permissions::check;
 use crate::table::{TABLE, lookup};
@@ -21,19 +21,19 @@ const DEFAULT_PASSWORD_BITS: i64 = 256;
 const MAX_PASSWORD_BITS: i64 = 4_096;
 
 /// The outcome of a command that has this reply if the action succeeds.
-pub(super) fn act(action: AclAction, reply: Reply) -> Ran {
-    Ran { action: Some(Action::Acl(action)), ..reply.into() }
+pub(super) fn act(action: AclAction, reply: Reply) -> CommandOutcome {
+    CommandOutcome { action: Some(Action::Acl(action)), ..reply.into() }
 }
 
 /// `ACL SETUSER name [rule ...]`
-pub(super) fn set_user(view: &View, args: &[Bytes]) -> Result<Ran, Reply> {
+pub(super) fn set_user(view: &View, args: &[Bytes]) -> Result<CommandOutcome, Reply> {
     check_name(&args[2]).map_err(error)?;
     let user = view.user(&args[2]).unwrap_or_default().with_rules(&arg_list(&args[3..]), &find_name).map_err(error)?;
     Ok(act(AclAction::Edit(UserEdit::Put(Bytes::copy_from_slice(&args[2]), user)), Reply::ok()))
 }
 
 /// `ACL DELUSER name [name ...]`
-pub(super) fn delete_users(view: &View, names: &[Bytes]) -> Ran {
+pub(super) fn delete_users(view: &View, names: &[Bytes]) -> CommandOutcome {
     if names.iter().any(|name| name == DEFAULT_USER) {
         return error("The 'default' user cannot be removed").into();
     }
@@ -69,7 +69,7 @@ pub(super) fn lines(view: &View) -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// `ACL SAVE`
-pub(super) fn save(view: &View) -> Ran {
+pub(super) fn save(view: &View) -> CommandOutcome {
     act(AclAction::Save(lines(view).flat_map(|line| line.into_iter().chain([b'\n'])).collect()), Reply::ok())
 }
 
@@ -103,7 +103,7 @@ pub(super) fn dry_run(state: &ConnectionState, view: &View, args: &[Bytes]) -> R
 }
 
 /// `ACL GENPASS [bits]`
-pub(super) fn generate_password(args: &[Bytes]) -> Result<Ran, Reply> {
+pub(super) fn generate_password(args: &[Bytes]) -> Result<CommandOutcome, Reply> {
     match optional_argument(args)?.map_or(Ok(DEFAULT_PASSWORD_BITS), |bits| integer(bits))? {
         bits @ 1..=MAX_PASSWORD_BITS => Ok(act(AclAction::GeneratePassword((bits as usize).div_ceil(4)), Reply::Null)),
         _ => Err(error(format!(
@@ -113,7 +113,7 @@ pub(super) fn generate_password(args: &[Bytes]) -> Result<Ran, Reply> {
 }
 
 /// `ACL LOG [count | RESET]`
-pub(super) fn log(args: &[Bytes]) -> Result<Ran, Reply> {
+pub(super) fn log(args: &[Bytes]) -> Result<CommandOutcome, Reply> {
     Ok(match optional_argument(args)? {
         None => act(AclAction::ReadLog(DEFAULT_LOG_ENTRIES), Reply::Null),
         Some(option) if option.eq_ignore_ascii_case(b"RESET") => act(AclAction::ResetLog, Reply::ok()),

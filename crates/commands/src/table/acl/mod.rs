@@ -8,7 +8,7 @@ pub use catalog::find_name;
 pub use handlers::describe_log;
 use keyval_messages::client::Reply;
 
-use crate::action::{AclAction, Ran, ran};
+use crate::action::{AclAction, CommandOutcome, ran};
 use crate::help::{HELP, help};
 use crate::spec::{DEFAULTS, Flags, Spec, Work};
 
@@ -34,7 +34,7 @@ const SUBCOMMANDS: &[Spec] = &[
         arity: -3,
         tips: ON_ALL_NODES,
         summary: "Creates or changes a user of the whole mesh.",
-        work: Work::Connection(|_, view, args| handlers::set_user(view, args).unwrap_or_else(Ran::from)),
+        work: Work::Connection(|_, view, args| handlers::set_user(view, args).unwrap_or_else(CommandOutcome::from)),
         ..ADMIN
     },
     Spec {
@@ -85,7 +85,7 @@ const SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         summary: "Returns or resets this node's recent denials and failed logins.",
         complexity: "O(N) in the number of entries",
-        work: Work::Connection(|_, _, args| handlers::log(args).unwrap_or_else(Ran::from)),
+        work: Work::Connection(|_, _, args| handlers::log(args).unwrap_or_else(CommandOutcome::from)),
         ..ADMIN
     },
     Spec {
@@ -99,7 +99,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "acl|genpass",
         summary: "Returns a random password.",
-        work: Work::Connection(|_, _, args| handlers::generate_password(args).unwrap_or_else(Ran::from)),
+        work: Work::Connection(|_, _, args| handlers::generate_password(args).unwrap_or_else(CommandOutcome::from)),
         ..ANYONE
     },
     Spec {

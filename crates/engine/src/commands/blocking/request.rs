@@ -14,7 +14,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_messages::client::{Reply, Words};
+use keyval_messages::client::{CommandArgs, Reply};
 use keyval_types::Incarnation;
 
 use crate::commands::Args;
@@ -32,28 +32,28 @@ pub struct WaiterId {
 
 impl WaiterId {
     /// The arguments of a [`BlockingRequest::Attempt`].
-    pub fn attempt(self, routing_key: Bytes, number: u64, command: &[Bytes]) -> Words {
+    pub fn attempt(self, routing_key: Bytes, number: u64, command: &[Bytes]) -> CommandArgs {
         let header = [Bytes::from_static(b"ATTEMPT"), routing_key, text(self), text(number)];
         header.into_iter().chain(command.iter().cloned()).collect()
     }
 
     /// The arguments of a [`BlockingRequest::Join`].
-    pub fn join(self, command: &[Bytes]) -> Words {
+    pub fn join(self, command: &[Bytes]) -> CommandArgs {
         [Bytes::from_static(b"JOIN"), text(self)].into_iter().chain(command.iter().cloned()).collect()
     }
 
     /// The arguments of a [`BlockingRequest::Await`].
-    pub fn wait(self, hold: Duration) -> Words {
+    pub fn wait(self, hold: Duration) -> CommandArgs {
         [Bytes::from_static(b"AWAIT"), text(self), text(hold.as_millis())].into_iter().collect()
     }
 
     /// The arguments of a [`BlockingRequest::Leave`].
-    pub fn leave(self) -> Words {
+    pub fn leave(self) -> CommandArgs {
         [Bytes::from_static(b"LEAVE"), text(self)].into_iter().collect()
     }
 
     /// The arguments of a [`BlockingRequest::Recall`].
-    pub fn recall(self, number: u64) -> Words {
+    pub fn recall(self, number: u64) -> CommandArgs {
         [Bytes::from_static(b"RECALL"), text(self), text(number)].into_iter().collect()
     }
 

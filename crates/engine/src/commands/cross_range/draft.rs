@@ -262,7 +262,7 @@ fn run_step(
             Reply::ok()
         }
     };
-    *room = room.checked_sub(reply.weight().max(reply.footprint())).ok_or_else(too_large)?;
+    *room = room.checked_sub(reply.bulk_bytes().max(reply.footprint())).ok_or_else(too_large)?;
     Ok(StepResult::Reply(reply))
 }
 

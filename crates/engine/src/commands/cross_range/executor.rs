@@ -238,7 +238,7 @@ impl Round {
     }
 
     fn add(&mut self, reply: Reply) -> Result<(), Failure> {
-        self.bytes += reply.weight().max(reply.footprint());
+        self.bytes += reply.bulk_bytes().max(reply.footprint());
         self.replies.push(reply);
         match self.bytes > MAX_TRANSACTION_BYTES {
             true => Err(aborted(Failure::Refused(transaction::too_large()))),

@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use keyval_messages::client::{Reply, Request, WordList, Words};
+use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply, Request};
 use keyval_types::{Database, RangeId, Slot};
 use twox_hash::XxHash3_64;
 
@@ -49,7 +49,7 @@ impl Call<'_> {
 }
 
 /// The arguments of an `EXEC` request for a spanning range. In place of a routing key, it has the range of each watched key.
-pub fn exec_request(watched: Vec<(RangeId, Bytes, WatchToken)>, commands: Vec<WordList>) -> Words {
+pub fn exec_request(watched: Vec<(RangeId, Bytes, WatchToken)>, commands: Vec<CommandArgsVec>) -> CommandArgs {
     let ranges: Vec<u8> = watched.iter().flat_map(|(range, ..)| range.0.to_be_bytes()).collect();
     transaction::exec_request(
         ranges.into(),

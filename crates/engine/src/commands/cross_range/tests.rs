@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_messages::client::{WordList, Words};
+use keyval_messages::client::{CommandArgs, CommandArgsVec};
 use keyval_types::{Database, KeyspaceEvents, Now};
 use proptest::prelude::*;
 
@@ -91,9 +91,9 @@ impl Mesh {
 }
 
 /// `LONG` stands for a value that makes a collection large.
-fn exec(lines: &[impl AsRef<str>]) -> Words {
+fn exec(lines: &[impl AsRef<str>]) -> CommandArgs {
     let word = |word: &str| Bytes::from(word.replace("LONG", &"v".repeat(600)).replace('~', " "));
-    let command = |line: &str| line.split(' ').map(word).collect::<WordList>();
+    let command = |line: &str| line.split(' ').map(word).collect::<CommandArgsVec>();
     exec_request(Vec::new(), lines.iter().map(|line| command(line.as_ref())).collect())
 }
 

@@ -10,7 +10,7 @@ use super::executor::{Command, Executor, malformed};
 use super::parts::owned;
 use crate::commands::scan::{Scan, parse_cursor};
 use crate::commands::{KeyMap, Route, errors};
-use crate::keyspace::PLACE_BITS;
+use crate::keyspace::CURSOR_BITS;
 
 /// The most ranges that one `SCAN` visits.
 const SCANNED_RANGES: usize = 64;
@@ -42,8 +42,8 @@ impl Executor<'_> {
             Ok(scan) => scan,
             Err(error) => return Ok(error.into()),
         };
-        let (first, mut found) = ((scan.cursor >> PLACE_BITS) as usize, Vec::new());
-        scan.cursor &= (1 << PLACE_BITS) - 1;
+        let (first, mut found) = ((scan.cursor >> CURSOR_BITS) as usize, Vec::new());
+        scan.cursor &= (1 << CURSOR_BITS) - 1;
         let mut range = first;
         while range < ranges.min(first + SCANNED_RANGES) && found.len() < scan.count {
             let step = match self.reply(RangeId(range as u16), command.step(scan.to_arguments()))? {
@@ -60,7 +60,7 @@ impl Executor<'_> {
             }
             range += 1;
         }
-        let cursor = if range < ranges { (range as u64) << PLACE_BITS | scan.cursor } else { 0 };
+        let cursor = if range < ranges { (range as u64) << CURSOR_BITS | scan.cursor } else { 0 };
         Ok(Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)]))
     }
 }

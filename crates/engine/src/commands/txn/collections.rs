@@ -106,7 +106,7 @@ impl<'a> Txn<'a> {
     #[inline(never)]
     pub(super) fn expire_fields(&mut self, key: &[u8]) {
         let (hint, wall_ms) = (self.hint(key), self.now.wall_ms);
-        let Some(entry) = self.keyspace.peek_at(hint, key).filter(|entry| !entry.is_over(wall_ms)) else { return };
+        let Some(entry) = self.keyspace.peek_at(hint, key).filter(|entry| !entry.is_expired(wall_ms)) else { return };
         let Some(header @ Stored::Header { id, .. }) = entry.stored() else { return };
         let hash = self.keyspace.view(header);
         let (expired, len) = (hash.expired_len(wall_ms), hash.len());

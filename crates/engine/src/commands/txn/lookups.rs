@@ -46,7 +46,7 @@ impl Txn<'_> {
         self.log.apply_early(self.keyspace);
         for (_, key) in call.keys().enumerate().filter(|(number, _)| reads[usize::from(*number > 0)]) {
             let entry = self.keyspace.peek_at(self.hint(key), key);
-            self.log.tally.lookups.add(entry.is_some_and(|entry| !entry.is_over(self.now.wall_ms)));
+            self.log.tally.lookups.add(entry.is_some_and(|entry| !entry.is_expired(self.now.wall_ms)));
         }
     }
 }

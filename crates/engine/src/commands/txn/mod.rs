@@ -6,7 +6,7 @@
 //!   expire keys by their own clocks (docs/protocol.md, G9). The same holds for the fields of a hash.
 
 use bytes::Bytes;
-use keyval_messages::chain::{COPIED, DataRef, RecordKind};
+use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES, RecordKind};
 use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 
 use super::scripting::Scripting;
@@ -40,7 +40,12 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { level: FeatureLevel::HIGHEST, packed_bytes: COPIED, pinned: None, events: KeyspaceEvents::NONE }
+        Self {
+            level: FeatureLevel::HIGHEST,
+            packed_bytes: MAX_COPIED_BYTES,
+            pinned: None,
+            events: KeyspaceEvents::NONE,
+        }
     }
 }
 
@@ -265,7 +270,7 @@ impl<'a> Txn<'a> {
 /// Stages the deletion of an entry that has expired, instead of returning it.
 #[inline(always)]
 fn unless_expired<'a>(entry: Entry<'a>, hint: Hint, wall_ms: u64, log: &mut ChangeLog) -> Option<Entry<'a>> {
-    if !entry.is_over(wall_ms) {
+    if !entry.is_expired(wall_ms) {
         log.tally.has_found_key = true;
         return Some(entry);
     }

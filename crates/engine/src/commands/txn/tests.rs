@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::keyspace::{Amount, Kind, Remains};
+use crate::keyspace::{Amount, DiscardedKeyspace, Kind};
 
 type Fields = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 type Model = BTreeMap<[u8; 1], Fields>;
@@ -106,7 +106,7 @@ proptest! {
     #[test]
     fn collections_match_a_model_on_the_head_and_on_a_joiner(
         kind in prop::sample::select(&[Kind::Hash, Kind::List, Kind::SortedSet][..]),
-        packed_bytes in prop::sample::select(&[0, 30, COPIED][..]),
+        packed_bytes in prop::sample::select(&[0, 30, MAX_COPIED_BYTES][..]),
         transactions in vec((vec(any_step(), 1..8), prop::bool::weighted(0.8)), 1..50),
     ) {
         let (mut head, mut log, mut model) = (Keyspace::new(), ChangeLog::default(), Model::new());
@@ -147,11 +147,11 @@ proptest! {
                 prop_assert_eq!((joiner.digest(), joiner.data_bytes()), (head.digest(), head.data_bytes()));
             }
         }
-        let mut remains = Remains::from(head.clone());
+        let mut remains = DiscardedKeyspace::from(head.clone());
         for _ in 0..1_000 {
             remains.free(Amount { keys: 3, bytes: 1 << 20 });
         }
-        prop_assert_eq!(remains.left().keys, 0);
+        prop_assert_eq!(remains.remaining().keys, 0);
         (0..3).for_each(|key| head.apply(&Change::Delete(vec![key].into())));
         head.sweep(Amount { keys: usize::MAX, bytes: usize::MAX }).iter().for_each(|change| head.apply(change));
         prop_assert_eq!((head.data_bytes(), head.element_bytes(), head.orphan_bytes(), head.next_field_expiry()), (0, 0, 0, None));
@@ -172,13 +172,13 @@ fn set_of(members: impl Iterator<Item = u32>, packed_bytes: usize) -> Keyspace {
 
 #[test]
 fn the_digest_of_a_set_depends_on_its_members_alone() {
-    assert_eq!(set_of(0..10, COPIED).digest(), set_of((0..10).rev(), 0).digest());
+    assert_eq!(set_of(0..10, MAX_COPIED_BYTES).digest(), set_of((0..10).rev(), 0).digest());
     assert_ne!(set_of(0..10, 0).digest(), set_of(1..11, 0).digest());
 }
 
 #[test]
 fn a_scan_returns_each_member_once() {
-    let keyspace = set_of(0..1_000, COPIED);
+    let keyspace = set_of(0..1_000, MAX_COPIED_BYTES);
     let set = keyspace.collection(keyspace.peek(b"set").unwrap()).unwrap();
     let steps = std::iter::successors(Some(set.scan(0, 7)), |(cursor, _)| (*cursor != 0).then(|| set.scan(*cursor, 7)));
     assert!(steps.inspect(|(_, members)| assert!(members.len() <= 7)).flat_map(|(_, members)| members).eq(set.iter()));

@@ -55,7 +55,7 @@ fn access_counters_are_deterministic() {
 #[test]
 fn samples_wrap_around_without_repeating_a_key() {
     let keyspace = with_keys(300);
-    let last = (1 << PLACE_BITS) - 1;
+    let last = (1 << CURSOR_BITS) - 1;
     for (from, count) in [(0, 5), (last / 2, 16), (last, 16), (u64::MAX, 3), (last / 3, 1_000)] {
         let sample = keyspace.sample(from, count);
         let mut keys: Vec<&[u8]> = sample.iter().map(|one| one.entry.key()).collect();
@@ -71,16 +71,16 @@ fn samples_wrap_around_without_repeating_a_key() {
 #[test]
 fn samples_of_expiring_keys_include_no_other_keys() {
     let keyspace = with_keys(2_000);
-    let last = (1 << PLACE_BITS) - 1;
+    let last = (1 << CURSOR_BITS) - 1;
     for (from, count) in [(0, 5), (last / 2, 16), (last, 16), (last / 3, 3_000)] {
-        let sample = keyspace.sample_ending(from, count);
+        let sample = keyspace.sample_expiring(from, count);
         let mut keys: Vec<&[u8]> = sample.iter().map(|one| one.entry.key()).collect();
         keys.sort();
         keys.dedup();
         assert_eq!(keys.len(), count.min(500));
         assert!(sample.iter().all(|one| one.entry.expires_ms.is_some()));
     }
-    assert_eq!(Keyspace::new().sample_ending(0, 5), vec![]);
+    assert_eq!(Keyspace::new().sample_expiring(0, 5), vec![]);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use keyval_messages::chain::{Change, Contents, DataRef, Value};
+use keyval_messages::chain::{Change, DataRef, IntervalDigest, Value};
 
 mod access;
 mod pages;
@@ -130,7 +130,7 @@ fn the_key_hash_never_changes() {
 fn a_cursor_out_of_range_finds_nothing() {
     let (keyspace, _) =
         built(order::hash, &[Change::Put(Bytes::from_static(b"a"), Value { data: Bytes::new(), expires_ms: None })]);
-    assert_eq!(keyspace.scan(u64::MAX, 10), Scanned { entries: vec![], next: None });
+    assert_eq!(keyspace.scan(u64::MAX, 10), ScanStep { entries: vec![], next: None });
 }
 
 proptest! {
@@ -177,9 +177,9 @@ proptest! {
     #[test]
     fn interval_digests_add_up_to_the_whole_digest(changes in vec(any_change(), 0..120), keys in 0usize..8, weak in any::<bool>()) {
         let (keyspace, model) = built(if weak { weak_hash } else { order::hash }, &changes);
-        let (mut from, mut all) = (0, Contents::default());
+        let (mut from, mut all) = (0, IntervalDigest::default());
         loop {
-            let (contents, to) = keyspace.some_contents(from, keys, 40);
+            let (contents, to) = keyspace.bounded_contents(from, keys, 40);
             prop_assert_eq!(keyspace.contents(from, to), contents);
             prop_assert!(weak || contents.keys <= keys.max(1) as u64);
             all.add(contents);
@@ -187,7 +187,7 @@ proptest! {
             prop_assert!(to > from);
             from = to;
         }
-        prop_assert_eq!(all, Contents { keys: model.len() as u64, digest: keyspace.digest() });
+        prop_assert_eq!(all, IntervalDigest { keys: model.len() as u64, digest: keyspace.digest() });
     }
 
     #[test]
@@ -207,7 +207,7 @@ proptest! {
             found.extend(step.entries.iter().map(|entry| entry.to_key()));
             prop_assert!(weak || step.entries.len() <= count);
             let Some(next) = step.next else { break };
-            prop_assert!(next > cursor && next >> PLACE_BITS == 0);
+            prop_assert!(next > cursor && next >> CURSOR_BITS == 0);
             cursor = next;
             for one in changes.next().expect("at least one list") {
                 keyspace.apply(one);

@@ -96,9 +96,9 @@ proptest! {
         // A clone is independent, and `free` frees exactly as many keys as requested.
         let before = keyspace.clone();
         let gone = usize::from(gone) % (model.len() + 2);
-        let mut remains = Remains::from(keyspace);
+        let mut remains = DiscardedKeyspace::from(keyspace);
         let unused = remains.free(Amount { keys: gone, bytes: usize::MAX });
-        prop_assert_eq!((remains.left().keys, unused.keys), (model.len().saturating_sub(gone), gone.saturating_sub(model.len())));
+        prop_assert_eq!((remains.remaining().keys, unused.keys), (model.len().saturating_sub(gone), gone.saturating_sub(model.len())));
         before.check();
         prop_assert_eq!(all(&before), wanted);
     }
@@ -136,8 +136,8 @@ proptest! {
     ) {
         let (mut keyspace, mut model) = built(HASHES[hash], &first);
         let near = |key: &Bytes| {
-            let mut group = [Some(Approach::new(&keyspace, keyspace.hint(key)))];
-            Approach::go(&mut group);
+            let mut group = [Some(KeyPrefetch::new(&keyspace, keyspace.hint(key)))];
+            KeyPrefetch::run(&mut group);
             let approach = group[0].expect("it was there");
             approach.hint()
         };
@@ -170,8 +170,8 @@ proptest! {
     ) {
         let (mut keyspace, mut model) = built(HASHES[hash], &first);
         prop_assert_eq!(streamed(&keyspace, count * 40), all(&keyspace));
-        let (mut from, mut sum) = (0, Contents::default());
-        while let (contents, Some(to)) = keyspace.some_contents(from, count, 5_000) {
+        let (mut from, mut sum) = (0, IntervalDigest::default());
+        while let (contents, Some(to)) = keyspace.bounded_contents(from, count, 5_000) {
             prop_assert_eq!(keyspace.contents(from, Some(to)), contents);
             sum.add(contents);
             from = to;
@@ -317,10 +317,10 @@ fn debug_output_and_digest_depend_only_on_the_contents() {
 fn discarded_large_values_are_freed_a_few_at_a_time() {
     let (mut keyspace, large) = (Keyspace::new(), Bytes::from(vec![7; 1 << 20]));
     (1..=20).for_each(|number| keyspace.apply(ChangeRef::Put(&key(number), DataRef::Alone(&large), None)));
-    let mut remains = Remains::from(keyspace);
+    let mut remains = DiscardedKeyspace::from(keyspace);
     for left in (0..10).rev() {
         remains.free(Amount { keys: 1_000, bytes: 3 << 19 });
-        assert_eq!((remains.left().keys, remains.left().bytes >> 20), (2 * left, 2 * left));
+        assert_eq!((remains.remaining().keys, remains.remaining().bytes >> 20), (2 * left, 2 * left));
     }
     assert!(large.is_unique());
 }

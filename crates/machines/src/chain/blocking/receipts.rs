@@ -74,7 +74,8 @@ impl RangeReplica {
     pub(super) fn keep_result(&self, caller: Caller, attempt: u64, result: Reply, ctx: &mut Context) -> Reply {
         let replaced = self.receipt_of(caller).map_or(0, |receipt| receipt.reply.len());
         let room = (MAX_RECEIPT_BYTES + replaced).saturating_sub(self.keyspace.receipt_bytes());
-        let encoded = (result.weight() <= room).then(|| codec::encode(&result)).filter(|encoded| encoded.len() <= room);
+        let encoded =
+            (result.bulk_bytes() <= room).then(|| codec::encode(&result)).filter(|encoded| encoded.len() <= room);
         let encoded = encoded.unwrap_or_else(|| codec::encode(&Reply::from(BlockingReply::Forgotten)));
         match self.has_room_for_receipt(caller) {
             true => self.put_receipt(&name(caller), attempt, &encoded, ctx),
@@ -114,7 +115,7 @@ impl RangeReplica {
         let now = ctx.instant();
         if let Some(purge) = self.purge.take_if(|purge| purge.at <= now) {
             let is_done = !self.is_lent() && self.accepts_writes(ctx) && self.delete_receipts(purge.through, ctx);
-            self.purge = (!is_done).then(|| Purge { at: now + ctx.shared.mesh.timing().beat(), ..purge });
+            self.purge = (!is_done).then(|| Purge { at: now + ctx.shared.mesh.timing().heartbeat_interval(), ..purge });
         }
         if self.keyspace.receipt_count() > 0 && self.purge.is_none() && self.is_head() {
             self.purge = Some(Purge { at: now + RECEIPT_LIFETIME, through: self.applied.sequence });

@@ -1,7 +1,7 @@
 //! The limits of a store, and their defaults.
 
 use crate::chain::Archiving;
-use keyval_messages::chain::COPIED;
+use keyval_messages::chain::MAX_COPIED_BYTES;
 use keyval_types::Eviction;
 
 /// A store's limits on memory, queues, transfers and the work done in one step.
@@ -71,7 +71,7 @@ impl Default for Limits {
             waiting_bytes: 64 << 20,
             read_a_step: 16 << 20,
             keys_a_step: 256,
-            packed_bytes: COPIED,
+            packed_bytes: MAX_COPIED_BYTES,
             memory: usize::MAX,
             eviction: Eviction::No,
             freed_a_step: 512,

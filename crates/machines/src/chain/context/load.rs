@@ -61,7 +61,7 @@ impl Load {
     /// Counts a reply toward the bytes read in this step.
     #[inline]
     pub fn count_reply(&mut self, reply: &Reply, limits: &Limits) {
-        self.read_bytes += reply.weight();
+        self.read_bytes += reply.bulk_bytes();
         self.copied_bytes += match reply {
             Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::NestedMap(_) => {
                 reply.footprint()

@@ -44,7 +44,7 @@ impl MeshView {
             timing: dictionary.settings.timing,
             min_copies: dictionary.settings.min_copies as usize,
             factor: dictionary.settings.factor as usize,
-            leavers: dictionary.leavers().collect(),
+            leavers: dictionary.draining_nodes().collect(),
             mode: dictionary.settings.mode,
             paused: dictionary.paused,
         }

@@ -40,7 +40,7 @@ const PINNED_BACKLOG_FACTOR: usize = 16;
 
 /// Monotonic counters of what was sent to other replicas, for tests and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Transfers {
+pub struct TransferCounters {
     /// Keys sent in full copies.
     pub entries_streamed: u64,
     /// Bytes of keys and values sent in full copies.
@@ -91,7 +91,7 @@ pub struct StoreContext {
     /// Replaces [`Limits::backlog_bytes`] for a pinned range.
     pub pinned_backlog_bytes: usize,
     /// Replication counters.
-    pub transfers: Transfers,
+    pub transfers: TransferCounters,
     /// Buffers for outgoing writes, which are reusable once the step's effects have been performed.
     pub sent: Pool,
     /// Copies to be freed.
@@ -138,7 +138,7 @@ impl StoreContext {
             memory: Memory::of_worker(config.worker, config.workers),
             is_no_touch: false,
             pinned_backlog_bytes: limits.backlog_bytes,
-            transfers: Transfers::default(),
+            transfers: TransferCounters::default(),
             sent: Pool::new(SEND_BUFFER_BYTES),
             garbage: Garbage::default(),
             change_log: Some(Box::default()),

@@ -118,7 +118,7 @@ impl LockHolder {
     /// that the queued requests of a dead coordinator do not hold a key for a whole lease each.
     pub fn lease(since: Instant, ctx: &Context) -> Instant {
         let timing = ctx.shared.mesh.timing();
-        (since + timing.failure_timeout).max(ctx.instant() + 3 * timing.beat())
+        (since + timing.failure_timeout).max(ctx.instant() + 3 * timing.heartbeat_interval())
     }
 
     fn dropped_at(&self, ctx: &Context) -> Instant {

@@ -62,7 +62,8 @@ impl Audit {
             *self = Self::default();
             return None;
         }
-        let intents = self.intents.run((keyspace, Ledger::Intents), now, 2 * ctx.shared.mesh.timing().beat());
+        let intents =
+            self.intents.run((keyspace, Ledger::Intents), now, 2 * ctx.shared.mesh.timing().heartbeat_interval());
         let decisions = self.decisions.run((keyspace, Ledger::Decisions), now, DECISION_LIFETIME);
         let intent =
             |(id, value)| Some(Overdue::Intent { id, range, primary: codec::decode::<Intent>(value).ok()?.primary });

@@ -3,7 +3,7 @@
 use super::*;
 use crate::store::{Archiving, Lookup};
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::archive::Archived;
+use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::Change;
 
 const BEHIND: Archiving = Archiving::Behind(Duration::from_millis(200));
@@ -31,8 +31,8 @@ impl TestMesh {
 }
 
 /// The copy that an archive would rebuild from these records.
-fn mirror(records: &[Record]) -> Option<(Archived, Keyspace)> {
-    let mut copy: Option<(Archived, Keyspace)> = None;
+fn mirror(records: &[Record]) -> Option<(ArchivedCopy, Keyspace)> {
+    let mut copy: Option<(ArchivedCopy, Keyspace)> = None;
     for record in records.iter().filter(|record| record.range == R) {
         let Some(archived) = record.copy else {
             copy = None;
@@ -182,7 +182,7 @@ fn a_small_range_that_is_overwritten_often_is_archived_as_a_snapshot() {
     mesh.advance(200);
     mesh.sync_all_archives(&[A]);
     let kept = &mesh.nodes[&A].synced;
-    let begins = |record: &Record| record.changes.is_anew();
+    let begins = |record: &Record| record.changes.starts_with_clear();
     let last = kept.iter().rposition(begins).expect("it began");
     assert!(kept[..last].iter().filter(|record| begins(record)).count() > 3, "several snapshots were archived");
     let since: usize = kept[last..].iter().map(|record| record.changes.iter().count()).sum();
@@ -204,7 +204,7 @@ fn a_restarted_replica_receives_the_writes_it_missed() {
     mesh.lease(A);
     mesh.execute(A, "SET k1 w");
     let sent = mesh.nodes[&A].store.transfers();
-    mesh.nodes.get_mut(&B).expect("a node").store.recall(R, archived, keyspace);
+    mesh.nodes.get_mut(&B).expect("a node").store.install_archived(R, archived, keyspace);
     mesh.adopt(B);
     assert!(!mesh.inspect(B).answers && mesh.inspect(B).state.is_none(), "it is no member yet");
     mesh.join(B);
@@ -223,11 +223,11 @@ fn a_copy_that_is_still_loading_is_reported_neither_as_present_nor_as_missing() 
     mesh.advance(200);
     mesh.sync_all_archives(&[A]);
     let kept = mirror(&mesh.nodes[&A].synced).expect("it holds the range");
-    let mut has = |copy: Option<(Archived, Keyspace)>| {
+    let mut has = |copy: Option<(ArchivedCopy, Keyspace)>| {
         mesh.restart(A);
         let (epoch, now) = (mesh.chain().epoch, mesh.now);
         let node = mesh.nodes.get_mut(&A).expect("a node");
-        node.store.expect([R].into_iter());
+        node.store.expect_archived([R].into_iter());
         assert_eq!(node.store.deadline(), Some(Instant(0)), "the load is requested at once");
         mesh.adopt(A);
         let node = mesh.nodes.get_mut(&A).expect("a node");
@@ -246,7 +246,7 @@ fn a_copy_that_is_still_loading_is_reported_neither_as_present_nor_as_missing() 
     };
     assert_eq!(has(Some(kept.clone())), vec![(R, Some(kept.0.applied))]);
     assert_eq!(has(None), vec![(R, None)], "a damaged copy");
-    let part = Archived { whole: false, ..kept.0 };
+    let part = ArchivedCopy { whole: false, ..kept.0 };
     assert_eq!(has(Some((part, kept.1))), vec![(R, None)], "it had only begun to receive its copy");
     mesh.advance(200);
     let told = mesh.nodes[&A].unsynced.iter().flat_map(|(_, records)| records).next_back();
@@ -268,12 +268,12 @@ fn an_archived_copy_stays_valid_across_repeated_restarts() {
         mesh.restart(A);
         let incarnation = mesh.nodes[&A].incarnation;
         mesh.apply(&Command::Admit(candidate(A, incarnation)));
-        let holders = vec![Holder { node: A, incarnation, state: HolderState::Serving }];
+        let holders = vec![Replica { node: A, incarnation, state: ReplicaState::Serving }];
         let (expected, cause) = (mesh.chain().epoch, Cause::Recalled { from: A, lost: vec![A] });
         mesh.apply(&Command::SetChains(vec![SetChain { range: R, expected, holders, anew: true, cause }]));
     }
     mesh.restart(A);
-    mesh.nodes.get_mut(&A).expect("a node").store.recall(R, archived, keyspace);
+    mesh.nodes.get_mut(&A).expect("a node").store.install_archived(R, archived, keyspace);
     mesh.adopt(A);
     let (epoch, now) = (mesh.chain().epoch, mesh.now);
     let node = mesh.nodes.get_mut(&A).expect("a node");
@@ -297,10 +297,10 @@ fn an_old_local_copy_does_not_hide_a_newer_one_in_the_shared_archive() {
         mirror(&mesh.nodes[&A].synced).expect("the range was archived")
     };
     let (old, new) = (write("old"), write("new"));
-    let mut recollected = |salvaged: Option<&(Archived, Keyspace)>| {
+    let mut recollected = |salvaged: Option<&(ArchivedCopy, Keyspace)>| {
         mesh.restart(B);
         let node = mesh.nodes.get_mut(&B).expect("a node");
-        node.store.recall(R, old.0, old.1.clone());
+        node.store.install_archived(R, old.0, old.1.clone());
         mesh.adopt(B);
         let (epoch, now) = (mesh.chain().epoch, mesh.now);
         let node = mesh.nodes.get_mut(&B).expect("a node");
@@ -322,12 +322,12 @@ fn an_old_local_copy_does_not_hide_a_newer_one_in_the_shared_archive() {
     };
     assert_eq!(recollected(Some(&new)), Some(new.0.applied));
     assert_eq!(recollected(None), Some(old.0.applied), "better than nothing");
-    let later = (Archived { epoch: Epoch(99), ..new.0 }, new.1.clone());
+    let later = (ArchivedCopy { epoch: Epoch(99), ..new.0 }, new.1.clone());
     assert_eq!(recollected(Some(&later)), Some(old.0.applied), "the range is in a later epoch that B does not know");
 }
 
 /// A has failed, and the shared archive lacks its last writes. B has received part of a full copy from A, and the rest is in flight.
-fn half_loaded() -> (TestMesh, Archived, Keyspace) {
+fn half_loaded() -> (TestMesh, ArchivedCopy, Keyspace) {
     let (archiving, shared) = (Archiving::Through, true);
     let limits = Limits { archiving, shared, chunk_bytes: 1, parts_a_range: 1, ..unthrottled() };
     let mut mesh = TestMesh::with_limits(2, 2, limits);

@@ -3,7 +3,7 @@
 mod resent;
 
 use keyval_engine::commands::blocking::{BlockingReply, WaiterId};
-use keyval_messages::client::Words;
+use keyval_messages::client::CommandArgs;
 
 use super::*;
 use crate::chain::RECEIPT_LIFETIME;
@@ -24,7 +24,7 @@ fn popped(key: &str, element: &str) -> BlockingReply {
 }
 
 impl TestMesh {
-    fn send(&mut self, at: NodeId, words: Words, write: bool) -> u64 {
+    fn send(&mut self, at: NodeId, words: CommandArgs, write: bool) -> u64 {
         self.tickets += 1;
         let ticket = self.tickets - 1;
         let requests = vec![Request { range: R, words, write, session: ticket }];

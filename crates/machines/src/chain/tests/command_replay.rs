@@ -23,7 +23,9 @@ fn long() -> String {
 fn under_way(mesh: &TestMesh, from: NodeId, to: NodeId) -> Vec<Write> {
     let frames = mesh.links.get(&(from, to, false)).into_iter().flatten();
     let writes = frames.filter_map(|(_, frame)| match &frame.message {
-        ChainMessage::Forward { previous, writes } => Some(writes.behind(*previous).map(|(_, write)| write.to_write())),
+        ChainMessage::Forward { previous, writes } => {
+            Some(writes.iter_after(*previous).map(|(_, write)| write.to_write()))
+        }
         _ => None,
     });
     writes.flatten().collect()

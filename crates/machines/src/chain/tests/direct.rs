@@ -14,7 +14,7 @@ pub(super) fn call_directly(mesh: &mut TestMesh, command: &str, ticket: u64) -> 
     let (now, args) = (mesh.now_of(A), command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
     let store = &mut mesh.nodes.get_mut(&A).expect("a node").store;
     let call = Call::new(Args(&args)).expect("a data command");
-    let way = store.way(call.routing_key().expect("one slot"), true).expect("its range is held");
+    let way = store.locate(call.routing_key().expect("one slot"), true).expect("its range is held");
     let (client, mut reply) = (Client { replica_reads: false, ticket, place: 0 }, ReplyWriter::building());
     (DirectCall { call, way }.execute(store, now, client, &mut reply), reply.take_value())
 }
@@ -175,7 +175,8 @@ fn a_command_above_the_committed_feature_level_is_refused_without_effect() {
     let (now, committed) = (mesh.now_of(A), mesh.dictionary.feature_level());
     let store = &mut mesh.nodes.get_mut(&A).expect("a node").store;
     let args = [b"INCR", key.as_bytes()];
-    let (incr, way) = (Call::new(Args(&args)).expect("a data command"), store.way(args[1], true).expect("it is held"));
+    let (incr, way) =
+        (Call::new(Args(&args)).expect("a data command"), store.locate(args[1], true).expect("it is held"));
     let mut incr_of_level = |level| {
         let command = Box::leak(Box::new(DataCommand { work: incr.command.work.with_level(level), ..*incr.command }));
         let (client, mut reply) = (Client { replica_reads: false, ticket: 0, place: 0 }, ReplyWriter::building());
@@ -193,14 +194,14 @@ fn a_command_above_the_committed_feature_level_is_refused_without_effect() {
 #[test]
 #[allow(deprecated)]
 fn the_deprecated_entry_points_still_work() {
-    use keyval_engine::commands::deprecated::{Fact, brief};
+    use keyval_engine::deprecated::commands::{Fact, brief};
 
     use crate::store::{Told, Written};
 
     let (mut mesh, key) = (TestMesh::chain_of(&[A], 1, 1), tagged("a"));
     let (now, key) = (mesh.now_of(A), key.as_bytes());
     let store = &mut mesh.nodes.get_mut(&A).expect("a node").store;
-    let way = store.way(key, true).expect("its range is held");
+    let way = store.locate(key, true).expect("its range is held");
     let mut write = |args: &[&[u8]]| store.write_at_once(now, way, &brief(args, now.wall_ms).expect("brief"), (0, 0));
     assert_eq!(write(&[b"PSETEX", key, b"40", b"1"]), Written::Clean(Told::Ok));
     assert_eq!(write(&[b"INCR", key]), Written::Clean(Told::Number(2)));

@@ -150,7 +150,7 @@ impl State {
         events.extend(
             chain.holders.iter().filter(|lost| self.is_vouched_without(lost)).map(|lost| Event::Drop(lost.node)),
         );
-        let lives = |holder: &Holder| nodes[&holder.node].incarnation == holder.incarnation;
+        let lives = |holder: &Replica| nodes[&holder.node].incarnation == holder.incarnation;
         if chain.serving().count() > 1 && lives(&chain.holders[0]) {
             let parked = nodes[&chain.holders[0].node].parked.contains(&chain.epoch);
             match parked {
@@ -165,7 +165,7 @@ impl State {
     }
 
     /// G19: whether another replica would confirm that it serves, in its listed incarnation and this epoch.
-    fn is_vouched_without(&self, lost: &Holder) -> bool {
+    fn is_vouched_without(&self, lost: &Replica) -> bool {
         let chain = self.mesh.chain();
         chain.serving().filter(|other| other.node != lost.node).any(|other| {
             let node = &self.mesh.nodes[&other.node];
@@ -234,11 +234,11 @@ impl State {
             }
             Event::Join(node) => {
                 let incarnation = self.mesh.dictionary.roster[&node].node.incarnation;
-                holders.push(Holder { node, incarnation, state: HolderState::Loading });
+                holders.push(Replica { node, incarnation, state: ReplicaState::Loading });
                 Cause::Placement
             }
             Event::Promote(node) => {
-                holders.last_mut().expect("a chain has a member").state = HolderState::Serving;
+                holders.last_mut().expect("a chain has a member").state = ReplicaState::Serving;
                 Cause::CaughtUp(node)
             }
             Event::Drop(node) => {
@@ -254,7 +254,7 @@ impl State {
                 let from = self.mesh.dictionary.newest_copy(&chain).map(|former| former.node);
                 let node = from.unwrap_or(A);
                 let incarnation = self.mesh.dictionary.roster[&node].node.incarnation;
-                holders = vec![Holder { node, incarnation, state: HolderState::Serving }];
+                holders = vec![Replica { node, incarnation, state: ReplicaState::Serving }];
                 Cause::BegunAnew { from, lost: Vec::new() }
             }
             other => unreachable!("{other:?} is no change of a chain"),

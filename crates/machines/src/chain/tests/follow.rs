@@ -5,7 +5,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::*;
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::follow::{Followed, Headed, Place, question};
+use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition, follow_command};
 use keyval_messages::ownership::Pause;
 use keyval_types::Slot;
 use keyval_wire::codec;
@@ -13,21 +13,21 @@ use keyval_wire::codec;
 #[derive(Default)]
 struct Follower {
     copy: Keyspace,
-    place: Option<Place>,
+    place: Option<FollowPosition>,
     begun: usize,
 }
 
 impl Follower {
     /// Sends one `MESH FOLLOW` for the writes up to `last`. Returns whether more is missing.
     fn submit(&mut self, mesh: &mut TestMesh, at: NodeId, last: Option<Sequence>) -> bool {
-        let words = question(Slot(0), self.place.as_ref(), last);
+        let words = follow_command(Slot(0), self.place.as_ref(), last);
         let ticket = mesh.tickets;
         mesh.tickets += 1;
         let requests = vec![Request { range: R, words: words.into(), write: false, session: 0 }];
         mesh.step(at, Input::Batch { ticket, from: at, requests });
         mesh.deliver();
         let Some(Outcome::Replied(Reply::Bulk(bytes))) = mesh.outcome(ticket) else { panic!("an answer") };
-        let reply: Followed = codec::decode(bytes).expect("what was encoded");
+        let reply: FollowReply = codec::decode(bytes).expect("what was encoded");
         if reply.anew {
             (self.copy, self.begun) = (Keyspace::new(), self.begun + 1);
         }
@@ -157,10 +157,10 @@ fn a_head_reports_its_stamp_and_whether_writes_are_paused() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     mesh.execute(A, "SET a 1");
     let stamps = |mesh: &mut TestMesh| match mesh.execute(A, "MESH STAMPS") {
-        Some(Outcome::Replied(Reply::Bulk(bytes))) => codec::decode::<Headed>(&bytes).expect("what was encoded"),
+        Some(Outcome::Replied(Reply::Bulk(bytes))) => codec::decode::<HeadPosition>(&bytes).expect("what was encoded"),
         other => panic!("{other:?}"),
     };
-    assert_eq!(stamps(&mut mesh), Headed { applied: mesh.inspect(A).applied, paused: None });
+    assert_eq!(stamps(&mut mesh), HeadPosition { applied: mesh.inspect(A).applied, paused: None });
     mesh.apply(&Command::Pause(Some(Pause { by: B, since_ms: 7, for_ms: Some(9) })));
     mesh.adopt_all();
     assert_eq!(stamps(&mut mesh).paused, Some((7, B.0)));

@@ -471,13 +471,13 @@ fn g14_a_replica_that_skipped_epochs_waits_for_a_whole_lease() {
     let before = mesh.inspect(A).quiet_until;
     assert!(before < mesh.now.instant);
     // A adopts two epochs at once. It cannot tell these from a sequence like [A B] -> [B] -> [B A(Loading)].
-    mesh.commit(&[(A, HolderState::Serving), (B, HolderState::Leaving)], Cause::Placement);
-    mesh.commit(&[(A, HolderState::Serving), (B, HolderState::Serving)], Cause::Placement);
+    mesh.commit(&[(A, ReplicaState::Serving), (B, ReplicaState::Leaving)], Cause::Placement);
+    mesh.commit(&[(A, ReplicaState::Serving), (B, ReplicaState::Serving)], Cause::Placement);
     mesh.adopt(A);
     assert!(mesh.inspect(A).quiet_until > mesh.now.instant);
     // Without a skipped epoch, the head keeps replying.
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
-    mesh.commit(&[(A, HolderState::Serving), (B, HolderState::Leaving)], Cause::Placement);
+    mesh.commit(&[(A, ReplicaState::Serving), (B, ReplicaState::Leaving)], Cause::Placement);
     mesh.adopt(A);
     assert_eq!(mesh.inspect(A).quiet_until, before);
 }

@@ -105,7 +105,7 @@ fn g17_caught_up_is_reported_again_in_each_epoch_and_each_heartbeat() {
     mesh.advance(250);
     assert_eq!(mesh.nodes[&B].caught_up.len(), 3);
     // A is the source now, and cannot reuse another source's report from the previous epoch.
-    mesh.commit(&[(A, HolderState::Serving), (C, HolderState::Loading)], Cause::Dropped(B));
+    mesh.commit(&[(A, ReplicaState::Serving), (C, ReplicaState::Loading)], Cause::Dropped(B));
     mesh.adopt(A);
     mesh.lease(A);
     mesh.grant(C, A);
@@ -139,7 +139,7 @@ fn g18_a_partial_copy_is_dropped_when_its_source_changes() {
         mesh.deliver_one(B, C, true);
     }
     assert!(mesh.inspect(C).len > 0 && !mesh.inspect(C).whole);
-    mesh.commit(&[(A, HolderState::Serving), (C, HolderState::Loading)], Cause::Dropped(B));
+    mesh.commit(&[(A, ReplicaState::Serving), (C, ReplicaState::Loading)], Cause::Dropped(B));
     mesh.adopt(C);
     assert_eq!((mesh.inspect(C).len, mesh.inspect(C).applied), (0, Stamp::default()));
     mesh.adopt_all();
@@ -161,7 +161,7 @@ fn g19_a_replica_confirms_only_the_exact_epoch_it_serves_in() {
     // A loading replica does not count as serving, but a leaving one does.
     assert_eq!(mesh.nodes[&C].vouched, vec![(5, vec![])]);
     mesh.promote(C);
-    let members = [(A, HolderState::Serving), (B, HolderState::Serving), (C, HolderState::Leaving)];
+    let members = [(A, ReplicaState::Serving), (B, ReplicaState::Serving), (C, ReplicaState::Leaving)];
     mesh.commit(&members, Cause::Placement);
     mesh.adopt_all();
     let epoch = mesh.chain().epoch;
@@ -194,7 +194,7 @@ fn g20_parked_lasts_until_a_later_epoch() {
     assert!(mesh.nodes[&A].parked.len() > 10);
     // The handover is cancelled by a new epoch with the same chain.
     let ticket = mesh.submit(A, "SET k 3");
-    mesh.commit(&[(A, HolderState::Serving), (B, HolderState::Serving)], Cause::CalledOff);
+    mesh.commit(&[(A, ReplicaState::Serving), (B, ReplicaState::Serving)], Cause::CalledOff);
     mesh.adopt_all();
     mesh.lease(A);
     mesh.deliver();
@@ -222,7 +222,7 @@ fn g20_held_commands_are_redirected_to_the_next_head() {
     mesh.step(A, Input::Park { range: R, epoch });
     let held = mesh.submit(A, "SET k 2");
     mesh.deliver();
-    mesh.commit(&[(B, HolderState::Serving), (A, HolderState::Leaving)], Cause::HandedOver { from: A, to: B });
+    mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Leaving)], Cause::HandedOver { from: A, to: B });
     mesh.adopt_all();
     assert!(not_head(&mesh, held));
     mesh.lease(B);
@@ -248,7 +248,7 @@ fn g21_a_head_that_has_released_never_replies_again_in_that_epoch() {
     // A head in its lease wait cannot release the range yet, because an earlier head may still reply.
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     mesh.lease(A);
-    mesh.commit(&[(B, HolderState::Serving), (A, HolderState::Serving)], Cause::HandedOver { from: A, to: B });
+    mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Serving)], Cause::HandedOver { from: A, to: B });
     mesh.adopt_all();
     let epoch = mesh.chain().epoch;
     mesh.step(B, Input::Park { range: R, epoch });
@@ -266,8 +266,8 @@ fn g21_a_release_counts_for_the_epoch_right_after_it() {
     mesh.step(A, Input::Park { range: R, epoch });
     mesh.deliver();
     // The handover is cancelled and then done after all. B sees only the final epoch.
-    mesh.commit(&[(A, HolderState::Serving), (B, HolderState::Serving)], Cause::CalledOff);
-    mesh.commit(&[(B, HolderState::Serving), (A, HolderState::Serving)], Cause::HandedOver { from: A, to: B });
+    mesh.commit(&[(A, ReplicaState::Serving), (B, ReplicaState::Serving)], Cause::CalledOff);
+    mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Serving)], Cause::HandedOver { from: A, to: B });
     mesh.adopt(B);
     assert!(mesh.inspect(B).quiet_until > mesh.now.instant);
 }
@@ -287,7 +287,7 @@ fn g21_a_head_parks_once_the_next_has_been_in_its_epoch() {
     mesh.adopt(B);
     mesh.deliver();
     assert!(mesh.inspect(A).released);
-    mesh.commit(&[(B, HolderState::Serving), (A, HolderState::Serving)], Cause::HandedOver { from: A, to: B });
+    mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Serving)], Cause::HandedOver { from: A, to: B });
     mesh.adopt_all();
     mesh.lease(B);
     assert!(mesh.answers(B));
@@ -301,12 +301,12 @@ fn g21_a_release_may_come_later_than_the_dictionary() {
         mesh.lease(A);
         mesh.step(A, Input::Park { range: R, epoch });
         assert!(mesh.inspect(A).released);
-        mesh.commit(&[(B, HolderState::Serving), (A, HolderState::Serving)], Cause::HandedOver { from: A, to: B });
+        mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Serving)], Cause::HandedOver { from: A, to: B });
         mesh.adopt(B);
         assert!(mesh.inspect(B).quiet_until > mesh.now.instant);
         if !hears {
             // A release is void once a further epoch has begun, because the head in between may still reply.
-            mesh.commit(&[(B, HolderState::Serving), (A, HolderState::Serving)], Cause::CalledOff);
+            mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Serving)], Cause::CalledOff);
             mesh.adopt(B);
         }
         mesh.deliver();
@@ -332,7 +332,7 @@ fn g23_a_higher_generation_drops_the_copy_and_waits() {
     mesh.adopt(C);
     mesh.restart(C);
     mesh.apply(&Command::Admit(candidate(C, Incarnation(2))));
-    mesh.commit(&[(A, HolderState::Serving)], Cause::BegunAnew { from: None, lost: vec![C] });
+    mesh.commit(&[(A, ReplicaState::Serving)], Cause::BegunAnew { from: None, lost: vec![C] });
     mesh.adopt(A);
     mesh.lease(A);
     assert!(!mesh.answers(A));
@@ -352,7 +352,7 @@ fn g22_g23_the_copy_that_a_range_restarts_from_is_kept_across_skipped_epochs() {
     mesh.adopt(A);
     mesh.restart(A);
     mesh.apply(&Command::Admit(candidate(A, Incarnation(2))));
-    mesh.commit(&[(B, HolderState::Serving)], Cause::BegunAnew { from: Some(B), lost: vec![A] });
+    mesh.commit(&[(B, ReplicaState::Serving)], Cause::BegunAnew { from: Some(B), lost: vec![A] });
     mesh.commit_join(C);
     mesh.adopt_all();
     assert_eq!((mesh.inspect(B).len, mesh.inspect(B).generation), (1, Generation(2)));
@@ -469,7 +469,7 @@ fn g26_no_write_waits_for_a_head_that_has_released_the_range() {
     mesh.step(A, Input::Park { range: R, epoch });
     mesh.deliver();
     assert!(mesh.inspect(A).released);
-    mesh.commit(&[(B, HolderState::Serving)], Cause::HandedOver { from: A, to: B });
+    mesh.commit(&[(B, ReplicaState::Serving)], Cause::HandedOver { from: A, to: B });
     mesh.adopt(B);
     mesh.lease(B);
     let written = mesh.submit(B, "SET k 1");
@@ -501,7 +501,7 @@ fn g26_a_new_replica_waits_for_nodes_that_do_not_know_that_replica_reads_are_off
     let epoch = mesh.chain().epoch;
     mesh.step(A, Input::Park { range: R, epoch });
     mesh.deliver();
-    mesh.commit(&[(C, HolderState::Serving)], Cause::HandedOver { from: A, to: C });
+    mesh.commit(&[(C, ReplicaState::Serving)], Cause::HandedOver { from: A, to: C });
     mesh.adopt(C);
     mesh.lease(C);
     let written = mesh.submit(C, "SET k 2");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::direct::call_directly;
 use super::*;
 use crate::direct::Execution;
-use keyval_messages::heartbeat::Levels;
+use keyval_messages::heartbeat::MemoryLevels;
 use keyval_types::Eviction;
 use rand::distributions::{Distribution, WeightedIndex};
 use rand::{Rng, SeedableRng};
@@ -30,7 +30,7 @@ fn refusal(outcome: Option<Outcome>) -> Option<String> {
 }
 
 fn held(mesh: &TestMesh, node: NodeId) -> usize {
-    mesh.nodes[&node].store.held()
+    mesh.nodes[&node].store.used_bytes()
 }
 
 /// Writes keys until one is refused. Returns how many were accepted, and the error.
@@ -78,7 +78,7 @@ fn a_full_worker_of_a_replica_causes_no_eviction_in_other_workers_ranges() {
     for (worker, stays) in [(R.0 % 2, false), ((R.0 + 1) % 2, true)] {
         let mut mesh = chain_of(&[A, B], limits(Eviction::Idlest));
         (0..100).for_each(|number| drop(mesh.execute(A, &format!("SET k{number} v"))));
-        let levels = Levels([0, 1].map(|each| if each == worker { 1_300 } else { 0 }).into());
+        let levels = MemoryLevels([0, 1].map(|each| if each == worker { 1_300 } else { 0 }).into());
         mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, levels)]))));
         for _ in 0..5 {
             mesh.lease_all();
@@ -103,9 +103,9 @@ fn eviction_keeps_the_replicas_equal() {
                 assert!(members.iter().all(|node| held(&mesh, *node) < MAX + MAX / 20), "{name}");
             }
             assert!(held(&mesh, A) > MAX * 9 / 10, "{name}: {} of {MAX} bytes are used", held(&mesh, A));
-            assert_eq!(mesh.inspect(A).len + mesh.nodes[&A].store.gone().evicted as usize, 3_000, "{name}");
+            assert_eq!(mesh.inspect(A).len + mesh.nodes[&A].store.removed_keys().evicted as usize, 3_000, "{name}");
             let lasting = (0..20).filter(|number| mesh.read(A, &format!("k{number}")).is_some()).count();
-            assert_eq!(lasting == 20, policy.spares_lasting(), "{name}: {lasting} are left");
+            assert_eq!(lasting == 20, policy.is_volatile(), "{name}: {lasting} are left");
             mesh.assert_equal(members);
         }
     }

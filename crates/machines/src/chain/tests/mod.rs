@@ -26,18 +26,18 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::Machine;
-use crate::chain::{Inspect, Limits};
+use crate::chain::{Limits, ReplicaSnapshot};
 use crate::dictionary::Dictionary;
 use crate::election::Published;
 use crate::heartbeat::{Adoption, Lease, Leases};
 use crate::store::{Config, Effect, Input, Store};
 use keyval_engine::commands::{Args, arg_list, resolve};
 use keyval_messages::archive::Record;
-use keyval_messages::chain::{ChainFrame, ChangeRef, Counted, DataRef};
+use keyval_messages::chain::{ChainFrame, ChangeRef, DataRef, ReplicaDigest};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
-use keyval_messages::election::Seats;
+use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
-    Addresses, Applied, Candidate, Cause, Chain, Command, Holder, HolderState, MeshSettings, Role, SetChain,
+    Addresses, Applied, Cause, Chain, Command, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role, SetChain,
 };
 use keyval_messages::writes::{WriteRef, Writes, put_write};
 use keyval_types::{Epoch, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, Stamp, Term, Timing, Version};
@@ -64,7 +64,7 @@ pub(super) struct Node {
     pub caught_up: Vec<(Epoch, NodeId, Incarnation)>,
     pub parked: Vec<Epoch>,
     pub vouched: Vec<(u64, Vec<RangeId>)>,
-    pub counted: Vec<Counted>,
+    pub counted: Vec<ReplicaDigest>,
     /// The batches that were handed to the node's archive and are not durable yet.
     pub unsynced: Vec<(u64, Vec<Record>)>,
     /// The records that are durable.
@@ -105,7 +105,7 @@ impl TestMesh {
     /// Like `with_limits`, simulating only the first worker of each node. With sixteen workers, that one has only [`R`].
     pub fn with_workers(nodes: u64, factor: u8, limits: Limits, workers: usize) -> Self {
         let settings = MeshSettings { ranges: 16, factor, ..MeshSettings::default() };
-        let mut dictionary = Dictionary::found(MeshId(7), settings, candidate(A, Incarnation(1)));
+        let mut dictionary = Dictionary::bootstrap(MeshId(7), settings, candidate(A, Incarnation(1)));
         for node in 2..=nodes {
             let (applied, _) = dictionary.apply(&Command::Admit(candidate(NodeId(node), Incarnation(1))));
             assert!(matches!(applied, Applied::Changed(_)), "{applied:?}");
@@ -290,7 +290,7 @@ impl TestMesh {
         let node = self.nodes.get_mut(&id).expect("a node");
         node.dictionary = Some(Arc::clone(&dictionary));
         let published =
-            Published { dictionary, term: Term(1), commander: None, commanding: false, seats: Seats::default() };
+            Published { dictionary, term: Term(1), commander: None, commanding: false, seats: Membership::default() };
         let adoption = Adoption { published: Arc::new(published), promises: node.promises.clone() };
         self.step(id, Input::Adopt(Arc::new(adoption)));
     }
@@ -302,13 +302,13 @@ impl TestMesh {
     }
 
     /// Commits a change of the chain, as `[(A, Serving), (B, Loading)]`.
-    pub fn commit(&mut self, members: &[(NodeId, HolderState)], cause: Cause) {
-        let holders: Vec<Holder> = members
+    pub fn commit(&mut self, members: &[(NodeId, ReplicaState)], cause: Cause) {
+        let holders: Vec<Replica> = members
             .iter()
             .map(|(node, state)| {
                 let listed = self.chain().holders.iter().find(|holder| holder.node == *node);
                 let incarnation = listed.map_or(self.nodes[node].incarnation, |holder| holder.incarnation);
-                Holder { node: *node, incarnation, state: *state }
+                Replica { node: *node, incarnation, state: *state }
             })
             .collect();
         let anew = matches!(cause, Cause::BegunAnew { .. });
@@ -318,7 +318,7 @@ impl TestMesh {
     }
 
     pub fn serving(&mut self, members: &[NodeId]) {
-        let members: Vec<_> = members.iter().map(|node| (*node, HolderState::Serving)).collect();
+        let members: Vec<_> = members.iter().map(|node| (*node, ReplicaState::Serving)).collect();
         self.commit(&members, Cause::Placement);
     }
 
@@ -341,7 +341,7 @@ impl TestMesh {
 
     pub fn commit_join(&mut self, joiner: NodeId) {
         let mut members: Vec<_> = self.chain().holders.iter().map(|h| (h.node, h.state)).collect();
-        members.push((joiner, HolderState::Loading));
+        members.push((joiner, ReplicaState::Loading));
         self.commit(&members, Cause::Placement);
     }
 
@@ -356,7 +356,7 @@ impl TestMesh {
 
     pub fn commit_promotion(&mut self, joiner: NodeId) {
         let members: Vec<_> = self.chain().holders.iter().map(|holder| holder.node).collect();
-        let members: Vec<_> = members.into_iter().map(|node| (node, HolderState::Serving)).collect();
+        let members: Vec<_> = members.into_iter().map(|node| (node, ReplicaState::Serving)).collect();
         self.commit(&members, Cause::CaughtUp(joiner));
     }
 
@@ -377,8 +377,8 @@ impl TestMesh {
         let timing = self.timing();
         let Some(version) = self.nodes[&giver].dictionary.as_ref().map(|dictionary| dictionary.version) else { return };
         let node = self.nodes.get_mut(&giver).expect("a node");
-        node.promises.insert(to, self.now.instant + timing.giver(timing.lease()));
-        let until = self.now.instant + timing.holder(timing.lease());
+        node.promises.insert(to, self.now.instant + timing.for_grantor(timing.lease()));
+        let until = self.now.instant + timing.for_lease_holder(timing.lease());
         let lease = Lease { giver: node.incarnation, version, until };
         self.give(to, giver, lease);
     }
@@ -398,7 +398,7 @@ impl TestMesh {
     /// The commander's lease, confirmed at the newest version.
     pub fn grant_sole(&mut self, to: NodeId) {
         let timing = self.timing();
-        let until = self.now.instant + timing.holder(timing.sole_lease());
+        let until = self.now.instant + timing.for_lease_holder(timing.sole_lease());
         let lease = Lease { giver: Incarnation(1), version: self.dictionary.version, until };
         self.give_sole(to, lease);
     }
@@ -456,12 +456,12 @@ impl TestMesh {
         }
     }
 
-    pub fn inspect(&self, id: NodeId) -> Inspect {
+    pub fn inspect(&self, id: NodeId) -> ReplicaSnapshot {
         self.nodes[&id].store.inspect(R, self.now_of(id)).expect("it holds the range")
     }
 
     pub fn answers(&self, id: NodeId) -> bool {
-        self.nodes[&id].store.answers(R, self.now_of(id))
+        self.nodes[&id].store.may_reply(R, self.now_of(id))
     }
 
     /// Asserts that the copies of these nodes are equal.
@@ -475,8 +475,8 @@ fn clock(now: Now, rate_ppm: u64) -> Now {
     Now { instant: Instant((u128::from(now.instant.0) * u128::from(rate_ppm) / 1_000_000) as u64), ..now }
 }
 
-pub(super) fn candidate(id: NodeId, incarnation: Incarnation) -> Candidate {
-    Candidate {
+pub(super) fn candidate(id: NodeId, incarnation: Incarnation) -> NodeDescriptor {
+    NodeDescriptor {
         id,
         incarnation,
         name: format!("n{}", id.0),

@@ -151,9 +151,10 @@ impl Run {
                 let now = self.mesh.now_of(to).instant;
                 let node = self.mesh.nodes.get_mut(&to).expect("a node");
                 let Some(version) = node.dictionary.as_ref().map(|dictionary| dictionary.version) else { return };
-                node.promises.insert(from, now + timing.giver(timing.lease()));
+                node.promises.insert(from, now + timing.for_grantor(timing.lease()));
                 // The requester measures the lease on its own clock, from the instant of its request.
-                let lease = Lease { giver: node.incarnation, version, until: at + timing.holder(timing.lease()) };
+                let lease =
+                    Lease { giver: node.incarnation, version, until: at + timing.for_lease_holder(timing.lease()) };
                 self.send(to, from, LeaseMessage::Grant { lease });
             }
             Some(LeaseMessage::Grant { lease }) => {
@@ -176,14 +177,14 @@ impl Run {
         for id in self.ids().into_iter().filter(|id| self.is_awake(*id)).collect::<Vec<_>>() {
             let now = self.mesh.now_of(id).instant;
             if self.next_beat.get(&id).is_none_or(|next| *next <= now) {
-                self.next_beat.insert(id, now + self.mesh.timing().beat());
+                self.next_beat.insert(id, now + self.mesh.timing().heartbeat_interval());
                 for other in self.ids().into_iter().filter(|other| *other != id) {
                     self.send(id, other, LeaseMessage::Ask { at: now });
                 }
                 if !self.cut_off.contains(&id) {
                     // The commander's lease is requested, granted and delivered at once, at the newest version.
                     let timing = self.mesh.timing();
-                    let until = now + timing.holder(timing.sole_lease());
+                    let until = now + timing.for_lease_holder(timing.sole_lease());
                     let version = self.mesh.dictionary.version;
                     self.mesh.give_sole(id, Lease { giver: Incarnation(1), version, until });
                 }
@@ -362,28 +363,28 @@ impl Run {
         }
     }
 
-    fn holders(&self) -> Vec<Holder> {
+    fn holders(&self) -> Vec<Replica> {
         self.mesh.chain().holders.clone()
     }
 
-    fn join(&mut self) -> Option<(Vec<Holder>, Cause)> {
+    fn join(&mut self) -> Option<(Vec<Replica>, Cause)> {
         let mut holders = self.holders();
         let id = self.any_node();
         if holders.len() >= 3 || holders.iter().any(|holder| holder.node == id || !holder.state.serves()) {
             return None;
         }
-        holders.push(Holder { node: id, incarnation: self.mesh.nodes[&id].incarnation, state: HolderState::Loading });
+        holders.push(Replica { node: id, incarnation: self.mesh.nodes[&id].incarnation, state: ReplicaState::Loading });
         Some((holders, Cause::Placement))
     }
 
-    fn promote(&mut self) -> Option<(Vec<Holder>, Cause)> {
+    fn promote(&mut self) -> Option<(Vec<Replica>, Cause)> {
         let mut holders = self.holders();
         let joiner = holders.last_mut().filter(|holder| !holder.state.serves())?;
         let report = (self.mesh.chain().epoch, joiner.node, joiner.incarnation);
         if !self.caught_up.contains(&report) {
             return None;
         }
-        joiner.state = HolderState::Serving;
+        joiner.state = ReplicaState::Serving;
         Some((holders, Cause::CaughtUp(report.1)))
     }
 
@@ -403,18 +404,18 @@ impl Run {
         })
     }
 
-    fn drop_member(&mut self, lost: NodeId) -> Option<(Vec<Holder>, Cause)> {
-        let holders: Vec<Holder> = self.holders().into_iter().filter(|holder| holder.node != lost).collect();
+    fn drop_member(&mut self, lost: NodeId) -> Option<(Vec<Replica>, Cause)> {
+        let holders: Vec<Replica> = self.holders().into_iter().filter(|holder| holder.node != lost).collect();
         self.is_vouched_without(lost).then(|| (holders, Cause::Lost { node: lost, evidence: String::new() }))
     }
 
-    fn drop_one(&mut self) -> Option<(Vec<Holder>, Cause)> {
+    fn drop_one(&mut self) -> Option<(Vec<Replica>, Cause)> {
         let lost = self.holders().choose(&mut self.random)?.node;
         self.drop_member(lost)
     }
 
-    fn drop_dead(&mut self) -> Option<(Vec<Holder>, Cause)> {
-        let dead = |h: &Holder| self.mesh.dictionary.is_dead(h.node, h.incarnation) || self.paused.contains(&h.node);
+    fn drop_dead(&mut self) -> Option<(Vec<Replica>, Cause)> {
+        let dead = |h: &Replica| self.mesh.dictionary.is_dead(h.node, h.incarnation) || self.paused.contains(&h.node);
         let lost = self.holders().into_iter().find(dead)?.node;
         self.drop_member(lost)
     }
@@ -427,7 +428,7 @@ impl Run {
         }
     }
 
-    fn swap(&mut self) -> Option<(Vec<Holder>, Cause)> {
+    fn swap(&mut self) -> Option<(Vec<Replica>, Cause)> {
         if !self.parked.contains(&self.mesh.chain().epoch) {
             return None;
         }
@@ -443,7 +444,7 @@ impl Run {
     }
 
     /// G22: restarts the range if all its serving replicas are known to be dead.
-    fn restart_range(&mut self) -> Option<(Vec<Holder>, Cause)> {
+    fn restart_range(&mut self) -> Option<(Vec<Replica>, Cause)> {
         let dictionary = &self.mesh.dictionary;
         let chain = self.mesh.chain();
         if chain.serving().any(|holder| !dictionary.is_dead(holder.node, holder.incarnation)) {
@@ -451,7 +452,7 @@ impl Run {
         }
         let from = dictionary.newest_copy(chain).map(|former| former.node);
         let node = from.unwrap_or_else(|| *self.mesh.nodes.keys().choose(&mut self.random).expect("a node"));
-        let holder = Holder { node, incarnation: self.mesh.nodes[&node].incarnation, state: HolderState::Serving };
+        let holder = Replica { node, incarnation: self.mesh.nodes[&node].incarnation, state: ReplicaState::Serving };
         Some((vec![holder], Cause::BegunAnew { from, lost: Vec::new() }))
     }
 

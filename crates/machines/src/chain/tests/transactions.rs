@@ -1,7 +1,7 @@
 //! `EXEC` and `WATCH` at the head.
 
 use keyval_engine::commands::transaction::{WatchToken, exec_request, unwatch_request};
-use keyval_messages::client::Words;
+use keyval_messages::client::CommandArgs;
 
 use super::*;
 use crate::chain::watch::{MAX_AGE, MAX_ENTRIES};
@@ -9,7 +9,7 @@ use crate::chain::watch::{MAX_AGE, MAX_ENTRIES};
 const ABORTED: Reply = Reply::NullArray;
 
 impl TestMesh {
-    fn submit_request(&mut self, at: NodeId, words: Words, write: bool) -> u64 {
+    fn submit_request(&mut self, at: NodeId, words: CommandArgs, write: bool) -> u64 {
         self.tickets += 1;
         let (ticket, requests) = (self.tickets - 1, vec![Request { range: R, words, write, session: 0 }]);
         self.step(at, Input::Batch { ticket, from: at, requests });

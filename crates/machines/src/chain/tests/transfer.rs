@@ -297,7 +297,7 @@ fn a_joiner_that_gets_the_writes_after_its_copy_late_needs_no_second_copy() {
     for _ in 0..100 {
         mesh.submit(A, &format!("SET k0 {}", "w".repeat(1_000)));
     }
-    mesh.advance(mesh.timing().beat().as_millis() as u64 + 1);
+    mesh.advance(mesh.timing().heartbeat_interval().as_millis() as u64 + 1);
     assert!(mesh.deliver_one(B, A, false), "the joiner repeats its Hello");
     mesh.deliver();
     mesh.assert_equal(&[A, B]);

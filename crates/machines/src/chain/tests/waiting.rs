@@ -1,7 +1,7 @@
 //! Queues, timeouts and timers: what waits and for how long, and that an idle store stays idle. Also moves a range with one replica.
 
 use super::*;
-use keyval_messages::chain::Contents;
+use keyval_messages::chain::IntervalDigest;
 use keyval_messages::ownership::Pause;
 
 /// A mesh with one replica and no leases, so that no command gets a reply.
@@ -253,7 +253,7 @@ fn expired_keys_that_a_command_finds_are_counted() {
     (0..50).for_each(|n| drop(mesh.execute(A, &format!("SET k{n} v PX 100"))));
     mesh.advance(100);
     (0..50).for_each(|n| assert_eq!(mesh.read(A, &format!("k{n}")), None));
-    assert_eq!((mesh.inspect(A).len, mesh.nodes[&A].store.gone().expired), (0, 50));
+    assert_eq!((mesh.inspect(A).len, mesh.nodes[&A].store.removed_keys().expired), (0, 50));
 }
 
 #[test]
@@ -319,7 +319,7 @@ fn a_range_with_one_replica_moves_to_another_node() {
     mesh.step(A, Input::Park { range: R, epoch });
     mesh.deliver();
     assert_eq!(mesh.nodes[&A].parked, vec![epoch]);
-    mesh.commit(&[(B, HolderState::Serving), (A, HolderState::Leaving)], Cause::HandedOver { from: A, to: B });
+    mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Leaving)], Cause::HandedOver { from: A, to: B });
     mesh.adopt_all();
     mesh.lease(B);
     // The previous head has released the range, so the new one replies at once.
@@ -416,7 +416,7 @@ fn a_large_range_is_digested_in_intervals() {
     for n in 0..95 {
         mesh.execute(A, &format!("SET k{n} v"));
     }
-    let (mut from, mut all) = (0, Contents::default());
+    let (mut from, mut all) = (0, IntervalDigest::default());
     loop {
         let epoch = mesh.chain().epoch;
         mesh.step(A, Input::Count { asker: A, id: 1, range: R, epoch, from });
@@ -426,7 +426,7 @@ fn a_large_range_is_digested_in_intervals() {
         let Some(to) = counted.to else { break };
         from = to;
     }
-    assert_eq!(all, Contents { keys: 95, digest: mesh.inspect(A).digest });
+    assert_eq!(all, IntervalDigest { keys: 95, digest: mesh.inspect(A).digest });
 }
 
 /// Submits a command in the given session.

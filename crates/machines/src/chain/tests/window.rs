@@ -33,14 +33,14 @@ impl TestMesh {
 
     /// Adds a joiner to these ranges. It sends its Hellos, and is sent as many parts as the windows allow.
     fn load(&mut self, ranges: Range<u16>, serving: &[NodeId], joiner: NodeId) {
-        let states = serving.iter().map(|node| (*node, HolderState::Serving)).chain([(joiner, HolderState::Loading)]);
+        let states = serving.iter().map(|node| (*node, ReplicaState::Serving)).chain([(joiner, ReplicaState::Loading)]);
         self.set_chains(ranges, states);
         while self.deliver_one(joiner, A, false) || self.deliver_one(A, joiner, false) {}
     }
 
-    fn set_chains(&mut self, ranges: Range<u16>, states: impl IntoIterator<Item = (NodeId, HolderState)>) {
-        let holder = |(node, state)| Holder { node, incarnation: Incarnation(1), state };
-        let holders: Vec<Holder> = states.into_iter().map(holder).collect();
+    fn set_chains(&mut self, ranges: Range<u16>, states: impl IntoIterator<Item = (NodeId, ReplicaState)>) {
+        let holder = |(node, state)| Replica { node, incarnation: Incarnation(1), state };
+        let holders: Vec<Replica> = states.into_iter().map(holder).collect();
         let set = |range: u16| {
             let expected = self.dictionary.chains[usize::from(range)].epoch;
             SetChain { range: RangeId(range), expected, holders: holders.clone(), anew: false, cause: Cause::Placement }
@@ -99,7 +99,7 @@ fn an_under_replicated_range_does_not_wait_for_ranges_that_move() {
     mesh.take_in(C);
     // The last serving replica is the source.
     for serving in [[A, C], [C, A]] {
-        mesh.set_chains(0..8, serving.map(|node| (node, HolderState::Serving)));
+        mesh.set_chains(0..8, serving.map(|node| (node, ReplicaState::Serving)));
         mesh.deliver();
     }
     mesh.load(0..8, &[C, A], B);

@@ -51,7 +51,7 @@ const PARTS_PER_SECOND: u64 = 512;
 /// A transfer that is silent for this long counts as lost. This is a fallback for link failures that go unnoticed, so it is longer than
 /// one large value takes on a slow link.
 fn stall_timeout(timing: &Timing) -> Duration {
-    timing.seat_timeout() * 6
+    timing.voter_timeout() * 6
 }
 
 /// A range's bandwidth in bytes per second. It is higher if the range is under-replicated, or has a replica on a leaving node.
@@ -297,12 +297,12 @@ impl RangeReplica {
             return;
         }
         if !self.whole {
-            for (_, write) in writes.behind(previous) {
+            for (_, write) in writes.iter_after(previous) {
                 self.apply_to_keyspace(write, ctx);
                 write.changes().for_each(|change| self.archive_change(change, ctx));
             }
         } else if previous == self.applied {
-            writes.behind(previous).for_each(|(stamp, write)| self.record(stamp, write, ctx));
+            writes.iter_after(previous).for_each(|(stamp, write)| self.record(stamp, write, ctx));
         }
         self.finish_part(false, ctx);
     }
@@ -354,7 +354,7 @@ impl RangeReplica {
             // The gate closes before the report. Everything acknowledged without the joiner is at or before the last write applied.
             self.gate.close(self.applied.sequence);
         }
-        if self.gate.take_report(acked, ctx.instant(), ctx.shared.mesh.timing().beat()) {
+        if self.gate.take_report(acked, ctx.instant(), ctx.shared.mesh.timing().heartbeat_interval()) {
             let holder = self.chain.holders.last().expect("the joiner is listed");
             ctx.effects.push(Effect::CaughtUp {
                 range: self.range,

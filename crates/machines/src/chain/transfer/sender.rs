@@ -4,7 +4,7 @@ use super::large::LargeValue;
 use super::window::Share;
 use super::{ENTRY_BYTES, stall_timeout};
 use crate::chain::backlog::Backlog;
-use crate::chain::{Context, Limits, Transfers};
+use crate::chain::{Context, Limits, TransferCounters};
 use keyval_engine::keyspace::{Keyspace, RecordKey, Records};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
@@ -224,7 +224,7 @@ impl OutgoingTransfer {
         keyspace: &Keyspace,
         part: u32,
         limit: usize,
-        transfers: &mut Transfers,
+        transfers: &mut TransferCounters,
     ) -> ChainMessage {
         let limit = if sites::fires(Site::SmallChunk) { 1 } else { limit };
         if let Some(message) = self.next_piece(keyspace, part, limit, transfers) {
@@ -254,7 +254,7 @@ impl OutgoingTransfer {
         keyspace: &Keyspace,
         part: u32,
         limit: usize,
-        transfers: &mut Transfers,
+        transfers: &mut TransferCounters,
     ) -> Option<ChainMessage> {
         let large = self.large.take()?;
         self.after = Some(large.record().clone());

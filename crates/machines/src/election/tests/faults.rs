@@ -4,7 +4,7 @@ use rand::Rng;
 
 use super::harness::*;
 use crate::election::{Input, Proposed};
-use keyval_messages::election::{ElectionMessage, Entry, MessageKind, Payload, SeatsChange};
+use keyval_messages::election::{ElectionMessage, Entry, MembershipChange, MessageKind, Payload};
 use keyval_messages::ownership::{Applied, Cause, Command, Role};
 use keyval_types::{Incarnation, Term, Version};
 
@@ -140,7 +140,10 @@ fn random_messages_from_a_peer_cause_no_panic() {
                 payload: match rng.gen_range(0..3) {
                     0 => Payload::Empty,
                     1 => Payload::Command(vec![0xff; rng.gen_range(0..4)]),
-                    _ => Payload::Seats(SeatsChange { gone: vec![id(rng.gen_range(0..4))], ..SeatsChange::default() }),
+                    _ => Payload::Seats(MembershipChange {
+                        gone: vec![id(rng.gen_range(0..4))],
+                        ..MembershipChange::default()
+                    }),
                 },
             };
             let count = rng.gen_range(0..4);

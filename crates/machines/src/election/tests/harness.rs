@@ -9,10 +9,10 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::Machine;
 use crate::dictionary::Dictionary;
-use crate::election::{Config, Effect, Election, Input, Proposed, Published, founding};
-use keyval_messages::election::{ElectionMessage, MessageKind, Recovered, Save};
+use crate::election::{Config, Effect, Election, Input, Proposed, Published, founding_save};
+use keyval_messages::election::{ElectionMessage, JournalWrite, MessageKind, Recovered};
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::ownership::{Addresses, Applied, Candidate, Cause, Command, MeshSettings, Role, Standing};
+use keyval_messages::ownership::{Addresses, Applied, Cause, Command, MemberState, MeshSettings, NodeDescriptor, Role};
 use keyval_types::{Incarnation, Instant, MeshId, NodeId, Now, Timing, Version};
 
 pub const MS: u64 = 1_000_000;
@@ -22,7 +22,7 @@ pub struct Node {
     pub machine: Option<Election>,
     pub disk: Recovered,
     /// The writes that are requested but not durable yet.
-    queue: VecDeque<Save>,
+    queue: VecDeque<JournalWrite>,
     pub role: Role,
     pub incarnation: u64,
     /// The longest time that a sync takes.
@@ -103,8 +103,8 @@ pub fn id(node: u64) -> NodeId {
     NodeId(node)
 }
 
-pub fn candidate(node: u64, incarnation: u64, role: Role) -> Candidate {
-    Candidate {
+pub fn candidate(node: u64, incarnation: u64, role: Role) -> NodeDescriptor {
+    NodeDescriptor {
         id: id(node),
         incarnation: Incarnation(incarnation),
         name: format!("n{node}"),
@@ -148,10 +148,10 @@ impl Cluster {
             settings: settings.clone(),
             has_forged_messages: false,
         };
-        let dictionary = Dictionary::found(MeshId(1), settings, candidate(1, 1, Role::Drone));
+        let dictionary = Dictionary::bootstrap(MeshId(1), settings, candidate(1, 1, Role::Drone));
         cluster.add(1, Role::Drone);
         let mut disk = Recovered::default();
-        disk.absorb(&founding(&dictionary));
+        disk.apply(&founding_save(&dictionary));
         cluster.node(1).disk = disk;
         cluster.boot(1);
         cluster
@@ -237,7 +237,7 @@ impl Cluster {
         state.backlog.clear();
         for _ in 0..surviving {
             let Some(save) = state.queue.pop_front() else { break };
-            state.disk.absorb(&save);
+            state.disk.apply(&save);
         }
         state.queue.clear();
     }
@@ -361,7 +361,7 @@ impl Cluster {
         }
     }
 
-    fn persist(&mut self, node: NodeId, save: Save) {
+    fn persist(&mut self, node: NodeId, save: JournalWrite) {
         let longest = self.nodes[&node].disk_ms * 1_000;
         let took = self.rng.gen_range(longest / 4..=longest) * 1_000;
         let state = self.nodes.get_mut(&node).unwrap();
@@ -443,7 +443,7 @@ impl Cluster {
                 }
                 while state.queue.front().is_some_and(|save| save.number <= number) {
                     let save = state.queue.pop_front().unwrap();
-                    state.disk.absorb(&save);
+                    state.disk.apply(&save);
                 }
                 self.step(node, Input::Persisted(number));
             }
@@ -586,7 +586,7 @@ impl Cluster {
         self.commit(&Command::Stand {
             node: id(node),
             incarnation: Incarnation(1),
-            standing: Standing::Up,
+            standing: MemberState::Up,
             evidence: "heard".into(),
         });
     }

@@ -7,7 +7,7 @@ use raft::Storage;
 use super::harness::*;
 use crate::election::storage::RaftStorage;
 use crate::election::{Input, Proposed, logging};
-use keyval_messages::election::{MessageKind, SeatsChange};
+use keyval_messages::election::{MembershipChange, MessageKind};
 use keyval_messages::ownership::Role;
 
 /// Rule 1: raft-rs would draw its election timeout from the process's global random source, so a seeded timer replaces it.
@@ -105,14 +105,14 @@ fn rule_4_a_received_snapshot_is_not_used_until_it_is_durable() {
 fn rule_5_a_removed_commander_steps_down() {
     let mut cluster = Cluster::of(4, 3);
     let commander = cluster.commander().unwrap();
-    let change = SeatsChange { gone: vec![id(commander)], ..SeatsChange::default() };
+    let change = MembershipChange { gone: vec![id(commander)], ..MembershipChange::default() };
     cluster.node(commander).machine.as_mut().unwrap().propose_membership_change(&change);
     cluster.step(id(commander), Input::Timer);
     cluster.wait("a new commander", |cluster| cluster.commander().is_some_and(|node| node != commander));
     assert!(!cluster.published(commander).commanding);
     // The node is still on the roster, so it becomes a voter again.
     cluster.wait("the node votes again", |cluster| {
-        cluster.commander().is_some_and(|node| cluster.published(node).seats.votes(id(commander)))
+        cluster.commander().is_some_and(|node| cluster.published(node).seats.is_voter(id(commander)))
     });
     cluster.change();
 }

@@ -58,7 +58,7 @@ fn a_silent_voter_is_replaced_by_a_learner() {
     let dead = *seats.voters.iter().find(|node| node.0 != commander).unwrap();
     cluster.crash(dead.0);
     cluster.run(9 * cluster.failure_timeout_ms());
-    assert!(cluster.published(commander).seats.votes(dead), "not before ten failure timeouts");
+    assert!(cluster.published(commander).seats.is_voter(dead), "not before ten failure timeouts");
     cluster.wait_for(2 * cluster.failure_timeout_ms() + 1_000, "the learner has replaced the voter", |cluster| {
         let seats = &cluster.published(commander).seats;
         seats.outgoing.is_empty() && seats.voters.contains(&learner) && seats.learners.contains(&dead)
@@ -213,7 +213,7 @@ fn a_draining_commander_hands_over() {
     cluster.commit(&Command::Drain { node: id(old), drains: true });
     cluster.wait_for(2_000, "a new commander", |cluster| cluster.commander().is_some_and(|node| node != old));
     cluster.wait_for(3_000, "the learner has replaced the old commander", |cluster| {
-        membership_is(cluster, 3, 1) && !cluster.published(cluster.commander().unwrap()).seats.votes(id(old))
+        membership_is(cluster, 3, 1) && !cluster.published(cluster.commander().unwrap()).seats.is_voter(id(old))
     });
 }
 

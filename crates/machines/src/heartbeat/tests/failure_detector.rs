@@ -32,7 +32,7 @@ fn an_incarnation_that_no_range_waits_for_is_suspected_but_not_given_up() {
     let mut node = Node::new(ONE);
     let at = |version, holders: &[NodeId], former: &[NodeId]| {
         let mut kept = (*chain(holders, version)).clone();
-        let copy = |node: &NodeId| Former { node: *node, incarnation: INCARNATION, until: Epoch(1) };
+        let copy = |node: &NodeId| FormerReplica { node: *node, incarnation: INCARNATION, until: Epoch(1) };
         kept.former = former.iter().map(copy).collect();
         let span = Some(Duration::from_secs(2));
         with_give_up(published(version, &[Arc::new(kept)], Some(ONE), ONE), span)
@@ -155,7 +155,7 @@ fn ten_thousand_reports_about_a_live_node_change_nothing() {
 fn a_node_that_sends_but_receives_nothing_is_probed_like_a_silent_one() {
     let with_contacts = |number, hears| {
         let HeartbeatMessage::Beacon(heartbeat) = heartbeat(number) else { unreachable!() };
-        HeartbeatMessage::Beacon(Beacon { hears, ..heartbeat })
+        HeartbeatMessage::Beacon(HeartbeatPayload { hears, ..heartbeat })
     };
     let alive = Effect::Alive { node: TWO, incarnation: INCARNATION, ailing: Vec::new() };
     let mut node = Node::commander(&[chain(&[ONE, TWO], 1)]);
@@ -178,7 +178,7 @@ fn a_node_that_sends_but_receives_nothing_is_probed_like_a_silent_one() {
 #[test]
 fn a_live_node_that_another_cannot_reach_is_reported_as_partitioned() {
     let mut node = Node::commander(&[chain(&[TWO, THREE], 1)]);
-    let missed = HeartbeatMessage::Report { about: TWO, incarnation: INCARNATION, why: Silence::NoBeacon };
+    let missed = HeartbeatMessage::Report { about: TWO, incarnation: INCARNATION, why: FailureReason::NoBeacon };
     let apart = |lasting| Effect::Apart { by: THREE, about: TWO, lasting };
     let mut number = 0;
     let mut live_for = |node: &mut Node, beats: u64| {
@@ -284,7 +284,7 @@ fn a_drone_reports_a_silent_neighbour_once_per_failure_timeout_and_decides_nothi
     let seen = node.until(ms(11_200));
     assert_eq!(reports(&seen), [ms(10_500), ms(11_000)]);
     assert!(!seen.iter().any(|(_, effect)| matches!(effect, Effect::Suspect { .. })));
-    let effects = node.step(Input::Unreachable(ONE, Silence::Unreachable));
+    let effects = node.step(Input::Unreachable(ONE, FailureReason::Unreachable));
     assert_eq!(effects, [], "the election machine handles a silent commander");
     node.receive(THREE, heartbeat_of(INCARNATION, 2));
     let effects = node.step(Input::LinkBroken(THREE));

@@ -1,7 +1,7 @@
 //! Which nodes get heartbeats, and what heartbeats carry besides lease requests.
 
 use super::*;
-use keyval_messages::heartbeat::Levels;
+use keyval_messages::heartbeat::MemoryLevels;
 
 #[test]
 fn health_problems_are_announced_when_they_change() {
@@ -29,11 +29,11 @@ fn a_relayed_health_problem_yields_to_the_node_s_own_report_and_is_not_relayed_a
     let HeartbeatMessage::Beacon(mut unhealthy) = heartbeat(1) else { unreachable!() };
     (unhealthy.ailing, unhealthy.others_ailing) = (full.clone(), vec![(ONE, slow.clone()), (THREE, slow.clone())]);
     node.receive(TWO, HeartbeatMessage::Beacon(unhealthy));
-    assert_eq!(node.machine.others_ailing(node.now), [(TWO, full.clone()), (THREE, slow)].into());
+    assert_eq!(node.machine.peer_health_problems(node.now), [(TWO, full.clone()), (THREE, slow)].into());
     assert_eq!(node.machine.problems_to_relay(node.now), [(TWO, full.clone())]);
     node.receive(THREE, heartbeat(1));
-    assert_eq!(node.machine.others_ailing(node.now), [(TWO, full)].into());
-    assert!(node.machine.others_ailing(node.now + Duration::from_secs(5)).is_empty(), "old reports expire");
+    assert_eq!(node.machine.peer_health_problems(node.now), [(TWO, full)].into());
+    assert!(node.machine.peer_health_problems(node.now + Duration::from_secs(5)).is_empty(), "old reports expire");
 }
 
 // Heartbeat targets
@@ -80,7 +80,7 @@ fn a_full_node_announces_it_at_once_and_is_listed_until_it_has_room() {
     let mut node = Node::new(TWO);
     node.publish(published(1, &[chain(&[ONE, TWO], 1)], Some(ONE), TWO));
     let full = |nodes: &[(NodeId, &[u16])]| {
-        Effect::Full(Arc::new(nodes.iter().map(|(node, levels)| (*node, Levels(levels.to_vec()))).collect()))
+        Effect::Full(Arc::new(nodes.iter().map(|(node, levels)| (*node, MemoryLevels(levels.to_vec()))).collect()))
     };
     assert_eq!(node.step(Input::Filled { worker: 0, workers: 3, level: 970 }), []);
     let effects = node.step(Input::Filled { worker: 1, workers: 3, level: 1_000 });
@@ -102,7 +102,7 @@ fn a_full_node_announces_it_at_once_and_is_listed_until_it_has_room() {
         !node.receive(ONE, HeartbeatMessage::Beacon(message.clone())).contains(&heard),
         "an unchanged level is not published again"
     );
-    message.stores = Levels(vec![1_050, 0]);
+    message.stores = MemoryLevels(vec![1_050, 0]);
     assert!(node.receive(ONE, HeartbeatMessage::Beacon(message)).contains(&full(&[(ONE, &[1_050, 0]), own])));
     assert!(node.receive(ONE, heartbeat(2)).contains(&full(&[own])));
 }

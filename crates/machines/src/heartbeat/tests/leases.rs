@@ -7,7 +7,7 @@ fn a_member_grants_to_the_listed_head_alone_and_remembers_its_promise() {
     let mut node = Node::new(TWO);
     node.publish(published(1, &[chain(&[ONE, TWO], 1), chain(&[THREE], 1)], None, TWO));
     let to_head = grants(&node.receive(ONE, heartbeat(1)));
-    let ask = AskId { life: INCARNATION, number: 1 };
+    let ask = LeaseRequestId { life: INCARNATION, number: 1 };
     let grant = Grant { ask, version: Version(1), commanding: None, as_member: true };
     assert_eq!(to_head, [(ONE, grant)]);
     assert_eq!(grants(&node.receive(THREE, heartbeat(1))), [], "it shares nothing with three");
@@ -41,7 +41,7 @@ fn a_new_chain_is_granted_at_adoption_from_the_last_request() {
     node.publish(published(1, &[chain(&[ONE], 1)], None, TWO));
     node.receive(ONE, heartbeat(3));
     let effects = node.publish(published(2, &[chain(&[ONE, TWO], 2)], None, TWO));
-    let ask = AskId { life: INCARNATION, number: 3 };
+    let ask = LeaseRequestId { life: INCARNATION, number: 3 };
     assert_eq!(grants(&effects), [(ONE, Grant { ask, version: Version(2), commanding: None, as_member: true })]);
 }
 
@@ -61,7 +61,7 @@ fn the_commander_grants_only_requests_that_arrived_before_the_round_began() {
     let second = rounds(&without_times(later));
     assert_eq!(second.len(), 1);
     let granted = grants(&node.step(confirmed(second[0], 1)));
-    let ask = AskId { life: INCARNATION, number: 1 };
+    let ask = LeaseRequestId { life: INCARNATION, number: 1 };
     assert_eq!(granted, [(TWO, Grant { ask, version: Version(1), commanding: Some(Term(5)), as_member: false })]);
     assert_eq!(grants(&node.step(confirmed(second[0], 1))), [], "once");
 }
@@ -125,7 +125,7 @@ fn a_lease_starts_when_its_heartbeat_was_sent() {
     assert_eq!(held.commander, Some(lease(ms(11_900))));
     assert_eq!(held.silent_after, None);
 
-    let unknown = Grant { ask: AskId { life: Incarnation(0), number: ask.number }, ..grant };
+    let unknown = Grant { ask: LeaseRequestId { life: Incarnation(0), number: ask.number }, ..grant };
     assert_eq!(
         leases(&node.receive(THREE, HeartbeatMessage::Grant(unknown))),
         None,
@@ -199,6 +199,6 @@ fn a_node_fences_itself_when_the_commander_stops_renewing_its_lease() {
 #[test]
 fn a_grantor_waits_out_a_full_failure_timeout_while_older_nodes_may_hold_its_lease() {
     let level = keyval_types::FeatureLevel::OBSERVABILITY;
-    let dictionary = Dictionary::found_at(level, MeshId(7), MeshSettings::default(), member(ONE).node);
+    let dictionary = Dictionary::bootstrap_at(level, MeshId(7), MeshSettings::default(), member(ONE).node);
     assert_eq!(promise_length(&dictionary), Duration::from_millis(525));
 }

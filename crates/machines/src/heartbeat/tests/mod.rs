@@ -9,9 +9,9 @@ mod progress;
 
 use super::*;
 use crate::dictionary::Dictionary;
-use keyval_messages::election::Seats;
+use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
-    Addresses, Candidate, Cause, Chain, Former, GiveUp, Holder, HolderState, Member, Role, Standing,
+    Addresses, Cause, Chain, FormerReplica, GiveUp, Member, MemberState, NodeDescriptor, Replica, ReplicaState, Role,
 };
 use keyval_types::{Epoch, Generation, MeshId};
 
@@ -24,8 +24,8 @@ fn ms(ms: u64) -> Instant {
     Instant(ms * 1_000_000)
 }
 
-fn replica(node: NodeId) -> Holder {
-    Holder { node, incarnation: INCARNATION, state: HolderState::Serving }
+fn replica(node: NodeId) -> Replica {
+    Replica { node, incarnation: INCARNATION, state: ReplicaState::Serving }
 }
 
 fn chain(holders: &[NodeId], changed: u64) -> Arc<Chain> {
@@ -42,7 +42,7 @@ fn chain(holders: &[NodeId], changed: u64) -> Arc<Chain> {
 }
 
 fn member(id: NodeId) -> Member {
-    let node = Candidate {
+    let node = NodeDescriptor {
         id,
         incarnation: INCARNATION,
         name: format!("drone-{}", id.0),
@@ -53,15 +53,15 @@ fn member(id: NodeId) -> Member {
         archives: false,
         shares: false,
     };
-    Member::new(id.0 as u16, node, Standing::Up)
+    Member::new(id.0 as u16, node, MemberState::Up)
 }
 
 /// A mesh of nodes 1, 2 and 3 with `chains` at `version`, which never gives up silent nodes.
 fn published(version: u64, chains: &[Arc<Chain>], commander: Option<NodeId>, me: NodeId) -> Published {
     let settings = MeshSettings { give_up: GiveUp::Never, ..MeshSettings::default() };
     let roster = [ONE, TWO, THREE].map(|id| (id, member(id))).into();
-    let dictionary = Dictionary::assembled(MeshId(7), Version(version), settings, roster, chains.to_vec());
-    let seats = Seats { voters: vec![ONE, TWO, THREE], ..Seats::default() };
+    let dictionary = Dictionary::from_parts(MeshId(7), Version(version), settings, roster, chains.to_vec());
+    let seats = Membership { voters: vec![ONE, TWO, THREE], ..Membership::default() };
     let commanding = commander == Some(me);
     Published { dictionary: Arc::new(dictionary), term: Term(5), commander, commanding, seats }
 }
@@ -114,7 +114,10 @@ impl Node {
     }
 
     fn report(&mut self, from: NodeId, about: NodeId) -> Vec<Effect> {
-        self.receive(from, HeartbeatMessage::Report { about, incarnation: INCARNATION, why: Silence::Unreachable })
+        self.receive(
+            from,
+            HeartbeatMessage::Report { about, incarnation: INCARNATION, why: FailureReason::Unreachable },
+        )
     }
 
     /// Advances time to `end`, firing the timer exactly at each deadline.
@@ -139,11 +142,11 @@ fn heartbeat(number: u64) -> HeartbeatMessage {
 }
 
 fn heartbeat_of(life: Incarnation, number: u64) -> HeartbeatMessage {
-    HeartbeatMessage::Beacon(Beacon {
+    HeartbeatMessage::Beacon(HeartbeatPayload {
         term: Term(5),
         commander: Some(ONE),
         version: Version(1),
-        ask: AskId { life, number },
+        ask: LeaseRequestId { life, number },
         hears: 3,
         ailing: Vec::new(),
         streamed: 0,
@@ -164,7 +167,7 @@ fn grants(effects: &[Effect]) -> Vec<(NodeId, Grant)> {
     effects.iter().filter_map(grant).collect()
 }
 
-fn lease_requests(effects: &[Effect]) -> Vec<(NodeId, AskId)> {
+fn lease_requests(effects: &[Effect]) -> Vec<(NodeId, LeaseRequestId)> {
     let ask = |effect: &Effect| match effect {
         Effect::Send { to, message: HeartbeatMessage::Beacon(heartbeat) } => Some((*to, heartbeat.ask)),
         _ => None,

@@ -4,7 +4,7 @@ use super::*;
 
 fn report_streamed(from: NodeId, node: &mut Node, streamed: u64, progress: Option<Progress>) -> Vec<Effect> {
     let HeartbeatMessage::Beacon(heartbeat) = heartbeat(node.now.0) else { unreachable!("the fixture is a heartbeat") };
-    node.receive(from, HeartbeatMessage::Beacon(Beacon { streamed, progress, ..heartbeat }))
+    node.receive(from, HeartbeatMessage::Beacon(HeartbeatPayload { streamed, progress, ..heartbeat }))
 }
 
 fn shown(effects: &[Effect]) -> Vec<Option<Progress>> {
@@ -103,7 +103,7 @@ fn a_restarted_node_s_streamed_bytes_count_from_zero() {
         node.receive_from_incarnation(
             TWO,
             Incarnation(2),
-            HeartbeatMessage::Beacon(Beacon { streamed, ..restarted.clone() }),
+            HeartbeatMessage::Beacon(HeartbeatPayload { streamed, ..restarted.clone() }),
         );
     }
     let effects = without_times(node.until(node.now + Duration::from_millis(200)));

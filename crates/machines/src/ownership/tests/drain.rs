@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use keyval_messages::ownership::{Chain, Order, Standing};
+use keyval_messages::ownership::{Chain, MemberState, Order};
 use keyval_types::NodeId;
 
 use super::test_mesh::TestMesh;
@@ -23,7 +23,7 @@ fn until_gone(mesh: &mut TestMesh, id: u64) {
         }
         mesh.run(Duration::from_millis(100));
     }
-    panic!("n{id} is still there: {:?}", mesh.dictionary.tally(NodeId(id)));
+    panic!("n{id} is still there: {:?}", mesh.dictionary.replica_counts(NodeId(id)));
 }
 
 fn lines(mesh: &TestMesh, order: u64) -> &[String] {
@@ -96,7 +96,7 @@ fn a_cancelled_drain_gives_the_node_its_share_back() {
     assert_eq!(lines(&mesh, order), ["n4 stays"]);
     mesh.settle();
     mesh.assert_balanced(&[1, 2, 3, 4]);
-    assert_eq!(mesh.dictionary.roster[&NodeId(4)].standing, Standing::Up);
+    assert_eq!(mesh.dictionary.roster[&NodeId(4)].standing, MemberState::Up);
 }
 
 /// A drain is committed and each step is derived from the dictionary, so any commander can continue it.
@@ -144,7 +144,7 @@ fn a_restarting_node_leaves_its_chains_and_gets_its_ranges_back() {
     let order = mesh.order(4, announce_restart(&mesh, 4));
     mesh.run(Duration::from_secs(1));
     assert_eq!(lines(&mesh, order), ["no range waits for this node"]);
-    assert_eq!((mesh.held(4), mesh.dictionary.unserved()), (0, 0));
+    assert_eq!((mesh.held(4), mesh.dictionary.unserved_count()), (0, 0));
     mesh.restart(4);
     mesh.settle();
     mesh.assert_balanced(&[1, 2, 3, 4, 5]);
@@ -163,9 +163,9 @@ fn a_restarting_node_that_stays_away_is_replaced() {
     mesh.run(Duration::from_secs(1));
     mesh.kill(4);
     mesh.run(Duration::from_secs(2));
-    assert!(mesh.dictionary.short_of_copies() > 0, "the node's ranges are still reserved");
+    assert!(mesh.dictionary.under_replicated_count() > 0, "the node's ranges are still reserved");
     mesh.run(Duration::from_secs(20));
-    assert_eq!(mesh.dictionary.short_of_copies(), 0);
+    assert_eq!(mesh.dictionary.under_replicated_count(), 0);
     mesh.assert_balanced(&[1, 2, 3]);
     assert_eq!(mesh.lost(), 0);
 }

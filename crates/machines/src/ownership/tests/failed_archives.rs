@@ -17,7 +17,7 @@ fn healthy_drones_take_over_until_the_archive_recovers() {
 
         mesh.never_park = false;
         mesh.report(failed, &[]);
-        mesh.run(mesh.dictionary.settings.timing.seat_timeout());
+        mesh.run(mesh.dictionary.settings.timing.voter_timeout());
         mesh.settle();
         mesh.assert_balanced(&[1, 2, 3]);
         assert_eq!(mesh.lost(), 0);

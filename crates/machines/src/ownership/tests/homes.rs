@@ -7,13 +7,13 @@ use rand_chacha::ChaCha8Rng;
 
 use super::test_mesh::{TestMesh, candidate};
 use crate::dictionary::Dictionary;
-use keyval_messages::ownership::{Candidate, MeshSettings};
+use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
 use keyval_types::{MeshId, NodeId, RangeId};
 
 fn archiving(ids: &[u64]) -> TestMesh {
-    let drone = |id| Candidate { archives: true, ..candidate(id, 1) };
+    let drone = |id| NodeDescriptor { archives: true, ..candidate(id, 1) };
     let settings = MeshSettings { ranges: 128, factor: 2, ..MeshSettings::default() };
-    let mut mesh = TestMesh::of(Dictionary::found(MeshId(7), settings, drone(ids[0])));
+    let mut mesh = TestMesh::of(Dictionary::bootstrap(MeshId(7), settings, drone(ids[0])));
     for id in ids[1..].iter().copied() {
         mesh.start_as(drone(id));
         mesh.ask_to_join(ids[0], id, drone(id));

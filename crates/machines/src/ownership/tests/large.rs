@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::dictionary::Dictionary;
-use crate::placement::{self, Drone, PlacementInput, Present};
+use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
 use keyval_messages::events::EventKind;
 use keyval_messages::ownership::{
-    Addresses, Applied, Candidate, Cause, Chain, Command, Holder, HolderState, MeshSettings, Order, SetChain,
+    Addresses, Applied, Cause, Chain, Command, MeshSettings, NodeDescriptor, Order, Replica, ReplicaState, SetChain,
 };
 use keyval_types::{Incarnation, MeshId, NodeId, RangeId};
 
@@ -18,9 +18,9 @@ fn long(place: u64) -> u64 {
     place << 50 | place
 }
 
-fn drone(place: u64) -> Candidate {
+fn drone(place: u64) -> NodeDescriptor {
     let peer = format!("10.0.{}.{}:16234", place / 256, place % 256);
-    Candidate { addresses: Addresses { peer, ..Addresses::default() }, ..candidate(long(place), 1 << 40) }
+    NodeDescriptor { addresses: Addresses { peer, ..Addresses::default() }, ..candidate(long(place), 1 << 40) }
 }
 
 fn apply(dictionary: &mut Dictionary, command: &Command) {
@@ -31,24 +31,24 @@ fn apply(dictionary: &mut Dictionary, command: &Command) {
 fn spread(drones: u64, ranges: u16) -> Dictionary {
     let settings = MeshSettings { ranges, ..MeshSettings::default() };
     let factor = usize::from(settings.factor);
-    let mut dictionary = Dictionary::found(MeshId(u128::MAX), settings, drone(1));
+    let mut dictionary = Dictionary::bootstrap(MeshId(u128::MAX), settings, drone(1));
     (2..=drones).for_each(|place| apply(&mut dictionary, &Command::Admit(drone(place))));
     let offered = |place| Drone { node: NodeId(long(place)), weight: 100, zone: String::new() };
-    let present = vec![Present::default(); usize::from(ranges)];
+    let present = vec![CurrentReplicas::default(); usize::from(ranges)];
     let plan = placement::plan(&PlacementInput { drones: (1..=drones).map(offered).collect(), factor, present });
     // A chain changes one step at a time: each planned replica joins and is promoted, then the founder leaves.
     for place in 0..factor + 1 {
-        for state in [HolderState::Loading, HolderState::Serving] {
+        for state in [ReplicaState::Loading, ReplicaState::Serving] {
             let step = |range: u16| {
                 let chain = dictionary.chain(RangeId(range));
                 let wanted = &plan[usize::from(range)];
                 let mut holders = chain.holders.clone();
                 match (wanted.get(place), state) {
-                    (Some(node), HolderState::Loading) if holders.iter().all(|replica| replica.node != *node) => {
-                        holders.push(Holder { node: *node, incarnation: Incarnation(1 << 40), state });
+                    (Some(node), ReplicaState::Loading) if holders.iter().all(|replica| replica.node != *node) => {
+                        holders.push(Replica { node: *node, incarnation: Incarnation(1 << 40), state });
                     }
-                    (Some(_), HolderState::Serving) => holders.last_mut()?.state = state,
-                    (None, HolderState::Loading) => holders.retain(|replica| wanted.contains(&replica.node)),
+                    (Some(_), ReplicaState::Serving) => holders.last_mut()?.state = state,
+                    (None, ReplicaState::Loading) => holders.retain(|replica| wanted.contains(&replica.node)),
                     _ => {}
                 }
                 let change = SetChain {
@@ -76,7 +76,7 @@ fn repaired(drones: u64, ranges: u16) -> (usize, usize) {
     let (lost, before) = (mesh.held(long(drones / 2)), mesh.bytes);
     mesh.kill(long(drones / 2));
     mesh.settle();
-    assert_eq!(mesh.dictionary.short_of_copies(), 0);
+    assert_eq!(mesh.dictionary.under_replicated_count(), 0);
     assert_eq!(mesh.held(long(drones / 2)), 0);
     (lost, mesh.bytes - before)
 }
@@ -122,14 +122,14 @@ fn ranges_held_only_by_draining_nodes_are_not_paced() {
 fn an_empty_mesh_is_balanced_within_three_seconds() {
     for (drones, factor) in [(3, 1), (3, 2), (3, 3), (5, 2)] {
         let settings = MeshSettings { factor, ..MeshSettings::default() };
-        let mut mesh = TestMesh::of(Dictionary::found(MeshId(7), settings, candidate(1, 1)));
+        let mut mesh = TestMesh::of(Dictionary::bootstrap(MeshId(7), settings, candidate(1, 1)));
         mesh.range_bytes = 0;
         (2..=drones).for_each(|id| mesh.join(id));
         mesh.run(Duration::from_secs(3));
         let heads: Vec<usize> = (1..=drones).map(|id| mesh.headed(id)).collect();
         assert!(heads.iter().all(|heads| heads.abs_diff(1024 / drones as usize) <= 1), "{factor} replicas: {heads:?}");
         assert!(mesh.dictionary.chains.iter().all(|chain| chain.holders.len() == usize::from(factor)));
-        assert_eq!(mesh.dictionary.short_of_copies(), 0);
+        assert_eq!(mesh.dictionary.under_replicated_count(), 0);
     }
 }
 
@@ -157,7 +157,7 @@ fn joined(copies_per_beat: usize) -> (usize, usize) {
     while mesh.dictionary.ranges().filter(serves).count() < SHARE {
         mesh.beat();
         beats += 1;
-        assert!(beats < 1_000 && mesh.dictionary.tally(NodeId(JOINER)).loading <= 64);
+        assert!(beats < 1_000 && mesh.dictionary.replica_counts(NodeId(JOINER)).loading <= 64);
     }
     (beats, mesh.applied - before)
 }
@@ -175,7 +175,7 @@ fn without_a_budget_a_joiner_is_kept_busy_with_few_commands() {
 fn with_a_slow_joiner(drones: u64) -> TestMesh {
     let mut mesh = joining(drones, 0);
     mesh.run(Duration::from_secs(1));
-    assert_eq!(mesh.dictionary.tally(NodeId(JOINER)).loading, 64);
+    assert_eq!(mesh.dictionary.replica_counts(NodeId(JOINER)).loading, 64);
     mesh
 }
 
@@ -186,8 +186,9 @@ fn a_rebalance_does_not_use_up_the_loading_slots_of_repairs() {
     mesh.run(Duration::from_secs(1));
     let dictionary = &mesh.dictionary;
     let loads = |chain: &Chain| chain.holders.last().is_some_and(|replica| replica.node == NodeId(JOINER));
-    let repairs = dictionary.ranges().filter(|(_, chain)| loads(chain) && dictionary.is_short(chain)).count();
-    assert_eq!(repairs, 16, "of {} that it loads", dictionary.tally(NodeId(JOINER)).loading);
+    let repairs =
+        dictionary.ranges().filter(|(_, chain)| loads(chain) && dictionary.is_under_replicated(chain)).count();
+    assert_eq!(repairs, 16, "of {} that it loads", dictionary.replica_counts(NodeId(JOINER)).loading);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use rand_chacha::ChaCha8Rng;
 use crate::ownership::reports::{NodeIncarnation, ReplicaReports};
 use keyval_messages::events::EventKind;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::ownership::{Candidate, Chain, Command, Holder, Order, Role, Standing};
+use keyval_messages::ownership::{Chain, Command, MemberState, NodeDescriptor, Order, Replica, Role};
 use keyval_types::{Instant, NodeId, RangeId};
 
 use test_mesh::{RANGES, TestMesh, candidate};
@@ -66,7 +66,7 @@ fn stuck_ranges_are_not_counted_as_moved() {
 fn a_weight_that_became_invalid_is_refused_and_blocks_no_other_order() {
     let mut mesh = TestMesh::grown(3, 1);
     let witness =
-        Candidate { role: Role::Witness, weight: 0, incarnation: keyval_types::Incarnation(2), ..candidate(3, 1) };
+        NodeDescriptor { role: Role::Witness, weight: 0, incarnation: keyval_types::Incarnation(2), ..candidate(3, 1) };
     // The first proposal is lost. Before the retry, the node becomes a witness, which cannot have a weight.
     mesh.unknown = 2;
     let ordered = mesh.order(1, Order::Weigh { node: NodeId(3), weight: Some(200) });
@@ -87,11 +87,11 @@ fn the_ranges_of_a_lost_drone_go_to_all_others() {
     let lost = mesh.headed(4);
     mesh.kill(4);
     mesh.run(Duration::from_secs(1));
-    assert_eq!((mesh.dictionary.unserved(), mesh.lost()), (lost, 0), "a silent node is not declared dead yet");
+    assert_eq!((mesh.dictionary.unserved_count(), mesh.lost()), (lost, 0), "a silent node is not declared dead yet");
     assert!(mesh.notes.iter().any(|note| note.contains("it is given up")), "{:?}", mesh.notes);
     let before = [1, 2, 3, 5].map(|id| mesh.headed(id));
     mesh.run(Duration::from_millis(1_500));
-    assert_eq!((mesh.dictionary.unserved(), mesh.lost()), (0, lost));
+    assert_eq!((mesh.dictionary.unserved_count(), mesh.lost()), (0, lost));
     for (id, before) in [1, 2, 3, 5].into_iter().zip(before) {
         assert!(mesh.headed(id) > before, "n{id} takes some");
     }
@@ -107,7 +107,7 @@ fn with_several_replicas_a_failed_drone_loses_no_data() {
         let mut mesh = TestMesh::grown(5, factor);
         mesh.kill(2);
         mesh.run(Duration::from_secs(1));
-        assert_eq!(mesh.dictionary.unserved(), 0);
+        assert_eq!(mesh.dictionary.unserved_count(), 0);
         mesh.settle();
         assert_eq!(mesh.lost(), 0);
         mesh.assert_balanced(&[1, 3, 4, 5]);
@@ -134,7 +134,7 @@ fn a_silent_replica_is_not_replaced_at_once() {
         let before = mesh.dictionary.chains.clone();
         mesh.pause(2);
         mesh.run(Duration::from_secs(10));
-        assert_eq!((mesh.dictionary.unserved(), ranges_of(&mesh, 2).len()), (0, 0));
+        assert_eq!((mesh.dictionary.unserved_count(), ranges_of(&mesh, 2).len()), (0, 0));
         for (range, chain) in mesh.dictionary.ranges() {
             let nodes = |chain: &Chain| chain.holders.iter().map(|replica| replica.node).collect::<Vec<_>>();
             match its.iter().find(|(its, _)| *its == range) {
@@ -188,7 +188,7 @@ fn heads_that_were_told_to_park_together_wait_for_each_other_but_not_for_long() 
     let waits = |reports: &ReplicaReports, at| reports.park_deadline(now + ms * at, &dictionary, ms * 3);
     for (range, chain) in ranges {
         assert_eq!((waits(&reports, 1), waits(&reports, 3)), (Some(now + ms * 3), None));
-        let Holder { node, incarnation, .. } = chain.holders[0];
+        let Replica { node, incarnation, .. } = chain.holders[0];
         assert!(reports.on_parked(range, chain.epoch, NodeIncarnation { node, incarnation }));
     }
     assert_eq!(waits(&reports, 1), None);
@@ -264,7 +264,7 @@ fn the_mesh_recovers_when_all_nodes_restart_at_once() {
     }
     mesh.elect(3);
     mesh.settle();
-    assert_eq!(mesh.dictionary.unserved(), 0);
+    assert_eq!(mesh.dictionary.unserved_count(), 0);
     mesh.assert_balanced(&[1, 2, 3, 4, 5]);
 }
 
@@ -277,8 +277,8 @@ fn one_of_two_partitioned_replicas_is_dropped() {
         let both = |chain: &Arc<Chain>| [2, 3].iter().all(|id| chain.holders.iter().any(|h| h.node == NodeId(*id)));
         mesh.dictionary.chains.iter().filter(|chain| both(chain)).count()
     };
-    assert_eq!((together(&mesh), mesh.lost(), mesh.dictionary.unserved()), (0, 0, 0));
-    assert_eq!(mesh.dictionary.short_of_copies(), 0, "node 1 stands in for either");
+    assert_eq!((together(&mesh), mesh.lost(), mesh.dictionary.unserved_count()), (0, 0, 0));
+    assert_eq!(mesh.dictionary.under_replicated_count(), 0, "node 1 stands in for either");
     mesh.cut.clear();
     mesh.run(Duration::from_secs(70));
     mesh.settle();
@@ -446,7 +446,7 @@ fn a_short_silence_changes_no_chain() {
         mesh.settle();
         assert_eq!(epochs, mesh.dictionary.chains.iter().map(|chain| chain.epoch).collect::<Vec<_>>());
         let standing = mesh.dictionary.member(NodeId(2)).map(|member| member.standing);
-        assert_eq!(standing, Some(Standing::Up));
+        assert_eq!(standing, Some(MemberState::Up));
     }
 }
 
@@ -494,7 +494,7 @@ fn many_nodes_can_join_at_once() {
 #[test]
 fn a_witness_is_admitted_and_holds_nothing() {
     let mut mesh = TestMesh::grown(2, 2);
-    let witness = Candidate { role: Role::Witness, ..candidate(3, 1) };
+    let witness = NodeDescriptor { role: Role::Witness, ..candidate(3, 1) };
     mesh.start_as(witness.clone());
     mesh.ask_to_join(1, 3, witness);
     mesh.settle();

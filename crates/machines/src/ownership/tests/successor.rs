@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keyval_messages::ownership::{Candidate, GiveUp, MeshSettings};
+use keyval_messages::ownership::{GiveUp, MeshSettings, NodeDescriptor};
 use keyval_types::{MeshId, NodeId};
 
 use super::test_mesh::{RANGES, TestMesh, candidate};
@@ -12,7 +12,7 @@ const OLD: u64 = 3;
 const NEW: u64 = 33;
 
 fn start_successor(mesh: &mut TestMesh) {
-    let successor = Candidate { id: NodeId(NEW), ..candidate(OLD, 1) };
+    let successor = NodeDescriptor { id: NodeId(NEW), ..candidate(OLD, 1) };
     mesh.start_as(successor.clone());
     mesh.ask_to_join(1, NEW, successor);
 }
@@ -39,7 +39,7 @@ fn a_successor_replaces_its_predecessor_after_the_repair() {
 #[test]
 fn a_predecessor_with_the_only_replica_of_a_range_stays() {
     let settings = MeshSettings { ranges: RANGES, factor: 1, give_up: GiveUp::Never, ..MeshSettings::default() };
-    let mut mesh = TestMesh::of(Dictionary::found(MeshId(7), settings, candidate(1, 1)));
+    let mut mesh = TestMesh::of(Dictionary::bootstrap(MeshId(7), settings, candidate(1, 1)));
     (2..=OLD).for_each(|id| mesh.join(id));
     mesh.settle();
     mesh.kill(OLD);

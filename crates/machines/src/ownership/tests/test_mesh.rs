@@ -10,11 +10,11 @@ use crate::dictionary::Dictionary;
 use crate::election::{Proposed, Published};
 use crate::heartbeat::Adoption;
 use crate::ownership::{Effect, Input, Ownership};
-use keyval_messages::election::Seats;
+use keyval_messages::election::Membership;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{
-    Addresses, Applied, Candidate, Chain, Command, HolderState, MeshSettings, Order, Role,
+    Addresses, Applied, Chain, Command, MeshSettings, NodeDescriptor, Order, ReplicaState, Role,
 };
 use keyval_types::{Epoch, Generation, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
 use keyval_wire::codec;
@@ -24,8 +24,8 @@ pub const RANGES: u16 = 64;
 /// The failure detector suspects a node after this much silence.
 const SUSPECT_AFTER: Duration = Duration::from_millis(600);
 
-pub fn candidate(id: u64, incarnation: u64) -> Candidate {
-    Candidate {
+pub fn candidate(id: u64, incarnation: u64) -> NodeDescriptor {
+    NodeDescriptor {
         id: NodeId(id),
         incarnation: Incarnation(incarnation),
         name: format!("n{id}"),
@@ -96,7 +96,7 @@ pub struct TestMesh {
 impl TestMesh {
     pub fn found(factor: u8) -> Self {
         let settings = MeshSettings { ranges: RANGES, factor, ..MeshSettings::default() };
-        Self::of(Dictionary::found(MeshId(7), settings, candidate(1, 1)))
+        Self::of(Dictionary::bootstrap(MeshId(7), settings, candidate(1, 1)))
     }
 
     /// A mesh whose nodes are all up and hold the ranges that the dictionary lists. The lowest id is the commander.
@@ -155,7 +155,7 @@ impl TestMesh {
     /// Sets a node's `placement.budget`. It takes effect when the node is next elected.
     pub fn set_budget(&mut self, id: u64, budget: Option<u64>) {
         let mut fake = self.nodes.remove(&NodeId(id)).expect("a node");
-        fake.machine = fake.machine.within(budget);
+        fake.machine = fake.machine.with_move_budget(budget);
         self.nodes.insert(NodeId(id), fake);
     }
 
@@ -164,10 +164,10 @@ impl TestMesh {
         self.start_as(candidate(id, incarnation));
     }
 
-    pub fn start_as(&mut self, candidate: Candidate) {
+    pub fn start_as(&mut self, candidate: NodeDescriptor) {
         let (id, incarnation) = (candidate.id, candidate.incarnation);
         let fake = FakeNode {
-            machine: Ownership::new(candidate, id.0).of_mesh(MeshId(7)),
+            machine: Ownership::new(candidate, id.0).with_mesh(MeshId(7)),
             incarnation,
             up: true,
             data: BTreeMap::new(),
@@ -222,7 +222,7 @@ impl TestMesh {
     pub fn restart(&mut self, id: u64) {
         let incarnation = self.nodes[&NodeId(id)].incarnation.next();
         let archives = self.dictionary.member(NodeId(id)).is_some_and(|member| member.node.archives);
-        self.start_as(Candidate { archives, ..candidate(id, incarnation.0) });
+        self.start_as(NodeDescriptor { archives, ..candidate(id, incarnation.0) });
         self.adopt(NodeId(id));
         self.drain();
     }
@@ -245,7 +245,7 @@ impl TestMesh {
         id
     }
 
-    pub fn ask_to_join(&mut self, at: u64, connection: u64, candidate: Candidate) {
+    pub fn ask_to_join(&mut self, at: u64, connection: u64, candidate: NodeDescriptor) {
         self.queue.push_back((NodeId(at), Input::Joining { connection, candidate }));
         self.drain();
     }
@@ -319,7 +319,7 @@ impl TestMesh {
                     Input::Suspect { node, incarnation: listed, evidence, gone, heard: false },
                 ));
             }
-            let give_up = settings.give_up_after().map(|span| settings.timing.giver(span));
+            let give_up = settings.give_up_after().map(|span| settings.timing.for_grantor(span));
             if give_up.is_some_and(|span| silent >= span) && self.reported.insert((node, listed, "expired")) {
                 let expired = Input::Expired { node, incarnation: listed, silent_for: silent };
                 self.queue.push_back((self.commander, expired));
@@ -357,7 +357,9 @@ impl TestMesh {
 
     /// Copies the range from the last serving replica to the joiner and reports that. A new copy uses up one of `copies`.
     fn catch_up(&mut self, range: RangeId, chain: &Chain, copies: &mut usize) {
-        let Some(joiner) = chain.holders.last().filter(|replica| replica.state == HolderState::Loading) else { return };
+        let Some(joiner) = chain.holders.last().filter(|replica| replica.state == ReplicaState::Loading) else {
+            return;
+        };
         let Some(source) = chain.serving().last() else { return };
         let node = source.node;
         let Some(fake) = self.nodes.get(&node).filter(|fake| fake.up) else { return };
@@ -446,7 +448,7 @@ impl TestMesh {
         let incarnation = self.nodes[&node].incarnation;
         let serves = |(range, epoch): &(RangeId, Epoch)| {
             let chain = self.dictionary.chain(*range);
-            let serves = chain.holder(node, incarnation).is_some_and(|replica| replica.state.serves());
+            let serves = chain.replica(node, incarnation).is_some_and(|replica| replica.state.serves());
             (chain.epoch == *epoch && serves).then_some(*range)
         };
         // Reply as two stores would, each for half of the ranges.
@@ -515,7 +517,8 @@ impl TestMesh {
     }
 
     fn adopt(&mut self, node: NodeId) {
-        let seats = Seats { voters: self.dictionary.roster.keys().copied().take(5).collect(), ..Seats::default() };
+        let seats =
+            Membership { voters: self.dictionary.roster.keys().copied().take(5).collect(), ..Membership::default() };
         let published = Arc::new(Published {
             dictionary: Arc::clone(&self.dictionary),
             term: self.term,
@@ -530,11 +533,11 @@ impl TestMesh {
     // Queries for tests.
 
     pub fn headed(&self, id: u64) -> usize {
-        self.dictionary.tally(NodeId(id)).headed
+        self.dictionary.replica_counts(NodeId(id)).headed
     }
 
     pub fn held(&self, id: u64) -> usize {
-        self.dictionary.tally(NodeId(id)).held
+        self.dictionary.replica_counts(NodeId(id)).held
     }
 
     /// The number of ranges that were recreated at least once.
@@ -547,9 +550,9 @@ impl TestMesh {
         let factor = usize::from(self.dictionary.settings.factor).min(ids.len());
         for (range, chain) in self.dictionary.ranges() {
             assert_eq!(chain.holders.len(), factor, "range {range}: {chain:?}");
-            assert!(chain.holders.iter().all(|replica| replica.state == HolderState::Serving), "{chain:?}");
+            assert!(chain.holders.iter().all(|replica| replica.state == ReplicaState::Serving), "{chain:?}");
         }
-        assert_eq!(self.dictionary.unserved(), 0);
+        assert_eq!(self.dictionary.unserved_count(), 0);
         let share = usize::from(RANGES) / ids.len();
         for id in ids {
             let (headed, held) = (self.headed(*id), self.held(*id));

@@ -12,7 +12,7 @@ use keyval_types::{Database, Now, Slot};
 use smallvec::SmallVec;
 
 use super::{Client, DirectCall, Execution, MAX_ARGUMENTS, Parsed, ReplyWriter};
-use crate::store::{GROUP, Store, Way};
+use crate::store::{KeyLocation, PREFETCH_GROUP, Store};
 
 /// The most arguments of a queued command. Their number is written with two digits at most.
 const MAX_QUEUED_ARGUMENTS: usize = 99;
@@ -21,10 +21,10 @@ const MAX_QUEUED_ARGUMENTS: usize = 99;
 #[derive(Default)]
 pub struct TransactionLookahead<'a> {
     /// The arguments of each transaction, in the form of [`exec_request`](keyval_engine::commands::transaction::exec_request).
-    arguments: SmallVec<[&'a [u8]; 12 * GROUP]>,
-    queued: SmallVec<[Parsed; 2 * GROUP]>,
-    transactions: SmallVec<[ParsedTransaction; GROUP]>,
-    ways: SmallVec<[Way; GROUP]>,
+    arguments: SmallVec<[&'a [u8]; 12 * PREFETCH_GROUP]>,
+    queued: SmallVec<[Parsed; 2 * PREFETCH_GROUP]>,
+    transactions: SmallVec<[ParsedTransaction; PREFETCH_GROUP]>,
+    ways: SmallVec<[KeyLocation; PREFETCH_GROUP]>,
 }
 
 struct ParsedTransaction {
@@ -70,14 +70,14 @@ impl<'a> TransactionLookahead<'a> {
     /// Reads up to `limit` transactions, as long as they qualify for direct execution on `store`, and prefetches their first keys.
     pub fn fill(&mut self, mut input: &'a [u8], store: &Store, database: Database, limit: usize) {
         let Some(map) = store.key_map(database) else { return };
-        while self.transactions.len() < limit.min(GROUP)
+        while self.transactions.len() < limit.min(PREFETCH_GROUP)
             && let Some((transaction, way)) = self.read(input, store, map)
         {
             input = &input[transaction.length..];
             self.transactions.push(transaction);
             self.ways.push(way);
         }
-        store.approach(&mut self.ways);
+        store.prefetch(&mut self.ways);
     }
 
     /// The transactions, in order.
@@ -94,7 +94,7 @@ impl<'a> TransactionLookahead<'a> {
         })
     }
 
-    fn read(&mut self, input: &'a [u8], store: &Store, map: KeyMap) -> Option<(ParsedTransaction, Way)> {
+    fn read(&mut self, input: &'a [u8], store: &Store, map: KeyMap) -> Option<(ParsedTransaction, KeyLocation)> {
         let (start, first_queued) = (self.arguments.len(), self.queued.len());
         let (mut rest, mut routing_key, mut writes) = (after_multi(input)?, None, false);
         self.arguments.extend_from_slice(&[b"EXEC", b"", b"0"]);
@@ -115,7 +115,7 @@ impl<'a> TransactionLookahead<'a> {
         self.arguments[start + 1] = routing_key?;
         let (arguments, queued) = (start..self.arguments.len(), first_queued..self.queued.len());
         let transaction = ParsedTransaction { arguments, queued, writes, length: input.len() - rest.len() };
-        Some((transaction, store.way_by(map, routing_key?, writes)?))
+        Some((transaction, store.locate_with(map, routing_key?, writes)?))
     }
 
     /// Appends the number of a command's arguments and those arguments. Returns the command and its first key.

@@ -10,14 +10,14 @@ use keyval_engine::commands::{Options, execute_with};
 use keyval_engine::keyspace::{Keyspace, Kind};
 use keyval_types::{Instant, Now};
 
-fn reply(text: &str) -> Came {
-    Came::Answer(Reply::text(text))
+fn reply(text: &str) -> CallOutcome {
+    CallOutcome::Answer(Reply::text(text))
 }
 
 /// A history of commands that do not overlap.
-fn sequential(calls: &[(&str, Came)]) -> Vec<CollectionCall> {
+fn sequential(calls: &[(&str, CallOutcome)]) -> Vec<CollectionCall> {
     let at = |time| (Time(time), Generation(1));
-    let call = |((command, came), time): (&(&str, Came), u64)| CollectionCall {
+    let call = |((command, came), time): (&(&str, CallOutcome), u64)| CollectionCall {
         pair: 0,
         command: (*command).into(),
         is_read: false,
@@ -30,13 +30,13 @@ fn sequential(calls: &[(&str, Came)]) -> Vec<CollectionCall> {
 
 #[test]
 fn a_lost_repeated_or_resurrected_element_is_found() {
-    let wrong_histories: [&[(&str, Came)]; 6] = [
+    let wrong_histories: [&[(&str, CallOutcome)]; 6] = [
         &[("HSET A f 1 g 2", reply("2")), ("HGETALL A", reply("f 1"))],
-        &[("RPUSH A x", Came::Unknown), ("LRANGE A 0 -1", reply("x x"))],
+        &[("RPUSH A x", CallOutcome::Unknown), ("LRANGE A 0 -1", reply("x x"))],
         &[("SADD A x", reply("1")), ("DEL A", reply("1")), ("SADD A y", reply("1")), ("SMEMBERS A", reply("x y"))],
         &[("ZADD A 1 x 2 y", reply("2")), ("ZINCRBY A 5 x", reply("6")), ("ZRANK A x", reply("0"))],
-        &[("XADD A 1-* f v", Came::Refused), ("XLEN A", reply("1"))],
-        &[("APPEND A x", reply("1")), ("RENAME A B", Came::Unknown), ("EXISTS A B", reply("2"))],
+        &[("XADD A 1-* f v", CallOutcome::Refused), ("XLEN A", reply("1"))],
+        &[("APPEND A x", reply("1")), ("RENAME A B", CallOutcome::Unknown), ("EXISTS A B", reply("2"))],
     ];
     for calls in wrong_histories {
         assert_eq!(check(&sequential(calls)), Err(Failure::Unexplained(calls.len() - 1)), "{calls:?}");
@@ -47,7 +47,8 @@ fn a_lost_repeated_or_resurrected_element_is_found() {
 fn a_write_of_unknown_outcome_may_take_effect_late_but_is_never_undone() {
     let lengths = |first, second| {
         let mut checker = Collections::default();
-        let history = sequential(&[("RPUSH A x", Came::Unknown), ("LLEN A", reply(first)), ("LLEN A", reply(second))]);
+        let history =
+            sequential(&[("RPUSH A x", CallOutcome::Unknown), ("LLEN A", reply(first)), ("LLEN A", reply(second))]);
         history.iter().try_for_each(|call| checker.observe(Time(0), &Fact::CollectionCall(call)))?;
         checker.finish()
     };

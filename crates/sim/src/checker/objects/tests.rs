@@ -8,11 +8,11 @@ use keyval_engine::commands;
 use keyval_engine::keyspace::Keyspace;
 use keyval_types::{Instant, Now};
 
-fn call(asked: Asked, came: Came, start: u64, end: u64) -> Call {
+fn call(asked: ObjectCommand, came: CallOutcome, start: u64, end: u64) -> Call {
     spanning(asked, came, (start, 1), (end, 1))
 }
 
-fn spanning(asked: Asked, came: Came, start: (u64, u64), end: (u64, u64)) -> Call {
+fn spanning(asked: ObjectCommand, came: CallOutcome, start: (u64, u64), end: (u64, u64)) -> Call {
     let side = |side: (u64, u64)| (Time(side.0), Generation(side.1));
     Call { key: (0, 0), asked, came, start: side(start), end: side(end) }
 }
@@ -21,35 +21,35 @@ fn text(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn set(value: &str) -> Asked {
-    Asked::Set(text(value))
+fn set(value: &str) -> ObjectCommand {
+    ObjectCommand::Set(text(value))
 }
 
-fn swap(old: &str, new: &str) -> Asked {
-    Asked::Swap { old: text(old), new: text(new) }
+fn swap(old: &str, new: &str) -> ObjectCommand {
+    ObjectCommand::Swap { old: text(old), new: text(new) }
 }
 
-fn ok() -> Came {
-    Came::Answer(Reply::ok())
+fn ok() -> CallOutcome {
+    CallOutcome::Answer(Reply::ok())
 }
 
-fn number(number: i64) -> Came {
-    Came::Answer(Reply::Integer(number))
+fn number(number: i64) -> CallOutcome {
+    CallOutcome::Answer(Reply::Integer(number))
 }
 
-fn bulk(value: &str) -> Came {
-    Came::Answer(Reply::text(value))
+fn bulk(value: &str) -> CallOutcome {
+    CallOutcome::Answer(Reply::text(value))
 }
 
-fn nothing() -> Came {
-    Came::Answer(Reply::Null)
+fn nothing() -> CallOutcome {
+    CallOutcome::Answer(Reply::Null)
 }
 
-use Asked::{Append, Count, Delete, Get, Take};
-use Came::{Refused, Unknown};
+use CallOutcome::{Refused, Unknown};
+use ObjectCommand::{Append, Count, Delete, Get, Take};
 
 /// Runs the calls without overlap, and returns the index of the first that no order explains.
-fn first_unexplained(calls: Vec<(Asked, Came)>) -> Option<usize> {
+fn first_unexplained(calls: Vec<(ObjectCommand, CallOutcome)>) -> Option<usize> {
     let times = (1..).step_by(2);
     let history: Vec<Call> =
         calls.into_iter().zip(times).map(|((asked, came), at)| call(asked, came, at, at + 1)).collect();
@@ -70,10 +70,13 @@ fn histories_that_are_not_linearizable_are_found() {
     assert_eq!(first_unexplained(vec![(Count, Unknown), (Count, number(3))]), Some(1));
     assert_eq!(first_unexplained(vec![(Count, Refused), (Count, number(2))]), Some(1));
     // Two conditional writes both find the key missing.
-    let once = |value: &str| Asked::SetOnce(text(value));
+    let once = |value: &str| ObjectCommand::SetOnce(text(value));
     assert_eq!(first_unexplained(vec![(once("a"), number(1)), (once("b"), number(1))]), Some(1));
     assert_eq!(
-        first_unexplained(vec![(Asked::SetIfNone(text("a")), ok()), (Asked::SetIfNone(text("b")), ok())]),
+        first_unexplained(vec![
+            (ObjectCommand::SetIfNone(text("a")), ok()),
+            (ObjectCommand::SetIfNone(text("b")), ok())
+        ]),
         Some(1)
     );
     // A swap succeeds against a value that has been replaced.
@@ -132,16 +135,16 @@ fn a_history_that_is_too_wide_is_reported_as_unfinished() {
 }
 
 /// A random command. Values come from a small pool, so that commands interact.
-fn random_command(random: &mut ChaCha8Rng) -> Asked {
+fn random_command(random: &mut ChaCha8Rng) -> ObjectCommand {
     let mut value = || text(["1", "2", "+3"][random.gen_range(0..3)]);
     let (one, other) = (value(), value());
     match random.gen_range(0..10) {
         0 => set("3"),
-        1 => Asked::Set(one),
-        2 => Asked::SetIfNone(one),
-        3 => Asked::SetOnce(one),
-        4 => Asked::Swap { old: one, new: other },
-        5 => Asked::Exchange(one),
+        1 => ObjectCommand::Set(one),
+        2 => ObjectCommand::SetIfNone(one),
+        3 => ObjectCommand::SetOnce(one),
+        4 => ObjectCommand::Swap { old: one, new: other },
+        5 => ObjectCommand::Exchange(one),
         6 => {
             if random.gen_ratio(1, 2) {
                 Take
@@ -162,7 +165,7 @@ fn the_model_agrees_with_the_engine() {
     let now = Now { instant: Instant(0), wall_ms: 0 };
     for _ in 0..20_000 {
         let asked = random_command(random);
-        let executed = commands::execute(&mut keyspace, now, &asked.words(&text("key")));
+        let executed = commands::execute(&mut keyspace, now, &asked.arguments(&text("key")));
         executed.changes.iter().for_each(|change| keyspace.apply(change));
         let next = explain(&state, &asked, &executed.reply);
         state = next.unwrap_or_else(|| panic!("{asked:?} of {state:?} is answered {:?}", executed.reply));
@@ -172,7 +175,7 @@ fn the_model_agrees_with_the_engine() {
 /// Checks linearizability by trying every order. Feasible only for small histories.
 fn try_all(history: &[Call], done: u32, state: &KeyState) -> bool {
     let open = |index: &usize| done & (1 << index) == 0;
-    let must = |index: &usize| matches!(history[*index].came, Came::Answer(_));
+    let must = |index: &usize| matches!(history[*index].came, CallOutcome::Answer(_));
     let waiting = || (0..history.len()).filter(open);
     if !waiting().any(|index| must(&index)) {
         return true;
@@ -182,7 +185,7 @@ fn try_all(history: &[Call], done: u32, state: &KeyState) -> bool {
     waiting().filter(|index| bound.is_none_or(|bound| bound >= history[*index].start.0)).any(|index| {
         let call = &history[index];
         let after = match &call.came {
-            Came::Answer(answer) => explain(state, &call.asked, answer),
+            CallOutcome::Answer(answer) => explain(state, &call.asked, answer),
             Unknown => Some(execute(state, &call.asked).0),
             Refused => None,
         };
@@ -204,7 +207,7 @@ fn linearizable_history(random: &mut ChaCha8Rng) -> Vec<Call> {
         let came = match random.gen_range(0..8) {
             0 => Unknown,
             1 => Refused,
-            _ => Came::Answer(reply),
+            _ => CallOutcome::Answer(reply),
         };
         if came != Refused && (came != Unknown || random.gen_ratio(1, 2)) {
             state = after;

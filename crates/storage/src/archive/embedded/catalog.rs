@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Index, RangeInclusive};
 
 use bytes::Bytes;
-use keyval_messages::archive::Archived;
+use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::changes::{Reader, put_number};
 use keyval_types::{Epoch, Generation, RangeId, Sequence, Stamp};
 
@@ -55,7 +55,7 @@ pub struct RangeUpdate {
     /// Whether the append discards all earlier data of the range.
     pub reset: bool,
     pub fence: Epoch,
-    pub copy: Option<Archived>,
+    pub copy: Option<ArchivedCopy>,
     /// Where the changes are.
     pub pieces: Locations,
 }
@@ -66,7 +66,7 @@ pub struct RangeState {
     /// Records with a lower epoch are refused.
     pub fence: Epoch,
     /// The copy's metadata, or `None` if the range was dropped.
-    pub copy: Option<Archived>,
+    pub copy: Option<ArchivedCopy>,
     /// The compacted data, up to and including the append `compacted_through`.
     pub base: Base,
     /// The last append that the base and the range's row in the `entries` table reflect.
@@ -387,8 +387,8 @@ impl RangeUpdate {
 }
 
 /// Encodes a copy's metadata.
-pub fn put_copy(encoded: &mut Vec<u8>, copy: Option<Archived>) {
-    let Some(Archived { epoch, generation, applied, whole }) = copy else { return put_number(encoded, 0) };
+pub fn put_copy(encoded: &mut Vec<u8>, copy: Option<ArchivedCopy>) {
+    let Some(ArchivedCopy { epoch, generation, applied, whole }) = copy else { return put_number(encoded, 0) };
     put_number(encoded, if whole { 2 } else { 1 });
     for number in [epoch.0, generation.0, applied.epoch.0, applied.sequence.0] {
         put_number(encoded, number);
@@ -396,12 +396,12 @@ pub fn put_copy(encoded: &mut Vec<u8>, copy: Option<Archived>) {
 }
 
 /// Decodes what [`put_copy`] wrote. The outer `None` means that it is malformed.
-pub fn copy(reader: &mut Reader) -> Option<Option<Archived>> {
+pub fn copy(reader: &mut Reader) -> Option<Option<ArchivedCopy>> {
     let kind = reader.number()?;
     if kind == 0 {
         return Some(None);
     }
     let (epoch, generation) = (Epoch(reader.number()?), Generation(reader.number()?));
     let applied = Stamp { epoch: Epoch(reader.number()?), sequence: Sequence(reader.number()?) };
-    (kind <= 2).then_some(Some(Archived { epoch, generation, applied, whole: kind == 2 }))
+    (kind <= 2).then_some(Some(ArchivedCopy { epoch, generation, applied, whole: kind == 2 }))
 }

@@ -110,8 +110,8 @@ impl Compaction {
     fn merge(&mut self, encoded: &Bytes) -> Result<(), Fault> {
         let mut reader = Reader::new(&encoded[..]);
         while !reader.is_at_end() {
-            let from = reader.place();
-            let old = reader.change_here().ok_or_else(|| self.malformed())?;
+            let from = reader.offset();
+            let old = reader.change_ref().ok_or_else(|| self.malformed())?;
             let key = old.key().ok_or_else(|| self.malformed())?;
             self.advance_to(hash(key));
             match self.take_pending(key, old.is_element()) {

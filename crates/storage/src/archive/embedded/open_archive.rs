@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use keyval_messages::archive::Record;
 use keyval_messages::chain::ChangeRef;
-use keyval_messages::changes::{Reader, Text};
+use keyval_messages::changes::{ChangeSegment, Reader};
 use keyval_types::{Epoch, RangeId};
 use rand::RngCore;
 use rand::rngs::OsRng;
@@ -142,7 +142,7 @@ impl OpenArchive {
 
     /// Writes the changes durably to the annex. `None` if they should go to redb instead, which may have free pages on a full disk.
     fn write_to_annex(&mut self, fragments: &[Fragment<'_>]) -> Option<Vec<RangeUpdate>> {
-        let most = fragments.iter().map(|(_, encoded)| piece::CHECKSUM + encoded.most_bytes()).sum();
+        let most = fragments.iter().map(|(_, encoded)| piece::CHECKSUM + encoded.max_encoded_len()).sum();
         if most <= self.sizes.annex || self.readers.any() {
             return None;
         }
@@ -193,8 +193,8 @@ impl OpenArchive {
         let last_reset = fragments.iter().rposition(|(header, _)| header.resets);
         segments.switch_range(range);
         fragments[last_reset.unwrap_or(0)..].iter().for_each(|(_, encoded)| match encoded {
-            Text::Small(some) => segments.push_encoded(some),
-            Text::Large(change) => segments.push(change),
+            ChangeSegment::Small(some) => segments.push_encoded(some),
+            ChangeSegment::Large(change) => segments.push(change),
         });
         let reset = last_reset.is_some() || stored.is_none_or(RangeState::is_absent);
         RangeUpdate { range, reset, fence, copy, pieces: segments.switch_range(range) }
@@ -273,7 +273,7 @@ impl OpenArchive {
 
     /// Marks the new format durably before the first change that an older version would take for damage reaches any of the files.
     fn raise_format(&mut self, records: &[Record]) -> Result<(), Fault> {
-        if self.has_data_types || !records.iter().flat_map(|record| record.changes.texts()).any(needs_data_types) {
+        if self.has_data_types || !records.iter().flat_map(|record| record.changes.segments()).any(needs_data_types) {
             return Ok(());
         }
         store::change(&self.store, |transaction| {
@@ -591,13 +591,13 @@ fn put_checkpoint(meta: &mut Table<'_, &'static str, u64>, number: u64) -> Resul
 }
 
 /// Reads only the kind and the lengths of each change.
-fn needs_data_types(encoded: Text<'_>) -> bool {
+fn needs_data_types(encoded: ChangeSegment<'_>) -> bool {
     match encoded {
-        Text::Small(packed) => {
+        ChangeSegment::Small(packed) => {
             let mut reader = Reader::new(packed);
-            std::iter::from_fn(|| reader.change_here()).any(ChangeRef::needs_data_types)
+            std::iter::from_fn(|| reader.change_ref()).any(ChangeRef::needs_data_types)
         }
-        Text::Large(change) => ChangeRef::from(change).needs_data_types(),
+        ChangeSegment::Large(change) => ChangeRef::from(change).needs_data_types(),
     }
 }
 

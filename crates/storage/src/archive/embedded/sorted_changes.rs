@@ -39,7 +39,7 @@ impl SortedChanges {
     pub fn push(&mut self, encoded: Bytes) -> Option<()> {
         let (number, mut reader) = (self.batches.len() as u32, Reader::new(encoded.clone()));
         while !reader.is_at_end() {
-            let place = reader.place() as u32;
+            let place = reader.offset() as u32;
             let key = reader.key()?;
             self.marks.push(Mark { hash: hash(&encoded[key]), batch: number, place });
         }
@@ -94,7 +94,7 @@ impl SortedChanges {
 
     fn has_key(&self, mark: &Mark, key: &RecordKey) -> bool {
         let encoded = &self.batches[mark.batch as usize][..];
-        let change = Reader::at(encoded, mark.place as usize).change_here().expect("it was parsed before");
+        let change = Reader::at(encoded, mark.place as usize).change_ref().expect("it was parsed before");
         change.key() == Some(&key.bytes) && change.is_element() == key.is_element
     }
 }

@@ -200,7 +200,7 @@ fn model(known: &[Record], more: &[Record]) -> Memory {
     model
 }
 
-fn contents(archive: &dyn Archive) -> Result<BTreeMap<RangeId, (Archived, Content)>, ArchiveError> {
+fn contents(archive: &dyn Archive) -> Result<BTreeMap<RangeId, (ArchivedCopy, Content)>, ArchiveError> {
     archive.ranges()?.into_keys().map(|range| Ok((range, read(archive, range)?))).collect()
 }
 
@@ -377,7 +377,7 @@ fn the_archive_is_persistent_and_locked() {
     let archive = Embedded::open(&place).expect("opens");
     archive.append(&[record(A, copy(1, 1), &[put("a", "1")])]).expect("works");
     assert!(matches!(Embedded::open(&place), Err(ArchiveError::InUse { .. })));
-    let Volume { stored, unfolded } = archive.volume();
+    let ArchiveSize { stored, unfolded } = archive.volume();
     assert!(stored > unfolded && unfolded > 0);
     drop(archive);
     assert_eq!(read(&Embedded::open(&place).expect("opens again"), A).expect("whole").0, copy(1, 1));
@@ -483,7 +483,7 @@ fn an_unknown_format_is_left_alone() {
 }
 
 /// An archive whose last appends are only in the write-ahead log, and its expected contents.
-fn with_wal_entries(files: &Files) -> BTreeMap<RangeId, (Archived, Content)> {
+fn with_wal_entries(files: &Files) -> BTreeMap<RangeId, (ArchivedCopy, Content)> {
     let archive = files.open().expect("opens");
     archive.append(&[A, B].map(|range| record(range, copy(1, 1), &[put("a", "old")]))).expect("works");
     compact_fully(&archive);

@@ -185,10 +185,10 @@ impl WalEntry {
         encoded.resize(HEADER_BYTES, 0);
         encoded.extend(piece::begin());
         for Record { range, copy, changes } in records {
-            put_number(&mut encoded, u64::from(range.0) << 1 | u64::from(changes.is_anew()));
+            put_number(&mut encoded, u64::from(range.0) << 1 | u64::from(changes.starts_with_clear()));
             put_copy(&mut encoded, *copy);
-            put_number(&mut encoded, changes.written().map(|part| part.len() as u64).sum());
-            changes.written().for_each(|part| encoded.extend_from_slice(&part));
+            put_number(&mut encoded, changes.encoded_segments().map(|part| part.len() as u64).sum());
+            changes.encoded_segments().for_each(|part| encoded.extend_from_slice(&part));
         }
         Self(encoded)
     }
@@ -205,11 +205,11 @@ fn read_all(encoded: Bytes) -> Option<Vec<Record>> {
         let first = reader.number()?;
         let (range, copy) = (RangeId(u16::try_from(first >> 1).ok()?), copy(&mut reader)?);
         let length = usize::try_from(reader.number()?).ok()?;
-        let (end, mut changes) = (reader.place().checked_add(length)?, Changes::default());
+        let (end, mut changes) = (reader.offset().checked_add(length)?, Changes::default());
         if first & 1 == 1 {
             changes.push(&Change::Clear);
         }
-        while reader.place() < end {
+        while reader.offset() < end {
             changes.push(&reader.change()?);
         }
         records.push(Record { range, copy, changes });
@@ -219,7 +219,7 @@ fn read_all(encoded: Bytes) -> Option<Vec<Record>> {
 
 #[cfg(test)]
 mod tests {
-    use keyval_messages::archive::Archived;
+    use keyval_messages::archive::ArchivedCopy;
     use keyval_types::{Epoch, Generation, Sequence, Stamp};
     use redb::backends::InMemoryBackend;
 
@@ -230,7 +230,7 @@ mod tests {
         let released = b"\x16\0\0\0\x01\0\0\0\0\0\0\0\x0d\x0b\xa4\x8e\x11\x53\xf5\x04\
             \xd9\x04\x02\x05\x03\x04\xf4\x03\x05\x02\x03key";
         let applied = Stamp { epoch: Epoch(4), sequence: Sequence(500) };
-        let copy = Some(Archived { epoch: Epoch(5), generation: Generation(3), applied, whole: true });
+        let copy = Some(ArchivedCopy { epoch: Epoch(5), generation: Generation(3), applied, whole: true });
         let changes = vec![Change::Clear, Change::Delete(Bytes::from_static(b"key"))].into();
         let records = vec![Record { range: RangeId(300), copy, changes }];
 

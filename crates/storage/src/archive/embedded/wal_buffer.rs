@@ -5,21 +5,21 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use keyval_messages::archive::{Archived, Record};
-use keyval_messages::changes::Text;
+use keyval_messages::archive::{ArchivedCopy, Record};
+use keyval_messages::changes::ChangeSegment;
 use keyval_types::{Epoch, RangeId};
 
 /// A record without its changes.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordHeader {
     pub range: RangeId,
-    pub copy: Option<Archived>,
+    pub copy: Option<ArchivedCopy>,
     /// Whether the record discards all earlier data of the range.
     pub resets: bool,
 }
 
 /// A record's header with some of its encoded changes.
-pub type Fragment<'a> = (RecordHeader, Text<'a>);
+pub type Fragment<'a> = (RecordHeader, ChangeSegment<'a>);
 
 /// The fences of ranges that were reset or moved to a later epoch. None of these ranges is damaged.
 pub type Fences = BTreeMap<RangeId, Epoch>;
@@ -35,15 +35,19 @@ pub struct WalBuffer {
 
 impl RecordHeader {
     pub fn of(record: &Record) -> Self {
-        Self { range: record.range, copy: record.copy, resets: record.copy.is_none() || record.changes.is_anew() }
+        Self {
+            range: record.range,
+            copy: record.copy,
+            resets: record.copy.is_none() || record.changes.starts_with_clear(),
+        }
     }
 }
 
 /// Splits a record into one or more fragments.
 pub fn fragments(record: &Record) -> impl Iterator<Item = Fragment<'_>> {
     // The changes of a dropped copy are irrelevant.
-    let (header, mut texts) = (RecordHeader::of(record), record.changes.texts().filter(|_| record.copy.is_some()));
-    let first = (header, texts.next().unwrap_or(Text::Small(&[])));
+    let (header, mut texts) = (RecordHeader::of(record), record.changes.segments().filter(|_| record.copy.is_some()));
+    let first = (header, texts.next().unwrap_or(ChangeSegment::Small(&[])));
     std::iter::once(first).chain(texts.map(move |encoded| (RecordHeader { resets: false, ..header }, encoded)))
 }
 
@@ -51,7 +55,7 @@ impl WalBuffer {
     /// Appends records.
     pub fn add(&mut self, records: &[Record]) {
         records.iter().flat_map(fragments).for_each(|(header, encoded)| {
-            let encoded = encoded.written();
+            let encoded = encoded.encoded();
             self.headers.push((header, self.encoded.len()..self.encoded.len() + encoded.len()));
             self.encoded.extend_from_slice(&encoded);
         });
@@ -59,7 +63,7 @@ impl WalBuffer {
 
     /// All fragments, oldest first.
     pub fn fragments(&self) -> impl Iterator<Item = Fragment<'_>> {
-        self.headers.iter().map(|(header, encoded)| (*header, Text::Small(&self.encoded[encoded.clone()])))
+        self.headers.iter().map(|(header, encoded)| (*header, ChangeSegment::Small(&self.encoded[encoded.clone()])))
     }
 
     pub fn is_empty(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyval_messages::archive::{Archived, Record};
+use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::{Change, RecordKind};
 use keyval_types::{Epoch, RangeId};
 use tokio_postgres::error::SqlState;
@@ -61,7 +61,7 @@ struct Update<'a> {
 /// How the copy of a range is to be written.
 struct Plan {
     fence: Epoch,
-    copy: Option<Archived>,
+    copy: Option<ArchivedCopy>,
     /// `reset` says that the stored rows are deleted first.
     changes: Latest,
 }
@@ -90,7 +90,7 @@ impl<'a> Batch<'a> {
         let mut updates = BTreeMap::<RangeId, Update<'_>>::new();
         for record in records {
             let update = updates.entry(record.range).or_default();
-            if let Some(Archived { epoch, .. }) = record.copy {
+            if let Some(ArchivedCopy { epoch, .. }) = record.copy {
                 let (first, fence) = update.epochs.unwrap_or((epoch, epoch));
                 if epoch < fence {
                     return Err(ArchiveError::Fenced { range: record.range, fence, epoch });
@@ -177,7 +177,7 @@ impl Append<'_> {
         &mut self,
         plans: &'p BTreeMap<RangeId, Plan>,
     ) -> Result<Vec<(Destination, &'p Latest)>, Fault> {
-        let numbers = |field: fn(Archived) -> u64| -> Vec<i64> {
+        let numbers = |field: fn(ArchivedCopy) -> u64| -> Vec<i64> {
             plans.values().map(|plan| field(plan.copy.unwrap_or_default()).cast_signed()).collect()
         };
         let ranges: Vec<i32> = plans.keys().map(|range| range.0.into()).collect();

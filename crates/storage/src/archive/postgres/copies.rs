@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use keyval_messages::archive::Archived;
+use keyval_messages::archive::ArchivedCopy;
 use keyval_types::{Epoch, Generation, RangeId, Sequence, Stamp};
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
@@ -22,7 +22,7 @@ pub const COLUMNS: &str = "range, epoch, generation, applied_epoch, applied_sequ
 /// One state of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
-    pub copy: Archived,
+    pub copy: ArchivedCopy,
     /// The time of the transaction. It tells states with equal stamps apart, such as the steps of a transfer.
     written: SystemTime,
 }
@@ -36,7 +36,7 @@ pub fn range(row: &Row) -> RangeId {
 /// `None` if the node has given the range up.
 pub fn version(row: &Row) -> Option<Version> {
     let number = |column| row.get::<_, i64>(column).cast_unsigned();
-    let copy = Archived {
+    let copy = ArchivedCopy {
         epoch: Epoch(row.get::<_, Option<i64>>("epoch")?.cast_unsigned()),
         generation: Generation(number("generation")),
         applied: Stamp { epoch: Epoch(number("applied_epoch")), sequence: Sequence(number("applied_sequence")) },
@@ -45,7 +45,7 @@ pub fn version(row: &Row) -> Option<Version> {
     Some(Version { copy, written: row.get("written") })
 }
 
-pub fn checksum(range: RangeId, Archived { epoch, generation, applied, whole }: Archived) -> i64 {
+pub fn checksum(range: RangeId, ArchivedCopy { epoch, generation, applied, whole }: ArchivedCopy) -> i64 {
     let numbers = [range.0.into(), epoch.0, generation.0, applied.epoch.0, applied.sequence.0, whole.into()];
     XxHash3_64::oneshot(numbers.map(u64::to_le_bytes).as_flattened()).cast_signed()
 }

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use keyval_messages::archive::Archived;
+use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::Change;
 use keyval_types::{MeshId, RangeId, Stamp};
 use tokio_postgres::types::Type;
@@ -55,7 +55,7 @@ pub enum Selection<'a> {
 
 /// A copy that was read.
 pub struct Loaded {
-    pub copy: Archived,
+    pub copy: ArchivedCopy,
     /// What is wrong with a newer copy, if one was skipped.
     pub skipped: Option<String>,
 }

@@ -57,7 +57,7 @@ impl Server {
         server.write_file("server.crt", &certified.cert.pem());
         server.write_file("server.key", &certified.signing_key.serialize_pem());
         server.write_file("postgresql.auto.conf", "ssl = on\n");
-        server.go_on();
+        server.resume();
         Some(server)
     }
 
@@ -144,7 +144,7 @@ impl Server {
         self.stop();
         let [data, standby, failed] = ["data", "standby", "failed"].map(|name| self.directory.path().join(name));
         fs::rename(&data, failed).and_then(|()| fs::rename(standby, &data)).expect("a standby exists");
-        self.go_on();
+        self.resume();
     }
 
     /// Starts PgBouncer in front of the server. Consecutive transactions get a server connection without any session
@@ -170,7 +170,7 @@ impl Server {
 
     pub fn restart(&mut self) {
         self.stop();
-        self.go_on();
+        self.resume();
     }
 
     /// Stops the server immediately, as a power loss would.
@@ -182,7 +182,7 @@ impl Server {
     }
 
     /// Starts the stopped server on its existing data.
-    pub fn go_on(&mut self) {
+    pub fn resume(&mut self) {
         let log = fs::File::create(self.directory.path().with_extension("log")).expect("room for a log");
         let port = self.port.to_string();
         let mut command = self.command("postgres");
@@ -235,7 +235,7 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < START_TIMEOUT, "timed out waiting until {what}");
-        thread::sleep(Duration::from_millis(20)); // not a guess: the polling interval
+        thread::sleep(Duration::from_millis(20)); // polling interval
     }
 }
 

@@ -22,18 +22,18 @@ fn the_manifest_keeps_its_released_bytes() {
         libraries: Libraries::default(),
         length: 90,
         sum: Sum { keys: 2, bytes: 30, digest: 255 },
-        ranges_held: vec![Cut { applied, contents: Contents { keys: 2, digest: 255 } }],
+        ranges_held: vec![Cut { applied, contents: IntervalDigest { keys: 2, digest: 255 } }],
     };
     assert_eq!(String::from_utf8(manifest.written()).unwrap(), released);
     assert_eq!(Manifest::read(released.as_bytes(), Path::new(MANIFEST)).unwrap(), manifest);
     assert_eq!(codec::encode(&manifest.origin), [&b"\xa3\x00\x01\x01\x50"[..], &[0; 15], b"\x07\x02\x01"].concat());
 }
 
-fn reply(sequence: u64, anew: bool, key: &'static str) -> Followed {
+fn reply(sequence: u64, anew: bool, key: &'static str) -> FollowReply {
     let value = Value { data: Bytes::from_static(b"v"), expires_ms: Some(1 << 41) };
     let applied = Stamp { epoch: Epoch(1), sequence: Sequence(sequence) };
-    let place = Place { applied, after: None, in_elements: false };
-    Followed { anew, changes: vec![Change::Put(Bytes::from_static(key.as_bytes()), value)], place, behind: 0 }
+    let place = FollowPosition { applied, after: None, in_elements: false };
+    FollowReply { anew, changes: vec![Change::Put(Bytes::from_static(key.as_bytes()), value)], place, behind: 0 }
 }
 
 fn begun(folder: &Path) -> Data {
@@ -63,7 +63,7 @@ fn only_a_backup_with_collections_has_format_2_and_a_later_format_is_refused() {
     assert_eq!(begun(strings.path()).finish(strings.path(), 5, Libraries::default()).unwrap().origin.form, 1);
 
     let changes = vec![Change::DeleteElement(vec![0; 32].into())];
-    begun(collections.path()).add(RangeId(0), &Followed { changes, ..reply(3, false, "") }).unwrap();
+    begun(collections.path()).add(RangeId(0), &FollowReply { changes, ..reply(3, false, "") }).unwrap();
     let resumed = Data::begin(collections.path(), MESH, 2).unwrap();
     let mut manifest = resumed.finish(collections.path(), 5, Libraries::default()).unwrap();
     assert_eq!(Data::open(collections.path()).unwrap().1.origin.form, 2);

@@ -44,7 +44,7 @@ impl Evictions {
     /// Returns the number of keys evicted since [`Self::watch`], and warns if there are or may be any.
     pub fn report(mut self) -> u64 {
         if self.may_evict {
-            std::thread::sleep(COUNTER_DELAY); // not a guess: the workers publish at a fixed interval
+            std::thread::sleep(COUNTER_DELAY); // deliberate delay: the workers publish at a fixed interval
         }
         let before = std::mem::take(&mut self.before).into_iter();
         let evicted = before.filter_map(|(address, count)| Some(self.read(&address)?.saturating_sub(count))).sum();

@@ -90,7 +90,7 @@ impl<'a> Follower<'a> {
         self.progress.update(|status| (status.commands, status.stale_since) = (self.writes, self.marks.stale_since()));
         if is_idle {
             self.deadlines.prune(wall_ms());
-            thread::sleep(POLL); // between looks
+            thread::sleep(POLL); // polling interval
         }
         Ok(())
     }
@@ -131,6 +131,6 @@ impl<'a> Follower<'a> {
 
 pub fn settle(writer: &mut Writer<'_>) {
     if let Some(time) = writer.heads().last_uncertain.take() {
-        thread::sleep(SETTLE_TIME.saturating_sub(time.elapsed())); // not a guess: see `SETTLE_TIME`
+        thread::sleep(SETTLE_TIME.saturating_sub(time.elapsed())); // deliberate delay: see `SETTLE_TIME`
     }
 }

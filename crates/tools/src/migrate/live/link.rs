@@ -172,7 +172,7 @@ impl Link {
                 Err(error @ Error::Unavailable(_)) => return Err(Error::Restart(error.to_string())),
                 result => return result,
             }
-            thread::sleep(RECONNECT_PAUSE); // not a guess: a pause between tries
+            thread::sleep(RECONNECT_PAUSE); // deliberate delay: before a retry
         }
     }
 

@@ -64,7 +64,7 @@ pub(super) fn run(migration: &mut Migration, triggers: &Triggers, cut_over_timeo
             return Err(Error::Restart(format!("{why}; giving up after {MAX_ATTEMPTS} attempts")));
         }
         migration.progress.notice(format_args!("{why}; starting the copy again"));
-        thread::sleep(Duration::from_secs(failures.into())); // not a guess: a pause between tries
+        thread::sleep(Duration::from_secs(failures.into())); // deliberate delay: before a retry
         migration.source.discover()?;
     }
 }

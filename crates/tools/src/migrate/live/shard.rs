@@ -4,7 +4,7 @@ use std::fs::File;
 
 use bytes::BytesMut;
 use keyval_engine::resp::{Limits, Parser};
-use keyval_messages::client::WordList;
+use keyval_messages::client::CommandArgsVec;
 
 use super::feed::Feed;
 use super::link::Link;
@@ -64,7 +64,7 @@ impl Shard {
         Ok(count > 0)
     }
 
-    pub fn next_command(&mut self) -> Result<Option<WordList>> {
+    pub fn next_command(&mut self) -> Result<Option<CommandArgsVec>> {
         let command = self.parser.next(&mut self.input);
         let command = command.map_err(|why| Error::Source(format!("the replication stream is malformed: {why}")))?;
         if command.is_some() {

@@ -23,7 +23,7 @@ pub fn receive(shards: &mut [Shard]) -> Result<Vec<File>> {
         shards.iter().try_for_each(Shard::check)?;
         match shards[files.len()].take_snapshot() {
             Some(file) => files.push(file),
-            None => thread::sleep(POLL), // between looks
+            None => thread::sleep(POLL), // polling interval
         }
     }
     Ok(files)

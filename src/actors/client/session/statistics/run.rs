@@ -2,7 +2,7 @@
 
 use keyval_commands::statistics::{CommandId, Excerpt, Outcome, ReplyKind};
 use keyval_engine::commands::Call;
-use keyval_machines::store::GROUP;
+use keyval_machines::store::PREFETCH_GROUP;
 use keyval_types::Instant;
 use smallvec::SmallVec;
 
@@ -15,7 +15,7 @@ type Arguments<'a> = &'a [&'a [u8]];
 pub struct Run<'a> {
     since: Instant,
     /// The cheap commands that have succeeded, and are not counted yet.
-    calls: SmallVec<[(CommandId, Arguments<'a>); GROUP]>,
+    calls: SmallVec<[(CommandId, Arguments<'a>); PREFETCH_GROUP]>,
     /// The number of other commands that share the time.
     others: u64,
 }

@@ -3,8 +3,8 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use keyval_messages::chain::{COPIED, DataRef};
-use keyval_types::near;
+use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES};
+use keyval_types::prefetch;
 
 use super::{NewRecord, Position, Record};
 use crate::keyspace::collection::varint;
@@ -60,7 +60,7 @@ impl ExternalRecord {
     fn new(record: NewRecord<'_>) -> Self {
         // A short value may be a slice of a large frame, which sharing it would keep alive.
         let value = match record.value.slice() {
-            short if short.len() <= COPIED => Bytes::copy_from_slice(short),
+            short if short.len() <= MAX_COPIED_BYTES => Bytes::copy_from_slice(short),
             _ => record.value.to_bytes(),
         };
         Self { key: Bytes::copy_from_slice(record.position.key), value, expires_ms: record.expires_ms }
@@ -162,13 +162,13 @@ impl Leaf {
 
     #[inline]
     pub fn prefetch_slots(&self) {
-        near::all(&self.slots[..]);
+        prefetch::value(&self.slots[..]);
     }
 
     /// Prefetches the start of the first record with at least this order.
     #[inline]
     pub fn prefetch_record(&self, order: u64) {
-        near::front(&self.bytes[self.start(self.first_slot_from(order))..], PREFETCHED_BYTES);
+        prefetch::prefix(&self.bytes[self.start(self.first_slot_from(order))..], PREFETCHED_BYTES);
     }
 
     pub fn insert(&mut self, slot: usize, record: NewRecord<'_>) {
@@ -243,7 +243,7 @@ impl Leaf {
 
     fn write(&mut self, slot: usize, record: NewRecord<'_>) {
         let (key, value) = (record.position.key, record.value.slice());
-        if key.len() + value.len() > COPIED {
+        if key.len() + value.len() > MAX_COPIED_BYTES {
             self.resize(slot, 0);
             return self.insert_external(slot, ExternalRecord::new(record));
         }

@@ -1,6 +1,6 @@
 //! Prefetches the paths to several records together, so that their cache misses overlap.
 
-use keyval_types::near;
+use keyval_types::prefetch;
 
 use super::inner::Node;
 use super::leaf::Leaf;
@@ -39,7 +39,7 @@ impl ElementPrefetch<'_> {
         self.next = match self.next {
             Step::Node(Node::Inner(inner)) => {
                 let child = &inner.children[inner.child_of(self.position)];
-                near::all(child);
+                prefetch::value(child);
                 Step::Node(child)
             }
             Step::Node(Node::Leaf(leaf)) => {

@@ -62,7 +62,8 @@ impl RangeReplica {
             return self.put_receipt(OVERFLOW, 0, &[], ctx);
         }
         let room = (MAX_RECEIPT_BYTES / 2).saturating_sub(self.keyspace.receipt_bytes()).min(MAX_REPLY_BYTES);
-        let encoded = (result.weight() <= room).then(|| codec::encode(result)).filter(|encoded| encoded.len() <= room);
+        let encoded =
+            (result.bulk_bytes() <= room).then(|| codec::encode(result)).filter(|encoded| encoded.len() <= room);
         self.put_receipt(name, id.number, encoded.as_deref().unwrap_or_default(), ctx);
     }
 

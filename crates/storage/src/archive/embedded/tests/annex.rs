@@ -9,7 +9,7 @@ fn append(archive: &Embedded, round: u64, reset: bool) -> Result<(), ArchiveErro
     archive.append(&[A, B].map(|range| record(range, copy(1, round), &changes)))
 }
 
-fn written(files: &Files) -> BTreeMap<RangeId, (Archived, Content)> {
+fn written(files: &Files) -> BTreeMap<RangeId, (ArchivedCopy, Content)> {
     let archive = files.open().expect("opens");
     append(&archive, 1, true).expect("works");
     assert!(!files.annex.bytes().is_empty());

@@ -17,7 +17,7 @@ fn new_changes() -> Vec<Change> {
     let value = |length| Value { data: vec![1; length].into(), expires_ms: None };
     let puts = [RecordKind::Collection, RecordKind::Element]
         .into_iter()
-        .flat_map(|kind| [1, 400, changes::LARGE].map(|length| Change::put(kind, key(), value(length))));
+        .flat_map(|kind| [1, 400, changes::LARGE_CHANGE_BYTES].map(|length| Change::put(kind, key(), value(length))));
     puts.chain([Change::DeleteElement(key())]).collect()
 }
 
@@ -28,7 +28,7 @@ fn the_first_change_of_a_collection_raises_the_format_for_good() {
         filled(&files.store);
         let archive = files.open().expect("opens");
         archive
-            .append(&[record(A, copy(1, 10), &[put("\u{6}\u{8}\n", &"\u{8}".repeat(changes::LARGE))])])
+            .append(&[record(A, copy(1, 10), &[put("\u{6}\u{8}\n", &"\u{8}".repeat(changes::LARGE_CHANGE_BYTES))])])
             .expect("works");
         assert_eq!(stored_format(&files), 5);
         archive.append(&[record(B, copy(1, 11), &[put("a", "1"), change, put("b", "2")])]).expect("works");

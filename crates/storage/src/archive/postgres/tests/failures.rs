@@ -29,7 +29,7 @@ fn a_statement_that_times_out_gets_more_time() {
     let append_deadline = Deadline::new(Duration::from_millis(100));
     let archive = Postgres { append_deadline, ..archive(&server, new_node()) };
     archive.ranges().unwrap();
-    server.before_each_put("PERFORM pg_sleep(0.3)"); // not a guess: a slow statement
+    server.before_each_put("PERFORM pg_sleep(0.3)"); // deliberate delay: a slow statement
     let append = || archive.append(&[record(A, copy(1, 1), &[put("a", "1")])]);
     assert!(append().unwrap_err().to_string().contains("statement timeout"));
     wait_until("the append succeeds", || append().is_ok());
@@ -79,7 +79,7 @@ fn nothing_is_written_on_top_of_a_copy_that_a_failover_has_set_back() {
     let Some(mut server) = Server::start() else { return };
     let archive = archive(&server, new_node());
     let (intact, partial, dropped) = (RangeId(1), RangeId(2), RangeId(3));
-    let transfer = Archived { whole: false, ..copy(1, 1) };
+    let transfer = ArchivedCopy { whole: false, ..copy(1, 1) };
     let first = [(A, copy(1, 1)), (intact, copy(1, 1)), (partial, transfer), (dropped, copy(1, 1))];
     archive.append(&first.map(|(range, copy)| record(range, copy, &[put("old", "1")]))).unwrap();
     server.create_lagging_standby();

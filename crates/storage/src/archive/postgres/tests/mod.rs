@@ -55,11 +55,11 @@ fn assert_holds(archive: &Postgres, range: RangeId, changes: &[Change]) {
     assert!(found == expected, "{} records found, {} expected", found.len(), expected.len());
 }
 
-fn newest(archive: &Postgres, range: RangeId) -> Result<(Archived, Content), ArchiveError> {
+fn newest(archive: &Postgres, range: RangeId) -> Result<(ArchivedCopy, Content), ArchiveError> {
     newer(archive, range, None)
 }
 
-fn newer(archive: &Postgres, range: RangeId, after: Option<Stamp>) -> Result<(Archived, Content), ArchiveError> {
+fn newer(archive: &Postgres, range: RangeId, after: Option<Stamp>) -> Result<(ArchivedCopy, Content), ArchiveError> {
     let mut content = Content::new();
     let copy = archive.read_any(range, after, &mut |changes| {
         changes.iter().for_each(|change| super::super::memory::apply(&mut content, change));
@@ -76,7 +76,7 @@ fn any_node_reads_the_newest_copy_that_is_whole() {
     assert_eq!(newest(&new, range), Err(ArchiveError::Missing(range)));
     one.append(&[record(range, copy(1, 4), &[put("a", "old")])]).unwrap();
     other.append(&[record(range, copy(1, 5), &[put("a", "new")])]).unwrap();
-    let half = Archived { whole: false, ..copy(2, 9) };
+    let half = ArchivedCopy { whole: false, ..copy(2, 9) };
     new.append(&[record(range, half, &[put("a", "half")])]).unwrap();
     let (found, content) = newest(&new, range).expect("two have it");
     assert_eq!((found, &string(&content, "a")[..]), (copy(1, 5), &b"new"[..]));
@@ -175,7 +175,7 @@ fn the_archive_reconnects_after_a_server_restart() {
         let ArchiveError::Unavailable { place, .. } = error else { panic!("{error}") };
         assert_eq!(place, server.place());
     }
-    server.go_on();
+    server.resume();
     assert_eq!(read(&archive, A).expect("kept").0, copy(1, 1));
     archive.append(&[record(A, copy(1, 2), &[put("a", "2")])]).expect("works again");
     assert_eq!(read(&archive, A).expect("kept").0, copy(1, 2));

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Destination, Route, Sent};
-use super::{Door, Effect};
+use super::{Effect, Router};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
-use keyval_messages::ownership::Standing;
+use keyval_messages::ownership::MemberState;
 use keyval_types::{Instant, NodeId, RangeId};
 
-impl Door {
+impl Router {
     /// Handles the outcomes of a message that was sent to `peer`, or to the local stores if that is `None`.
     pub(super) fn on_outcomes(
         &mut self,
@@ -111,7 +111,7 @@ impl Door {
         });
         let lost: BTreeSet<_> = waited.filter(|(node, incarnation)| !self.may_be_alive(*node, *incarnation)).collect();
         for (node, incarnation) in lost {
-            let reply = refusals::life_ended(&self.name(node));
+            let reply = refusals::head_lost(&self.name(node));
             self.abandon_matching(now, &reply, effects, |sent| sent.to == Destination::There(node, incarnation));
         }
     }
@@ -122,14 +122,14 @@ impl Door {
         let replaced = self.sent.iter().filter_map(|(id, sent)| Some((*id, self.replaced_suspect(sent)?)));
         for (id, node) in replaced.collect::<Vec<_>>() {
             let sent = self.sent.remove(&id).expect("the entry was just looked up");
-            self.abandon(now, sent, &refusals::life_ended(&self.name(node)), effects);
+            self.abandon(now, sent, &refusals::head_lost(&self.name(node)), effects);
         }
     }
 
     /// The receiver of `sent`, if it is suspect and none of its unanswered commands would be sent to it again.
     fn replaced_suspect(&self, sent: &Sent) -> Option<NodeId> {
         let node = node_of(sent.to)?;
-        let is_suspect = self.adoption.as_ref()?.published.dictionary.member(node)?.standing == Standing::Suspect;
+        let is_suspect = self.adoption.as_ref()?.published.dictionary.member(node)?.standing == MemberState::Suspect;
         let has_moved = |command: &CommandId| matches!(self.route(self.request(*command).range), Route::To(head) if head != sent.to);
         (is_suspect && sent.slots.iter().flatten().all(has_moved)).then_some(node)
     }
@@ -214,7 +214,7 @@ impl Door {
 
     fn report_unreachable(&mut self, now: Instant, node: NodeId, effects: &mut Vec<Effect>) {
         let Some(adoption) = &self.adoption else { return };
-        let beat = adoption.published.dictionary.settings.timing.beat();
+        let beat = adoption.published.dictionary.settings.timing.heartbeat_interval();
         let link = self.links.entry(node).or_default();
         if link.last_reported.is_none_or(|reported| reported + beat <= now) {
             link.last_reported = Some(now);

@@ -15,7 +15,7 @@ use keyval_types::Instant;
 
 use super::refusals::ParkReason;
 use super::state::{CommandId, Destination, Route};
-use super::{Door, Effect};
+use super::{Effect, Router};
 use crate::chain::RECEIPT_LIFETIME;
 
 /// With a longer `client.park`, a resend could arrive after the receipt was deleted.
@@ -29,7 +29,7 @@ pub(super) struct Resendable {
     pub uncertain: Option<Reply>,
 }
 
-impl Door {
+impl Router {
     /// Gives the only command of a new batch an id, if it is a transaction that may be resent. Pipelines get none, because they would
     /// need a round trip for each transaction. A client of the head needs none, because it loses its connection with the head.
     pub(super) fn make_resendable(

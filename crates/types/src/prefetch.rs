@@ -10,13 +10,13 @@ const CACHE_LINE: usize = 64;
 
 /// Prefetches a whole value.
 #[inline(always)]
-pub fn all<T: ?Sized>(value: &T) {
-    front(value, size_of_val(value));
+pub fn value<T: ?Sized>(value: &T) {
+    prefix(value, size_of_val(value));
 }
 
 /// Prefetches the first `bytes` bytes of a value.
 #[inline(always)]
-pub fn front<T: ?Sized>(value: &T, bytes: usize) {
+pub fn prefix<T: ?Sized>(value: &T, bytes: usize) {
     let start = std::ptr::from_ref(value).cast::<u8>();
     for line in 0..bytes.div_ceil(CACHE_LINE) {
         hint(start.wrapping_add(line * CACHE_LINE));
@@ -26,14 +26,14 @@ pub fn front<T: ?Sized>(value: &T, bytes: usize) {
 
 /// Prefetches the memory just after a slice, where a small append will go.
 #[inline(always)]
-pub fn behind(bytes: &[u8]) {
-    front(&bytes[bytes.len()..], CACHE_LINE + CACHE_LINE / 2);
+pub fn after_end(bytes: &[u8]) {
+    prefix(&bytes[bytes.len()..], CACHE_LINE + CACHE_LINE / 2);
 }
 
 /// Prefetches the front of a queue. For an empty queue that was [rewound](rewind), that is where the next element will go.
 #[inline(always)]
-pub fn first<T>(queue: &VecDeque<T>) {
-    front(queue.as_slices().0, size_of::<T>());
+pub fn queue_front<T>(queue: &VecDeque<T>) {
+    prefix(queue.as_slices().0, size_of::<T>());
 }
 
 /// Resets an empty queue to the start of its buffer, so that it reuses the same cache lines instead of cycling through all of them.

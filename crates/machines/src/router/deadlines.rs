@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Destination, Route, Sent};
-use super::{Door, Effect};
+use super::{Effect, Router};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
-use keyval_messages::ownership::Standing;
+use keyval_messages::ownership::MemberState;
 use keyval_types::{Instant, RangeId};
 
 /// The head may hold a command for `client.park`. After that, a broken link or a stopped process has this long to be noticed.
@@ -15,7 +15,7 @@ pub const GRACE: Duration = Duration::from_secs(1);
 /// How often suspended deadlines are checked.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Door {
+impl Router {
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         let parked = self.parked.first().map(|command| self.batches[&command.batch].deadline);
         let sent = self.sent.first_key_value().map(|(_, sent)| self.deadline_of(sent));
@@ -70,7 +70,7 @@ impl Door {
         let Some(adoption) = &self.adoption else { return false };
         let dictionary = &adoption.published.dictionary;
         if let Destination::There(node, _) = to
-            && dictionary.member(node).is_none_or(|member| member.standing == Standing::Suspect)
+            && dictionary.member(node).is_none_or(|member| member.standing == MemberState::Suspect)
         {
             return false;
         }

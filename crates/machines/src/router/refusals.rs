@@ -3,7 +3,7 @@
 //! Many clients retry on `TRYAGAIN` and `CLUSTERDOWN`, so these are sent only if nothing of the command was applied. No client knows
 //! `UNCERTAIN`, so none retries on it.
 
-use super::{CommandId, Door, Effect, Route};
+use super::{CommandId, Effect, Route, Router};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::{Reply, Request};
 use keyval_types::{Instant, NodeId, RangeId, Slot};
@@ -58,11 +58,11 @@ pub(super) fn unconfirmed() -> Reply {
 }
 
 /// The reply to a write whose head was declared dead.
-pub fn life_ended(name: &str) -> Reply {
+pub fn head_lost(name: &str) -> Reply {
     Reply::error(format!("UNCERTAIN {name} was lost before it replied; the command may or may not have been applied"))
 }
 
-impl Door {
+impl Router {
     /// The error for a parked command whose deadline has passed.
     pub(super) fn refusal(&self, command: CommandId) -> Reply {
         if let Some(uncertain) = self.uncertain_reply(command) {

@@ -1,56 +1,54 @@
 //! A classification of common commands that keyval 0.1.0 exported. The server does not use it: see [`Call`](super::Call).
 
-#![allow(deprecated)]
-
 use bytes::Bytes;
 
-use super::expiry::Unit;
+use crate::commands::expiry::Unit;
 use crate::keyspace::Entry;
-use crate::resp::{glance, glance_for, integer};
+use crate::resp::{borrow_command, borrow_fixed_command, integer};
 
-/// The longest has so many words.
-const WORDS: usize = 5;
+/// The most arguments that any of these commands has.
+const MAX_ARGUMENTS: usize = 5;
 
-/// What is asked about a key.
+/// The operation on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[deprecated(note = "every single-range command takes the fast path; use the command table")]
 pub enum Ask<'a> {
-    /// What does it hold?
+    /// Reads the value.
     Get,
-    /// What is known about it? That is no use of the key.
+    /// Reads a property, without counting as an access to the key.
     Look(Fact),
-    /// It shall hold this, until then if it is to end (milliseconds since 1970).
+    /// Sets the value, optionally with an expiry in Unix milliseconds.
     Set(&'a [u8], Option<u64>),
-    /// So much shall be added to the number that it holds.
+    /// Increments the value.
     Add(i64),
-    /// It shall be gone.
+    /// Deletes the key.
     Delete,
-    /// It shall end then, which is still to come (milliseconds since 1970).
+    /// Sets a future expiry, in Unix milliseconds.
     Expire(u64),
 }
 
 impl Ask<'_> {
-    /// Whether it may change its key.
+    /// Whether the operation may change its key.
     #[inline]
     pub fn writes(self) -> bool {
         !matches!(self, Self::Get | Self::Look(_))
     }
 }
 
-/// What is told about a key by a number.
+/// An integer property of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[deprecated(note = "every single-range command takes the fast path; use the command table")]
 pub enum Fact {
-    /// Whether it is there.
+    /// Whether the key exists.
     Exists,
-    /// In how many seconds it ends.
+    /// The TTL in seconds.
     Seconds,
-    /// In how many milliseconds.
+    /// The TTL in milliseconds.
     Millis,
 }
 
 impl Fact {
-    /// The number for a key whose time has not come, or for none.
+    /// The property of an unexpired key, or of a missing one.
     pub fn of(self, entry: Option<Entry<'_>>, wall_ms: u64) -> i64 {
         match self {
             Self::Exists => entry.is_some().into(),
@@ -60,28 +58,28 @@ impl Fact {
     }
 }
 
-/// One of these commands.
+/// A simple command on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[deprecated(note = "every single-range command takes the fast path; use the command table")]
 pub struct Brief<'a> {
-    /// As it stands in the table.
+    /// The command's name in the command table.
     pub name: &'static str,
     /// The key.
     pub key: &'a [u8],
-    /// What is asked about it.
+    /// The operation.
     pub ask: Ask<'a>,
 }
 
-/// What these words are, if they are one of these commands in one of its simple forms. None says nothing about them.
+/// Recognises a simple form of a command. `None` does not mean that the command is invalid.
 #[inline]
 #[deprecated(note = "every single-range command takes the fast path; use the command table")]
-pub fn brief<'a>(words: &[&'a [u8]], wall_ms: u64) -> Option<Brief<'a>> {
-    let [name, key, rest @ ..] = words else { return None };
+pub fn brief<'a>(arguments: &[&'a [u8]], wall_ms: u64) -> Option<Brief<'a>> {
+    let [name, key, rest @ ..] = arguments else { return None };
     let is = |word: &str| name.eq_ignore_ascii_case(word.as_bytes());
     let (name, ask) = match rest {
         [] if is("get") => ("get", Ask::Get),
         [value] if is("set") => ("set", Ask::Set(value, None)),
-        // That is what nearly all ranges are told of a longer one.
+        // A longer MSET reaches most ranges in this form.
         [value] if is("mset") => ("mset", Ask::Set(value, None)),
         [] if is("incr") => ("incr", Ask::Add(1)),
         [] if is("decr") => ("decr", Ask::Add(-1)),
@@ -104,30 +102,30 @@ pub fn brief<'a>(words: &[&'a [u8]], wall_ms: u64) -> Option<Brief<'a>> {
     Some(Brief { name, key, ask })
 }
 
-/// The same of the command that the input begins with, where it lies; and how many bytes it takes.
+/// Like [`brief`], for the first command of an input buffer. Also returns its length in bytes.
 #[inline(always)]
 #[deprecated(note = "every single-range command takes the fast path; use the command table")]
 pub fn brief_at(input: &[u8], wall_ms: u64) -> Option<(Brief<'_>, usize)> {
-    if let Some(([key], length)) = glance_for(input, b"get") {
+    if let Some(([key], length)) = borrow_fixed_command(input, b"get") {
         return Some((Brief { name: "get", key, ask: Ask::Get }, length));
     }
-    if let Some(([key, value], length)) = glance_for(input, b"set") {
+    if let Some(([key, value], length)) = borrow_fixed_command(input, b"set") {
         return Some((Brief { name: "set", key, ask: Ask::Set(value, None) }, length));
     }
-    let glance = glance(input)?;
-    Some((brief(glance.words(), wall_ms)?, glance.length))
+    let command = borrow_command(input)?;
+    Some((brief(command.arguments(), wall_ms)?, command.length))
 }
 
-/// The same of words that were taken out of the input.
+/// Like [`brief`], for parsed arguments.
 #[deprecated(note = "every single-range command takes the fast path; use the command table")]
-pub fn brief_of(words: &[Bytes], wall_ms: u64) -> Option<Brief<'_>> {
-    let mut slices = [&[][..]; WORDS];
-    let slices = slices.get_mut(..words.len())?;
-    slices.iter_mut().zip(words).for_each(|(slice, word)| *slice = word);
+pub fn brief_of(arguments: &[Bytes], wall_ms: u64) -> Option<Brief<'_>> {
+    let mut slices = [&[][..]; MAX_ARGUMENTS];
+    let slices = slices.get_mut(..arguments.len())?;
+    slices.iter_mut().zip(arguments).for_each(|(slice, word)| *slice = word);
     brief(slices, wall_ms)
 }
 
-/// The end of a key that lives on from here.
+/// The expiry in Unix milliseconds, if it is valid and in the future.
 fn end(unit: Unit, time: &[u8], wall_ms: u64) -> Option<u64> {
     unit.positive(integer(time)?, wall_ms, "").ok().filter(|end| *end > wall_ms)
 }

@@ -42,7 +42,7 @@ impl RecentRedirects {
         self.departed.retain(|(_, at)| now.since(*at) < FORWARD_WINDOW);
         let heads = |chain: &Arc<Chain>| chain.head().is_some_and(|head| (head.node, head.incarnation) == me);
         let headed = |range: RangeId| known.chains.get(range.0 as usize).is_some_and(heads);
-        let gone = dictionary.news(Some(known)).filter(|(range, chain)| headed(*range) && !heads(chain));
+        let gone = dictionary.changed_ranges(Some(known)).filter(|(range, chain)| headed(*range) && !heads(chain));
         self.departed.extend(gone.map(|(range, _)| (range, now)));
     }
 

@@ -165,7 +165,7 @@ pub enum Effect {
 
 /// The router. Each worker thread has one.
 #[derive(Debug)]
-pub struct Door {
+pub struct Router {
     config: Config,
     /// The latest committed state. None until the first dictionary arrives.
     adoption: Option<Arc<Adoption>>,
@@ -210,7 +210,7 @@ enum Action {
     Moved(NodeId),
 }
 
-impl Machine for Door {
+impl Machine for Router {
     type Input = Input;
     type Effect = Effect;
 
@@ -244,7 +244,7 @@ impl Machine for Door {
     }
 }
 
-impl Door {
+impl Router {
     /// Creates a router. It parks all commands until it adopts its first dictionary.
     pub fn new(config: Config) -> Self {
         Self {
@@ -334,7 +334,7 @@ impl Door {
         };
         let (me, incarnation) = (self.config.me, self.config.incarnation);
         let heads = chain.head().is_some_and(|head| head.node == me);
-        let serves = chain.holder(me, incarnation).is_some_and(|holder| holder.state.serves());
+        let serves = chain.replica(me, incarnation).is_some_and(|holder| holder.state.serves());
         serves && !heads
     }
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Destination, LinkState, Route};
-use super::{Door, Effect, MAX_PARKED, MAX_PARKED_BYTES};
+use super::{Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
 use crate::heartbeat::Adoption;
 use keyval_messages::client::Request;
-use keyval_messages::ownership::Standing;
+use keyval_messages::ownership::MemberState;
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
 /// The bounds of the exponential backoff for a range whose head refused a command, and for an unreachable node.
@@ -18,7 +18,7 @@ const MAX_BACKOFF: Duration = Duration::from_millis(80);
 /// After a link breaks, the cluster port waits this long for a new dictionary before it redirects clients to that node.
 const REDIRECT_DELAY: Duration = Duration::from_millis(900);
 
-impl Door {
+impl Router {
     /// Parks a new command, or refuses it if too much is parked. The limit does not apply to commands that come back from a head,
     /// because those queued behind them would then run without them.
     pub(super) fn park_new(&mut self, now: Instant, command: CommandId, reason: ParkReason, effects: &mut Vec<Effect>) {
@@ -133,7 +133,7 @@ impl Door {
         let broken = self.links.get(&node).and_then(|link| link.no_redirects_until).is_some_and(|until| now < until);
         let roster = self.adoption.as_ref().map(|adoption| &adoption.published.dictionary.roster);
         let member = roster.and_then(|roster| roster.get(&node));
-        broken || member.is_some_and(|member| member.standing == Standing::Suspect)
+        broken || member.is_some_and(|member| member.standing == MemberState::Suspect)
     }
 
     pub(super) fn delay_redirects(&mut self, now: Instant, node: NodeId) {
@@ -163,7 +163,7 @@ impl Door {
         }
         self.links.retain(|node, _| dictionary.roster.contains_key(node));
         self.abandon_dead(effects, now);
-        for (range, _) in dictionary.news(known).filter(|(_, chain)| chain.changed > version) {
+        for (range, _) in dictionary.changed_ranges(known).filter(|(_, chain)| chain.changed > version) {
             self.reset_backoff(range);
         }
         self.reroute_reads(now, effects);

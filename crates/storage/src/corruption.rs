@@ -18,7 +18,7 @@ pub fn is_unfinished(path: &Path) -> bool {
 
 /// Runs `open` on a redb file that may be corrupt, and returns `None` if it panics. redb asserts its assumptions about a file, so a
 /// panic means corruption, and the operator should see `damage` rather than the failed assertion.
-pub fn doubting<T>(damage: &impl Display, open: impl FnOnce() -> T) -> Option<T> {
+pub fn catch_corruption<T>(damage: &impl Display, open: impl FnOnce() -> T) -> Option<T> {
     #[cfg(panic = "abort")]
     {
         // A panic aborts the process in this build, so the panic hook has to report the damage.

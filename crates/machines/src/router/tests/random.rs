@@ -159,7 +159,7 @@ impl Simulation {
     fn run_events(&mut self) {
         loop {
             let next = self.events.first_key_value().map(|((at, _), _)| Instant(*at));
-            let timer = self.case.door.deadline();
+            let timer = self.case.router.deadline();
             match (next, timer) {
                 (None, None) => return,
                 (next, Some(at)) if next.is_none_or(|next| at <= next) => {
@@ -190,7 +190,7 @@ impl Simulation {
             }
             Event::NodeAdopts { node, version } => self.nodes[node].known = self.nodes[node].known.max(version - 1),
             Event::RouterAdopts(version) => {
-                let known = self.case.door.adoption.as_ref().expect("one").published.dictionary.version.0;
+                let known = self.case.router.adoption.as_ref().expect("one").published.dictionary.version.0;
                 if known < version as u64 {
                     let dictionary = self.history[version - 1].clone();
                     self.step(adopt(dictionary));
@@ -269,7 +269,7 @@ impl Simulation {
             return;
         }
         // Commands that were reported as not applied may be sent again.
-        if let Some(sent) = self.case.door.sent.get(&id) {
+        if let Some(sent) = self.case.router.sent.get(&id) {
             let slots = sent.slots[from as usize..].iter().zip(&outcomes);
             let not_applied: Vec<CommandId> = slots
                 .filter(|(_, outcome)| matches!(outcome, Outcome::NotApplied(_)))
@@ -288,7 +288,7 @@ impl Simulation {
     }
 
     fn allow_resend(&mut self, command: CommandId) {
-        let request = self.case.door.batches[&command.batch].commands[command.index as usize].request.as_ref();
+        let request = self.case.router.batches[&command.batch].commands[command.index as usize].request.as_ref();
         self.out.remove(&number_of(request.expect("open")));
     }
 
@@ -381,10 +381,10 @@ impl Simulation {
             }
             *words.entry(code).or_default() += 1;
         }
-        let door = &self.case.door;
-        assert!(door.batches.is_empty() && door.sent.is_empty() && door.parked.is_empty());
-        assert!(door.queues.is_empty());
-        assert_eq!((door.parked_bytes, door.parked_queues.len()), (0, 0));
+        let router = &self.case.router;
+        assert!(router.batches.is_empty() && router.sent.is_empty() && router.parked.is_empty());
+        assert!(router.queues.is_empty());
+        assert_eq!((router.parked_bytes, router.parked_queues.len()), (0, 0));
         (self.commands.len(), words)
     }
 }

@@ -14,15 +14,15 @@ use keyval_messages::events::Event;
 use keyval_types::{Instant, NodeId, Now};
 
 /// How many events a node keeps below feature level 7.
-pub const KEPT: usize = 2048;
+pub const DEFAULT_CAPACITY: usize = 2048;
 
 /// A healthy mesh records an observation well within this time, so that it is shown only once.
 const SHOW_UNRECORDED_AFTER: Duration = Duration::from_secs(1);
 
 /// An event with its number and time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recorded {
-    /// Counts from 1. It is 0 in an [`Unrecorded`] observation.
+pub struct RecordedEvent {
+    /// Counts from 1. It is 0 in an [`UnrecordedEvent`] observation.
     pub number: u64,
     /// When it happened, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
@@ -32,7 +32,7 @@ pub struct Recorded {
     pub event: Event,
 }
 
-impl Recorded {
+impl RecordedEvent {
     pub(crate) fn new(number: u64, now: Now, event: Event) -> Self {
         Self { number, wall_ms: now.wall_ms, topic: Topic::of(event.kind), event }
     }
@@ -40,33 +40,33 @@ impl Recorded {
 
 /// An observation of this process that is not in the history yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unrecorded {
+pub struct UnrecordedEvent {
     /// Counts this process's observations from 1.
     pub sequence: u64,
     /// When it was made.
     pub at: Instant,
     /// The event, with this node's time.
-    pub entry: Recorded,
+    pub entry: RecordedEvent,
 }
 
 /// The newest events, oldest first.
 #[derive(Clone, Debug)]
-pub struct Chronicle {
+pub struct EventLog {
     capacity: usize,
     last: u64,
-    events: VecDeque<Arc<Recorded>>,
+    events: VecDeque<Arc<RecordedEvent>>,
     /// Replaces `last` and `events` once it is known.
     history: Option<Arc<History>>,
-    unrecorded: Vec<Unrecorded>,
+    unrecorded: Vec<UnrecordedEvent>,
 }
 
-impl Default for Chronicle {
+impl Default for EventLog {
     fn default() -> Self {
-        Self::new(KEPT)
+        Self::new(DEFAULT_CAPACITY)
     }
 }
 
-impl Chronicle {
+impl EventLog {
     /// Creates an empty log that keeps the newest `capacity` events until it follows the shared history.
     pub fn new(capacity: usize) -> Self {
         assert!(capacity > 0, "the capacity must be positive");
@@ -80,13 +80,13 @@ impl Chronicle {
                 self.events.pop_front();
             }
             self.last += 1;
-            self.events.push_back(Arc::new(Recorded::new(self.last, now, event)));
+            self.events.push_back(Arc::new(RecordedEvent::new(self.last, now, event)));
         }
         self.last()
     }
 
     /// Shows this state of the history from now on.
-    pub fn follow(&mut self, history: Arc<History>, unrecorded: Vec<Unrecorded>) {
+    pub fn follow(&mut self, history: Arc<History>, unrecorded: Vec<UnrecordedEvent>) {
         (self.history, self.unrecorded, self.events) = (Some(history), unrecorded, VecDeque::new());
     }
 
@@ -96,12 +96,12 @@ impl Chronicle {
     }
 
     /// All numbered events that are kept, oldest first.
-    pub fn events(&self) -> impl DoubleEndedIterator<Item = &Recorded> {
+    pub fn events(&self) -> impl DoubleEndedIterator<Item = &RecordedEvent> {
         self.history.as_ref().map_or(&self.events, |history| history.events()).iter().map(Arc::as_ref)
     }
 
     /// The events after a number, oldest first.
-    pub fn after(&self, number: u64) -> impl Iterator<Item = &Recorded> {
+    pub fn after(&self, number: u64) -> impl Iterator<Item = &RecordedEvent> {
         self.events().skip_while(move |recorded| recorded.number <= number)
     }
 
@@ -111,12 +111,12 @@ impl Chronicle {
     }
 
     /// The events that concern a node, oldest first.
-    pub fn about_node(&self, node: NodeId) -> impl Iterator<Item = &Recorded> {
+    pub fn about_node(&self, node: NodeId) -> impl Iterator<Item = &RecordedEvent> {
         self.events().filter(move |recorded| recorded.event.node == Some(node))
     }
 
     /// This node's observations that should be in the history by now, oldest first.
-    pub fn unrecorded(&self, now: Instant) -> impl Iterator<Item = &Unrecorded> {
+    pub fn unrecorded(&self, now: Instant) -> impl Iterator<Item = &UnrecordedEvent> {
         self.unrecorded.iter().filter(move |observation| now.since(observation.at) >= SHOW_UNRECORDED_AFTER)
     }
 }
@@ -138,13 +138,13 @@ mod tests {
         }
     }
 
-    fn numbers<'a>(events: impl Iterator<Item = &'a Recorded>) -> Vec<u64> {
+    fn numbers<'a>(events: impl Iterator<Item = &'a RecordedEvent>) -> Vec<u64> {
         events.map(|recorded| recorded.number).collect()
     }
 
     #[test]
     fn the_newest_events_are_kept_and_dropped_ones_are_counted() {
-        let mut chronicle = Chronicle::new(3);
+        let mut chronicle = EventLog::new(3);
         assert_eq!((chronicle.last(), chronicle.missed_after(0)), (0, 0));
         for number in 1..=5 {
             assert_eq!(chronicle.record(Now::default(), event(number)), number);

@@ -1,15 +1,13 @@
 //! Items that keyval 0.1.0 exported and the server does not use. They call the one command path.
 
-#![allow(deprecated)]
-
-use keyval_engine::commands::deprecated::{Ask, Brief, Fact, brief_at};
 use keyval_engine::commands::{Args, Call, ReplyWriter, arg_list};
+use keyval_engine::deprecated::commands::{Ask, Brief, Fact, brief_at};
 use keyval_engine::keyspace::Entry;
 use keyval_messages::client::Reply;
 use keyval_types::Now;
 
-use super::direct::{Client, DirectCall, Execution};
-use super::{GROUP, Store, Way};
+use crate::store::direct::{Client, DirectCall, Execution};
+use crate::store::{KeyLocation, PREFETCH_GROUP, Store};
 
 /// The reply to a write, or to a request for a [`Fact`].
 #[deprecated(note = "use `keyval_machines::direct`")]
@@ -47,8 +45,8 @@ pub enum Written {
 #[derive(Default)]
 pub struct Group<'a> {
     /// Each command with its length in bytes.
-    seen: [Option<(Brief<'a>, usize)>; GROUP],
-    ways: [Way; GROUP],
+    seen: [Option<(Brief<'a>, usize)>; PREFETCH_GROUP],
+    ways: [KeyLocation; PREFETCH_GROUP],
 }
 
 impl<'a> Group<'a> {
@@ -56,23 +54,23 @@ impl<'a> Group<'a> {
     #[inline]
     pub fn look(&mut self, mut input: &'a [u8], store: &Store, now: Now, is_near: bool) -> usize {
         let mut count = 0;
-        while count < GROUP
+        while count < PREFETCH_GROUP
             && let Some((brief, length)) = brief_at(input, now.wall_ms)
-            && let Some(way) = store.way(brief.key, brief.ask.writes())
+            && let Some(way) = store.locate(brief.key, brief.ask.writes())
         {
             (self.seen[count], self.ways[count]) = (Some((brief, length)), way);
             input = &input[length..];
             count += 1;
         }
         if !is_near {
-            store.approach(&mut self.ways[..count]);
+            store.prefetch(&mut self.ways[..count]);
         }
         count
     }
 
     /// The first `count` commands.
     #[inline]
-    pub fn first(&self, count: usize) -> impl Iterator<Item = (&(Brief<'a>, usize), Way)> {
+    pub fn first(&self, count: usize) -> impl Iterator<Item = (&(Brief<'a>, usize), KeyLocation)> {
         self.seen[..count].iter().flatten().zip(self.ways.iter().copied())
     }
 }
@@ -80,14 +78,14 @@ impl<'a> Group<'a> {
 impl Store {
     /// The entry of a key, if a client may read it now. `here` allows a read from a replica that is not the head.
     #[deprecated(note = "use `keyval_machines::direct`")]
-    pub fn get_at_once(&mut self, now: Now, way: Way, key: &[u8], here: bool) -> Option<Option<Entry<'_>>> {
+    pub fn get_at_once(&mut self, now: Now, way: KeyLocation, key: &[u8], here: bool) -> Option<Option<Entry<'_>>> {
         self.execute_brief(now, way, &Brief { name: "get", key, ask: Ask::Get }, here, (0, 0)).1?;
         Some(self.keyspace(way.range)?.peek(key))
     }
 
     /// A fact about a key, if a client may read it now.
     #[deprecated(note = "use `keyval_machines::direct`")]
-    pub fn look_at_once(&mut self, now: Now, way: Way, key: &[u8], fact: Fact, here: bool) -> Option<i64> {
+    pub fn look_at_once(&mut self, now: Now, way: KeyLocation, key: &[u8], fact: Fact, here: bool) -> Option<i64> {
         match self.execute_brief(now, way, &Brief { name: "", key, ask: Ask::Look(fact) }, here, (0, 0)) {
             (_, Some(Reply::Integer(number))) => Some(number),
             _ => None,
@@ -96,7 +94,13 @@ impl Store {
 
     /// Executes a write. The outcome of a write that must replicate comes as an effect with this ticket and place.
     #[deprecated(note = "use `keyval_machines::direct`")]
-    pub fn write_at_once(&mut self, now: Now, way: Way, brief: &Brief<'_>, (ticket, place): (u64, u32)) -> Written {
+    pub fn write_at_once(
+        &mut self,
+        now: Now,
+        way: KeyLocation,
+        brief: &Brief<'_>,
+        (ticket, place): (u64, u32),
+    ) -> Written {
         match brief.ask.writes().then(|| self.execute_brief(now, way, brief, false, (ticket, place))) {
             Some((Execution::Waiting, _)) => Written::Numbered,
             Some((_, Some(Reply::Simple(_)))) => Written::Clean(Told::Ok),
@@ -118,7 +122,7 @@ impl Store {
     fn execute_brief(
         &mut self,
         now: Now,
-        way: Way,
+        way: KeyLocation,
         brief: &Brief<'_>,
         replica_reads: bool,
         (ticket, place): (u64, u32),

@@ -9,9 +9,9 @@ use crate::dictionary::Dictionary;
 use crate::election::Published;
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_messages::client::NotApplied;
-use keyval_messages::election::Seats;
+use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
-    Addresses, Candidate, Cause, Chain, Holder, HolderState, Member, MeshSettings, Role, Standing,
+    Addresses, Cause, Chain, Member, MemberState, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
 use keyval_types::{Epoch, Generation, MeshId, Term, Version};
 
@@ -28,7 +28,7 @@ fn ms(ms: u64) -> Instant {
 
 fn member(id: NodeId) -> Member {
     let addresses = Addresses { cluster: format!("10.0.0.{}:7234", id.0), ..Addresses::default() };
-    let node = Candidate {
+    let node = NodeDescriptor {
         id,
         incarnation: INCARNATION,
         name: format!("drone-{}", id.0),
@@ -39,11 +39,11 @@ fn member(id: NodeId) -> Member {
         archives: false,
         shares: false,
     };
-    Member::new(id.0 as u16, node, Standing::Up)
+    Member::new(id.0 as u16, node, MemberState::Up)
 }
 
 fn chain(head: Option<NodeId>, changed: u64) -> Arc<Chain> {
-    let holder = |node| Holder { node, incarnation: INCARNATION, state: HolderState::Serving };
+    let holder = |node| Replica { node, incarnation: INCARNATION, state: ReplicaState::Serving };
     Arc::new(Chain {
         epoch: Epoch(changed),
         generation: Generation(1),
@@ -61,7 +61,7 @@ fn dictionary(version: u64, head: Option<NodeId>) -> Dictionary {
     let settings = MeshSettings { ranges: RANGES, ..MeshSettings::default() };
     let roster = [ME, TWO, THREE].map(|id| (id, member(id))).into();
     let chains = (0..RANGES).map(|_| chain(head, version)).collect();
-    Dictionary::assembled(MeshId(7), Version(version), settings, roster, chains)
+    Dictionary::from_parts(MeshId(7), Version(version), settings, roster, chains)
 }
 
 fn adopt(dictionary: Dictionary) -> Input {
@@ -70,7 +70,7 @@ fn adopt(dictionary: Dictionary) -> Input {
         term: Term(1),
         commander: Some(ME),
         commanding: false,
-        seats: Seats::default(),
+        seats: Membership::default(),
     };
     Input::Adopt(Arc::new(Adoption { published: Arc::new(published), promises: BTreeMap::new() }))
 }
@@ -87,7 +87,7 @@ fn set_of(bytes: usize) -> Request {
 }
 
 struct Case {
-    door: Door,
+    router: Router,
     now: Instant,
     ticket: u64,
 }
@@ -95,14 +95,14 @@ struct Case {
 impl Case {
     fn new(head: Option<NodeId>) -> Self {
         let config = Config { me: ME, incarnation: INCARNATION, park: PARK };
-        let mut case = Self { door: Door::new(config), now: ms(1_000), ticket: 0 };
+        let mut case = Self { router: Router::new(config), now: ms(1_000), ticket: 0 };
         case.step(adopt(dictionary(1, head)));
         case
     }
 
     fn step(&mut self, input: Input) -> Vec<Effect> {
         let mut effects = Vec::new();
-        self.door.step(Now { instant: self.now, wall_ms: 0 }, input, &mut effects);
+        self.router.step(Now { instant: self.now, wall_ms: 0 }, input, &mut effects);
         effects
     }
 
@@ -127,10 +127,13 @@ impl Case {
 
     fn until(&mut self, end: Instant) -> Vec<Effect> {
         let mut seen = Vec::new();
-        while let Some(at) = self.door.deadline().filter(|at| *at <= end) {
+        while let Some(at) = self.router.deadline().filter(|at| *at <= end) {
             self.now = at.max(self.now);
             seen.extend(self.step(Input::Timer));
-            assert!(self.door.deadline().is_none_or(|next| next > self.now), "the timer did not advance the deadline");
+            assert!(
+                self.router.deadline().is_none_or(|next| next > self.now),
+                "the timer did not advance the deadline"
+            );
         }
         self.now = end;
         seen
@@ -191,8 +194,8 @@ fn commands_for_this_node_leave_as_one_batch_and_are_answered_by_index() {
     assert_eq!(answers(&first), [(1, 1, "OK".into()), (1, 2, "OK".into())]);
     let last = case.step(Input::Outcomes { ticket: id, from: 0, outcomes: vec![ok()] });
     assert_eq!(answers(&last), [(1, 0, "OK".into())]);
-    assert!(case.door.batches.is_empty() && case.door.sent.is_empty(), "nothing is kept");
-    assert_eq!(case.door.deadline(), None);
+    assert!(case.router.batches.is_empty() && case.router.sent.is_empty(), "nothing is kept");
+    assert_eq!(case.router.deadline(), None);
 }
 
 #[test]
@@ -220,7 +223,7 @@ fn a_long_batch_is_forwarded_in_parts() {
 #[test]
 fn an_earlier_incarnation_of_this_node_heads_nothing() {
     let mut case = Case::new(Some(ME));
-    case.door.config.incarnation = Incarnation(2);
+    case.router.config.incarnation = Incarnation(2);
     let effects = case.submit(1, &[request("a", true)]);
     assert_eq!(effects, []);
     assert!(first_reply(&case.until(ms(2_500))).starts_with("CLUSTERDOWN no node serves slots "));
@@ -288,7 +291,7 @@ fn parked_commands_are_bounded_in_number_and_size() {
     let small: Vec<Request> = (0..MAX_PARKED).map(|_| request("b", true)).collect();
     assert_eq!(answers(&case.submit(2, &small)).len(), 1);
     case.until(ms(10_000));
-    assert_eq!((case.door.parked_bytes, case.door.parked.len(), case.door.parked_queues.len()), (0, 0, 0));
+    assert_eq!((case.router.parked_bytes, case.router.parked.len(), case.router.parked_queues.len()), (0, 0, 0));
 }
 
 // Links
@@ -313,7 +316,7 @@ fn an_unsent_batch_is_retried_with_backoff() {
         let refused = case.step(Input::NotSent { peer: TWO, id });
         reported += refused.iter().filter(|effect| **effect == Effect::Unreachable(TWO)).count();
         assert_eq!(answers(&refused), []);
-        effects = case.until(case.door.deadline().expect("it is parked"));
+        effects = case.until(case.router.deadline().expect("it is parked"));
     }
     assert!(first_reply(&effects).starts_with("TRYAGAIN") && case.now == ms(2_500), "{effects:?}");
     assert!((10..40).contains(&tries) && reported <= 16, "{tries} tries, reported {reported} times");
@@ -342,9 +345,11 @@ fn a_dead_incarnation_is_not_waited_for() {
 
 #[test]
 fn a_write_to_a_suspected_head_is_uncertain_as_soon_as_the_head_is_replaced() {
-    for (head, standing, expected) in
-        [(THREE, Standing::Suspect, &["UNCERTAIN"][..]), (TWO, Standing::Suspect, &[]), (THREE, Standing::Up, &[])]
-    {
+    for (head, standing, expected) in [
+        (THREE, MemberState::Suspect, &["UNCERTAIN"][..]),
+        (TWO, MemberState::Suspect, &[]),
+        (THREE, MemberState::Up, &[]),
+    ] {
         let mut case = Case::new(Some(TWO));
         case.submit(1, &[request("a", true)]);
         let mut next = dictionary(2, Some(head));
@@ -446,7 +451,7 @@ fn commands_wait_for_a_large_transfer_until_its_progress_stops() {
 
 #[test]
 fn a_large_transfer_extends_no_deadline_of_another_chain_or_of_a_suspected_head() {
-    for (busy_node, standing) in [(THREE, Standing::Up), (TWO, Standing::Suspect)] {
+    for (busy_node, standing) in [(THREE, MemberState::Up), (TWO, MemberState::Suspect)] {
         let mut case = Case::new(Some(TWO));
         case.submit(1, &[request("a", true)]);
         let mut next = dictionary(2, Some(TWO));

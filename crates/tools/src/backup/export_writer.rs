@@ -13,7 +13,7 @@ use super::value::{Key, Part, Value};
 use super::{Failure, extract, items, lines};
 
 /// A file that keys are written to.
-pub struct Outlet<'a> {
+pub struct ExportWriter<'a> {
     file: &'a Path,
     cbor: bool,
     out: BufWriter<Box<dyn Write + 'a>>,
@@ -21,7 +21,7 @@ pub struct Outlet<'a> {
     pub sum: Sum,
 }
 
-impl<'a> Outlet<'a> {
+impl<'a> ExportWriter<'a> {
     /// Writes to the file, or to `output` if its name is `-`. The format is JSON Lines or a CBOR sequence.
     ///
     /// # Errors
@@ -67,7 +67,7 @@ impl<'a> Outlet<'a> {
     ///
     /// # Errors
     /// When the file cannot be written.
-    pub fn end(mut self) -> Result<Sum, Failure> {
+    pub fn finish(mut self) -> Result<Sum, Failure> {
         self.out.flush().map_err(|error| unwritten(self.file, &error))?;
         Ok(self.sum)
     }
