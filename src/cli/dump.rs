@@ -204,7 +204,7 @@ impl RosterEntry {
 impl Record {
     fn of(entry: &Entry) -> Self {
         let says = match &entry.payload {
-            Payload::Empty => "a term begins".to_owned(),
+            Payload::Empty => "empty entry (new term)".to_owned(),
             Payload::Seats(change) => format!("{change:?}"),
             Payload::Command(data) => match codec::decode::<Command>(data) {
                 Ok(command) => format!("{:?}", command.untimed().unwrap_or(&command)),

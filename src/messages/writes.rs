@@ -89,10 +89,10 @@ impl TryFrom<UncheckedWrites> for Writes {
     fn try_from(UncheckedWrites { text, apart }: UncheckedWrites) -> Result<Self, Self::Error> {
         let mut decoder = Decoder { reader: Reader::new(&text), apart: apart.iter(), last: Stamp::default() };
         while !decoder.is_at_end() {
-            decoder.next().ok_or("no writes")?;
+            decoder.next().ok_or("malformed writes")?;
         }
         if decoder.apart.len() > 0 {
-            return Err("a write without a valid position");
+            return Err("an out-of-line write that the buffer does not refer to");
         }
         Ok(Self { text, apart })
     }

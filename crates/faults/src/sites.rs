@@ -31,16 +31,16 @@ macro_rules! sites {
 }
 
 sites! {
-    StreamAnew "site: streamed anew" "a joiner is sent a full copy although the backlog has the writes that it lacks",
+    StreamAnew "site: needless full copy" "a joiner is sent a full copy although the backlog has the writes that it lacks",
     CopyRefused "site: copy refused" "a joiner discards a partial copy and requests it again",
     SmallChunk "site: small chunk" "a chunk ends after its first key",
-    OneAtATime "site: one write a forward" "a forward carries one write",
+    OneAtATime "site: one write per forward" "a forward carries one write",
     HelloAgain "site: hello again" "a member that is in sync sends Hello again",
-    RecipeRefused "site: recipe refused" "a member asks for values where it was sent a command",
-    NoRoom "site: no room" "a store has no room for a command that would have to wait",
-    NoBeacon "site: no beacon" "a round of heartbeats is skipped",
-    GrantUnheard "site: grant unheard" "a lease grant is lost",
-    WordForgotten "site: word forgotten" "the commander forgets that a member caught up, parked or vouched",
+    RecipeRefused "site: replicated command refused" "a member asks for values where it was sent a command",
+    NoRoom "site: queue full" "a store has no room for a command that would have to wait",
+    NoBeacon "site: heartbeat skipped" "a round of heartbeats is skipped",
+    GrantUnheard "site: grant lost" "a lease grant is lost",
+    WordForgotten "site: report forgotten" "the commander forgets that a member caught up, parked or vouched",
     OutcomeUnknown "site: outcome unknown" "the commander does not learn the outcome of its proposal",
     EarlySnapshot "site: early snapshot" "the log is compacted though it is short",
 }

@@ -551,15 +551,15 @@ impl Node {
         let Limits { backlog_bytes, dirty_bytes, streaming_bytes, chunk_bytes, .. } = self.setup.limits;
         let max_backlog = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + MAX_WRITE_BYTES;
         vec![
-            ("batches asked of stores", self.batches.len(), MAX_FRAMES),
-            ("letters to one machine", stalled, MAX_FRAMES),
+            ("batches pending in stores", self.batches.len(), MAX_FRAMES),
+            ("inputs queued for one machine", stalled, MAX_FRAMES),
             ("commands and answers waiting in stores", held, MAX_FRAMES),
             (
                 "bytes of recent writes of a range",
                 self.stores.iter().map(Store::largest_backlog).max().unwrap_or(0),
                 max_backlog,
             ),
-            ("bytes of all it stores", self.stores.iter().map(Store::memory).sum(), MAX_STORE_BYTES),
+            ("bytes in its stores", self.stores.iter().map(Store::memory).sum(), MAX_STORE_BYTES),
             // The limit is checked per range, because a replica holds only what its head accepted. A node's total may exceed the
             // limit when it takes over the ranges of others.
             ("bytes of keys and values of a range", largest(false, without_elements), full),

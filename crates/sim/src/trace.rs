@@ -47,7 +47,7 @@ pub enum TraceEvent {
 impl fmt::Display for TraceEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.what {
-            TraceEvent::Heard { from, to, message } => write!(f, "{} {to} hears {from}: {message:?}", self.at),
+            TraceEvent::Heard { from, to, message } => write!(f, "{} {to} receives from {from}: {message:?}", self.at),
             TraceEvent::Told { place: Some(place), text } => write!(f, "{} {place} {text}", self.at),
             TraceEvent::Told { place: None, text } | TraceEvent::Detail(text) => write!(f, "{} {text}", self.at),
         }

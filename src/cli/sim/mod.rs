@@ -230,12 +230,12 @@ mod tests {
     fn planted_bugs_break_rules() {
         let options = Options { harm: Duration::from_secs(45), ..Options::default() };
         let found = [
-            (Bug::VoteUnsynced, "stable_words"),
+            (Bug::VoteUnsynced, "durable_promises"),
             (Bug::EarlyAck, "acknowledged"),
             (Bug::ExpiryEverywhere, "equal_copies"),
             (Bug::ElementsNotCopied, "equal_copies"),
             (Bug::StaleIndex, "indexes"),
-            (Bug::GapApplied, "beliefs"),
+            (Bug::GapApplied, "assertions"),
         ];
         let first_violation = |(bug, _)| {
             plant_in_thread(Some(bug));

@@ -56,7 +56,7 @@ pub fn run(args: &TeethArgs) -> ExitCode {
 /// Prints a row for each bug. Returns whether all were found.
 fn table(bugs: &[Bug], args: &TeethArgs, out: &mut impl Write) -> std::io::Result<bool> {
     let mut all = true;
-    writeln!(out, "| bug | what is wrong | seeds until found | by | took |\n|---|---|---|---|---|")?;
+    writeln!(out, "| bug | what is wrong | seeds until found | checker | time |\n|---|---|---|---|---|")?;
     for bug in bugs {
         let began = Instant::now();
         let row = find_bug(*bug, args);
@@ -75,7 +75,7 @@ fn find_bug(bug: Bug, args: &TeethArgs) -> Result<String, String> {
     let options = Options { harm: Duration::from_secs_f64(args.minutes * 60.0), ..Options::default() };
     plant(Some(bug));
     let total = run_seeds(args.seeds, args.threads, &options);
-    let broken = total.broken.ok_or_else(|| format!("not in {}", total.counts.seeds))?;
+    let broken = total.broken.ok_or_else(|| format!("not found in {} seeds", total.counts.seeds))?;
     let replay = run_seed(broken.seed, &options);
     let violation = broken.violation.ok_or("a seed breaks no rule")?;
     eprintln!("{}: seed {} breaks a rule: {violation}", bug.name(), broken.seed);

@@ -207,7 +207,7 @@ impl Total {
 pub(super) fn print_counts(counts: &Counts, out: &mut impl Write) -> std::io::Result<()> {
     let (answered, unanswered) = counts.operations;
     writeln!(out, "{} seeds, {:.1} simulated hours", counts.seeds, counts.simulated.as_secs_f64() / 3600.0)?;
-    writeln!(out, "{} events; clients had {answered} operations answered, {unanswered} not", counts.events)?;
+    writeln!(out, "{} events; {answered} client operations answered, {unanswered} unanswered", counts.events)?;
     if counts.unfinished > 0 {
         writeln!(out, "{} key histories had too many concurrent operations to check", counts.unfinished)?;
     }
@@ -229,7 +229,7 @@ fn report_seed_on_panic(mesh: &MeshArgs, shrink: bool) {
         let _first = FIRST.lock();
         default_hook(panic);
         let replay_command = mesh.replay_command(seed);
-        eprintln!("seed {seed} breaks a rule: beliefs: {panic}\nreplay it with: {replay_command}");
+        eprintln!("seed {seed} breaks a rule: assertions: {panic}\nreplay it with: {replay_command}");
         eprintln!(
             "to see the preceding events, use a build that survives the panic: cargo run --profile teeth -- {}",
             replay_command.trim_start_matches("keyval ")

@@ -49,7 +49,7 @@ fn run_lines(input: &mut impl BufRead, output: &mut impl Write, is_interactive: 
         all_succeeded &= result.output.is_ok();
         match result.output {
             Ok(text) => writeln!(output, "{text}")?,
-            Err(why) => writeln!(output, "not done: {why}")?,
+            Err(why) => writeln!(output, "error: {why}")?,
         }
     }
 }

@@ -18,23 +18,23 @@ use keyval_types::{Database, FeatureLevel, NodeId, RangeId, Slot};
 /// The error of a node that has no dictionary yet.
 pub(super) const NO_MESH: &str = "NOMESH this node belongs to no mesh yet; MESH STATUS shows what it is waiting for";
 
-pub(super) fn availability<'a>(view: &View<'_>, agreed: &'a Published) -> Availability<'a> {
-    Availability::new(agreed, view.leases.is_some_and(|leases| commander_lease_expired(leases, view.now.instant)))
+pub(super) fn availability<'a>(view: &View<'_>, published: &'a Published) -> Availability<'a> {
+    Availability::new(published, view.leases.is_some_and(|leases| commander_lease_expired(leases, view.now.instant)))
 }
 
 /// This node's id and name.
 pub(super) fn me(view: &View<'_>) -> NodeName {
-    let listed = view.published.and_then(|agreed| agreed.dictionary.roster.get(&view.me.id));
+    let listed = view.published.and_then(|published| published.dictionary.roster.get(&view.me.id));
     let name = listed.map_or(&view.me.name, |member| &member.node.name);
     NodeName { id: view.me.id.to_string(), name: name.clone() }
 }
 
 /// This node's state, as docs/protocol.md names it.
 pub(super) fn own_state(view: &View<'_>) -> &'static str {
-    let Some(agreed) = view.published else { return "joining" };
-    match agreed.dictionary.roster.get(&view.me.id) {
+    let Some(published) = view.published else { return "joining" };
+    match published.dictionary.roster.get(&view.me.id) {
         Some(member) => state(view, member),
-        None if agreed.dictionary.gone.contains_key(&view.me.id) => "gone",
+        None if published.dictionary.gone.contains_key(&view.me.id) => "gone",
         None => "joining",
     }
 }
@@ -63,8 +63,8 @@ pub(super) fn node_name(dictionary: &Dictionary, node: NodeId) -> NodeName {
 }
 
 /// The commander and its client address, if the roster lists it.
-pub(super) fn commander(agreed: &Published) -> Option<Commander> {
-    let member = agreed.dictionary.roster.get(&agreed.commander?)?;
+pub(super) fn commander(published: &Published) -> Option<Commander> {
+    let member = published.dictionary.roster.get(&published.commander?)?;
     Some(Commander {
         id: member.node.id.to_string(),
         name: member.node.name.clone(),
@@ -72,8 +72,8 @@ pub(super) fn commander(agreed: &Published) -> Option<Commander> {
     })
 }
 
-pub(super) fn count_nodes(view: &View<'_>, agreed: &Published) -> NodeCounts {
-    let roster = &agreed.dictionary.roster;
+pub(super) fn count_nodes(view: &View<'_>, published: &Published) -> NodeCounts {
+    let roster = &published.dictionary.roster;
     NodeCounts {
         roster: roster.len(),
         up: roster
@@ -81,14 +81,14 @@ pub(super) fn count_nodes(view: &View<'_>, agreed: &Published) -> NodeCounts {
             .filter(|member| member.standing == MemberState::Up && !is_earlier_incarnation(view, member))
             .count(),
         drones: roster.values().filter(|member| member.node.role == Role::Drone).count(),
-        voters: agreed.seats.voters.len(),
-        learners: agreed.seats.learners.len(),
+        voters: published.seats.voters.len(),
+        learners: published.seats.learners.len(),
     }
 }
 
-pub(super) fn count_ranges(view: &View<'_>, agreed: &Published) -> RangeCounts {
-    let dictionary = &agreed.dictionary;
-    let (total, unserved) = (dictionary.chains.len(), availability(view, agreed).unserved_ranges());
+pub(super) fn count_ranges(view: &View<'_>, published: &Published) -> RangeCounts {
+    let dictionary = &published.dictionary;
+    let (total, unserved) = (dictionary.chains.len(), availability(view, published).unserved_ranges());
     let mut counts = RangeCounts { total, unserved, served: total - unserved, ..RangeCounts::default() };
     for (_, chain) in dictionary.ranges() {
         counts.loading += usize::from(has(chain, ReplicaState::Loading));
@@ -98,12 +98,12 @@ pub(super) fn count_ranges(view: &View<'_>, agreed: &Published) -> RangeCounts {
 }
 
 pub(super) fn has(chain: &Chain, state: ReplicaState) -> bool {
-    chain.holders.iter().any(|holder| holder.state == state)
+    chain.holders.iter().any(|replica| replica.state == state)
 }
 
 /// `MESH NODES`. A node without a dictionary lists itself alone.
 pub fn nodes(view: &View<'_>) -> Nodes {
-    let Some(agreed) = view.published else {
+    let Some(published) = view.published else {
         let me = Member::new(0, view.me.clone(), MemberState::Joining);
         return Nodes {
             version: 0,
@@ -111,19 +111,19 @@ pub fn nodes(view: &View<'_>) -> Nodes {
             feature_level: None,
         };
     };
-    let shares = shares(&agreed.dictionary);
-    let mut nodes: Vec<NodeStatus> = agreed
+    let shares = shares(&published.dictionary);
+    let mut nodes: Vec<NodeStatus> = published
         .dictionary
         .roster
         .values()
         .map(|member| {
             let id = member.node.id;
             let share = shares.get(&id).copied().unwrap_or_default();
-            node_status(view, member, share, &agreed.seats, agreed.commander == Some(id))
+            node_status(view, member, share, &published.seats, published.commander == Some(id))
         })
         .collect();
     nodes.sort_by(|a, b| (natural(&a.name), &a.id).cmp(&(natural(&b.name), &b.id)));
-    Nodes { version: agreed.dictionary.version.0, nodes, feature_level: Some(feature_level(&agreed.dictionary)) }
+    Nodes { version: published.dictionary.version.0, nodes, feature_level: Some(feature_level(&published.dictionary)) }
 }
 
 pub(super) fn feature_level(dictionary: &Dictionary) -> FeatureLevelStatus {
@@ -152,20 +152,20 @@ fn shares(dictionary: &Dictionary) -> BTreeMap<NodeId, Share> {
         if let Some(head) = chain.head() {
             shares.entry(head.node).or_default().heads += 1;
         }
-        for holder in &chain.holders {
-            let share = shares.entry(holder.node).or_default();
+        for replica in &chain.holders {
+            let share = shares.entry(replica.node).or_default();
             share.holds += 1;
-            share.loading += usize::from(holder.state == ReplicaState::Loading);
+            share.loading += usize::from(replica.state == ReplicaState::Loading);
         }
     }
     shares
 }
 
-fn node_status(view: &View<'_>, member: &Member, share: Share, seats: &Membership, commander: bool) -> NodeStatus {
+fn node_status(view: &View<'_>, member: &Member, share: Share, membership: &Membership, commander: bool) -> NodeStatus {
     let node = &member.node;
-    let seat = if seats.is_voter(node.id) {
+    let seat = if membership.is_voter(node.id) {
         "voter"
-    } else if seats.learners.contains(&node.id) {
+    } else if membership.learners.contains(&node.id) {
         "learner"
     } else {
         "none"
@@ -203,13 +203,13 @@ pub(super) fn role(role: Role) -> &'static str {
 /// # Errors
 /// Before this node knows a dictionary.
 pub fn map(view: &View<'_>) -> Result<Map, String> {
-    let agreed = view.published.ok_or(NO_MESH)?;
-    let (dictionary, availability) = (&agreed.dictionary, availability(view, agreed));
+    let published = view.published.ok_or(NO_MESH)?;
+    let (dictionary, availability) = (&published.dictionary, availability(view, published));
     let total = dictionary.sharded_ranges();
     let mut runs: Vec<Run> = Vec::new();
     for (range, chain) in dictionary.sharded() {
         let (first, last) = range.slots(total);
-        let (holders, served) = (holders(dictionary, chain), availability.is_served(chain));
+        let (holders, served) = (replicas(dictionary, chain), availability.is_served(chain));
         match runs.last_mut() {
             Some(run) if run.holders == holders && run.served == served => {
                 run.slots.1 = last.0;
@@ -222,7 +222,7 @@ pub fn map(view: &View<'_>) -> Result<Map, String> {
         database: database.number(),
         range: range.0,
         served: availability.is_served(chain),
-        holders: holders(dictionary, chain),
+        holders: replicas(dictionary, chain),
     });
     Ok(Map { version: dictionary.version.0, ranges: total, runs, databases: databases.collect() })
 }
@@ -232,8 +232,8 @@ pub fn map(view: &View<'_>) -> Result<Map, String> {
 /// # Errors
 /// Before this node knows a dictionary.
 pub fn locate(view: &View<'_>, key: &[u8]) -> Result<Location, String> {
-    let agreed = view.published.ok_or(NO_MESH)?;
-    let (dictionary, availability) = (&agreed.dictionary, availability(view, agreed));
+    let published = view.published.ok_or(NO_MESH)?;
+    let (dictionary, availability) = (&published.dictionary, availability(view, published));
     let slot = Slot::of_key(key);
     let range = existing(dictionary, dictionary.key_map(Database::ZERO).range_of(key))?;
     let chain = dictionary.chain(range);
@@ -251,7 +251,7 @@ pub fn locate(view: &View<'_>, key: &[u8]) -> Result<Location, String> {
         generation: chain.generation.0,
         served: availability.is_served(chain),
         head,
-        holders: holders(dictionary, chain),
+        holders: replicas(dictionary, chain),
     })
 }
 
@@ -263,11 +263,11 @@ pub(super) fn existing(dictionary: &Dictionary, range: RangeId) -> Result<RangeI
     }
 }
 
-fn holders(dictionary: &Dictionary, chain: &Chain) -> Vec<ReplicaStatus> {
-    let status = |holder: &keyval_messages::ownership::Replica| ReplicaStatus {
-        id: holder.node.to_string(),
-        name: dictionary.name_of(holder.node),
-        state: holder.state.to_string(),
+fn replicas(dictionary: &Dictionary, chain: &Chain) -> Vec<ReplicaStatus> {
+    let status = |replica: &keyval_messages::ownership::Replica| ReplicaStatus {
+        id: replica.node.to_string(),
+        name: dictionary.name_of(replica.node),
+        state: replica.state.to_string(),
     };
     chain.holders.iter().map(status).collect()
 }
@@ -275,7 +275,7 @@ fn holders(dictionary: &Dictionary, chain: &Chain) -> Vec<ReplicaStatus> {
 pub(super) fn event(view: &View<'_>, recorded: &RecordedEvent) -> EventStatus {
     let event = &recorded.event;
     let name = |node| match view.published {
-        Some(agreed) => node_name(&agreed.dictionary, node),
+        Some(published) => node_name(&published.dictionary, node),
         None => NodeName { id: node.to_string(), name: node.to_string() },
     };
     EventStatus {

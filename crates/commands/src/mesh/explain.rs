@@ -28,10 +28,10 @@ enum Target {
 /// # Errors
 /// When there is no such thing, or before this node knows a dictionary.
 pub fn explain(view: &View<'_>, what: &str) -> Result<Explanation, String> {
-    let agreed = view.published.ok_or(NO_MESH)?;
-    match target(view, &agreed.dictionary, what)? {
-        Target::Range(range) => Ok(explain_range(view, agreed, range)),
-        Target::Node(node) => Ok(explain_node(view, agreed, node)),
+    let published = view.published.ok_or(NO_MESH)?;
+    match target(view, &published.dictionary, what)? {
+        Target::Range(range) => Ok(explain_range(view, published, range)),
+        Target::Node(node) => Ok(explain_node(view, published, node)),
     }
 }
 
@@ -40,8 +40,8 @@ pub fn explain(view: &View<'_>, what: &str) -> Result<Explanation, String> {
 /// # Errors
 /// When it means something else, or before this node knows a dictionary.
 pub(super) fn range(view: &View<'_>, what: &str) -> Result<RangeId, String> {
-    let agreed = view.published.ok_or(NO_MESH)?;
-    match target(view, &agreed.dictionary, what)? {
+    let published = view.published.ok_or(NO_MESH)?;
+    match target(view, &published.dictionary, what)? {
         Target::Range(range) => Ok(range),
         Target::Node(_) => Err(format!("ERR {what:?} is a node; expected range:N or slot:N")),
     }
@@ -72,24 +72,24 @@ fn target(view: &View<'_>, dictionary: &Dictionary, what: &str) -> Result<Target
     }
 }
 
-fn explain_range(view: &View<'_>, agreed: &Published, range: RangeId) -> Explanation {
-    let dictionary = &agreed.dictionary;
+fn explain_range(view: &View<'_>, published: &Published, range: RangeId) -> Explanation {
+    let dictionary = &published.dictionary;
     let chain = dictionary.chain(range);
     let mut now = vec![format!(
         "epoch {}, generation {}, last changed in dictionary version {} (current version {})",
         chain.epoch, chain.generation, chain.changed, dictionary.version
     )];
-    for (place, holder) in chain.holders.iter().enumerate() {
-        let part = if place == 0 && holder.state.serves() { "head" } else { "member" };
-        let life = match dictionary.roster.get(&holder.node) {
-            Some(member) if member.node.incarnation == holder.incarnation => standing(member.standing).to_owned(),
+    for (place, replica) in chain.holders.iter().enumerate() {
+        let part = if place == 0 && replica.state.serves() { "head" } else { "member" };
+        let state = match dictionary.roster.get(&replica.node) {
+            Some(member) if member.node.incarnation == replica.incarnation => standing(member.standing).to_owned(),
             Some(member) => format!(
                 "listed as incarnation {}, now running as incarnation {}",
-                holder.incarnation, member.node.incarnation
+                replica.incarnation, member.node.incarnation
             ),
             None => "not on the roster".to_owned(),
         };
-        now.push(format!("{part} {}: {}, {life}", dictionary.name_of(holder.node), holder.state));
+        now.push(format!("{part} {}: {}, {state}", dictionary.name_of(replica.node), replica.state));
     }
     for former in &chain.former {
         now.push(format!(
@@ -98,14 +98,14 @@ fn explain_range(view: &View<'_>, agreed: &Published, range: RangeId) -> Explana
             former.until
         ));
     }
-    now.push(match dictionary.head_of(range).filter(|_| availability(view, agreed).is_served(chain)) {
+    now.push(match dictionary.head_of(range).filter(|_| availability(view, published).is_served(chain)) {
         Some(member) => format!("served by {} ({})", member.node.name, member.node.addresses.client),
         None => "not served; MESH STATUS shows what the mesh is doing about it".to_owned(),
     });
     now.push(format!("last change: {}", dictionary.describe_cause(&chain.cause)));
     // Also show elections, since no repair happens without a commander, and failures of nodes that may have been replicas.
     let members: BTreeSet<NodeId> =
-        chain.holders.iter().map(|holder| holder.node).chain(chain.former.iter().map(|former| former.node)).collect();
+        chain.holders.iter().map(|replica| replica.node).chain(chain.former.iter().map(|former| former.node)).collect();
     let concerns = |event: &Event| match event.kind {
         EventKind::CommanderElected | EventKind::CommanderLost => true,
         EventKind::NodeSuspect | EventKind::NodeUp => event.node.is_some_and(|node| members.contains(&node)),
@@ -115,14 +115,14 @@ fn explain_range(view: &View<'_>, agreed: &Published, range: RangeId) -> Explana
     Explanation { what: format!("range {range}, {}", dictionary.describe_range(range)), now, events }
 }
 
-fn explain_node(view: &View<'_>, agreed: &Published, node: NodeId) -> Explanation {
+fn explain_node(view: &View<'_>, published: &Published, node: NodeId) -> Explanation {
     let status = describe::nodes(view).nodes.into_iter().find(|status| status.id == node.to_string());
     let mut now = Vec::new();
     let mut what = format!("node {node}");
-    if let (Some(status), Some(member)) = (status, agreed.dictionary.roster.get(&node)) {
+    if let (Some(status), Some(member)) = (status, published.dictionary.roster.get(&node)) {
         what = format!("{} {} ({node})", role(member.node.role), status.name);
         let commands =
-            if status.commander { format!("commander in term {}", agreed.term) } else { "not the commander".into() };
+            if status.commander { format!("commander in term {}", published.term) } else { "not the commander".into() };
         now.push(format!("{}, {commands}, voting role: {}", status.state, status.seat));
         now.push(format!(
             "heads {} ranges, holds {}, of which {} are loading",

@@ -221,7 +221,9 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
 pub fn status(view: &View<'_>) -> Status {
     let problems = problems::problems(view);
     let (mesh, term, version) = match view.published {
-        Some(agreed) => (Some(agreed.dictionary.mesh.to_string()), agreed.term.0, agreed.dictionary.version.0),
+        Some(published) => {
+            (Some(published.dictionary.mesh.to_string()), published.term.0, published.dictionary.version.0)
+        }
         None => (None, 0, 0),
     };
     Status {
@@ -231,12 +233,12 @@ pub fn status(view: &View<'_>) -> Status {
         term,
         version,
         commander: view.published.and_then(describe::commander),
-        nodes: view.published.map(|agreed| describe::count_nodes(view, agreed)).unwrap_or_default(),
-        ranges: view.published.map(|agreed| describe::count_ranges(view, agreed)).unwrap_or_default(),
+        nodes: view.published.map(|published| describe::count_nodes(view, published)).unwrap_or_default(),
+        ranges: view.published.map(|published| describe::count_ranges(view, published)).unwrap_or_default(),
         progress: view.progress,
         well: !problems.iter().any(|problem| problem.grave),
         problems,
-        feature_level: view.published.map(|agreed| describe::feature_level(&agreed.dictionary)),
+        feature_level: view.published.map(|published| describe::feature_level(&published.dictionary)),
         tls: view.tls.cloned(),
     }
 }

@@ -22,24 +22,24 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     match view.published {
         None => found.push(no_mesh(view)),
-        Some(agreed) => {
-            found.extend(started_again(view, agreed));
-            found.extend(no_commander(agreed));
-            found.extend(silenced(view, agreed));
-            found.extend(paused(&agreed.dictionary));
-            nodes(agreed, &mut found);
-            let availability = availability(view, agreed);
-            unserved(agreed, availability, &mut found);
-            few_copies(agreed, availability, &mut found);
+        Some(published) => {
+            found.extend(restarted(view, published));
+            found.extend(no_commander(published));
+            found.extend(commander_contact_lost(view, published));
+            found.extend(paused(&published.dictionary));
+            nodes(published, &mut found);
+            let availability = availability(view, published);
+            unserved(published, availability, &mut found);
+            under_replicated(published, availability, &mut found);
             found.extend(view.progress.map(moving));
-            under_way(&agreed.dictionary, &mut found);
-            seats(agreed, &mut found);
-            addresses(view, &agreed.dictionary, &mut found);
-            found.extend(view.skewed_clocks.iter().map(|(node, offset_ms)| clock_skew(agreed, *node, *offset_ms)));
+            changes_in_progress(&published.dictionary, &mut found);
+            voting_problems(published, &mut found);
+            addresses(view, &published.dictionary, &mut found);
+            found.extend(view.skewed_clocks.iter().map(|(node, offset_ms)| clock_skew(published, *node, *offset_ms)));
         }
     }
     full(view, &mut found);
-    ailing(view, &mut found);
+    unhealthy_nodes(view, &mut found);
     found.extend(view.idle_meshes.iter().map(idle_mesh));
     found.extend_from_slice(view.security_problems);
     found.sort_by_key(|problem| !problem.grave);
@@ -58,25 +58,25 @@ fn no_mesh(view: &View<'_>) -> Problem {
     problem(true, "no-mesh", "this node belongs to no mesh yet".into(), doing)
 }
 
-fn started_again(view: &View<'_>, agreed: &Published) -> Option<Problem> {
-    let member = agreed.dictionary.roster.get(&view.me.id)?;
+fn restarted(view: &View<'_>, published: &Published) -> Option<Problem> {
+    let member = published.dictionary.roster.get(&view.me.id)?;
     is_earlier_incarnation(view, member).then(|| {
         let what = "this node has restarted and reports the state from before the restart".to_owned();
         problem(true, "started-again", what, "the commander admits it as soon as they are in contact")
     })
 }
 
-fn no_commander(agreed: &Published) -> Option<Problem> {
-    let known = agreed.commander.is_some_and(|node| agreed.dictionary.roster.contains_key(&node));
+fn no_commander(published: &Published) -> Option<Problem> {
+    let known = published.commander.is_some_and(|node| published.dictionary.roster.contains_key(&node));
     if known {
         return None;
     }
-    let voters = agreed.seats.voters.len();
-    let longest = agreed.dictionary.settings.timing.failure_timeout * 3 / 2;
+    let voters = published.seats.voters.len();
+    let longest = published.dictionary.settings.timing.failure_timeout * 3 / 2;
     Some(problem(
         true,
         "no-commander",
-        format!("no commander is known in term {}", agreed.term),
+        format!("no commander is known in term {}", published.term),
         format!(
             "the voters are electing one, each starting an election within {}; {} of {voters} must reach each other",
             span(longest),
@@ -85,9 +85,9 @@ fn no_commander(agreed: &Published) -> Option<Problem> {
     ))
 }
 
-fn silenced(view: &View<'_>, agreed: &Published) -> Option<Problem> {
+fn commander_contact_lost(view: &View<'_>, published: &Published) -> Option<Problem> {
     let until = view.leases?.silent_after?;
-    (until <= view.now.instant && agreed.dictionary.roster.len() > 1).then(|| {
+    (until <= view.now.instant && published.dictionary.roster.len() > 1).then(|| {
         problem(
             true,
             "silenced",
@@ -97,9 +97,9 @@ fn silenced(view: &View<'_>, agreed: &Published) -> Option<Problem> {
     })
 }
 
-fn clock_skew(agreed: &Published, node: NodeId, offset_ms: i64) -> Problem {
+fn clock_skew(published: &Published, node: NodeId, offset_ms: i64) -> Problem {
     let doing = "keys expire by the clock of their head, so they may expire early or late; check NTP on that node and on the commander";
-    problem(false, "clock-skew", describe_skew(&agreed.dictionary.name_of(node), offset_ms), doing)
+    problem(false, "clock-skew", describe_skew(&published.dictionary.name_of(node), offset_ms), doing)
 }
 
 fn paused(dictionary: &Dictionary) -> Option<Problem> {
@@ -110,8 +110,8 @@ fn paused(dictionary: &Dictionary) -> Option<Problem> {
     Some(problem(true, "writes-paused", what, "reads continue; `keyval ctl resume` resumes writes"))
 }
 
-fn nodes(agreed: &Published, found: &mut Vec<Problem>) {
-    let dictionary = &agreed.dictionary;
+fn nodes(published: &Published, found: &mut Vec<Problem>) {
+    let dictionary = &published.dictionary;
     for member in dictionary.roster.values() {
         let name = &member.node.name;
         match member.standing {
@@ -119,7 +119,7 @@ fn nodes(agreed: &Published, found: &mut Vec<Problem>) {
                 true,
                 "node-suspect",
                 format!("{name} does not answer ({})", member.node.addresses.peer),
-                suspect_doing(agreed, member),
+                suspect_action(published, member),
             )),
             MemberState::Joining => found.push(problem(
                 false,
@@ -141,20 +141,20 @@ fn nodes(agreed: &Published, found: &mut Vec<Problem>) {
     }
 }
 
-fn suspect_doing(agreed: &Published, member: &Member) -> String {
-    if agreed.commander.is_none() {
+fn suspect_action(published: &Published, member: &Member) -> String {
+    if published.commander.is_none() {
         return "nothing until a commander is elected; restart the node or restore its network".into();
     }
-    if let Some(successor) = agreed.dictionary.successor(member) {
+    if let Some(successor) = published.dictionary.successor(member) {
         return format!(
             "{} has its address and replaces it once every range has its replicas again; if ranges wait for its data and that is \
              lost, run `keyval ctl drop {}`",
             successor.node.name, member.node.id
         );
     }
-    let settings = &agreed.dictionary.settings;
+    let settings = &published.dictionary.settings;
     let mut doing = Vec::new();
-    if agreed.seats.is_voter(member.node.id) {
+    if published.seats.is_voter(member.node.id) && !published.seats.learners.is_empty() {
         doing.push(format!("a learner replaces it as a voter after {}", span(settings.timing.voter_timeout())));
     }
     doing.push(format!(
@@ -164,8 +164,8 @@ fn suspect_doing(agreed: &Published, member: &Member) -> String {
     doing.join("; ")
 }
 
-fn unserved(agreed: &Published, availability: Availability<'_>, found: &mut Vec<Problem>) {
-    let dictionary = &agreed.dictionary;
+fn unserved(published: &Published, availability: Availability<'_>, found: &mut Vec<Problem>) {
+    let dictionary = &published.dictionary;
     // Ranges that wait for the same node are one problem.
     let mut waiting: BTreeMap<Option<NodeId>, Vec<RangeId>> = BTreeMap::new();
     for (range, chain) in dictionary.ranges() {
@@ -176,14 +176,14 @@ fn unserved(agreed: &Published, availability: Availability<'_>, found: &mut Vec<
     for (head, ranges) in waiting {
         let whose = head.map(|node| format!(", headed by {}", dictionary.name_of(node))).unwrap_or_default();
         let what = format!("{}{whose}: not served", count(&ranges));
-        found.push(problem(true, "ranges-unserved", what, unserved_doing(agreed, head)));
+        found.push(problem(true, "ranges-unserved", what, unserved_action(published, head)));
     }
 }
 
-fn unserved_doing(agreed: &Published, head: Option<NodeId>) -> String {
-    let dictionary = &agreed.dictionary;
+fn unserved_action(published: &Published, head: Option<NodeId>) -> String {
+    let dictionary = &published.dictionary;
     let settings = &dictionary.settings;
-    if agreed.commander.is_none() {
+    if published.commander.is_none() {
         return "nothing until a commander is elected".into();
     }
     let member = head.and_then(|node| dictionary.roster.get(&node));
@@ -204,8 +204,8 @@ fn unserved_doing(agreed: &Published, head: Option<NodeId>) -> String {
     }
 }
 
-fn few_copies(agreed: &Published, availability: Availability<'_>, found: &mut Vec<Problem>) {
-    let dictionary = &agreed.dictionary;
+fn under_replicated(published: &Published, availability: Availability<'_>, found: &mut Vec<Problem>) {
+    let dictionary = &published.dictionary;
     let settings = &dictionary.settings;
     let drones = dictionary
         .roster
@@ -215,8 +215,9 @@ fn few_copies(agreed: &Published, availability: Availability<'_>, found: &mut Ve
         .max(1);
     let wanted = usize::from(settings.factor).min(drones);
     // A node that has restarted stays in its chains for a moment, without its data.
-    let serving =
-        |chain: &Chain| chain.serving().filter(|holder| !dictionary.is_dead(holder.node, holder.incarnation)).count();
+    let serving = |chain: &Chain| {
+        chain.serving().filter(|replica| !dictionary.is_dead(replica.node, replica.incarnation)).count()
+    };
     let mut few = Vec::new();
     let mut waiting = Vec::new();
     for (range, chain) in dictionary.ranges() {
@@ -240,12 +241,12 @@ fn few_copies(agreed: &Published, availability: Availability<'_>, found: &mut Ve
     }
     if !few.is_empty() {
         let what = format!("{}: fewer than {wanted} replicas", count(&few));
-        found.push(problem(true, "few-copies", what, repair_of_few(dictionary)));
+        found.push(problem(true, "few-copies", what, repair_action(dictionary)));
     }
 }
 
 /// Describes what the mesh is doing about under-replicated ranges.
-fn repair_of_few(dictionary: &Dictionary) -> String {
+fn repair_action(dictionary: &Dictionary) -> String {
     let silent = |member: &&Member| member.node.role == Role::Drone && member.standing == MemberState::Suspect;
     let silent: Vec<&str> = dictionary.roster.values().filter(silent).map(|member| &*member.node.name).collect();
     match silent.is_empty() {
@@ -265,14 +266,14 @@ fn moving(progress: Progress) -> Problem {
     problem(false, "ranges-moving", what, doing)
 }
 
-fn under_way(dictionary: &Dictionary, found: &mut Vec<Problem>) {
+fn changes_in_progress(dictionary: &Dictionary, found: &mut Vec<Problem>) {
     let with = |state| -> Vec<RangeId> {
         dictionary.ranges().filter(|(_, chain)| has(chain, state)).map(|(range, _)| range).collect()
     };
     let loading = with(ReplicaState::Loading);
     if !loading.is_empty() {
         let joiners = |(_, chain): (RangeId, &std::sync::Arc<Chain>)| {
-            chain.holders.iter().find(|holder| holder.state == ReplicaState::Loading).map(|holder| holder.node)
+            chain.holders.iter().find(|replica| replica.state == ReplicaState::Loading).map(|replica| replica.node)
         };
         let to: BTreeSet<NodeId> = dictionary.ranges().filter_map(joiners).collect();
         let to: Vec<String> = to.iter().map(|node| dictionary.name_of(*node)).collect();
@@ -286,18 +287,21 @@ fn under_way(dictionary: &Dictionary, found: &mut Vec<Problem>) {
     }
 }
 
-fn seats(agreed: &Published, found: &mut Vec<Problem>) {
-    let dictionary = &agreed.dictionary;
-    let voters = agreed.seats.voters.len();
+fn voting_problems(published: &Published, found: &mut Vec<Problem>) {
+    let dictionary = &published.dictionary;
+    let voters = published.seats.voters.len();
     if voters < 3 {
         found.push(problem(
             false,
             "few-voters",
-            format!("{voters} of the nodes vote, so the loss of one may stop elections"),
+            match voters {
+                1 => "the mesh has only 1 voter, so its loss stops elections".to_owned(),
+                _ => format!("the mesh has only {voters} voters, so the loss of one may stop elections"),
+            },
             "three or more nodes, or two drones and a witness, tolerate the loss of one",
         ));
     }
-    if !agreed.seats.outgoing.is_empty() {
+    if !published.seats.outgoing.is_empty() {
         let what = "a change of voters is in progress".to_owned();
         found.push(problem(
             false,
@@ -307,7 +311,7 @@ fn seats(agreed: &Published, found: &mut Vec<Problem>) {
         ));
     }
     let up = |node: &NodeId| dictionary.roster.get(node).is_some_and(|member| member.standing != MemberState::Suspect);
-    let reachable = agreed.seats.voters.iter().filter(|node| up(node)).count();
+    let reachable = published.seats.voters.iter().filter(|node| up(node)).count();
     if reachable < voters / 2 + 1 {
         found.push(problem(
             true,
@@ -342,11 +346,12 @@ fn addresses(view: &View<'_>, dictionary: &Dictionary, found: &mut Vec<Problem>)
 }
 
 fn full(view: &View<'_>, found: &mut Vec<Problem>) {
-    let Some(agreed) = view.published else { return };
+    let Some(published) = view.published else { return };
     // The last report of a silent node may be stale, and its silence is a separate problem.
-    let is_heard = |node| agreed.dictionary.member(node).is_some_and(|member| member.standing != MemberState::Suspect);
-    for (node, levels) in view.full.iter().filter(|(node, _)| is_heard(**node)) {
-        let (name, percent) = (agreed.dictionary.name_of(*node), levels.highest() / 10);
+    let is_reachable =
+        |node| published.dictionary.member(node).is_some_and(|member| member.standing != MemberState::Suspect);
+    for (node, levels) in view.full.iter().filter(|(node, _)| is_reachable(**node)) {
+        let (name, percent) = (published.dictionary.name_of(*node), levels.highest() / 10);
         let what = match levels.0.len() {
             1 => format!("{name} uses {percent}% of its memory.max"),
             workers => format!("one of {workers} workers of {name} uses {percent}% of its equal share of memory.max"),
@@ -361,10 +366,10 @@ fn full(view: &View<'_>, found: &mut Vec<Problem>) {
     }
 }
 
-fn ailing(view: &View<'_>, found: &mut Vec<Problem>) {
+fn unhealthy_nodes(view: &View<'_>, found: &mut Vec<Problem>) {
     for (node, faults) in view.ailing.iter().filter(|(_, faults)| !faults.is_empty()) {
         let name = match view.published {
-            Some(agreed) => agreed.dictionary.name_of(*node),
+            Some(published) => published.dictionary.name_of(*node),
             None => node.to_string(),
         };
         found.push(problem(true, "node-ailing", format!("{name}: {}", faults.join("; ")), "see its log for details"));

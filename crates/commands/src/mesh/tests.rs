@@ -52,19 +52,19 @@ fn id(number: u64) -> NodeId {
     candidate(number).id
 }
 
-fn holder(number: u64, state: ReplicaState) -> Replica {
+fn replica(number: u64, state: ReplicaState) -> Replica {
     Replica { node: id(number), incarnation: Incarnation(5), state }
 }
 
 impl World {
     /// Three healthy nodes, each of which heads a contiguous third of the ranges.
-    fn well() -> Self {
+    fn healthy() -> Self {
         let member = |number: u64| Member::new(number as u16, candidate(number), MemberState::Up);
         let chain = |range: u64| Chain {
             epoch: Epoch(4),
             generation: Generation(1),
             changed: Version(9),
-            holders: vec![holder(1 + range * 3 / u64::from(RANGES), ReplicaState::Serving)],
+            holders: vec![replica(1 + range * 3 / u64::from(RANGES), ReplicaState::Serving)],
             former: Vec::new(),
             revived: None,
             begun: Epoch(0),
@@ -96,12 +96,12 @@ impl World {
         }
     }
 
-    fn agreed(&mut self) -> &mut Published {
+    fn published(&mut self) -> &mut Published {
         self.published.as_mut().unwrap()
     }
 
     fn dictionary(&mut self) -> &mut Dictionary {
-        Arc::make_mut(&mut self.agreed().dictionary)
+        Arc::make_mut(&mut self.published().dictionary)
     }
 
     fn chain(&mut self, range: usize) -> &mut Chain {
@@ -174,7 +174,7 @@ impl World {
 
 #[test]
 fn a_healthy_mesh_has_no_problems() {
-    let world = World::well();
+    let world = World::healthy();
     let status: Status = world.json("MESH STATUS");
     assert!(status.well && status.problems.is_empty(), "{status:?}");
     assert_eq!((status.ranges.total, status.ranges.served, status.nodes.up, status.term), (16, 16, 3, 3));
@@ -184,7 +184,7 @@ fn a_healthy_mesh_has_no_problems() {
 
 #[test]
 fn a_node_without_a_mesh_says_what_it_waits_for() {
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.published = None;
     let asking = ["10.0.0.1:16234".to_owned()];
     let view = View { asking: &asking, ..world.view() };
@@ -199,16 +199,19 @@ fn a_node_without_a_mesh_says_what_it_waits_for() {
 
 #[test]
 fn a_lost_drone_is_reported_with_its_ranges_and_their_repair() {
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.stand(3, MemberState::Suspect);
     assert_eq!(world.codes(), "node-suspect ranges-unserved | ");
     assert!(world.doing("ranges-unserved").contains("silent for 2s"), "{}", world.doing("ranges-unserved"));
+    assert!(!world.doing("node-suspect").contains("learner"), "this mesh has no learner");
+    world.published().seats.learners.push(id(4));
     assert!(world.doing("node-suspect").contains("a learner replaces it as a voter after 5s"));
-    // With several replicas, a silent node is never given up.
+    world.published().seats.learners.clear();
+    // With several replicas, a silent node is never declared dead.
     world.dictionary().settings.give_up = GiveUp::Never;
     assert!(world.doing("ranges-unserved").contains("keyval ctl drop"));
     // Without a commander, the status promises no repair.
-    world.agreed().commander = None;
+    world.published().commander = None;
     assert_eq!(world.codes(), "no-commander node-suspect ranges-unserved ranges-unserved ranges-unserved | ");
     assert_eq!(world.json::<Status>("MESH STATUS").ranges.served, 0, "sole replicas need a commander's lease");
     assert_eq!(world.doing("ranges-unserved"), "nothing until a commander is elected");
@@ -217,7 +220,7 @@ fn a_lost_drone_is_reported_with_its_ranges_and_their_repair() {
 
 #[test]
 fn a_range_whose_head_has_restarted_is_not_served() {
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.dictionary().roster.get_mut(&id(3)).unwrap().node.incarnation = Incarnation(6);
     let status: Status = world.json("MESH STATUS");
     assert!(!status.well && status.ranges.unserved == 5, "{status:?}");
@@ -227,7 +230,7 @@ fn a_range_whose_head_has_restarted_is_not_served() {
 
 #[test]
 fn a_restarted_node_with_a_stale_dictionary_does_not_report_itself_up() {
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.me.incarnation = Incarnation(6);
     let status: Status = world.json("MESH STATUS");
     assert_eq!((status.state.as_str(), status.well), ("joining", false));
@@ -237,12 +240,12 @@ fn a_restarted_node_with_a_stale_dictionary_does_not_report_itself_up() {
 
 #[test]
 fn changes_in_progress_are_reported_but_not_serious() {
-    let mut world = World::well();
-    world.chain(0).holders.push(holder(2, ReplicaState::Loading));
+    let mut world = World::healthy();
+    world.chain(0).holders.push(replica(2, ReplicaState::Loading));
     world.chain(1).holders[0].state = ReplicaState::Leaving;
     world.stand(2, MemberState::Joining);
-    world.chain(1).holders.push(holder(1, ReplicaState::Serving));
-    world.agreed().seats = Membership { voters: vec![id(1)], outgoing: vec![id(2)], ..Membership::default() };
+    world.chain(1).holders.push(replica(1, ReplicaState::Serving));
+    world.published().seats = Membership { voters: vec![id(1)], outgoing: vec![id(2)], ..Membership::default() };
     world.me.addresses.client = "10.0.0.9:6234".into();
     world.dictionary().chains.truncate(2);
     world.recount();
@@ -255,7 +258,7 @@ fn changes_in_progress_are_reported_but_not_serious() {
 
 #[test]
 fn moves_are_reported_with_their_bytes_and_remaining_time() {
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.progress = Some(Progress { done: 3, left: 9, bytes: 12_300_000, rate: 4_000_000, remaining_s: Some(31) });
     let status: Status = world.json("MESH STATUS");
     assert_eq!(status.progress, world.progress);
@@ -265,10 +268,10 @@ fn moves_are_reported_with_their_bytes_and_remaining_time() {
 
 #[test]
 fn the_replica_of_a_node_that_has_restarted_counts_as_missing() {
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.dictionary().settings.factor = 2;
     for range in 0..usize::from(RANGES) {
-        world.chain(range).holders = vec![holder(1, ReplicaState::Serving), holder(2, ReplicaState::Serving)];
+        world.chain(range).holders = vec![replica(1, ReplicaState::Serving), replica(2, ReplicaState::Serving)];
     }
     assert!(!world.codes().contains("few-copies"), "{}", world.codes());
     world.chain(0).holders[1].incarnation = Incarnation(4);
@@ -277,16 +280,16 @@ fn the_replica_of_a_node_that_has_restarted_counts_as_missing() {
 
 #[test]
 fn missing_replicas_lost_majorities_and_node_faults_are_reported() {
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.dictionary().settings.factor = 2;
     assert_eq!(world.codes(), "few-copies | ");
     world.dictionary().settings.min_copies = 2;
     assert_eq!(world.codes(), "too-few-copies | ");
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.ailing.insert(id(2), vec!["the disk is slow".into()]);
     world.leases.silent_after = Some(Instant(999));
     assert_eq!(world.codes(), "silenced node-ailing | ");
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.stand(2, MemberState::Suspect);
     world.stand(3, MemberState::Suspect);
     assert!(world.codes().contains("majority-at-risk"), "{}", world.codes());
@@ -294,35 +297,38 @@ fn missing_replicas_lost_majorities_and_node_faults_are_reported() {
 
 #[test]
 fn the_roster_shows_votes_and_shares() {
-    let mut world = World::well();
-    world.agreed().seats = Membership { voters: vec![id(1), id(2)], learners: vec![id(3)], ..Membership::default() };
+    let mut world = World::healthy();
+    world.published().seats = Membership { voters: vec![id(1), id(2)], learners: vec![id(3)], ..Membership::default() };
     let nodes: Nodes = world.json("mesh nodes");
-    let told: Vec<_> =
+    let reported: Vec<_> =
         nodes.nodes.iter().map(|node| (node.name.as_str(), node.seat.as_str(), node.heads, node.commander)).collect();
-    assert_eq!(told, [("node-1", "voter", 6, false), ("node-2", "voter", 5, true), ("node-3", "learner", 5, false)]);
+    assert_eq!(
+        reported,
+        [("node-1", "voter", 6, false), ("node-2", "voter", 5, true), ("node-3", "learner", 5, false)]
+    );
 }
 
 #[test]
 fn the_map_merges_adjacent_ranges() {
-    let map: Map = World::well().json("MESH MAP");
-    let told: Vec<_> = map.runs.iter().map(|run| (run.slots, run.holders[0].name.as_str(), run.served)).collect();
+    let map: Map = World::healthy().json("MESH MAP");
+    let reported: Vec<_> = map.runs.iter().map(|run| (run.slots, run.holders[0].name.as_str(), run.served)).collect();
     assert_eq!(
-        told,
+        reported,
         [((0, 6143), "node-1", true), ((6144, 11_263), "node-2", true), ((11_264, 16_383), "node-3", true)]
     );
 }
 
 #[test]
 fn a_key_is_located() {
-    let location: Location = World::well().json("MESH LOCATE foo");
+    let location: Location = World::healthy().json("MESH LOCATE foo");
     assert_eq!((location.slot, location.range), (12_182, Slot(12_182).range(16).0));
     assert_eq!(location.head.unwrap().cluster, "127.0.0.1:7236");
 }
 
 #[test]
 fn explain_shows_state_cause_and_events() {
-    let mut world = World::well();
-    let lost = Cause::Lost { node: id(2), evidence: "no beacon for 0.5s, probed in vain".into() };
+    let mut world = World::healthy();
+    let lost = Cause::Lost { node: id(2), evidence: "no heartbeat for 0.5s, probed in vain".into() };
     world.chain(12).cause = lost;
     let event = Event {
         kind: EventKind::ChainsChanged,
@@ -345,7 +351,7 @@ fn explain_shows_state_cause_and_events() {
     for what in ["range:12", "slot:12300", "12300"] {
         let explained: Explanation = world.json(&format!("MESH EXPLAIN {what}"));
         assert_eq!(explained.what, "range 12, slots 12288 to 13311");
-        assert!(explained.now.iter().any(|line| line.contains("node-2 was lost: no beacon")), "{explained:?}");
+        assert!(explained.now.iter().any(|line| line.contains("node-2 was lost: no heartbeat")), "{explained:?}");
         let EventStatus { ranges, kind, .. } = &explained.events[0];
         assert_eq!((ranges.as_str(), kind.as_str()), ("7, 12-13", "ChainsChanged"));
         let texts: Vec<&str> = explained.events.iter().map(|event| event.text.as_str()).collect();
@@ -362,7 +368,7 @@ fn explain_shows_state_cause_and_events() {
 
 #[test]
 fn explain_shows_a_failure_however_many_moves_have_followed() {
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.chronicle = EventLog::default();
     for kind in [EventKind::NodeSuspect].into_iter().chain([EventKind::ChainsChanged; 300]) {
         let event =
@@ -375,7 +381,7 @@ fn explain_shows_a_failure_however_many_moves_have_followed() {
 
 #[test]
 fn a_skewed_clock_is_a_warning() {
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.skewed_clocks.insert(id(3), -3_600_000);
     let Status { well, problems, .. } = status(&world.view());
     assert_eq!((well, problems[0].code.as_str()), (true, "clock-skew"));
@@ -384,7 +390,7 @@ fn a_skewed_clock_is_a_warning() {
 
 #[test]
 fn orders_name_nodes_and_go_to_the_ownership_machine() {
-    let world = World::well();
+    let world = World::healthy();
     let since_ms = world.view().now.wall_ms;
     assert_eq!(world.ask("MESH PAUSE"), Answer::Order(Order::Pause { since_ms, for_ms: None }));
     assert_eq!(world.ask("MESH RESUME"), Answer::Order(Order::Resume));
@@ -418,7 +424,7 @@ fn orders_name_nodes_and_go_to_the_ownership_machine() {
 
 #[test]
 fn watchers_get_missed_events_and_wait_for_new_ones() {
-    let mut world = World::well();
+    let mut world = World::healthy();
     assert_eq!(world.ask("MESH WATCH"), Answer::Watch { after: 0 });
     let event = Event {
         kind: EventKind::Noticed,
@@ -441,7 +447,7 @@ fn watchers_get_missed_events_and_wait_for_new_ones() {
 
 #[test]
 fn unknown_subcommands_are_answered_with_help() {
-    let world = World::well();
+    let world = World::healthy();
     assert!(matches!(world.ask("MESH HELP"), Answer::Reply(Reply::Array(_))));
     assert!(world.refusal("MESH CONQUER").starts_with("ERR "));
     assert!(world.refusal("MESH LOCATE").starts_with("ERR "));
@@ -449,7 +455,7 @@ fn unknown_subcommands_are_answered_with_help() {
 
 #[test]
 fn a_full_node_is_reported_and_is_serious_without_eviction() {
-    let mut world = World::well();
+    let mut world = World::healthy();
     world.full = BTreeMap::from([(id(2), 1_013.into()), (NodeId(9), 1_200.into())]);
     assert_eq!(world.codes(), "memory-full | ");
     let found = &status(&world.view()).problems[0];

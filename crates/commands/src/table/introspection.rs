@@ -93,7 +93,7 @@ const SUBCOMMANDS: &[Spec] = &[
 /// of commands in Redis, so no client library reaches it.
 fn too_many(names: &[Bytes]) -> Option<Reply> {
     const MAX_NAMES: usize = 1_024;
-    (names.len() > MAX_NAMES).then(|| Reply::error(format!("ERR ask about at most {MAX_NAMES} commands at a time")))
+    (names.len() > MAX_NAMES).then(|| Reply::error(format!("ERR at most {MAX_NAMES} command names are allowed")))
 }
 
 fn infos(_: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> CommandOutcome {

@@ -265,7 +265,7 @@ impl Dictionary {
             Cause::Placement => "rebalanced to give each drone its share".into(),
             Cause::Lost { node, evidence } => format!("{} was lost: {evidence}", name(node)),
             Cause::Restarted(node) => format!("{} restarted and holds no data", name(node)),
-            Cause::Expired(node) => format!("{} was silent for too long and was given up", name(node)),
+            Cause::Expired(node) => format!("{} was silent for too long and was declared dead", name(node)),
             Cause::Dropped(node) => format!("{} was dropped by the operator", name(node)),
             Cause::Drained(node) => format!("{} has finished draining", name(node)),
             Cause::CaughtUp(node) => format!("{} has caught up and is serving", name(node)),

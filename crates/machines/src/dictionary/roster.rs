@@ -49,12 +49,15 @@ impl Dictionary {
         };
         if candidate.incarnation < member.node.incarnation {
             return Err(format!(
-                "node {id} is on the roster with a later start than yours ({} > {}): another process has this identity; was a data directory copied?",
+                "node {id} is on the roster with a later incarnation ({} > {}): another process has this identity; was a data directory copied?",
                 member.node.incarnation, candidate.incarnation
             ));
         }
         if member.dead.is_some_and(|dead| candidate.incarnation <= dead) {
-            return Err(format!("node {id} was given up (incarnation {}); it must restart", candidate.incarnation));
+            return Err(format!(
+                "node {id} was declared dead (incarnation {}); it must restart",
+                candidate.incarnation
+            ));
         }
         Ok(())
     }
@@ -116,7 +119,7 @@ impl Dictionary {
             return Err(format!("{name} is running as incarnation {} now, not {incarnation}", member.node.incarnation));
         }
         if member.is_dead() && standing == MemberState::Up {
-            return Err(format!("this incarnation of {name} was given up"));
+            return Err(format!("this incarnation of {name} was declared dead"));
         }
         if member.standing == standing {
             return Err(format!("{name} is {standing} already"));
@@ -142,7 +145,7 @@ impl Dictionary {
         }
         let text = match cause {
             Cause::Expired(_) => {
-                format!("{name} was silent for too long and is given up; its in-memory data is considered lost")
+                format!("{name} was silent for too long and is declared dead; its in-memory data is considered lost")
             }
             Cause::Dropped(_) => {
                 format!("{name} has exited, according to the operator; its in-memory data is considered lost")

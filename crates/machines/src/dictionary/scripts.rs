@@ -78,7 +78,7 @@ impl Dictionary {
         if revision != self.scripts.revision {
             return Err("the scripts have changed since".into());
         }
-        self.scripts = Arc::new(self.changed_scripts(change)?.ok_or("the scripts are like that already")?);
+        self.scripts = Arc::new(self.changed_scripts(change)?.ok_or("the change would not alter the scripts")?);
         Ok(Vec::new())
     }
 }

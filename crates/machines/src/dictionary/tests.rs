@@ -154,7 +154,7 @@ fn removed_nodes_and_dead_incarnations_are_not_readmitted() {
     assert!(refused(&mut dictionary, Command::Admit(candidate(3, 9))).contains("empty data directory"));
     changed(&mut dictionary, bury(2, 1));
     assert!(refused(&mut dictionary, Command::Admit(candidate(2, 1))).contains("must restart"));
-    assert!(refused(&mut dictionary, stand(2, MemberState::Up)).contains("given up"));
+    assert!(refused(&mut dictionary, stand(2, MemberState::Up)).contains("declared dead"));
     assert_eq!(dictionary.member(NodeId(2)).map(|member| member.standing), Some(MemberState::Suspect));
     changed(&mut dictionary, Command::Admit(candidate(2, 2)));
     assert!(!dictionary.member(NodeId(2)).expect("admitted").is_dead());

@@ -150,7 +150,7 @@ impl View<'_> {
         let alone = self.must_hand_over() && self.successor().is_none() && !replacement.is_empty();
         alone.then(|| MembershipChange {
             voters: replacement,
-            why: "the commander is to leave".into(),
+            why: "the commander is leaving".into(),
             ..Default::default()
         })
     }
@@ -161,7 +161,7 @@ impl View<'_> {
             return None;
         }
         let mut change =
-            MembershipChange { voters: replacement, why: format!("{leaver} leaves"), ..Default::default() };
+            MembershipChange { voters: replacement, why: format!("{leaver} is leaving"), ..Default::default() };
         // The node stays a learner while it is on the roster or has not learned of its removal.
         if self.status(leaver).on_roster || !self.status(leaver).knows_removal {
             change.learners.push(leaver);
@@ -217,7 +217,7 @@ impl View<'_> {
     fn replace_dead(&self) -> Option<MembershipChange> {
         let dead = self.voters().find(|node| *node != self.me && self.status(*node).dead)?;
         let replacement = self.promotable().into_iter().next()?;
-        let why = format!("{dead} has been silent for long; {replacement} votes instead");
+        let why = format!("{dead} has been unreachable for too long; {replacement} votes instead");
         let change = MembershipChange { voters: vec![replacement], learners: vec![dead], why, ..Default::default() };
         self.every_majority_has_drone(&self.voters_after(&change)).then_some(change)
     }
@@ -229,7 +229,7 @@ impl View<'_> {
         }
         let witness = self.voters().find(|node| *node != self.me && self.status(*node).witness)?;
         let replacement = self.promotable().into_iter().find(|replacement| !self.status(*replacement).witness)?;
-        let why = format!("{witness} never stands; {replacement} votes instead");
+        let why = format!("{witness} is a witness and cannot be the commander; {replacement} votes instead");
         Some(MembershipChange { voters: vec![replacement], learners: vec![witness], why, ..Default::default() })
     }
 
@@ -259,7 +259,7 @@ impl View<'_> {
             (status.wanted, !status.dead, !status.witness, std::cmp::Reverse(*node))
         });
         last.truncate(surplus);
-        let why = format!("{} nodes vote at most", self.max_voters);
+        let why = format!("election.voters is {}", self.max_voters);
         (!last.is_empty()).then(|| MembershipChange { learners: last, why, ..Default::default() })
     }
 
@@ -274,7 +274,7 @@ impl View<'_> {
         if dead.is_empty() || left < 3 || (left - majority(left)) < now {
             return None;
         }
-        let why = format!("{} voters have been silent for long; {left} vote without them", dead.len());
+        let why = format!("{} voters have been unreachable for too long; {left} remain", dead.len());
         let learners = dead.into_iter().chain(alive.split_off(left)).collect();
         let change = MembershipChange { learners, why, ..Default::default() };
         self.every_majority_has_drone(&self.voters_after(&change)).then_some(change)

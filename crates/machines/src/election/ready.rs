@@ -322,19 +322,15 @@ impl Election {
     fn describe_membership(&self, change: &MembershipChange) -> String {
         let seats = self.storage().seats();
         let names = |nodes: &[NodeId]| nodes.iter().map(|node| self.name(*node)).collect::<Vec<_>>().join(", ");
-        let voters = format!("{} vote", names(&seats.voters));
+        let voters = format!("voters {}", names(&seats.voters));
         let learners =
-            if seats.learners.is_empty() { String::new() } else { format!(", {} learn", names(&seats.learners)) };
+            if seats.learners.is_empty() { String::new() } else { format!("; learners {}", names(&seats.learners)) };
         if change.leaves_joint() {
             format!("{voters}{learners}: the change is complete")
         } else if seats.outgoing.is_empty() {
             format!("{voters}{learners}: {}", change.why)
         } else {
-            format!(
-                "{voters}{learners}, together with {} until the change is complete: {}",
-                names(&seats.outgoing),
-                change.why
-            )
+            format!("{voters}{learners}; outgoing voters {}: {}", names(&seats.outgoing), change.why)
         }
     }
 

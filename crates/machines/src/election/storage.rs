@@ -89,7 +89,7 @@ impl RaftStorage {
         }
         if storage.hard.term.0 < storage.last().term {
             return Err(format!(
-                "the log reaches term {}, the vote only term {}",
+                "the log reaches term {}, but the stored term is {}",
                 storage.last().term,
                 storage.hard.term
             ));

@@ -56,7 +56,7 @@ pub(super) fn check(from: NodeId, message: &ElectionMessage, local: &LocalState<
             message.snapshot.as_ref().map_or(Ok(()), |received| check_snapshot(received, message, local))
         }
         MessageKind::AppendResponse if !message.reject && local.is_leader && message.index > local.last => {
-            Err(Refused("acknowledges what was not sent"))
+            Err(Refused("acknowledges entries that were not sent"))
         }
         MessageKind::TimeoutNow if message.term.0 != local.term || from.0 != local.commander => {
             Err(Refused("an election requested by a node that is not the commander"))
@@ -75,7 +75,7 @@ fn check_numbers(message: &ElectionMessage) -> Result<(), Rejection> {
         return Err(Refused("no term"));
     }
     if message.context.len() > MAX_CONTEXT_BYTES {
-        return Err(Refused("a name that is too long"));
+        return Err(Refused("a context that is too long"));
     }
     Ok(())
 }

@@ -72,7 +72,7 @@ pub(super) fn describe_progress(dictionary: &Dictionary, node: NodeId) -> String
     let name = &member.node.name;
     let tally = dictionary.replica_counts(node);
     match (member.drains, tally.held + tally.loading) {
-        (false, _) => format!("{name} stays"),
+        (false, _) => format!("{name} is not draining"),
         (true, 0) if !is_drained(member, dictionary) => {
             format!(
                 "{name} is draining: some ranges wait for data in its archive or in a copy that it kept; start their other replicas"

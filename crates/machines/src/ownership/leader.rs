@@ -603,7 +603,7 @@ fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
             Some(span) => {
                 let span = dictionary.settings.timing.for_grantor(span);
                 format!(
-                    "{} has the only replica and does not answer; it is given up after {span:?} of silence",
+                    "{} has the only replica and does not answer; it is declared dead after {span:?} of silence",
                     dictionary.name_of(node)
                 )
             }

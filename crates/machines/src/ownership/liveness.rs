@@ -246,7 +246,11 @@ impl Liveness {
         if let Some((_, evidence)) = self.suspicion(node.id, node.incarnation) {
             return Some((MemberState::Suspect, evidence));
         }
-        let alive = if member.drains { (MemberState::Draining, "it is to leave") } else { (MemberState::Up, "heard") };
+        let alive = if member.drains {
+            (MemberState::Draining, "a drain was requested")
+        } else {
+            (MemberState::Up, "heartbeat received")
+        };
         self.is_confirmed_alive(node.id, node.incarnation).then_some(alive)
     }
 

@@ -218,7 +218,7 @@ impl Ownership {
             return effects.push(Effect::Note(self.event(published, self.me.id, text)));
         }
         effects.push(Effect::BeginAgain(format!(
-            "{} was silent for so long that the mesh gave up incarnation {}; other drones serve its ranges",
+            "{} was silent for so long that the mesh declared incarnation {} dead; other drones serve its ranges",
             member.node.name, self.me.incarnation
         )));
     }

@@ -46,7 +46,7 @@ impl PlannedRestarts {
             ));
         }
         if dictionary.member(node).is_none_or(|member| member.node.incarnation != incarnation) {
-            return Some((requester, Ok(vec!["no range waits for this node".into()])));
+            return Some((requester, Ok(vec!["no range depends on this node".into()])));
         }
         let restart = self.restarts.entry(node).or_insert(Restart { incarnation, since: now, requesters: Vec::new() });
         if restart.incarnation < incarnation {
@@ -97,8 +97,8 @@ impl PlannedRestarts {
             }
             if held == alone && (alone == 0 || !has_substitute) {
                 let line = match alone {
-                    0 => "no range waits for this node".to_owned(),
-                    _ => format!("no range waits for this node except {alone}, which have no other replica"),
+                    0 => "no range depends on this node".to_owned(),
+                    _ => format!("no range depends on this node except {alone}, which have no other replica"),
                 };
                 answers.extend(restart.requesters.drain(..).map(|requester| (requester, Ok(vec![line.clone()]))));
             }

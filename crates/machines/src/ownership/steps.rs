@@ -393,7 +393,7 @@ impl StepContext<'_> {
         })?;
         let other = chain.holders[..index].iter().find(|other| self.is_reachable(other) && partitioned(other, out))?;
         let name = |replica: &Replica| self.dictionary.name_of(replica.node);
-        let evidence = truncated(&format!("{} and {} do not reach each other", name(other), name(out)));
+        let evidence = truncated(&format!("{} and {} cannot reach each other", name(other), name(out)));
         let cause = Cause::Lost { node: out.node, evidence };
         let change = self.change(range, chain, without(chain, out), cause);
         let step = NextStep::Change(Urgency::Lost, change);

@@ -68,7 +68,7 @@ impl Acknowledged {
             if has.is_none_or(|progress| progress.applied.sequence < clean) {
                 let has = has.map_or("no copy".into(), |progress| format!("it up to {}", progress.applied));
                 return Err(format!(
-                    "range {range} was answered with all up to {clean}, but {:?}, who serves it, has {has}: {chain:?}",
+                    "range {range} acknowledged writes up to {clean}, but the serving replica {:?} has {has}: {chain:?}",
                     replica.node
                 ));
             }
@@ -120,7 +120,7 @@ mod tests {
         let mut checker = Acknowledged::default();
         assert_eq!(answered(&mut checker, &[copy(1, 9, 7), copy(2, 7, 5), copy(3, 1, 0)]), Ok(()));
         let lacks = answered(&mut checker, &[copy(1, 9, 8), copy(2, 7, 7)]).unwrap_err();
-        assert!(lacks.contains("all up to 8") && lacks.contains("n2, who serves it"), "{lacks}");
+        assert!(lacks.contains("writes up to 8") && lacks.contains("serving replica n2"), "{lacks}");
         // The node is running but has no replica.
         let none = ReplicaView { progress: None, ..copy(2, 0, 0) };
         assert!(answered(&mut checker, &[copy(1, 9, 8), none]).unwrap_err().contains("no copy"));

@@ -14,7 +14,7 @@ pub struct OneActiveHead;
 
 impl Checker for OneActiveHead {
     fn name(&self) -> &'static str {
-        "one_answerer"
+        "one_active_head"
     }
 
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
@@ -47,7 +47,7 @@ pub struct AuthorizedReplies;
 
 impl Checker for AuthorizedReplies {
     fn name(&self) -> &'static str {
-        "lawful_answers"
+        "authorized_replies"
     }
 
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {

@@ -44,7 +44,7 @@ fn check_dictionary(dictionary: &Dictionary) -> Result<(), String> {
 fn check_chain(dictionary: &Dictionary, chain: &Chain) -> Result<(), String> {
     let nodes: BTreeSet<_> = chain.holders.iter().map(|replica| replica.node).collect();
     if chain.holders.is_empty() {
-        return Err("nobody".into());
+        return Err("no replica".into());
     }
     if nodes.len() != chain.holders.len() {
         return Err("one node twice".into());
@@ -54,11 +54,11 @@ fn check_chain(dictionary: &Dictionary, chain: &Chain) -> Result<(), String> {
         |replica: &Replica| dictionary.gone.get(&replica.node).is_some_and(|it| replica.incarnation <= it.incarnation);
     let known = |replica: &Replica| dictionary.roster.contains_key(&replica.node) || is_dead(replica);
     if let Some(unknown) = chain.holders.iter().find(|replica| !known(replica)) {
-        return Err(format!("{:?}, who is not on the roster,", unknown.node));
+        return Err(format!("{:?}, which is not on the roster,", unknown.node));
     }
     let loading = chain.holders.iter().position(|replica| !replica.state.serves());
     if loading.is_some_and(|index| index + 1 != chain.holders.len()) {
-        return Err("one that loads before others".into());
+        return Err("a loading replica that is not last".into());
     }
     Ok(())
 }

@@ -65,15 +65,17 @@ impl Checker for Counters {
 pub fn judge(history: &mut [Increment]) -> Result<(), CounterConflict> {
     history.sort_by_key(|counted| counted.number);
     if let Some(pair) = history.windows(2).find(|pair| pair[0].number == pair[1].number) {
-        let what = format!("{} was answered at {} and at {}", pair[0].number, pair[0].end.0, pair[1].end.0);
+        let what = format!("{} was returned at {} and at {}", pair[0].number, pair[0].end.0, pair[1].end.0);
         return Err(CounterConflict { what, pair: [pair[0], pair[1]] });
     }
     // No command may start after one that returned a higher number has finished.
     let mut latest: Option<Increment> = None;
     for counted in history {
         if let Some(lower) = latest.filter(|latest| counted.end.0 < latest.start.0) {
-            let what =
-                format!("{} was answered at {}, before {} was asked", counted.number, counted.end.0, lower.number);
+            let what = format!(
+                "{} was returned at {}, before the command that returned {} was sent",
+                counted.number, counted.end.0, lower.number
+            );
             return Err(CounterConflict { what, pair: [*counted, lower] });
         }
         latest = latest.filter(|latest| latest.start.0 >= counted.start.0).or(Some(*counted));
@@ -93,6 +95,11 @@ mod tests {
     fn duplicate_and_decreasing_replies_are_found() {
         assert!(judge(&mut [counted(1, 0, 2), counted(3, 1, 5), counted(2, 1, 9)]).is_ok());
         assert!(judge(&mut [counted(1, 0, 2), counted(1, 3, 5)]).unwrap_err().what.contains("answered at"));
-        assert!(judge(&mut [counted(2, 0, 2), counted(1, 3, 5)]).unwrap_err().what.contains("before 1 was asked"));
+        assert!(
+            judge(&mut [counted(2, 0, 2), counted(1, 3, 5)])
+                .unwrap_err()
+                .what
+                .contains("before the command that returned 1 was sent")
+        );
     }
 }

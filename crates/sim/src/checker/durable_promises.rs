@@ -14,7 +14,7 @@ pub struct DurablePromises;
 
 impl Checker for DurablePromises {
     fn name(&self) -> &'static str {
-        "stable_words"
+        "durable_promises"
     }
 
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {

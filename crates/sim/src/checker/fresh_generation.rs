@@ -19,7 +19,7 @@ pub struct FreshGeneration {
 
 impl Checker for FreshGeneration {
     fn name(&self) -> &'static str {
-        "anew"
+        "fresh_generation"
     }
 
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
@@ -54,7 +54,7 @@ impl FreshGeneration {
             return Ok(());
         }
         Err(format!(
-            "range {range}: generation {generation} was begun with nothing after epoch {before}, but {:?} in \
+            "range {range}: generation {generation} started empty after epoch {before}, but {:?} in \
              incarnation {} has a copy of it that ends with write {}",
             copied.node, copied.life, copy.applied
         ))
@@ -91,7 +91,7 @@ mod tests {
             let fact = Fact::Answered { node, life, range, chain, newest: chain, copies: &copies, others: vec![] };
             checker.observe(Time(2), &fact)
         };
-        assert!(run(None, (0, 7)).unwrap_err().contains("begun with nothing"));
+        assert!(run(None, (0, 7)).unwrap_err().contains("started empty"));
         assert_eq!(run(None, (1, 7)), Ok(()));
         assert_eq!(run(Some(NodeId(1)), (0, 7)), Ok(()));
     }

@@ -2,7 +2,7 @@
 //! paused or silent, no acknowledged write may be lost.
 //!
 //! The exception is a mesh that gives up on silent replicas after a timeout (G24). Such a replica may still be running, and
-//! `one_answerer` checks that it no longer answers.
+//! `one_active_head` checks that it no longer answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -19,7 +19,7 @@ pub struct Monotonic {
 
 impl Checker for Monotonic {
     fn name(&self) -> &'static str {
-        "never_back"
+        "monotonic"
     }
 
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {

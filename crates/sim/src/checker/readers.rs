@@ -43,7 +43,7 @@ impl Checker for Readers {
                 let clean = self.clean.get(&(*range, era(progress))).copied().unwrap_or_default();
                 if progress.applied.sequence < clean {
                     return Err(format!(
-                        "{:?} can be read for range {range} and has it up to {}, but all up to {clean} was acknowledged",
+                        "{:?} serves reads of range {range} with writes up to {}, but writes up to {clean} were acknowledged",
                         view.node, progress.applied
                     ));
                 }
@@ -79,7 +79,7 @@ mod tests {
         // A replica may lack writes that are still dirty at the head.
         assert_eq!(check(&[view(1, &[3], 9, 7), view(2, &[], 7, 5)]), Ok(()));
         let lacks = check(&[view(1, &[3], 9, 8), view(2, &[], 7, 7)]).unwrap_err();
-        assert!(lacks.contains("n2 can be read for range 3") && lacks.contains("up to 8"), "{lacks}");
+        assert!(lacks.contains("n2 serves reads of range 3") && lacks.contains("up to 8"), "{lacks}");
         // The checker remembers acknowledged writes after the head is gone.
         assert!(check(&[view(2, &[], 7, 7)]).is_err());
     }

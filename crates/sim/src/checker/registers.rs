@@ -170,7 +170,7 @@ fn check_zones(zones: &[Zone]) -> Result<(), Contradiction> {
 
 fn clash(one: &Zone, other: &Zone) -> Contradiction {
     let what = format!(
-        "{} was seen at {} and still at {}, but {} was seen whole in between, from {} to {}",
+        "{} was seen at {} and still at {}, but {} was written or read entirely in between, from {} to {}",
         describe(one.value),
         one.first_end,
         one.last_start,

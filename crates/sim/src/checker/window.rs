@@ -66,7 +66,7 @@ impl ArchiveWindow {
             return Ok(());
         }
         Err(format!(
-            "range {range} was answered with all up to {clean} at {then}, and its archive has {kept:?}: {chain:?}"
+            "range {range} acknowledged writes up to {clean} at {then}, but its archive has {kept:?}: {chain:?}"
         ))
     }
 }

@@ -222,7 +222,7 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> C
         "rest" => {
             world.stop_clients();
             if !world.until(DEFAULT_TIMEOUT, |world| world.clients.iter().all(|client| !client.is_busy())) {
-                return Err("a client waits for ever".into());
+                return Err("a client is still waiting for a reply".into());
             }
             let answered: u64 = world.clients.iter().map(|client| client.answered).sum();
             if answered == 0 {
@@ -234,8 +234,8 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> C
             return order(world, Order::StepDown { to }, arguments);
         }
         "takeover" => {
-            let host = find_host(world, &arguments.word().ok_or("who?")?)?;
-            let version = world.dictionary(host).ok_or("it has no dictionary")?.version;
+            let host = find_host(world, &arguments.word().ok_or("expected a node")?)?;
+            let version = world.dictionary(host).ok_or("the node has no dictionary")?.version;
             let request = world.order(host, Order::TakeOver { version }, DEFAULT_TIMEOUT);
             return Ok(await_outcome(world, request));
         }
@@ -282,7 +282,7 @@ fn for_each_host(
 ) -> Result<(), Box<dyn Error>> {
     let names = arguments.rest();
     if names.is_empty() {
-        return Err("whom?".into());
+        return Err("expected a node".into());
     }
     let mut hosts = match names[0].as_str() {
         "all" => world.hosts().collect(),
@@ -530,7 +530,7 @@ fn order(world: &mut World, order: Order, arguments: &mut Arguments) -> CommandR
 
 /// Sends an operator command about the node that the next argument names.
 fn order_about(world: &mut World, arguments: &mut Arguments, wanted: impl FnOnce(NodeId) -> Order) -> CommandResult {
-    let node = node(world, &arguments.word().ok_or("whom?")?)?;
+    let node = node(world, &arguments.word().ok_or("expected a node")?)?;
     order(world, wanted(node), arguments)
 }
 

@@ -85,7 +85,7 @@ mod tests {
         assert!(scenario.run_line("help cut").output.is_ok_and(|text| text.contains("cut n1 n2")));
         assert_eq!(scenario.run_line("n3: get color").output, Ok("n3: blue".into()));
         assert!(
-            scenario.run_line("kill n1").happenings.iter().any(|happening| happening.to_string().ends_with("n1 ends"))
+            scenario.run_line("kill n1").happenings.iter().any(|happening| happening.to_string().ends_with("n1 exits"))
         );
     }
 

@@ -218,7 +218,7 @@ impl Scenario {
         let world = self.world()?;
         match condition.holds(world, &remembered) {
             true => Ok(String::new()),
-            false => Err(format!("not so: {condition}; {}", Summary::of(world).describe()).into()),
+            false => Err(format!("expectation failed: {condition}; {}", Summary::of(world).describe()).into()),
         }
     }
 
@@ -248,7 +248,7 @@ impl Scenario {
             outcome = outcome.take().or_else(|| world.take_outcome(request));
             outcome.is_some()
         });
-        let (_, outcome) = outcome.ok_or("a client is always told something")?;
+        let (_, outcome) = outcome.ok_or("the request has no outcome")?;
         Ok(world.with_node_names(&describe_outcome(&outcome)))
     }
 

@@ -53,8 +53,8 @@ fn show_topic(world: &World, what: &str, arguments: &mut Arguments) -> Result<St
     let mut output = String::new();
     match what {
         "commander" => match &summary.commander {
-            Some((name, term)) => writeln!(output, "{name} commands in term {term}")?,
-            None => writeln!(output, "nobody commands")?,
+            Some((name, term)) => writeln!(output, "{name} is the commander in term {term}")?,
+            None => writeln!(output, "no commander")?,
         },
         "roster" => {
             for (name, standing) in &summary.roster {
@@ -90,7 +90,7 @@ fn show_topic(world: &World, what: &str, arguments: &mut Arguments) -> Result<St
         }
         "heads" => writeln!(output, "{}", summary.heads())?,
         "seats" => {
-            let newest = world.newest().ok_or("nothing is agreed yet")?;
+            let newest = world.newest().ok_or("no dictionary is committed yet")?;
             let names = |nodes: &[keyval_types::NodeId]| {
                 let mut names: Vec<String> = nodes.iter().map(|node| world.name(*node)).collect();
                 names.sort();
@@ -184,7 +184,7 @@ pub(super) fn chain_of<'a>(
     arguments: &mut Arguments,
 ) -> Result<(RangeId, &'a Chain), Box<dyn Error>> {
     let key = arguments.word().ok_or("expected a key")?;
-    world.newest_dictionary().ok_or("nothing is agreed yet")?;
+    world.newest_dictionary().ok_or("no dictionary is committed yet")?;
     let range = world.key_map().range_of(key.as_bytes());
     Ok((range, world.newest_chain(range).ok_or("the database has not been used yet")?))
 }

@@ -116,7 +116,7 @@ impl Summary {
         }
         let anew = self.chains.iter().zip(&old.chains).filter(|((_, new, _), (_, old, _))| new > old).count();
         if anew > 0 {
-            let _ = writeln!(lines, "begun anew: {anew} ranges");
+            let _ = writeln!(lines, "new generation: {anew} ranges");
         }
         if self.served != old.served {
             let _ = writeln!(lines, "served: {} of {} ranges", self.served, self.chains.len());

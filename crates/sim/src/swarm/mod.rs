@@ -135,7 +135,7 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_string()));
         let now = world.now();
-        world.checkers.violate(now, "beliefs", text.unwrap_or_else(|| "a machine panicked".into()));
+        world.checkers.violate(now, "assertions", text.unwrap_or_else(|| "a machine panicked".into()));
     }
     let (answered, unanswered) =
         world.clients.iter().fold((0, 0), |sum, client| (sum.0 + client.answered, sum.1 + client.unanswered));

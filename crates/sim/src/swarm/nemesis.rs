@@ -410,7 +410,7 @@ impl Nemesis {
             }
             Fault::Drift => {
                 let (now, ppm) = (world.now(), self.random.gen_range(-DRIFT_PPM..=DRIFT_PPM));
-                world.log(one, || format!("has a clock that is off by {ppm} in a million"));
+                world.log(one, || format!("has a clock drift of {ppm} ppm"));
                 world.places[one.0].clock.set_drift(now, ppm);
             }
             Fault::WallJump => {

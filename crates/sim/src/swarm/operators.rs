@@ -64,7 +64,7 @@ impl Nemesis {
     /// Announces a restart, so that the mesh can prepare for it, and kills the process after a random delay.
     pub(super) fn restart_gracefully(&mut self, world: &mut World, host: Host) -> Option<()> {
         let (node, incarnation) = world.places[host.0].node.as_ref()?.me();
-        world.log(host, || "is about to end, and to be started again".into());
+        world.log(host, || "announces a restart".into());
         world.order(host, Order::Rest { node, incarnation }, Duration::from_secs(4));
         self.undo_later(world, Undo::End(host), Duration::from_secs(4));
         Some(())

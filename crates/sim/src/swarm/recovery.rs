@@ -54,7 +54,7 @@ fn await_recovery(world: &mut World, nemesis: &mut Nemesis) {
     read_all(world);
     world.stop_clients();
     if !world.until(HEALED_WITHIN, |world| world.clients.iter().all(|client| !client.is_busy())) {
-        world.checkers.violate(now, "healed_in_time", "a client waits for ever".into());
+        world.checkers.violate(now, "healed_in_time", "a client is still waiting for a reply".into());
     }
 }
 
@@ -73,7 +73,7 @@ fn await_balance(world: &mut World, nemesis: &mut Nemesis) -> bool {
     let is_even = world.until_each(POLL_INTERVAL, within, is_over);
     if !is_even {
         let now = world.now();
-        world.checkers.violate(now, "even_in_time", imbalance(world).unwrap_or_default());
+        world.checkers.violate(now, "balanced_in_time", imbalance(world).unwrap_or_default());
     }
     is_even
 }
@@ -151,7 +151,7 @@ pub(super) fn check_writable(world: &mut World) {
     for (range, key) in keys {
         if let Err(last) = retry_with_flush(world, &["SET", &key, "taken"]) {
             let now = world.now();
-            return world.checkers.violate(now, "room_in_time", format!("range {range} takes no write: {last}"));
+            return world.checkers.violate(now, "writable_in_time", format!("range {range} accepts no writes: {last}"));
         }
     }
 }
@@ -214,12 +214,12 @@ fn leaving(dictionary: &Dictionary) -> Option<String> {
 /// Describes why a mesh without faults has not recovered yet. None if it has.
 fn find_problem(world: &World) -> Option<String> {
     let running: Vec<_> = world.places.iter().filter_map(|place| Some((place, place.node.as_ref()?))).collect();
-    let Some(commander) = world.commander() else { return Some("nobody commands".into()) };
+    let Some(commander) = world.commander() else { return Some("no commander".into()) };
     let newest = world.newest()?;
     let dictionary = &newest.dictionary;
     for (place, node) in &running {
         let (id, incarnation) = node.me();
-        let Some(published) = &node.published else { return Some(format!("{} knows nothing", place.name)) };
+        let Some(published) = &node.published else { return Some(format!("{} has no dictionary", place.name)) };
         if (published.dictionary.version, published.term) != (dictionary.version, commander.term) {
             return Some(format!(
                 "{} knows version {} of term {}, not {} of {}",
@@ -337,7 +337,7 @@ mod tests {
         world.advance(Duration::from_secs(5));
         await_recovery(&mut world, &mut nemesis);
         let violation = world.checkers.violation().expect("each range lacks a replica");
-        assert_eq!(violation.checker, "even_in_time", "{violation}");
+        assert_eq!(violation.checker, "balanced_in_time", "{violation}");
     }
 
     #[test]
@@ -354,7 +354,7 @@ mod tests {
         (1..3).for_each(|index| world.kill(Host(index), false));
         check_writable(&mut world);
         let violation = world.checkers.violation().expect("nothing can be written");
-        assert_eq!(violation.checker, "room_in_time", "{violation}");
+        assert_eq!(violation.checker, "writable_in_time", "{violation}");
     }
 
     #[test]

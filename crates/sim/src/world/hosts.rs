@@ -314,7 +314,7 @@ impl World {
         self.count_fired(&ended.setup.luck);
         self.checkers.observe(self.queue.now(), &Fact::Ended { node, life });
         self.record(b'-', host, u64::from(silently));
-        self.log(host, || if silently { "ends, with its machine".into() } else { "ends".into() });
+        self.log(host, || if silently { "loses power".into() } else { "exits".into() });
         let process = self.next_id();
         let place = &mut self.places[host.0];
         place.disk.crash(&mut self.random);
@@ -339,7 +339,7 @@ impl World {
 
     /// Handles a process that exits by itself.
     pub(super) fn on_end(&mut self, host: Host, reason: String) {
-        self.log(host, || format!("gives up: {reason}"));
+        self.log(host, || format!("is exiting: {reason}"));
         self.kill(host, false);
         self.places[host.0].ended = Some(reason);
     }
@@ -374,7 +374,7 @@ impl World {
         }
         self.places[host.0].blocked_until = self.places[host.0].blocked_until.max(self.now());
         self.record(b'>', host, 0);
-        self.log(host, || "runs on".into());
+        self.log(host, || "resumes".into());
         let mut stashed = std::mem::take(&mut self.places[host.0].stashed);
         // A real process may see its timer before or after its socket events.
         if let Some(place) = stashed.iter().position(|event| matches!(event, Event::Wake(..)))

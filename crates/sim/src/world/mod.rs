@@ -415,14 +415,14 @@ impl World {
 
     /// Fires a node's election timeout now.
     pub fn time_out(&mut self, host: Host) {
-        self.log(host, || "has waited long enough for a commander".into());
+        self.log(host, || "reaches its election timeout".into());
         self.deliver(host, MachineInput::Election(election::Input::TimeOut));
     }
 
     /// Stalls a machine for `span`, like an actor on a busy thread.
     pub fn stall(&mut self, host: Host, room: MachineId, span: Duration) {
         let process = self.places[host.0].process;
-        self.log(host, || format!("stalls: {room:?} hears nothing for {span:?}"));
+        self.log(host, || format!("stalls {room:?} for {span:?}"));
         if let Some(node) = &mut self.places[host.0].node {
             node.stall(room);
             self.places[host.0].blocked_until = self.places[host.0].blocked_until.max(self.now() + span);
@@ -466,7 +466,7 @@ impl World {
                 Out::Note(event) => self.on_note(host, event),
                 Out::History(history) => self.on_history(host, history),
                 Out::Say(text) => {
-                    self.log(host, || format!("says: {text}"));
+                    self.log(host, || format!("logs: {text}"));
                 }
                 Out::End(reason) => self.on_end(host, reason),
                 Out::BeginAgain(reason) => self.on_restart(host, reason),

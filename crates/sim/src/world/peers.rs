@@ -322,7 +322,7 @@ impl World {
         };
         let trip = 4 * self.network.weather.draw(&mut self.random);
         if contact.is_empty() {
-            let answer = Err(format!("nobody is called {name}"));
+            let answer = Err(format!("unknown host {name}"));
             self.later(trip, Event::JoinAnswered(host, process, address.clone(), answer));
         }
         for contact in contact {
@@ -457,14 +457,14 @@ impl World {
     /// Delays the frames on one lane from one host to another until they are released.
     pub fn hold(&mut self, from: Host, to: Host, lane: Lane) {
         self.record(b'L', from, (to.0 as u64) << 8 | lane as u64);
-        self.log_link(from, to, "waits with what it says to");
+        self.log_link(from, to, "holds its messages to");
         self.network.hold(from, to, lane);
     }
 
     /// Releases the held frames from one host to another.
     pub fn release(&mut self, from: Host, to: Host) {
         self.record(b'G', from, to.0 as u64);
-        self.log_link(from, to, "is heard again by");
+        self.log_link(from, to, "releases its messages to");
         self.on_network_change(|network, context| network.release(from, to, context));
     }
 

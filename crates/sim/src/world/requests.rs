@@ -186,7 +186,7 @@ impl World {
                 let ran = commands::connection::run(&mut state, &view, spec, &arguments);
                 return Err(ran.reply);
             }
-            Plan::Mesh => return Err(Reply::error("ERR no operator's command is rendered here")),
+            Plan::Mesh => return Err(Reply::error("ERR the simulator does not run operator commands")),
             Plan::Walk(_) => return Err(Reply::error("ERR the simulator does not run KEYS and RANDOMKEY")),
             Plan::One(request) => (vec![request], None),
             Plan::Many(requests, merge) => (requests, Some(merge)),

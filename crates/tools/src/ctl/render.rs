@@ -35,7 +35,7 @@ pub(super) fn status(status: &Status) -> String {
     lines.extend(status.tls.as_ref().map(tls));
     lines.push(String::new());
     for problem in &status.problems {
-        let mark = if problem.grave { "WRONG" } else { "note " };
+        let mark = if problem.grave { "ERROR" } else { "note " };
         lines.push(format!("{mark}  {}  [{}]", problem.what, problem.code));
         lines.push(format!("       {}", problem.doing));
     }
@@ -300,7 +300,7 @@ mod tests {
              nodes      3 on the roster, 2 up; 3 voters, 0 learners\n\
              ranges     1024, 700 served, 2 moving\n\
              \n\
-             WRONG  node-3 does not answer  [node-suspect]\n       \
+             ERROR  node-3 does not answer  [node-suspect]\n       \
              it leaves the roster after 15m"
         );
     }

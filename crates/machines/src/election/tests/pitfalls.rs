@@ -150,7 +150,7 @@ fn rule_7_a_joint_change_is_completed() {
     let commander = cluster.commander().unwrap();
     let events = &cluster.nodes[&id(commander)].notes;
     let texts: Vec<&str> = events.iter().map(|event| event.text.as_str()).collect();
-    assert!(texts.iter().any(|text| text.contains("together with")), "{texts:#?}");
+    assert!(texts.iter().any(|text| text.contains("outgoing voters")), "{texts:#?}");
     assert!(texts.iter().any(|text| text.ends_with("the change is complete")), "{texts:#?}");
     assert!(cluster.published(commander).seats.outgoing.is_empty());
 }

@@ -31,7 +31,7 @@ fn simultaneous_joins_give_five_voters_and_five_learners() {
         cluster.boot(node);
         cluster.propose(1, Command::Admit(candidate(node, 1, Role::Drone)));
     }
-    cluster.wait_for(10_000, "five vote, five learn", |cluster| membership_is(cluster, 5, 5));
+    cluster.wait_for(10_000, "five voters and five learners", |cluster| membership_is(cluster, 5, 5));
     assert_eq!(cluster.published(cluster.commander().unwrap()).dictionary.roster.len(), 10);
 }
 
@@ -63,7 +63,7 @@ fn a_silent_voter_is_replaced_by_a_learner() {
         let seats = &cluster.published(commander).seats;
         seats.outgoing.is_empty() && seats.voters.contains(&learner) && seats.learners.contains(&dead)
     });
-    assert!(cluster.has_logged(commander, EventKind::SeatsChanged, "has been silent for long"));
+    assert!(cluster.has_logged(commander, EventKind::SeatsChanged, "has been unreachable for too long"));
     // The old voter returns as a learner, and there are still three voters.
     cluster.boot(dead.0);
     cluster.run(3_000);

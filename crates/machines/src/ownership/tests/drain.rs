@@ -93,7 +93,7 @@ fn a_cancelled_drain_gives_the_node_its_share_back() {
     mesh.run(Duration::from_millis(60));
     let order = mesh.order(3, Order::Abort { node: NodeId(4) });
     mesh.run(Duration::from_millis(60));
-    assert_eq!(lines(&mesh, order), ["n4 stays"]);
+    assert_eq!(lines(&mesh, order), ["n4 is not draining"]);
     mesh.settle();
     mesh.assert_balanced(&[1, 2, 3, 4]);
     assert_eq!(mesh.dictionary.roster[&NodeId(4)].standing, MemberState::Up);
@@ -143,7 +143,7 @@ fn a_restarting_node_leaves_its_chains_and_gets_its_ranges_back() {
     let before = holders(&mesh);
     let order = mesh.order(4, announce_restart(&mesh, 4));
     mesh.run(Duration::from_secs(1));
-    assert_eq!(lines(&mesh, order), ["no range waits for this node"]);
+    assert_eq!(lines(&mesh, order), ["no range depends on this node"]);
     assert_eq!((mesh.held(4), mesh.dictionary.unserved_count()), (0, 0));
     mesh.restart(4);
     mesh.settle();
@@ -208,7 +208,7 @@ fn ranges_shared_by_two_restarting_nodes_are_copied_to_others() {
 fn until_answered(mesh: &mut TestMesh, order: u64) {
     for _ in 0..600 {
         if mesh.ordered.contains_key(&order) {
-            return assert_eq!(lines(mesh, order), ["no range waits for this node"]);
+            return assert_eq!(lines(mesh, order), ["no range depends on this node"]);
         }
         mesh.run(Duration::from_millis(100));
     }

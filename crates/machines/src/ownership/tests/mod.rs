@@ -88,7 +88,7 @@ fn the_ranges_of_a_lost_drone_go_to_all_others() {
     mesh.kill(4);
     mesh.run(Duration::from_secs(1));
     assert_eq!((mesh.dictionary.unserved_count(), mesh.lost()), (lost, 0), "a silent node is not declared dead yet");
-    assert!(mesh.notes.iter().any(|note| note.contains("it is given up")), "{:?}", mesh.notes);
+    assert!(mesh.notes.iter().any(|note| note.contains("it is declared dead")), "{:?}", mesh.notes);
     let before = [1, 2, 3, 5].map(|id| mesh.headed(id));
     mesh.run(Duration::from_millis(1_500));
     assert_eq!((mesh.dictionary.unserved_count(), mesh.lost()), (0, lost));

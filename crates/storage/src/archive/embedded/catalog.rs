@@ -197,7 +197,7 @@ impl Catalog {
     pub fn damage(&self, range: RangeId) -> Option<String> {
         match self.ranges.get(range) {
             Some(stored) => stored.damage.clone(),
-            None => self.has_lost_append.then(|| "its beginning may be lost".into()),
+            None => self.has_lost_append.then(|| "its first write may be lost".into()),
         }
     }
 
@@ -273,7 +273,7 @@ impl RangeState {
     /// The state of a range seen for the first time. It counts as damaged until an update resets it, as its first update should.
     fn uninitialized(range: RangeId) -> Self {
         let first = *bases(range).start();
-        let damage = Some("its beginning is missing".into());
+        let damage = Some("its first write is missing".into());
         Self { base: Base::before(first), damage, ..Self::default() }
     }
 
