@@ -19,7 +19,8 @@ jobs:
     # The tests use Debian's servers, such as its Redis 7.0.
     container:
       image: rust:1.95-bookworm
-      options: --init --shm-size=6g
+      # Some tests create network namespaces.
+      options: --init --shm-size=6g --privileged
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4

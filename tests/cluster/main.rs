@@ -11,6 +11,7 @@ mod archive;
 mod backup;
 mod bad_days;
 mod blocking;
+mod broken_link;
 mod chaos;
 mod client;
 mod client_control;

@@ -1,4 +1,4 @@
-//! What a node reports while the mesh is down.
+//! What a node reports while the mesh is down, and how the mesh comes back.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,6 +9,7 @@ use crate::mesh::{Mesh, Plan, binary, until};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const RANGES: u64 = 16;
+const KEYS: usize = 100;
 
 fn three_nodes(copies: u8) -> Mesh {
     let mesh = Mesh::of(Plan::of(3, copies).beside_others().with("KEYVAL__MESH__RANGES", &RANGES.to_string()));
@@ -72,4 +73,67 @@ fn a_node_cut_off_with_sole_replicas_reports_the_outage_and_its_end() {
             && !cluster(&mesh, "NODES").contains("disconnected")
             && ctl_succeeds(&mesh, &["map"])
     });
+}
+
+/// The first node's problems with this code.
+fn problems(mesh: &Mesh, code: &str) -> Vec<String> {
+    let status = mesh.ctl(0, &["status"]).unwrap_or_default();
+    let found = status["problems"].as_array().into_iter().flatten().filter(|problem| problem["code"] == code);
+    found.map(|problem| format!("{}; {}", problem["what"], problem["doing"])).collect()
+}
+
+/// Writes keys to three nodes, kills them all, and starts the first two again.
+fn two_of_three_return(wait_for_members: &str) -> Mesh {
+    let plan = Plan::of(3, 2).beside_others().with("KEYVAL__MESH__RANGES", &RANGES.to_string());
+    let plan =
+        plan.with("KEYVAL__ARCHIVE__MODE", "through").with("KEYVAL__ARCHIVE__WAIT_FOR_MEMBERS", wait_for_members);
+    let mut mesh = Mesh::of(plan);
+    mesh.until_spread(0, PATIENCE);
+    let mut client = mesh.client(0);
+    (0..KEYS).for_each(|key| assert!(client.ask(&["SET", &key.to_string(), "kept"]).unwrap().text().is_some()));
+    (0..3).for_each(|node| mesh.pause(node));
+    mesh.kill_all();
+    (0..2).for_each(|node| mesh.restart(node));
+    until("status says what the ranges wait for", PATIENCE, || {
+        let wait =
+            format!("wait for node-3 until it has been silent for {wait_for_members} (archive.wait_for_members)");
+        problems(&mesh, "ranges-unserved").iter().any(|problem| problem.contains(&wait))
+    });
+    mesh
+}
+
+fn assert_every_key_returns(mesh: &Mesh) {
+    until("every range is served", PATIENCE, || gauges(mesh)[0] == Some(0));
+    let mut client = mesh.client(0);
+    (0..KEYS).for_each(|key| assert_eq!(client.ask(&["GET", &key.to_string()]).unwrap().text().unwrap(), "kept"));
+}
+
+#[test]
+fn the_keys_return_by_themselves_when_one_node_stays_away_after_a_full_stop() {
+    assert_every_key_returns(&two_of_three_return("5s"));
+}
+
+#[test]
+fn a_drop_ends_the_wait_for_an_absent_node_and_says_where_its_ranges_continue() {
+    let mesh = two_of_three_return("1h");
+    let reply = format!("{:?}", mesh.ctl(0, &["drop", "node-3"]).expect("a reply"));
+    assert!(
+        reply.contains("continue from the archive of another replica") && !reply.contains("only replica"),
+        "{reply}"
+    );
+    assert_every_key_returns(&mesh);
+}
+
+#[test]
+fn a_lone_founder_reports_that_it_has_no_redundancy() {
+    let mut mesh =
+        Mesh::without_nodes(Plan::of(1, 2).beside_others().with("KEYVAL__MESH__RANGES", &RANGES.to_string()));
+    mesh.add(0);
+    mesh.until_well(0, 1, PATIENCE);
+    assert_eq!((problems(&mesh, "no-redundancy").len(), gauges(&mesh)[1]), (1, Some(RANGES)));
+    assert!(!ctl_succeeds(&mesh, &["rolling", "--check"]));
+    assert!(ctl_succeeds(&mesh, &["ready"]), "the first node of a mesh must pass its startup probe");
+    mesh.add(0);
+    until("every range has two replicas", PATIENCE, || gauges(&mesh)[1] == Some(0) && mesh.may_go_on(0));
+    assert!(problems(&mesh, "no-redundancy").is_empty());
 }

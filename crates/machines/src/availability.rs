@@ -4,7 +4,7 @@ use crate::dictionary::Dictionary;
 use crate::election::Published;
 use crate::heartbeat::Leases;
 use keyval_messages::ownership::{Chain, MemberState, Replica};
-use keyval_types::Instant;
+use keyval_types::{Instant, NodeId};
 
 /// One node's knowledge of the mesh.
 #[derive(Clone, Copy, Debug)]
@@ -48,14 +48,19 @@ impl<'a> Availability<'a> {
         self.has_commander && self.reachable_replicas(chain) > 0
     }
 
+    /// A restarted replica from whose archive a range recovers if its other replicas stay silent.
+    pub fn recovery_source(&self, chain: &Chain) -> Option<NodeId> {
+        self.dictionary.recovery_sources(chain).find(|member| member.serves()).map(|member| member.node.id)
+    }
+
     /// The number of ranges that are not served.
     pub fn unserved_ranges(&self) -> usize {
         self.dictionary.chains.iter().filter(|chain| !self.is_served(chain)).count()
     }
 
-    /// The number of ranges with fewer reachable replicas than `replication.factor`, or than the roster has drones if that is less.
+    /// The number of ranges with fewer reachable replicas than `replication.factor`.
     pub fn under_replicated_ranges(&self) -> usize {
-        let wanted = usize::from(self.dictionary.settings.factor).min(self.dictionary.drones().count());
+        let wanted = usize::from(self.dictionary.settings.factor);
         self.dictionary.chains.iter().filter(|chain| self.reachable_replicas(chain) < wanted).count()
     }
 

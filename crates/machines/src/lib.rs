@@ -19,6 +19,7 @@ pub mod heartbeat;
 pub mod history;
 pub mod joining;
 pub mod large_transfers;
+pub mod links;
 #[cfg(feature = "actix")]
 mod mailbox;
 pub mod ownership;

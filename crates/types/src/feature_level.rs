@@ -43,9 +43,12 @@ impl FeatureLevel {
     /// Adds cross-range transactions, with their requests and stored records. It arrived together with the level above.
     pub const CROSS_RANGE: Self = Self::BATCHED_FORWARDING;
 
+    /// Lets a range recover from the archive of a restarted replica while another replica stays silent.
+    pub const UNATTENDED_RECOVERY: Self = Self(9);
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
-    pub const HIGHEST: Self = Self::BATCHED_FORWARDING;
+    pub const HIGHEST: Self = Self::UNATTENDED_RECOVERY;
 
     /// The peer protocol version of this level.
     pub const fn protocol_version(self) -> u16 {

@@ -1,8 +1,9 @@
-//! `/health`: 200 if this node is on the roster, knows a commander and has no problem of its own. Otherwise 503, with the reasons.
+//! `/health`: 200 if this node is on the roster, knows a commander, reaches the heads and has no problem of its own. Otherwise 503, with the reasons.
 
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::web::Data;
+use keyval_machines::links;
 
 use super::api::Backend;
 use crate::actors::state::node::Node;
@@ -26,6 +27,15 @@ fn problems(node: &Node) -> Vec<String> {
     if published.commander.is_none() {
         problems.push("no commander is known".into());
     }
-    problems.extend(node.health.problems.get().remove(&node.me.id).unwrap_or_default());
+    // A broken link matters only while this node needs it to serve keys.
+    let dictionary = &published.dictionary;
+    let heads_ranges = |name: &str| {
+        dictionary
+            .roster
+            .values()
+            .any(|peer| peer.node.name == name && dictionary.replica_counts(peer.node.id).headed > 0)
+    };
+    let own = node.health.problems.get().remove(&node.me.id).unwrap_or_default();
+    problems.extend(own.into_iter().filter(|problem| links::peer_of(problem).is_none_or(heads_ranges)));
     problems
 }

@@ -92,7 +92,10 @@ impl Heartbeat {
             .chain(self.node.health.journal_error.get())
             .collect();
         let mut all = self.driver.machine().peer_health_problems(now);
-        all.insert(self.node.me.id, problems.clone());
+        all.insert(
+            self.node.me.id,
+            [problems.clone(), keyval_machines::links::own_problems(self.driver.machine(), now)].concat(),
+        );
         self.node.health.problems.set(all);
         // The texts contain durations, so compare only their number.
         if self.reported != (problems.len(), has_failed) {

@@ -16,8 +16,10 @@ use crate::dictionary::Dictionary;
 use crate::dictionary::settings::MAX_FACTOR;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::ownership::{Cause, Chain, FormerReplica, Replica, ReplicaState, Role, SetChain};
-use keyval_types::{NodeId, RangeId, Version};
+use keyval_messages::ownership::{
+    Cause, Chain, FormerReplica, Member, OnTotalLoss, Replica, ReplicaState, Role, SetChain,
+};
+use keyval_types::{FeatureLevel, NodeId, RangeId, Version};
 
 /// How many former replicas of a range are remembered. This is enough to find the newest copy.
 pub const MAX_FORMER: usize = 8;
@@ -143,7 +145,10 @@ impl Dictionary {
 
     fn recreate(&self, chain: &Chain, change: &SetChain) -> Result<Step, String> {
         let alive = chain.serving().find(|h| !self.is_dead(h.node, h.incarnation));
-        if let Some(alive) = alive.filter(|_| !planted::is(Bug::SilentDeath)) {
+        // G27. Only the commander can know that it has waited long enough for the silent replicas.
+        let may_abandon =
+            matches!(change.cause, Cause::Recalled { .. }) && self.recovery_sources(chain).next().is_some();
+        if let Some(alive) = alive.filter(|_| !may_abandon && !planted::is(Bug::SilentDeath)) {
             return Err(format!("node {} is silent but not known to have exited", alive.node));
         }
         let [replica] = change.holders.as_slice() else {
@@ -171,6 +176,16 @@ impl Dictionary {
             return Err("another node has the newest copy".into());
         }
         Ok(Step::Recreate)
+    }
+
+    /// The serving replicas that have restarted with an archive, from which a range may recover while the others stay silent (G27).
+    pub(crate) fn recovery_sources<'a>(&'a self, chain: &'a Chain) -> impl Iterator<Item = &'a Member> {
+        let is_allowed = self.feature_level() >= FeatureLevel::UNATTENDED_RECOVERY
+            && self.settings.on_total_loss == OnTotalLoss::Recover;
+        chain.serving().filter(move |_| is_allowed).filter_map(|replica| {
+            self.member(replica.node)
+                .filter(|member| member.node.incarnation > replica.incarnation && member.node.archives)
+        })
     }
 
     /// The newest former replica that is not known to be dead (G22). A lost range must be recreated from its copy, so recovery waits
@@ -275,7 +290,10 @@ impl Dictionary {
             Cause::Recalled { from, lost } => {
                 let names = lost.iter().map(name).collect::<Vec<_>>().join(", ");
                 if lost.contains(from) {
-                    format!("all replicas restarted ({names}); recovered from the archive of {}", name(from))
+                    format!(
+                        "all replicas restarted or stayed away ({names}); recovered from the archive of {}",
+                        name(from)
+                    )
                 } else if self.member(*from).is_some_and(|member| member.node.shares) {
                     format!("all replicas were lost ({names}); recovered by {} from the shared archive", name(from))
                 } else {

@@ -1,4 +1,4 @@
-//! What this node itself observes of the others, for status replies and metrics. No decision depends on it.
+//! What this node itself observes of the others, for status replies, metrics and the reports of broken links.
 //!
 //! Only a commander can mark a node as suspect in the dictionary. A mesh that has lost its majority has none, so the dictionary alone
 //! would show dead nodes as up for as long as the outage lasts.
@@ -70,10 +70,11 @@ impl Heartbeat {
         }
     }
 
-    /// Whether a live `node` would send heartbeats to this one: the converse of `wanted_targets`.
+    /// Whether a live `node` would send heartbeats to this one (the converse of `wanted_targets`), or reply to its probes.
     fn expects_heartbeats(&self, node: NodeId) -> bool {
         let Some(published) = &self.published else { return false };
         self.topology.neighbours.contains(&node)
+            || self.probes_link_to(node)
             || match published.commander {
                 Some(commander) => commander == self.me || commander == node,
                 None => self.peers.len() < SMALL_MESH || published.seats.is_voter(self.me),

@@ -100,6 +100,11 @@ impl Suspicion {
         *self = Self { reports, ..Self::default() };
     }
 
+    /// Whether this node has reported the peer to the commander after `instant`.
+    pub(super) fn was_reported_since(&self, instant: Instant) -> bool {
+        self.last_reported.is_some_and(|reported| reported > instant)
+    }
+
     /// Forgets the lag of the previous incarnation, which says nothing about the new one.
     pub(super) fn on_new_incarnation(&mut self) {
         (self.lagging, self.stuck) = (None, false);

@@ -7,7 +7,7 @@
 //!
 //! A node that stops receiving a neighbour's heartbeats reports that to the commander. The commander probes the node, and declares it
 //! suspect if the probe goes unanswered (`failure_detector`). `ownership` decides what happens to its ranges, and `election`
-//! decides who the commander is.
+//! decides who the commander is. Nodes that share no chain only probe each other, to detect a broken link (`links`).
 //!
 //! - Every committed dictionary is *adopted* here before the stores see it, together with the promises that this node has made. So no
 //!   grant contradicts a dictionary that was adopted before it.
@@ -43,6 +43,7 @@ mod failure_detector;
 mod grantor;
 mod health;
 mod lease_holder;
+mod links;
 mod memory;
 mod peers;
 mod progress;
@@ -378,6 +379,7 @@ impl Heartbeat {
         self.next_heartbeat = if next <= now { now + timing.heartbeat_interval() } else { next };
         self.update_progress(now, effects);
         self.review_contact(now, timing);
+        self.probe_links(now, timing, effects);
         if !sites::fires(Site::NoBeacon) {
             let targets = self.targets.clone();
             self.send_heartbeats(now, &targets, effects);
@@ -403,7 +405,7 @@ impl Heartbeat {
             version: published.dictionary.version,
             ask: self.lease_holder.new_request(now, &published.dictionary.settings.timing),
             hears: u16::try_from(self.connected.len()).unwrap_or(u16::MAX),
-            ailing: self.health_problems.clone(),
+            ailing: [self.health_problems.clone(), self.link_problems(now)].concat(),
             streamed: self.streamed,
             progress: self.progress.filter(|_| self.commander_since.is_some()),
             filled: self.memory.level(),

@@ -281,7 +281,9 @@ impl LeaderState {
             self.pacer.finish();
         }
         self.moving.report(std::mem::take(&mut steps.moving), &steps.stuck, effects);
-        self.settled = steps.is_empty() && self.chains.is_idle() && self.restarting.is_empty();
+        // No input tells that a link has healed: its reports just stop.
+        let awaits_timeout = !self.restarting.is_empty() || !self.target.broken_links.is_empty();
+        self.settled = steps.is_empty() && self.chains.is_idle() && !awaits_timeout;
         self.report_waiting(dictionary, &steps, effects);
         let timing = &dictionary.settings.timing;
         let beat = timing.heartbeat_interval();
@@ -517,6 +519,7 @@ impl LeaderState {
                 let node = match why {
                     WaitReason::Silent(node)
                     | WaitReason::Absent(node)
+                    | WaitReason::Member(node)
                     | WaitReason::Copy(node)
                     | WaitReason::Archive(node) => Some(*node),
                     WaitReason::Partitioned(node, _) | WaitReason::ArchiveFailed(node) => Some(*node),
@@ -612,6 +615,11 @@ fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
                 dictionary.name_of(node)
             ),
         },
+        WaitReason::Member(node) => format!(
+            "{} is silent and may have newer writes; after {:?} the archive of a restarted replica is used",
+            dictionary.name_of(node),
+            dictionary.settings.wait_for_members
+        ),
         WaitReason::Absent(node) => format!(
             "{} is silent and may return soon with most of the data; after {:?} another drone receives a copy",
             dictionary.name_of(node),

@@ -4,15 +4,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::dictionary::Dictionary;
+use crate::links;
 use keyval_messages::heartbeat::ARCHIVE_FAILED;
 use keyval_messages::ownership::{Member, MemberState, Replica, Role};
 use keyval_types::{Incarnation, Instant, NodeId, Timing};
 
+use super::broken_links::BrokenLinks;
 use super::reports::NodeIncarnation;
 
 /// For how many failure timeouts two nodes that were partitioned are kept out of a common chain. Each failed attempt blocks the
 /// ranges involved for about two failure timeouts.
 const PARTITION_MEMORY_TIMEOUTS: u32 = 120;
+
+/// For how many failure timeouts a partition must be reported before heads move because of it. An overloaded node causes shorter ones.
+const LINK_BROKEN_TIMEOUTS: u32 = 3;
+
+/// For how many failure timeouts a broken link must go unreported before heads move back.
+const LINK_HEALED_TIMEOUTS: u32 = 10;
 
 /// The failure detector's reports during one term.
 #[derive(Debug)]
@@ -46,6 +54,8 @@ struct Partition {
     proven: bool,
     /// When the partition was last confirmed while both nodes had been reachable for a while.
     lasting: Option<Instant>,
+    /// When the partition was last confirmed after it had been reported for `LINK_BROKEN_TIMEOUTS`.
+    broken: Option<Instant>,
 }
 
 /// Why a node is suspected.
@@ -92,9 +102,9 @@ impl Liveness {
         self.record(now, node, incarnation, None);
     }
 
-    /// Records the problems that a node reports in its heartbeats.
+    /// Records the problems that a node reports in its heartbeats. A broken link is no fault of the node itself.
     pub fn on_problems(&mut self, node: NodeId, incarnation: Incarnation, problems: &[String]) {
-        if problems.is_empty() {
+        if problems.iter().all(|problem| links::peer_of(problem).is_some()) {
             self.unhealthy.remove(&node);
         } else {
             let archive_failed = problems.iter().any(|problem| problem.starts_with(ARCHIVE_FAILED));
@@ -128,17 +138,32 @@ impl Liveness {
     /// Records that one reachable node cannot reach another. The partition counts once reports span half a failure timeout.
     pub fn on_partition(&mut self, now: Instant, one: NodeId, other: NodeId, lasting: bool, timing: &Timing) {
         let pair = (one.min(other), one.max(other));
-        let begun = Partition { first: now, last: now, proven: false, lasting: None };
+        let begun = Partition { first: now, last: now, proven: false, lasting: None, broken: None };
         let partition = self.partitions.entry(pair).or_insert(begun);
         // Reports repeat every failure timeout, so a longer gap starts a new series.
         if now.since(partition.last) > timing.failure_timeout * 2 {
-            *partition = Partition { first: now, last: now, proven: false, lasting: partition.lasting };
+            *partition = Partition { first: now, last: now, proven: false, ..*partition };
         }
         partition.last = now;
         partition.proven |= now.since(partition.first) >= timing.failure_timeout / 2;
         if partition.proven && lasting {
             partition.lasting = Some(now);
         }
+        if lasting && now.since(partition.first) >= timing.failure_timeout * LINK_BROKEN_TIMEOUTS {
+            partition.broken = Some(now);
+        }
+    }
+
+    /// The lasting partitions between nodes that are both reachable.
+    pub fn broken_links(&self, now: Instant, dictionary: &Dictionary) -> BrokenLinks {
+        let healed_after = dictionary.settings.timing.failure_timeout * LINK_HEALED_TIMEOUTS;
+        let is_up = |node: NodeId| {
+            dictionary.member(node).is_some_and(|member| self.is_reachable(dictionary, node, member.node.incarnation))
+        };
+        let broken = self.partitions.iter().filter(|((one, other), partition)| {
+            partition.broken.is_some_and(|at| now.since(at) < healed_after) && is_up(*one) && is_up(*other)
+        });
+        BrokenLinks(broken.map(|(pair, _)| *pair).collect())
     }
 
     /// Forgets all partitions, because an operator has asked for a rebalance.
@@ -167,10 +192,12 @@ impl Liveness {
             return;
         }
         let same = known.filter(|status| status.incarnation == incarnation);
-        // A repeated suspicion keeps the time at which the silence began.
+        // A repeated report keeps the time at which the silence, or the contact, began.
         let silent = |failure: &Option<FailureReport>| failure.as_ref().is_some_and(|failure| !failure.reachable);
-        let since =
-            same.filter(|status| silent(&status.failure) && silent(&failure)).map_or(now, |status| status.since);
+        let continues = |status: &&NodeStatus| {
+            silent(&status.failure) && silent(&failure) || status.failure.is_none() && failure.is_none()
+        };
+        let since = same.filter(continues).map_or(now, |status| status.since);
         self.statuses.insert(node, NodeStatus { incarnation, since, failure });
     }
 
@@ -272,6 +299,12 @@ impl Liveness {
             Some(status) => now.since(status.since),
             None => self.listed.get(&member.node.id).map_or(Duration::ZERO, |listed| now.since(*listed)),
         }
+    }
+
+    /// For how long this commander has known a member's current incarnation to be alive.
+    pub fn alive_for(&self, now: Instant, member: &Member) -> Duration {
+        let status = self.status(member.node.id, member.node.incarnation).filter(|status| status.failure.is_none());
+        status.map_or(Duration::ZERO, |status| now.since(status.since))
     }
 
     /// Whether a member is suspected because it is unhealthy, although it is reachable.

@@ -17,7 +17,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `leader`, `proposals`, `pacing` | the commander's loop, its proposals in flight, and the rate limit on moves |
-//! | `plan`, `homes` | the target replicas of each range |
+//! | `plan`, `homes`, `broken_links` | the target replicas of each range |
 //! | `steps`, `settled` | the next step for one range, and a cache of the ranges that need none |
 //! | `liveness`, `reports` | what the failure detector and the replicas have reported |
 //! | `roster`, `node_changes`, `drain`, `restarts` | admission, removal, drains and planned restarts of nodes |
@@ -28,6 +28,7 @@
 //! Failure detection is in `heartbeat`, the placement algorithm in `placement`, the effect of each command in `dictionary`, and
 //! replication in `chain`.
 
+mod broken_links;
 mod config;
 mod contract;
 mod databases;

@@ -8,6 +8,7 @@ use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
 use keyval_messages::ownership::{Chain, FormerReplica, Member, Replica, ReplicaState};
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
+use super::broken_links::BrokenLinks;
 use super::drain::{describe_moves, may_drain};
 use super::homes::HomeRanges;
 use super::leader::LeaderState;
@@ -25,6 +26,8 @@ pub(super) struct Plan {
     pub plan: Vec<Vec<NodeId>>,
     /// The ranges that absent drones should get back.
     homes: HomeRanges,
+    /// The broken links that the plan avoids.
+    pub broken_links: BrokenLinks,
 }
 
 impl Plan {
@@ -56,23 +59,25 @@ impl Plan {
 }
 
 impl LeaderState {
-    /// Recomputes the plan if the eligible drones have changed or the chains have deviated from it. Keeping it otherwise makes a
+    /// Recomputes the plan if the eligible drones or the broken links have changed, or the chains have deviated from it. Keeping it otherwise makes a
     /// drain match its preview, and spares parked heads the time that planning takes.
     pub(super) fn plan(&mut self, now: Instant, dictionary: &Dictionary) {
         let inputs = (self.eligible(now, dictionary, None), dictionary.settings.factor, self.restarting.nodes());
-        let is_same = self.target.inputs.as_ref() == Some(&inputs);
+        let broken_links = self.liveness.broken_links(now, dictionary);
+        let is_same = self.target.inputs.as_ref() == Some(&inputs) && self.target.broken_links == broken_links;
         if is_same && (self.target.version == dictionary.version || self.target.is_on_track(dictionary)) {
             self.target.follow(dictionary);
             return;
         }
         let available = self.available(&inputs.0);
         self.target.homes.record_absences(dictionary, &self.target.plan, |node| available.contains(&node));
-        let plan = self.targets(dictionary, &inputs.0);
+        let mut plan = self.targets(dictionary, &inputs.0);
+        broken_links.avoid(&mut plan, dictionary, &available);
         let mut homes = std::mem::take(&mut self.target.homes);
         homes.forget_unplanned(&plan, |node| available.contains(&node));
         let holders = |(_, chain): (RangeId, &Arc<Chain>)| chain.holders.iter().map(|replica| replica.node).collect();
         let from = dictionary.ranges().map(holders).collect();
-        self.target = Plan { inputs: Some(inputs), version: dictionary.version, from, plan, homes };
+        self.target = Plan { inputs: Some(inputs), version: dictionary.version, from, plan, homes, broken_links };
         self.settled_ranges.forget();
     }
 

@@ -78,6 +78,38 @@ struct PendingDrop {
     requesters: Vec<Requester>,
     /// The ranges of which the node was the only replica when the order first arrived.
     sole_ranges: Vec<RangeId>,
+    /// Those of them that another replica has in its archive, because it has only restarted.
+    archived_ranges: Vec<RangeId>,
+}
+
+impl PendingDrop {
+    fn new(node: NodeId, dropped: &[NodeId], dictionary: &Dictionary) -> Self {
+        let sole_ranges = sole_replica_ranges(node, dropped, dictionary);
+        let has_archive = |replica: &Replica| {
+            let is_other = replica.node != node && !dropped.contains(&replica.node);
+            is_other && dictionary.member(replica.node).is_some_and(|member| member.node.archives && !member.is_dead())
+        };
+        let archived = sole_ranges.iter().filter(|range| dictionary.chain(**range).serving().any(has_archive));
+        Self { requesters: Vec::new(), archived_ranges: archived.copied().collect(), sole_ranges }
+    }
+
+    /// The reply once the node is off the roster.
+    fn describe(&self, node: NodeId) -> Vec<String> {
+        let mut lines = vec![format!("node {node} is off the roster")];
+        if !self.archived_ranges.is_empty() {
+            let ranges = describe_ranges(&self.archived_ranges);
+            lines.push(format!("{ranges} waited for it; they continue from the archive of another replica"));
+        }
+        let lost: Vec<RangeId> =
+            self.sole_ranges.iter().filter(|it| !self.archived_ranges.contains(it)).copied().collect();
+        if !lost.is_empty() {
+            let ranges = describe_ranges(&lost);
+            lines.push(format!(
+                "it was the only replica of {ranges}; they are recovered from an archive or a former replica, if there is one"
+            ));
+        }
+        lines
+    }
 }
 
 #[derive(Debug)]
@@ -130,10 +162,7 @@ impl PendingRequests {
         let dropped: Vec<NodeId> = self.drops.keys().copied().filter(|other| *other != node).collect();
         match may_drop(node, &dropped, dictionary, liveness, me) {
             Ok(true) => {
-                let begin = || PendingDrop {
-                    requesters: Vec::new(),
-                    sole_ranges: sole_replica_ranges(node, &dropped, dictionary),
-                };
+                let begin = || PendingDrop::new(node, &dropped, dictionary);
                 let drop = self.drops.entry(node).or_insert_with(begin);
                 if !drop.requesters.contains(&requester) {
                     drop.requesters.push(requester);
@@ -282,16 +311,8 @@ impl PendingRequests {
             self.replies.extend(self.config.settle(dictionary));
             self.replies.extend(self.users.settle(dictionary));
         }
-        for (node, PendingDrop { requesters, sole_ranges }) in
-            self.drops.extract_if(.., |node, _| !dictionary.roster.contains_key(node))
-        {
-            let mut lines = vec![format!("node {node} is off the roster")];
-            if !sole_ranges.is_empty() {
-                let ranges = describe_ranges(&sole_ranges);
-                lines.push(format!(
-                    "it was the only replica of {ranges}; they are recovered from an archive or a former replica, if there is one"
-                ));
-            }
+        for (node, drop) in self.drops.extract_if(.., |node, _| !dictionary.roster.contains_key(node)) {
+            let (lines, requesters) = (drop.describe(node), drop.requesters);
             self.replies.extend(requesters.into_iter().map(|requester| (requester, Ok(lines.clone()))));
         }
     }

@@ -2,14 +2,15 @@
 //! paused or silent, no acknowledged write may be lost.
 //!
 //! The exception is a mesh that gives up on silent replicas after a timeout (G24). Such a replica may still be running, and
-//! `one_active_head` checks that it no longer answers.
+//! `one_active_head` checks that it no longer answers. The same holds for a silent replica of a range that recovers from the archive of
+//! a restarted one (G27).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_machines::dictionary::Dictionary;
-use keyval_messages::ownership::{Cause, Chain};
+use keyval_messages::ownership::{Cause, Chain, Replica};
 use keyval_types::{Incarnation, NodeId, RangeId};
 
 /// Checks that a range gets a new generation only after every process that served it has exited.
@@ -41,6 +42,15 @@ impl Losses {
         let Some(old) = self.last.insert(range, Chain::clone(chain)) else { return Ok(()) };
         if chain.generation <= old.generation || dictionary.settings.give_up_after().is_some() {
             return Ok(());
+        }
+        let is_running = |replica: &Replica| self.alive.contains(&(replica.node, replica.incarnation));
+        if matches!(chain.cause, Cause::Recalled { .. })
+            && chain.epoch == old.epoch.next()
+            && old.serving().all(is_running)
+        {
+            return Err(format!(
+                "range {range} was recovered while all its replicas still run: {old:?} was followed by {chain:?}"
+            ));
         }
         let Cause::BegunAnew { lost, .. } = &chain.cause else { return Ok(()) };
         // The checker may have missed epochs, so it takes the last serving replicas from the cause.

@@ -10,6 +10,8 @@ mod cast;
 mod conditions;
 pub mod help;
 mod interactive;
+#[cfg(test)]
+mod outage_tests;
 mod shows;
 mod summary;
 

@@ -174,6 +174,7 @@ fn random_mesh(seed: u64, options: &Options) -> (World, Nemesis) {
         give_up: GiveUp::ByCopies,
         voters: *pick(&mut random, &[5, 5, 3]),
         node_expiry: Duration::from_secs(*pick(&mut random, &[900, 120, 40])),
+        wait_for_members: Duration::from_secs([60, 1, 5][(seed % 3) as usize]),
         ..MeshSettings::default()
     };
     let mut world = World::new(seed, settings);

@@ -344,7 +344,7 @@ impl Nemesis {
         match fault {
             Fault::Kill => self.kill(world, one, false),
             Fault::PowerOff => self.kill(world, one, true),
-            Fault::KillAll => runs.into_iter().for_each(|host| self.kill(world, host, false)),
+            Fault::KillAll => self.kill_all(world, &runs, one),
             Fault::Pause => {
                 // Prefer the commander, whose pause is more disruptive.
                 let one = world.commander().filter(|_| self.random.gen_ratio(1, 3)).map_or(one, |it| it.host);
@@ -355,6 +355,10 @@ impl Nemesis {
                 let other = self.other(world, one)?;
                 self.cut(world, one, other);
                 self.cut(world, other, one);
+                // A link that stays broken makes heads move.
+                if self.random.gen_ratio(1, 3) {
+                    self.postpone_undo(world, |undo| matches!(undo, Undo::Heal(from, to) if [(one, other), (other, one)].contains(&(from, to))));
+                }
             }
             Fault::OneWay => {
                 let other = self.other(world, one)?;
@@ -451,6 +455,20 @@ impl Nemesis {
         let bound = bound.as_secs_f64();
         let span = bound * (-self.random.gen_range(0.0..6.0_f64)).exp();
         self.undo.push((world.now() + Duration::from_secs_f64(span), undo));
+    }
+
+    /// Kills every running node. Half the time, `late` stays away long enough for its ranges to recover without it.
+    fn kill_all(&mut self, world: &mut World, running: &[Host], late: Host) {
+        running.iter().for_each(|host| self.kill(world, *host, false));
+        if self.random.gen_ratio(1, 2) {
+            self.postpone_undo(world, |undo| matches!(undo, Undo::Start(host) if host == late));
+        }
+    }
+
+    /// Makes the selected faults last for 15 to 45 s from now.
+    fn postpone_undo(&mut self, world: &World, is_selected: impl Fn(Undo) -> bool) {
+        let until = world.now() + between(&mut self.random, (Duration::from_secs(15), Duration::from_secs(45)));
+        self.undo.iter_mut().filter(|(_, undo)| is_selected(*undo)).for_each(|(at, _)| *at = until);
     }
 
     fn other(&mut self, world: &World, one: Host) -> Option<Host> {

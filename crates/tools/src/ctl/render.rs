@@ -76,8 +76,9 @@ fn node_level(level: Option<&FeatureLevelStatus>, node: &NodeStatus) -> String {
 /// The problems that make it unsafe to restart another node. Minor ones that waiting would not resolve are left out.
 pub(super) fn restart_blockers(status: &Status) -> Vec<&Problem> {
     let lasts = |problem: &&Problem| {
-        let capacity = ["few-voters", "address-differs", "memory-full", "archive-other-mesh", "clock-skew"];
-        let security = ["peer-port-open", "tls-optional", "tls-expiring"];
+        let capacity =
+            ["few-voters", "few-drones", "address-differs", "memory-full", "archive-other-mesh", "clock-skew"];
+        let security = ["peer-port-open", "tls-optional", "tls-expiring", "password-unused", "wrong-mesh"];
         !problem.grave && capacity.iter().chain(&security).any(|code| *code == problem.code)
     };
     status.problems.iter().filter(|problem| !lasts(problem)).collect()

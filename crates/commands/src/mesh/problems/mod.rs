@@ -1,5 +1,7 @@
 //! The problems in `MESH STATUS`: what is wrong and what the mesh is doing about it, worded so that an operator can act.
 
+mod outages;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
@@ -9,8 +11,9 @@ use keyval_machines::availability::Availability;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_machines::heartbeat::describe_skew;
+use keyval_machines::links;
 use keyval_messages::heartbeat::Progress;
-use keyval_messages::ownership::{Chain, Member, MemberState, OnTotalLoss, ReplicaState, Role};
+use keyval_messages::ownership::{Chain, Member, MemberState, ReplicaState, Role};
 use keyval_messages::status::Problem;
 use keyval_types::{MeshId, NodeId, RangeId};
 
@@ -27,9 +30,10 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             found.extend(no_commander(published));
             found.extend(commander_contact_lost(view, published));
             found.extend(paused(&published.dictionary));
-            nodes(published, &mut found);
+            nodes(view, published, &mut found);
             let availability = availability(view, published);
-            unserved(published, availability, &mut found);
+            found.extend(outages::unserved(view, published, availability));
+            found.extend(outages::too_few_drones(&published.dictionary));
             under_replicated(published, availability, &mut found);
             found.extend(view.progress.map(moving));
             changes_in_progress(&published.dictionary, &mut found);
@@ -39,6 +43,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
         }
     }
     full(view, &mut found);
+    found.extend(outages::broken_links(view));
     unhealthy_nodes(view, &mut found);
     found.extend(view.idle_meshes.iter().map(idle_mesh));
     found.extend_from_slice(view.security_problems);
@@ -110,11 +115,12 @@ fn paused(dictionary: &Dictionary) -> Option<Problem> {
     Some(problem(true, "writes-paused", what, "reads continue; `keyval ctl resume` resumes writes"))
 }
 
-fn nodes(published: &Published, found: &mut Vec<Problem>) {
+fn nodes(view: &View<'_>, published: &Published, found: &mut Vec<Problem>) {
     let dictionary = &published.dictionary;
     for member in dictionary.roster.values() {
         let name = &member.node.name;
         match member.standing {
+            MemberState::Suspect if outages::has_broken_link_to(view, name) => {}
             MemberState::Suspect => found.push(problem(
                 true,
                 "node-suspect",
@@ -147,8 +153,8 @@ fn suspect_action(published: &Published, member: &Member) -> String {
     }
     if let Some(successor) = published.dictionary.successor(member) {
         return format!(
-            "{} has its address and replaces it once every range has its replicas again; if ranges wait for its data and that is \
-             lost, run `keyval ctl drop {}`",
+            "{} has its address and replaces it once every range has its replicas again; if ranges wait for its data without a \
+             time limit and that is lost, run `keyval ctl drop {}`",
             successor.node.name, member.node.id
         );
     }
@@ -162,46 +168,6 @@ fn suspect_action(published: &Published, member: &Member) -> String {
         span(settings.node_expiry)
     ));
     doing.join("; ")
-}
-
-fn unserved(published: &Published, availability: Availability<'_>, found: &mut Vec<Problem>) {
-    let dictionary = &published.dictionary;
-    // Ranges that wait for the same node are one problem.
-    let mut waiting: BTreeMap<Option<NodeId>, Vec<RangeId>> = BTreeMap::new();
-    for (range, chain) in dictionary.ranges() {
-        if !availability.is_served(chain) {
-            waiting.entry(chain.head().map(|head| head.node)).or_default().push(range);
-        }
-    }
-    for (head, ranges) in waiting {
-        let whose = head.map(|node| format!(", headed by {}", dictionary.name_of(node))).unwrap_or_default();
-        let what = format!("{}{whose}: not served", count(&ranges));
-        found.push(problem(true, "ranges-unserved", what, unserved_action(published, head)));
-    }
-}
-
-fn unserved_action(published: &Published, head: Option<NodeId>) -> String {
-    let dictionary = &published.dictionary;
-    let settings = &dictionary.settings;
-    if published.commander.is_none() {
-        return "nothing until a commander is elected".into();
-    }
-    let member = head.and_then(|node| dictionary.roster.get(&node));
-    let silent = member.is_some_and(|member| member.standing == MemberState::Suspect);
-    match (silent, settings.give_up_after(), settings.on_total_loss) {
-        (true, Some(after), _) => {
-            format!("they are reassigned once it has been silent for {}; commands are held meanwhile", span(after))
-        }
-        (true, None, _) => {
-            "they wait for it, because it may have writes that no other node has; if its process has exited, run \
-             `keyval ctl drop`"
-                .into()
-        }
-        (false, _, OnTotalLoss::Wait) => {
-            "they wait for an operator to run `keyval ctl config set replication.on_total_loss recover`".into()
-        }
-        (false, _, OnTotalLoss::Recover) => "the commander is reassigning them".into(),
-    }
 }
 
 fn under_replicated(published: &Published, availability: Availability<'_>, found: &mut Vec<Problem>) {
@@ -367,7 +333,11 @@ fn full(view: &View<'_>, found: &mut Vec<Problem>) {
 }
 
 fn unhealthy_nodes(view: &View<'_>, found: &mut Vec<Problem>) {
-    for (node, faults) in view.ailing.iter().filter(|(_, faults)| !faults.is_empty()) {
+    for (node, faults) in view.ailing {
+        let faults: Vec<&str> = faults.iter().map(String::as_str).filter(|it| links::peer_of(it).is_none()).collect();
+        if faults.is_empty() {
+            continue;
+        }
         let name = match view.published {
             Some(published) => published.dictionary.name_of(*node),
             None => node.to_string(),

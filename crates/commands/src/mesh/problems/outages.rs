@@ -1,0 +1,133 @@
+//! The problems that make keys unavailable, or leave them without a second copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyval_machines::availability::Availability;
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::election::Published;
+use keyval_machines::links;
+use keyval_messages::ownership::{Chain, MemberState, OnTotalLoss};
+use keyval_messages::status::Problem;
+use keyval_types::{NodeId, RangeId};
+
+use super::{count, problem, span};
+use crate::mesh::View;
+
+/// What a range that is not served waits for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Awaited {
+    /// The commander's next step, or an operator.
+    Reassignment,
+    /// A replica that does not answer. If there is a `fallback`, its archive is used after a while.
+    Replica { silent: NodeId, fallback: Option<NodeId> },
+}
+
+/// One problem for the ranges that have the same head and wait for the same thing.
+pub(super) fn unserved(view: &View<'_>, published: &Published, availability: Availability<'_>) -> Vec<Problem> {
+    let dictionary = &published.dictionary;
+    let mut waiting: BTreeMap<(Option<NodeId>, Awaited), Vec<RangeId>> = BTreeMap::new();
+    for (range, chain) in dictionary.ranges().filter(|(_, chain)| !availability.is_served(chain)) {
+        let head = chain.head().map(|head| head.node);
+        waiting.entry((head, awaited(dictionary, availability, chain))).or_default().push(range);
+    }
+    let describe = |((head, awaited), ranges): ((Option<NodeId>, Awaited), Vec<RangeId>)| {
+        let head = head.map(|node| dictionary.name_of(node));
+        let action = match &head {
+            Some(head) if has_broken_link_to(view, head) => {
+                "other nodes serve them; this one does not reach their head".into()
+            }
+            _ => action(published, awaited),
+        };
+        let whose = head.map(|head| format!(", headed by {head}")).unwrap_or_default();
+        problem(true, "ranges-unserved", format!("{}{whose}: not served", count(&ranges)), action)
+    };
+    waiting.into_iter().map(describe).collect()
+}
+
+fn awaited(dictionary: &Dictionary, availability: Availability<'_>, chain: &Chain) -> Awaited {
+    let is_silent =
+        |node: &NodeId| dictionary.member(*node).is_some_and(|member| member.standing == MemberState::Suspect);
+    match chain.serving().map(|replica| replica.node).find(is_silent) {
+        Some(silent) if !availability.can_fail_over(chain) => {
+            Awaited::Replica { silent, fallback: availability.recovery_source(chain) }
+        }
+        _ => Awaited::Reassignment,
+    }
+}
+
+fn action(published: &Published, awaited: Awaited) -> String {
+    let (dictionary, settings) = (&published.dictionary, &published.dictionary.settings);
+    if published.commander.is_none() {
+        return "nothing until a commander is elected".into();
+    }
+    let Awaited::Replica { silent, fallback } = awaited else {
+        return match settings.on_total_loss {
+            OnTotalLoss::Wait => {
+                "they wait for an operator to run `keyval ctl config set replication.on_total_loss recover`"
+            }
+            OnTotalLoss::Recover => "the commander is reassigning them",
+        }
+        .into();
+    };
+    let silent = dictionary.name_of(silent);
+    match (fallback, settings.give_up_after()) {
+        (Some(fallback), _) => format!(
+            "they wait for {silent} until it has been silent for {} (archive.wait_for_members), and then continue from the archive of \
+             {} if that has them; `keyval ctl drop` ends the wait",
+            span(settings.wait_for_members),
+            dictionary.name_of(fallback)
+        ),
+        (None, Some(after)) => {
+            format!(
+                "they are reassigned once {silent} has been silent for {}; commands are held meanwhile",
+                span(after)
+            )
+        }
+        (None, None) => format!(
+            "they wait for {silent} without a time limit, because it may have writes that no other node has; if it will not return, run \
+             `keyval ctl drop`"
+        ),
+    }
+}
+
+/// Reports a roster with fewer drones than `replication.factor`.
+pub(super) fn too_few_drones(dictionary: &Dictionary) -> Option<Problem> {
+    let (drones, factor) = (dictionary.drones().count(), usize::from(dictionary.settings.factor));
+    let (code, what) = match drones {
+        _ if drones >= factor => return None,
+        0 | 1 => (
+            "no-redundancy",
+            format!("there is no redundancy: every range has one replica, and {factor} are configured"),
+        ),
+        _ => ("few-drones", format!("every range has {drones} replicas, and {factor} are configured")),
+    };
+    Some(problem(false, code, what, "replicas are created as soon as another drone joins"))
+}
+
+/// Whether this node reports that its link to the named peer is broken.
+pub(super) fn has_broken_link_to(view: &View<'_>, peer: &str) -> bool {
+    view.ailing.get(&view.me.id).into_iter().flatten().any(|problem| links::peer_of(problem) == Some(peer))
+}
+
+/// One problem for each link that either of its ends reports as broken.
+pub(super) fn broken_links(view: &View<'_>) -> Vec<Problem> {
+    let Some(published) = view.published else { return Vec::new() };
+    let mut pairs = BTreeSet::new();
+    for (node, problems) in view.ailing {
+        for peer in problems.iter().filter_map(|problem| links::peer_of(problem)) {
+            let mut ends = [published.dictionary.name_of(*node), peer.to_owned()];
+            ends.sort();
+            pairs.insert(ends);
+        }
+    }
+    let describe = |[one, other]: [String; 2]| {
+        let what = format!("the link between {one} and {other} is broken, although both are up");
+        problem(
+            true,
+            "link-broken",
+            what,
+            "heads move to replicas that every node reaches; check the network between the two",
+        )
+    };
+    pairs.into_iter().map(describe).collect()
+}

@@ -1,0 +1,197 @@
+//! Finds the copy from which a range continues after its serving replicas have lost their memory (G22, G23, G27).
+
+use keyval_messages::ownership::{Cause, Chain, Member, OnTotalLoss, Replica, ReplicaState, SetChain};
+use keyval_types::{Epoch, NodeId, RangeId};
+
+use super::{NextStep, StepContext, Urgency, WaitReason};
+use crate::ownership::reports::NodeIncarnation;
+
+/// How complete a node's copy of a lost range may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CopyExtent {
+    /// The node was in the last chain, so it received every acknowledged write.
+    All,
+    /// The node is a live former replica, and has the writes acknowledged up to this epoch.
+    Until(Epoch),
+    /// The node has an older copy, if any.
+    Unknown,
+}
+
+/// The result of searching for copies of a lost range.
+struct CopySearch {
+    /// The node with the newest copy.
+    newest: Option<NodeId>,
+    /// Whether a replica of the last chain has a copy, or is unreachable and may have one.
+    may_be_whole: bool,
+    /// An unreachable node that may have a newer copy. Recovery waits indefinitely for a recent replica, and for
+    /// `archive.wait_for_members` for any other node.
+    awaited: Option<NodeId>,
+}
+
+impl StepContext<'_> {
+    /// The next step of a range whose serving replicas have partly restarted and are otherwise silent (G27). None if no restarted one
+    /// has a copy, so that the range must wait for a silent one.
+    ///
+    /// A silent replica may still be running. But it serves nothing without a lease from every other replica (G12), and a restarted
+    /// one grants none. So it has stopped serving once the restart is older than the longest lease.
+    pub(super) fn recover_without_silent_replicas(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
+        let settings = &self.dictionary.settings;
+        let restarted =
+            || self.dictionary.recovery_sources(chain).filter(|member| self.is_node_reachable(member.node.id));
+        let sources: Vec<_> = restarted().map(|member| (member.node.id, CopyExtent::All)).collect();
+        match self.search_copies(range, chain, &sources) {
+            Ok(found) => found.newest?,
+            Err(step) => return Some(step),
+        };
+        let longest_lease = settings.timing.for_grantor(settings.timing.sole_lease());
+        let leases_expired = restarted().any(|member| self.liveness.alive_for(self.now, member) >= longest_lease);
+        let silent = chain.serving().filter(|replica| !self.is_dead(replica));
+        let awaited = silent
+            .filter_map(|replica| self.dictionary.member(replica.node))
+            .find(|member| !leases_expired || self.liveness.absent_for(self.now, member) < settings.wait_for_members);
+        if let Some(member) = awaited {
+            return Some(NextStep::Wait(WaitReason::Member(member.node.id)));
+        }
+        match self.newest_archive(range, chain) {
+            Ok(from) => Some(self.recover_from(range, chain, from?)),
+            Err(step) => Some(step),
+        }
+    }
+
+    /// Recreates a range whose serving replicas are all dead, from the newest surviving copy or else empty (G22, G23).
+    pub(super) fn recreate(&self, range: RangeId, chain: &Chain) -> NextStep {
+        if self.dictionary.settings.on_total_loss == OnTotalLoss::Wait {
+            return NextStep::Wait(WaitReason::Operator);
+        }
+        match self.newest_archive(range, chain) {
+            Ok(Some(from)) => return self.recover_from(range, chain, from),
+            Ok(None) => {}
+            Err(step) => return step,
+        }
+        let copy = self.dictionary.newest_copy(chain);
+        let node = match copy {
+            Some(copy) if !self.liveness.is_reachable(self.dictionary, copy.node, copy.incarnation) => {
+                return NextStep::Wait(WaitReason::Copy(copy.node));
+            }
+            Some(copy) => copy.node,
+            None => match self.first_replica(range, chain) {
+                Some(node) => node,
+                None => return NextStep::Wait(WaitReason::Drones),
+            },
+        };
+        let incarnation = self.dictionary.roster[&node].node.incarnation;
+        let replica = Replica { node, incarnation, state: ReplicaState::Serving };
+        let lost = chain.serving().map(|replica| replica.node).collect();
+        let cause = Cause::BegunAnew { from: copy.map(|copy| copy.node), lost };
+        let change = SetChain { range, expected: chain.epoch, holders: vec![replica], anew: true, cause };
+        NextStep::Change(Urgency::Unserved, change)
+    }
+
+    /// Finds the node with the newest write of a lost range. A replica of the last chain has archived every acknowledged write except
+    /// those still being flushed, and a former replica may have more in memory. If no replica of the last chain has a copy, the
+    /// archives of all other nodes are searched too. The error is the step to take first.
+    fn newest_archive(&self, range: RangeId, chain: &Chain) -> Result<Option<NodeId>, NextStep> {
+        let archives = |node: &NodeId| self.dictionary.member(*node).is_some_and(|member| member.node.archives);
+        let shares = |node: &NodeId| self.dictionary.member(*node).is_some_and(|member| member.node.shares);
+        if !self.dictionary.roster.keys().any(archives) {
+            return Ok(None);
+        }
+        let last =
+            chain.serving().filter(|replica| archives(&replica.node)).map(|replica| (replica.node, CopyExtent::All));
+        let former = chain.former.iter().filter(|copy| !self.dictionary.is_dead(copy.node, copy.incarnation));
+        let former = former.map(|copy| (copy.node, CopyExtent::Until(copy.until)));
+        // There is no need to wait for an unreachable node that writes to a shared archive.
+        let mut candidates: Vec<(NodeId, CopyExtent)> =
+            last.chain(former).filter(|(node, _)| self.is_node_reachable(*node) || !shares(node)).collect();
+        let is_shared = self.dictionary.roster.keys().any(shares);
+        let mut found = self.search_copies(range, chain, &candidates)?;
+        let is_enough = found.may_be_whole || found.newest.is_some() && is_shared;
+        if !is_enough {
+            if is_shared {
+                // One node is enough to read the shared archive, preferably the range's planned replica.
+                let any_reachable = || {
+                    self.dictionary.roster.keys().copied().find(|node| shares(node) && self.is_node_reachable(*node))
+                };
+                let reader = self.first_replica(range, chain).filter(&shares).or_else(any_reachable);
+                candidates.push((reader.ok_or(NextStep::Wait(WaitReason::Drones))?, CopyExtent::Unknown));
+            }
+            let others = self.dictionary.roster.keys().filter(|node| archives(node) && !shares(node));
+            let others: Vec<NodeId> =
+                others.filter(|node| candidates.iter().all(|(candidate, _)| candidate != *node)).copied().collect();
+            candidates.extend(others.into_iter().map(|node| (node, CopyExtent::Unknown)));
+            found = self.search_copies(range, chain, &candidates)?;
+        }
+        match found.awaited {
+            Some(node) => Err(NextStep::Wait(WaitReason::Archive(node))),
+            None => Ok(found.newest),
+        }
+    }
+
+    /// Compares these nodes' copies, once all reachable ones have reported.
+    fn search_copies(
+        &self,
+        range: RangeId,
+        chain: &Chain,
+        candidates: &[(NodeId, CopyExtent)],
+    ) -> Result<CopySearch, NextStep> {
+        let (mut newest, mut silent, mut asked) = (None, Vec::new(), Vec::new());
+        let (mut has_all, mut reached) = (false, Epoch(0));
+        for (member, extent) in
+            candidates.iter().filter_map(|(node, extent)| Some((self.dictionary.member(*node)?, *extent)))
+        {
+            let (node, incarnation) = (member.node.id, member.node.incarnation);
+            if !self.is_node_reachable(node) {
+                silent.push((member, extent));
+                continue;
+            }
+            match self.reports.reported_copy(range, chain.epoch, NodeIncarnation { node, incarnation }) {
+                None => asked.push(node),
+                Some(None) => {}
+                Some(Some(until)) => {
+                    has_all |= extent == CopyExtent::All;
+                    reached = reached.max(until.epoch);
+                    if let CopyExtent::Until(epoch) = extent {
+                        reached = reached.max(epoch);
+                    }
+                    // Ties go to the earliest replica in the chain, which keeps heads as balanced as they were.
+                    if newest.is_none_or(|(known, _)| known < until) {
+                        newest = Some((until, node));
+                    }
+                }
+            }
+        }
+        if !asked.is_empty() {
+            return Err(NextStep::Recollect(asked));
+        }
+        let patience = self.dictionary.settings.wait_for_members;
+        let is_awaited = |(member, extent): &&(&Member, CopyExtent)| {
+            let may_have_more = match extent {
+                CopyExtent::All => !has_all,
+                CopyExtent::Until(epoch) => !has_all && (newest.is_none() || *epoch > reached),
+                CopyExtent::Unknown => false,
+            };
+            may_have_more || self.liveness.absent_for(self.now, member) < patience
+        };
+        Ok(CopySearch {
+            newest: newest.map(|(_, node)| node),
+            may_be_whole: has_all || silent.iter().any(|(_, extent)| *extent == CopyExtent::All),
+            awaited: silent.iter().find(is_awaited).map(|(member, _)| member.node.id),
+        })
+    }
+
+    /// The step that recovers the range from a node's archive.
+    fn recover_from(&self, range: RangeId, chain: &Chain, from: NodeId) -> NextStep {
+        let incarnation = self.dictionary.roster[&from].node.incarnation;
+        let replica = Replica { node: from, incarnation, state: ReplicaState::Serving };
+        let lost = chain.serving().map(|replica| replica.node).collect();
+        let cause = Cause::Recalled { from, lost };
+        let change = SetChain { range, expected: chain.epoch, holders: vec![replica], anew: true, cause };
+        NextStep::Change(Urgency::Unserved, change)
+    }
+
+    /// The drone that recreates a range without a surviving copy: a reachable planned replica, or else any eligible drone.
+    fn first_replica(&self, range: RangeId, chain: &Chain) -> Option<NodeId> {
+        let wanted = self.target[range.0 as usize].iter().copied().find(|node| self.is_node_reachable(*node));
+        wanted.or_else(|| self.substitute(chain))
+    }
+}
