@@ -92,7 +92,7 @@ impl Peer {
 #[derive(Debug)]
 pub(super) struct CommanderHint {
     term: Term,
-    commander: NodeId,
+    pub commander: NodeId,
     /// When the hint expires.
     pub until: Instant,
 }
