@@ -1,4 +1,4 @@
-//! What a key takes of a process's memory, as the system counts it, with the allocator of production.
+//! The resident memory per key, with the production allocator.
 //!
 //! `cargo test --release --test memory -- --ignored --nocapture`; docs/decisions/0007-keyspace-in-pages.md explains the layout.
 
@@ -21,28 +21,28 @@ fn resident() -> usize {
     pages * 4_096
 }
 
-/// So many keys, with an end or without; bytes a key over those of key and value.
-fn overhead(keys: usize, ends: bool) -> f64 {
+/// Stores `keys` keys, with or without an expiry. Returns the bytes per key beyond the key and value themselves.
+fn overhead(keys: usize, has_expiry: bool) -> f64 {
     let before = resident();
     let mut ranges = vec![Keyspace::new(); RANGES];
     for number in 0..keys {
         let key = Bytes::from(format!("{number:0KEY$}"));
-        let expires_ms = ends.then_some(1_700_000_000_000 + number as u64);
+        let expires_ms = has_expiry.then_some(1_700_000_000_000 + number as u64);
         ranges[number % RANGES].apply(&Change::Put(key, Value { data: Bytes::from(vec![b'v'; DATA]), expires_ms }));
     }
     let taken = resident() - before;
-    let said: usize = ranges.iter().map(Keyspace::bytes).sum();
+    let reported: usize = ranges.iter().map(Keyspace::bytes).sum();
     let over = taken as f64 / keys as f64 - (KEY + DATA) as f64;
     eprintln!(
-        "{keys} keys, ends {ends}: {over:.1} B a key over its bytes; it says {:.3} of it",
-        said as f64 / taken as f64
+        "{keys} keys, expiry {has_expiry}: {over:.1} B of overhead per key; the keyspace reports {:.3} of the resident memory",
+        reported as f64 / taken as f64
     );
     over
 }
 
 #[test]
-#[ignore = "it counts the memory of the whole process, which says little of a build that is not optimised"]
-fn a_key_takes_little_over_its_bytes() {
+#[ignore = "measures the memory of the whole process, which needs an optimized build"]
+fn the_memory_overhead_per_key_is_small() {
     for keys in [5_000_000, 1_000_000] {
         assert!(overhead(keys, false) < 32.0);
         assert!(overhead(keys, true) < 40.0);

@@ -1,5 +1,4 @@
-//! What must hold for whatever bytes come from outside (fuzz/oracles.rs): for all that ever broke it, a file each in
-//! tests/regress, and for some at random.
+//! Runs the fuzz oracles (fuzz/oracles.rs) on every input that once broke them, stored in tests/regress, and on random inputs.
 
 #[path = "../fuzz/oracles.rs"]
 mod oracles;
@@ -8,7 +7,7 @@ use std::path::Path;
 
 use proptest::prelude::*;
 
-/// Plays the files of one folder, and so many inputs at random.
+/// Runs an oracle on the files of one folder, and on `cases` random inputs shorter than `longest` bytes.
 fn play(oracle: fn(&[u8]), folder: &str, cases: u32, longest: usize) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/regress").join(folder);
     let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
@@ -21,22 +20,22 @@ fn play(oracle: fn(&[u8]), folder: &str, cases: u32, longest: usize) {
 }
 
 #[test]
-fn commands_of_clients() {
+fn arbitrary_client_commands_are_parsed_safely() {
     play(oracles::resp_commands, "resp_commands", 2_000, 200);
 }
 
 #[test]
-fn replies_to_clients() {
+fn arbitrary_replies_are_decoded_safely() {
     play(oracles::resp_replies, "resp_replies", 2_000, 100);
 }
 
 #[test]
-fn frames_of_peers() {
+fn arbitrary_peer_frames_are_decoded_safely() {
     play(oracles::peer_frames, "peer_frames", 2_000, 200);
 }
 
 #[test]
-fn commands_and_a_plain_map() {
+fn commands_agree_with_a_model_map() {
     play(oracles::commands_model, "commands_model", 500, 600);
 }
 
@@ -61,16 +60,16 @@ fn damaged_archives() {
 }
 
 #[test]
-fn texts_of_stories() {
+fn arbitrary_scenario_text_is_parsed_safely() {
     play(oracles::story_text, "story_text", 2_000, 100);
 }
 
 #[test]
-fn nonsense_in_stories() {
+fn random_scenarios_run_safely() {
     play(oracles::stories, "stories", 30, 48);
 }
 
 #[test]
-fn small_worlds() {
+fn small_random_simulations_break_no_rule() {
     play(oracles::worlds, "worlds", 10, 10);
 }

@@ -1,12 +1,12 @@
-//! What docs/sim.md shows is what it comes to: every command of it is run, and must print what stands below it.
+//! Runs every command in docs/sim.md, and checks that it prints the output shown below it.
 //!
-//! `UPDATE_GOLDENFILES=1` writes what is printed now; read it before you keep it.
+//! `UPDATE_GOLDENFILES=1` rewrites the outputs. Review the diff before committing it.
 
 use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn the_tutorial_of_the_simulator_shows_what_happens() {
+fn the_simulator_tutorial_shows_the_current_output() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/sim.md");
     let text = std::fs::read_to_string(&path).expect("docs/sim.md is there");
     let played = play(&text);
@@ -15,12 +15,16 @@ fn the_tutorial_of_the_simulator_shows_what_happens() {
         return;
     }
     for (number, (written, played)) in text.lines().zip(played.lines()).enumerate() {
-        assert_eq!(written, played, "line {} of docs/sim.md shows what does not happen", number + 1);
+        assert_eq!(written, played, "line {} of docs/sim.md differs from the actual output", number + 1);
     }
-    assert_eq!(text.lines().count(), played.lines().count(), "docs/sim.md shows more or less than happens");
+    assert_eq!(
+        text.lines().count(),
+        played.lines().count(),
+        "docs/sim.md has a different number of lines than the actual output"
+    );
 }
 
-/// The same text with the output of every command in a `console` block as it is now.
+/// Returns the text with the output of every command in a `console` block regenerated.
 fn play(text: &str) -> String {
     let mut played = String::new();
     let mut in_console = false;

@@ -1,4 +1,4 @@
-//! What is there again when every process has ended, and what is done about an archive that is damaged.
+//! Recovery from the archive after every process has exited, compaction, and the repair of a damaged archive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
@@ -22,10 +22,10 @@ fn mesh(mode: &str) -> Mesh {
     mesh
 }
 
-/// How soon the first range, and the last, is to be served when the whole mesh is started again.
+/// Time limits for serving the first and the last range after a restart of the whole mesh.
 const SERVED: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(30)];
 
-/// How long after this instant the first range answers, and the last.
+/// The time from `since` until the first range is served, and until the last one is.
 fn served(mesh: &Mesh, since: Instant) -> (Duration, Duration) {
     const RANGES: usize = 1024;
     let mut keys = BTreeMap::new();
@@ -35,9 +35,9 @@ fn served(mesh: &Mesh, since: Instant) -> (Duration, Duration) {
             break;
         }
     }
-    let (keys, door) = (keys.into_values().collect::<Vec<_>>(), &mesh.nodes[0].client);
+    let (keys, address) = (keys.into_values().collect::<Vec<_>>(), &mesh.nodes[0].client);
     let answers = |key: &String| {
-        let reply = Client::connect(door, SERVED[1]).and_then(|mut client| client.ask(&["GET", key]));
+        let reply = Client::connect(address, SERVED[1]).and_then(|mut client| client.ask(&["GET", key]));
         reply.is_ok_and(|reply| !matches!(reply, Reply::Error(_)))
     };
     let ask = |keys: &[String]| -> Vec<Duration> {
@@ -47,7 +47,7 @@ fn served(mesh: &Mesh, since: Instant) -> (Duration, Duration) {
         });
         answered.collect()
     };
-    // A node holds a question for a while that it cannot answer yet: others are asked meanwhile.
+    // A node holds a command for a range that is not served yet, so several threads probe the ranges in parallel.
     let answered: Vec<Duration> = thread::scope(|scope| {
         let askers: Vec<_> = keys.chunks(16).map(|keys| scope.spawn(move || ask(keys))).collect();
         askers.into_iter().flat_map(|asker| asker.join().expect("all are served")).collect()
@@ -58,14 +58,15 @@ fn served(mesh: &Mesh, since: Instant) -> (Duration, Duration) {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn a_mesh_that_was_switched_off_has_all_it_had() {
+fn a_mesh_keeps_all_keys_when_every_node_is_killed() {
     let keys = number_from_environment("KEYVAL_KEYS", 20_000) as u32;
     let mut mesh = Mesh::of(Plan::of(5, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
     mesh.until_well(0, 5, Duration::from_secs(30));
-    let doors: Vec<String> = mesh.nodes.iter().map(|node| node.cluster.clone()).collect();
-    let wrong = Load::fill(&doors, load::Plan { keys, rate: 1, value_bytes: 100, clients: 2, connections: 1 }).end();
+    let addresses: Vec<String> = mesh.nodes.iter().map(|node| node.cluster.clone()).collect();
+    let wrong =
+        Load::fill(&addresses, load::Plan { keys, rate: 1, value_bytes: 100, clients: 2, connections: 1 }).end();
     assert!(wrong.is_empty(), "{wrong:#?}");
-    until("all is in the archives", Duration::from_secs(60), || {
+    until("the archives have every write", Duration::from_secs(60), || {
         (0..5).all(|node| mesh.info(node, "persistence", "archive_behind_bytes") == 0)
     });
     let before = mesh.ctl(0, &["verify"]).expect("an answer");
@@ -86,10 +87,10 @@ fn a_mesh_that_was_switched_off_has_all_it_had() {
 }
 
 #[test]
-fn a_directory_without_its_node_tells_all_that_the_node_held() {
+fn the_dump_of_a_data_directory_has_every_key_of_its_node() {
     let mut mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
     backup::fill(&mesh, 2_000, 20);
-    until("all is in the archive", Duration::from_secs(60), || {
+    until("the archive has every write", Duration::from_secs(60), || {
         mesh.info(0, "persistence", "archive_behind_bytes") == 0
     });
     let folder = tempfile::tempdir().expect("a folder");
@@ -105,7 +106,7 @@ fn a_directory_without_its_node_tells_all_that_the_node_held() {
     assert!(exported.len() == 2_000 && exported == dumped, "{} and {}", exported.len(), dumped.len());
 }
 
-/// Of all files in a directory, and below it.
+/// The total size of the files in a directory and its subdirectories.
 fn bytes_in(path: &Path) -> u64 {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| bytes_in(&entry.path())).sum(),
@@ -126,15 +127,15 @@ fn a_key_that_is_written_again_and_again_fills_neither_disk_nor_memory() {
     }
     eprintln!("{writes} writes of 1,000 bytes: the directory had {most} bytes at most");
     assert!(most < 16 << 20, "{most}");
-    until("what is held is counted", Duration::from_secs(10), || {
+    until("the memory usage is reported", Duration::from_secs(10), || {
         mesh.info(0, "memory", "used_memory_dataset") >= 1_000
     });
     let recent = mesh.info(0, "memory", "mem_not_counted_for_evict");
-    assert!(recent < 16 << 10, "{recent} bytes of recent writes are kept for nobody");
+    assert!(recent < 16 << 10, "{recent} bytes of backlog are kept although there is no other replica");
 }
 
-/// How long the thread of the only node's archive has run.
-fn archivist_has_run(mesh: &Mesh) -> Duration {
+/// The CPU time of the archive thread of the only node.
+fn archive_cpu_time(mesh: &Mesh) -> Duration {
     let threads = fs::read_dir(format!("/proc/{}/task", mesh.nodes[0].pid)).expect("it runs").flatten();
     let mut threads = threads.map(|thread| thread.path());
     let is_it = |thread: &PathBuf| fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.trim() == "archive");
@@ -143,52 +144,52 @@ fn archivist_has_run(mesh: &Mesh) -> Duration {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn folding_takes_little_memory_and_holds_up_nobody() {
-    /// An archive folds when writes have rested for two seconds.
+fn compaction_takes_little_memory_and_delays_no_client() {
+    /// The archive compacts after two seconds without writes.
     const QUIET: Duration = Duration::from_millis(2_500);
     let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));
-    // As much as is left unfolded while clients write.
+    // About the most that the archive leaves uncompacted while clients write.
     let keys = 240_000;
     backup::fill(&mesh, keys, 1_000);
-    until("all is in the archive", Duration::from_secs(60), || {
+    until("the archive has every write", Duration::from_secs(60), || {
         mesh.info(0, "persistence", "archive_behind_bytes") == 0
     });
     let resident = || mesh.info(0, "memory", "used_memory_rss");
-    let (before, began, mut client) = (resident(), archivist_has_run(&mesh), mesh.client(0));
+    let (before, began, mut client) = (resident(), archive_cpu_time(&mesh), mesh.client(0));
     let (mut most, mut worked, mut waits) = (before, (began, Instant::now()), [Vec::new(), Vec::new()]);
-    until_every(Duration::ZERO, "it has folded", Duration::from_secs(120), || {
+    until_every(Duration::ZERO, "compaction has finished", Duration::from_secs(120), || {
         let longest = (0..20).map(|_| {
             thread::sleep(Duration::from_millis(1)); // deliberate delay: the pace of this client
             let asked = Instant::now();
             assert!(matches!(client.ask(&["GET", "filled:1"]), Ok(Reply::Bulk(_))));
             asked.elapsed()
         });
-        let (longest, has_run) = (longest.max().expect("many"), archivist_has_run(&mesh));
-        let folds = has_run > worked.0;
-        if folds {
+        let (longest, has_run) = (longest.max().expect("many"), archive_cpu_time(&mesh));
+        let compacts = has_run > worked.0;
+        if compacts {
             (worked, most) = ((has_run, Instant::now()), most.max(resident()));
         }
-        waits[usize::from(folds)].push(longest);
+        waits[usize::from(compacts)].push(longest);
         worked.1.elapsed() > QUIET
     });
-    let [resting, folding] = waits.map(|waits| waits.into_iter().max().unwrap_or_default());
+    let [resting, compacting] = waits.map(|waits| waits.into_iter().max().unwrap_or_default());
     let (took, grew) = (worked.0 - began, (most - before) as f64 / before as f64);
     eprintln!(
-        "{keys} keys, {} MiB: folded in {took:.1?} of CPU; memory grew by {:.1} %; the longest GET took {folding:.1?}, {resting:.1?} at rest",
+        "{keys} keys, {} MiB: compacted in {took:.1?} of CPU; memory grew by {:.1} %; the longest GET took {compacting:.1?}, {resting:.1?} at rest",
         before >> 20,
         grew * 100.0
     );
-    assert!(took > Duration::from_millis(50), "nothing was left to be folded");
+    assert!(took > Duration::from_millis(50), "there was nothing to compact");
     assert!(grew <= 0.1);
-    // A few milliseconds where nothing else runs.
-    assert!(folding < resting + Duration::from_millis(100));
+    // On an idle machine the difference is a few milliseconds.
+    assert!(compacting < resting + Duration::from_millis(100));
 }
 
-/// A value that is found again in a file of many.
+/// A distinctive value that can be found in the archive's files.
 const MARKED: &[u8] = b"the one value of which a byte is to be changed on the disk";
 
-/// Where it stands in a file.
-fn marks(file: &Path) -> Vec<usize> {
+/// The offsets of [`MARKED`] in a file.
+fn marked_offsets(file: &Path) -> Vec<usize> {
     let bytes = fs::read(file).expect("a file");
     let is_it = |place: &usize| bytes[*place..].starts_with(MARKED);
     (0..bytes.len()).filter(|place| bytes[*place] == MARKED[0]).filter(is_it).collect()
@@ -196,24 +197,25 @@ fn marks(file: &Path) -> Vec<usize> {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn what_was_damaged_on_a_disk_is_had_again_from_another_holder() {
+fn a_damaged_archive_is_repaired_from_another_replica() {
     let mut mesh = mesh("behind");
-    // Whoever holds the key now holds it until the end.
+    // Once the ranges have stopped moving, the key's replicas stay the same for the rest of the test.
     mesh.until_spread(0, Duration::from_secs(60));
     mesh.ask(0, &["SET", "marked", std::str::from_utf8(MARKED).expect("text")]).expect("a reply");
     backup::fill(&mesh, 20_000, 100);
     let node = mesh.holders(0, "marked")[0];
     let other = (node + 1) % 3;
     let files = [Embedded::FILE, Embedded::ANNEX].map(|file| mesh.nodes[node].data_dir.join("archive").join(file));
-    until("it is where nothing is written anew", Duration::from_secs(60), || {
-        mesh.info(node, "persistence", "archive_behind_bytes") == 0 && files.iter().any(|file| !marks(file).is_empty())
+    until("the value is in a compacted file", Duration::from_secs(60), || {
+        mesh.info(node, "persistence", "archive_behind_bytes") == 0
+            && files.iter().any(|file| !marked_offsets(file).is_empty())
     });
     let before = backup::verify(&mesh);
     mesh.terminate(node);
-    until("its process has ended", Duration::from_secs(20), || mesh.is_gone(node));
+    until("the process has exited", Duration::from_secs(20), || mesh.is_gone(node));
     for path in &files {
         let file = OpenOptions::new().write(true).open(path).expect("its archive");
-        for place in marks(path) {
+        for place in marked_offsets(path) {
             file.write_all_at(b"#", place as u64 + 4).expect("it can be written");
         }
     }
@@ -223,7 +225,7 @@ fn what_was_damaged_on_a_disk_is_had_again_from_another_holder() {
     assert!(log.contains("is damaged"), "{log}");
     let after = backup::verify(&mesh);
     assert_eq!((&after["well"], &after["digest"]), (&true.into(), &before["digest"]));
-    until("its archive has a whole copy again", Duration::from_secs(60), || {
+    until("the archive is repaired", Duration::from_secs(60), || {
         let checked = mesh.ctl(other, &["verify", "--archive"]).expect("what the nodes found");
         checked.as_array().is_some_and(|nodes| nodes.iter().all(|node| node["damaged"] == serde_json::json!([])))
     });
@@ -231,14 +233,14 @@ fn what_was_damaged_on_a_disk_is_had_again_from_another_holder() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn every_node_reads_its_archive_through_when_it_is_asked() {
+fn every_node_verifies_its_archive_on_request() {
     let mesh = Mesh::of(Plan::of(3, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
     backup::fill(&mesh, 300, 20);
     let is_well = |node: &serde_json::Value| {
         let undamaged = node["damaged"].as_array().is_some_and(Vec::is_empty);
         node["archives"] == true && node["ranges"].as_u64() > Some(0) && undamaged
     };
-    until("all have something in their archives, undamaged", Duration::from_secs(60), || {
+    until("every archive has ranges and no damage", Duration::from_secs(60), || {
         let checked = mesh.ctl(1, &["verify", "--archive"]).expect("what the nodes found");
         let nodes = checked.as_array().expect("a list");
         nodes.len() == 3 && nodes.iter().all(is_well)

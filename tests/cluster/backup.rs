@@ -1,4 +1,4 @@
-//! What a mesh held at one instant, taken out of it while clients write, and brought into another of any size.
+//! A backup is a consistent snapshot, even while clients write, and can be restored into a mesh of any size.
 
 use std::fs;
 use std::path::Path;
@@ -13,10 +13,10 @@ use crate::mesh::{Mesh, Plan, binary, until};
 use crate::number_from_environment;
 use crate::shift::{Bell, Shift};
 
-/// How many clients write meanwhile.
+/// The number of clients that write during the backup.
 const WRITERS: usize = 4;
-/// When some keys end: not while the test lasts.
-const END_MS: u64 = 4_102_444_800_000;
+/// An expiry far in the future.
+const EXPIRY_MS: u64 = 4_102_444_800_000;
 
 pub fn mesh(nodes: usize) -> Mesh {
     let mesh = Mesh::of(Plan::of(nodes, 2).beside_others());
@@ -24,18 +24,18 @@ pub fn mesh(nodes: usize) -> Mesh {
     mesh
 }
 
-/// `keyval` with these words, which must do what they say; its JSON.
-pub fn keyval(words: &[&str]) -> Value {
-    json(Command::new(binary()).args(words))
+/// Runs `keyval` with these arguments, asserts that it succeeds, and returns its JSON output.
+pub fn keyval(arguments: &[&str]) -> Value {
+    json(Command::new(binary()).args(arguments))
 }
 
-/// The JSON of a command that must do what it says.
+/// Runs a command, asserts that it succeeds, and returns its JSON output.
 pub fn json(command: &mut Command) -> Value {
     let output = command.output().expect("it starts");
-    let (said, complaint) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    eprintln!("{command:?}: {said}{complaint}");
+    let (stdout_text, stderr_text) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    eprintln!("{command:?}: {stdout_text}{stderr_text}");
     assert!(output.status.success(), "it failed");
-    serde_json::from_str(&said).unwrap_or_default()
+    serde_json::from_str(&stdout_text).unwrap_or_default()
 }
 
 fn back_up(mesh: &Mesh, folder: &Path) -> Value {
@@ -50,15 +50,15 @@ pub fn verify(mesh: &Mesh) -> Value {
     keyval(&["ctl", "verify", "--json", "--at", &mesh.nodes[0].client])
 }
 
-/// Keys, bytes of them, and some that end.
+/// Writes `keys` keys with values of `bytes` bytes. Every third key has an expiry.
 pub fn fill(mesh: &Mesh, keys: u64, bytes: usize) {
     let mut client = mesh.client(0);
-    let (value, end) = ("x".repeat(bytes), END_MS.to_string());
+    let (value, end) = ("x".repeat(bytes), EXPIRY_MS.to_string());
     for first in (0..keys).step_by(500) {
         for key in first..keys.min(first + 500) {
             let key_name = format!("filled:{key}");
-            let words = ["SET", &key_name, &value, "PXAT", &end];
-            client.send(if key % 3 == 0 { &words } else { &words[..3] }).expect("it is sent");
+            let arguments = ["SET", &key_name, &value, "PXAT", &end];
+            client.send(if key % 3 == 0 { &arguments } else { &arguments[..3] }).expect("it is sent");
         }
         for _ in first..keys.min(first + 500) {
             assert_eq!(client.reply().expect("a reply").text().as_deref(), Some("OK"));
@@ -66,10 +66,9 @@ pub fn fill(mesh: &Mesh, keys: u64, bytes: usize) {
     }
 }
 
-/// One client writes one key after the other, each when it has heard of the last, until it shall stop. Gives how many there
-/// are, and the longest time that one took.
-fn write_in_order(door: &str, writer: usize, bell: &Bell) -> (usize, Duration) {
-    let mut client = Client::connect(door, Duration::from_secs(5)).expect("a connection");
+/// Writes numbered keys one at a time until stopped. Returns the number of writes and the longest latency.
+fn write_in_order(address: &str, writer: usize, bell: &Bell) -> (usize, Duration) {
+    let mut client = Client::connect(address, Duration::from_secs(5)).expect("a connection");
     let (mut number, mut longest) = (0, Duration::ZERO);
     while !bell.has_rung() {
         let begun = Instant::now();
@@ -83,7 +82,7 @@ fn write_in_order(door: &str, writer: usize, bell: &Bell) -> (usize, Duration) {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn a_backup_of_three_nodes_under_load_is_one_cut_and_five_have_it_all() {
+fn a_backup_of_three_nodes_under_load_is_consistent_and_restores_into_five() {
     let folder = tempfile::tempdir().expect("a folder");
     let (backup, quiet) = (folder.path().join("backup"), folder.path().join("quiet"));
     let made = {
@@ -91,18 +90,18 @@ fn a_backup_of_three_nodes_under_load_is_one_cut_and_five_have_it_all() {
         fill(&mesh, number_from_environment("KEYVAL_KEYS", 20_000), 100);
         let (shift, bell) = Shift::begin();
         let (made, written) = thread::scope(|scope| {
-            let door = |writer: usize| mesh.nodes[writer % 3].client.clone();
+            let address = |writer: usize| mesh.nodes[writer % 3].client.clone();
             let bell = &bell;
             let writers: Vec<_> = (0..WRITERS)
-                .map(|writer| (writer, door(writer)))
-                .map(|(writer, door)| scope.spawn(move || write_in_order(&door, writer, bell)))
+                .map(|writer| (writer, address(writer)))
+                .map(|(writer, address)| scope.spawn(move || write_in_order(&address, writer, bell)))
                 .collect();
             let made = back_up(&mesh, &backup);
             drop(shift);
             (made, writers.into_iter().map(|writer| writer.join().expect("it wrote")).collect::<Vec<_>>())
         });
         eprintln!("written meanwhile, and the longest wait: {written:?}");
-        // With nobody writing, a backup holds what the mesh does.
+        // Without concurrent writes, the backup has the same digest as the mesh.
         let (again, now) = (back_up(&mesh, &quiet), verify(&mesh));
         assert_eq!((&again["digest"], &again["keys"]), (&now["digest"], &now["keys"]));
         assert_ne!(again["digest"], made["digest"]);
@@ -113,7 +112,7 @@ fn a_backup_of_three_nodes_under_load_is_one_cut_and_five_have_it_all() {
     let now = verify(&mesh);
     assert_eq!((&restored["digest"], &restored["keys"]), (&made["digest"], &made["keys"]));
     assert_eq!((&now["digest"], &now["keys"], now["well"].as_bool()), (&made["digest"], &made["keys"], Some(true)));
-    // Of each client's writes the cut has the first ones, without a gap: none whose forerunner is missing.
+    // The snapshot has a prefix of each client's writes, without gaps.
     let lines = folder.path().join("lines");
     keyval(&["ctl", "export", lines.to_str().expect("text"), "--at", &mesh.nodes[2].client]);
     let text = fs::read_to_string(&lines).expect("lines");
@@ -128,7 +127,7 @@ fn a_backup_of_three_nodes_under_load_is_one_cut_and_five_have_it_all() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn a_backup_that_was_killed_goes_on_and_lines_bring_keys_back() {
+fn a_killed_backup_resumes_and_an_export_imports_unchanged() {
     let folder = tempfile::tempdir().expect("a folder");
     let (backup, lines) = (folder.path().join("backup"), folder.path().join("lines"));
     let mesh = mesh(3);
@@ -147,15 +146,15 @@ fn a_backup_that_was_killed_goes_on_and_lines_bring_keys_back() {
     mesh.ask(0, &["DEL", "filled:1", "filled:2"]).expect("a reply");
     let (made, now) = (back_up(&mesh, &backup), verify(&mesh));
     assert_eq!((&made["digest"], made["keys"].as_u64()), (&now["digest"], Some(19_998)));
-    // Nothing that was copied is copied again.
+    // The resumed backup does not copy the finished ranges again.
     assert!(kept > 2 << 20 && length() < 25 << 20, "{kept} bytes, then {}", length());
 
     let at = &mesh.nodes[1].client;
     for form in [&[][..], &["--cbor"]] {
-        let words = |verb| [&["ctl", verb, lines.to_str().expect("text"), "--at", at], form].concat();
-        keyval(&words("export"));
+        let arguments = |verb| [&["ctl", verb, lines.to_str().expect("text"), "--at", at], form].concat();
+        keyval(&arguments("export"));
         mesh.ask(0, &["FLUSHALL"]).expect("a reply");
-        keyval(&words("import"));
+        keyval(&arguments("import"));
         assert_eq!(verify(&mesh)["digest"], made["digest"]);
     }
 }

@@ -1,9 +1,8 @@
-//! Days on which something is always wrong: one node after the other is killed, paused, cut off, cut off one way, made slow,
-//! or loses its connections, while clients write and read. Three copies, and never two nodes down at once.
+//! Continuous faults: one node after another is killed, paused, partitioned (in one or both directions), slowed down or
+//! disconnected, while clients write and read. There are three replicas, and at most one node is down at a time.
 //!
-//! What happens is drawn from `KEYVAL_SEED`, and goes on for `KEYVAL_SECONDS`. Afterwards the history must be that of
-//! linearizable registers, nothing acknowledged may be lost, and whatever clients have noticed for more than a second must be
-//! found in what the mesh itself tells of the range.
+//! `KEYVAL_SEED` selects the faults and `KEYVAL_SECONDS` the duration. Afterwards the history must be linearizable, no
+//! acknowledged write may be lost, and the events of the range must explain every write outage of more than a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -22,57 +21,62 @@ use crate::siege::{Gap, Siege};
 const NODES: usize = 5;
 const KEYS: usize = 24;
 
-/// What clients may notice of one loss without asking why.
+/// A write outage up to this length needs no explanation.
 const LIMIT: Duration = Duration::from_secs(1);
 
-/// For no longer than this the mesh may be silent about what keeps clients waiting.
+/// The longest time without an event for a range while its clients wait.
 const SILENCE: Duration = Duration::from_secs(2);
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn a_bad_day_loses_nothing_and_every_gap_has_its_reason() {
+fn continuous_faults_lose_no_write_and_events_explain_every_outage() {
     let seed = number_from_environment("KEYVAL_SEED", 1);
     let end = Instant::now() + Duration::from_secs(number_from_environment("KEYVAL_SECONDS", 20));
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let mut mesh = Mesh::of(Plan::of(NODES, 3).with_faults(seed).with("KEYVAL__NODE__WORKERS", "2"));
     let siege = Siege::lay(&mesh, KEYS);
-    let mut told = Told::default();
-    let mut harms: Vec<NodeFault> = Vec::new();
+    let mut reported = RangeEvents::default();
+    let mut faults: Vec<NodeFault> = Vec::new();
     while Instant::now() < end {
-        if harms.is_empty() {
-            harms = NodeFault::ALL.to_vec();
+        if faults.is_empty() {
+            faults = NodeFault::ALL.to_vec();
         }
-        let harm = harms.swap_remove(random.gen_range(0..harms.len()));
+        let fault = faults.swap_remove(random.gen_range(0..faults.len()));
         let victim = random.gen_range(0..NODES);
         let other = (victim + random.gen_range(1..NODES)) % NODES;
         let span = Duration::from_millis(random.gen_range(100..3_000));
         let since = siege.now();
-        harm_one(&mut mesh, harm, (victim, other), span, &mut random);
+        inject_fault(&mut mesh, fault, (victim, other), span, &mut random);
         mesh.until_well(other, NODES, Duration::from_secs(60));
-        eprintln!("{since}: node {} {harm:?} for {span:?} (other: {}), well at {}", victim + 1, other + 1, siege.now());
-        told.listen(&mesh, &siege, other);
+        eprintln!(
+            "{since}: node {} {fault:?} for {span:?} (other: {}), healthy at {}",
+            victim + 1,
+            other + 1,
+            siege.now()
+        );
+        reported.collect_from(&mesh, &siege, other);
     }
     let account = siege.lift();
     let gaps = account.gaps(Default::default(), LIMIT);
     eprintln!("seed {seed}: {}, {} gaps over {LIMIT:?}", account.counts(), gaps.len());
     for gap in &gaps {
-        eprintln!("{gap}: {}", told.why(gap).unwrap_or("nobody tells why"));
+        eprintln!("{gap}: {}", reported.why(gap).unwrap_or("unexplained"));
     }
     account.check();
-    let unexplained = gaps.iter().filter(|gap| told.why(gap).is_none());
-    let unexplained: Vec<String> = unexplained.map(|gap| account.describe_gap(gap) + &told.around(gap)).collect();
-    assert!(unexplained.is_empty(), "gaps that nobody explains:\n{}", unexplained.join("\n"));
+    let unexplained = gaps.iter().filter(|gap| reported.why(gap).is_none());
+    let unexplained: Vec<String> = unexplained.map(|gap| account.describe_gap(gap) + &reported.around(gap)).collect();
+    assert!(unexplained.is_empty(), "unexplained gaps:\n{}", unexplained.join("\n"));
 }
 
-fn harm_one(
+fn inject_fault(
     mesh: &mut Mesh,
-    harm: NodeFault,
+    fault: NodeFault,
     (victim, other): (usize, usize),
     span: Duration,
     random: &mut ChaCha8Rng,
 ) {
-    let last = || thread::sleep(span); // deliberate delay: so long it lasts
-    match harm {
+    let last = || thread::sleep(span); // deliberate delay: the duration of the fault
+    match fault {
         NodeFault::Killed => {
             mesh.kill(victim);
             last();
@@ -85,22 +89,22 @@ fn harm_one(
         }
         _ => {
             let proxy = mesh.proxy.as_ref().expect("this mesh has one");
-            harm.begin(proxy, (victim, other), NODES, random);
+            fault.begin(proxy, (victim, other), NODES, random);
             last();
             NodeFault::end(proxy, victim, NODES, random);
         }
     }
 }
 
-/// What the mesh tells of the range of each key: what happened to it, and when.
+/// The events of each key's range, with their wall-clock times.
 #[derive(Default)]
-struct Told {
+struct RangeEvents {
     events: BTreeMap<String, BTreeSet<(u64, String)>>,
 }
 
-impl Told {
-    /// Asks a node what it remembers of all keys' ranges.
-    fn listen(&mut self, mesh: &Mesh, siege: &Siege, at: usize) {
+impl RangeEvents {
+    /// Adds the events that a node reports for the range of each key.
+    fn collect_from(&mut self, mesh: &Mesh, siege: &Siege, at: usize) {
         let mut client = mesh.client(at);
         for key in (0..KEYS).map(|key| siege.key(key)) {
             let slot = format!("slot:{}", keyval_types::Slot::of_key(key.as_bytes()));
@@ -113,7 +117,7 @@ impl Told {
         }
     }
 
-    /// All that was told of the range from a second before its key took no writes to a second after, in milliseconds of the gap.
+    /// The range's events from a second before the gap to a second after it, with times relative to the start of the gap.
     fn around(&self, gap: &Gap) -> String {
         let (from, to) = gap.wall_ms;
         let within = |at: u64| (from.saturating_sub(1_000)..=to + 1_000).contains(&at);
@@ -121,13 +125,13 @@ impl Told {
         events.map(|(at, text)| format!("\n  {:>6} ms  {text}", *at as i64 - from as i64)).collect()
     }
 
-    /// What happened to the range while its key took no writes, if that was told, and something every so often.
+    /// The first event of the range during the gap, provided that no stretch of the gap longer than [`SILENCE`] lacks one.
     fn why(&self, gap: &Gap) -> Option<&str> {
         let (from, to) = gap.wall_ms;
         let within = self.events.get(&gap.key)?.iter().filter(|(at, _)| (from..=to).contains(at));
-        let told: Vec<(u64, &str)> = within.map(|(at, text)| (*at, text.as_str())).collect();
-        let times: Vec<u64> = std::iter::once(from).chain(told.iter().map(|(at, _)| *at)).chain([to]).collect();
-        let is_told = times.windows(2).all(|pair| pair[1] - pair[0] <= SILENCE.as_millis() as u64);
-        told.first().filter(|_| is_told).map(|(_, text)| *text)
+        let reported: Vec<(u64, &str)> = within.map(|(at, text)| (*at, text.as_str())).collect();
+        let times: Vec<u64> = std::iter::once(from).chain(reported.iter().map(|(at, _)| *at)).chain([to]).collect();
+        let is_explained = times.windows(2).all(|pair| pair[1] - pair[0] <= SILENCE.as_millis() as u64);
+        reported.first().filter(|_| is_explained).map(|(_, text)| *text)
     }
 }

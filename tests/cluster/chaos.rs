@@ -1,5 +1,4 @@
-//! `keyval chaos` itself: it finds nothing against a mesh that is as it should be, and it does notice when somebody changes a
-//! key behind its back.
+//! Tests `keyval chaos` itself: it reports no violation on a correct mesh, and detects a key that another client changes.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
@@ -12,23 +11,23 @@ use crate::client::Reply;
 use crate::mesh::{Mesh, Plan, binary, until};
 use crate::pinned;
 
-/// Starts it with these words.
-fn chaos(words: &[&str]) -> Child {
+/// Starts `keyval chaos` with these arguments.
+fn chaos(arguments: &[&str]) -> Child {
     let mut command = Command::new(binary());
-    command.arg("chaos").args(words).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.arg("chaos").args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().expect("chaos starts")
 }
 
-/// Its code and what it printed, on the standard output and as errors.
+/// Waits for the exit, and returns the exit code, standard output and standard error.
 fn end(child: Child) -> (Option<i32>, String, String) {
     let output = child.wait_with_output().expect("chaos ends");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (output.status.code(), text(&output.stdout), text(&output.stderr))
 }
 
-fn outcome(words: &[&str]) -> Value {
-    let (code, printed, errors) = end(chaos(&[words, &["--json"]].concat()));
-    eprintln!("chaos {}: {printed}", words.join(" "));
+fn outcome(arguments: &[&str]) -> Value {
+    let (code, printed, errors) = end(chaos(&[arguments, &["--json"]].concat()));
+    eprintln!("chaos {}: {printed}", arguments.join(" "));
     assert_eq!(code, Some(0), "{printed}\n{errors}");
     let outcome: Value = serde_json::from_str(&printed).expect("JSON");
     assert_eq!((&outcome["good"], &outcome["linearizable"]), (&true.into(), &true.into()));
@@ -68,8 +67,8 @@ fn a_changed_balance_is_a_violation() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn a_mesh_of_its_own_bears_all_faults() {
-    // Others measure times.
+fn a_mesh_started_by_chaos_survives_all_faults() {
+    // Run alone, because this load would disturb tests that measure time.
     let _alone = crate::mesh::Share::take(true);
     let outcome = outcome(&["--for", "10s", "--seed", "3"]);
     let counts = &outcome["outcomes"];
@@ -87,7 +86,7 @@ fn a_mesh_of_its_own_bears_all_faults() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn a_mesh_of_somebody_is_harmed_and_made_whole() {
+fn chaos_injects_faults_into_an_existing_mesh_and_leaves_it_healthy() {
     let mesh = Mesh::of(Plan::of(3, 2));
     let dir = mesh.folder().join("mesh");
     let dir = dir.to_str().expect("a path that is text");
@@ -96,7 +95,7 @@ fn a_mesh_of_somebody_is_harmed_and_made_whole() {
     let faults = outcome["faults"].as_array().expect("a list");
     let killed = faults.iter().filter(|fault| fault["fault"] == "kill").count();
     assert!(killed >= 1 && faults.len() > killed, "both kinds within the first two: {faults:?}");
-    // Whoever was killed runs again, in the care of `keyval local`, and is listed so.
+    // `keyval local` has restarted the killed nodes, and nodes.json lists their new process ids.
     let after = pids(&mesh);
     assert_ne!(before, after);
     assert!(after.iter().all(|pid| Path::new(&format!("/proc/{pid}/exe")).exists()), "{after:?}");
@@ -116,19 +115,18 @@ fn pids(mesh: &Mesh) -> Vec<u64> {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn whoever_changes_a_key_is_noticed() {
+fn a_key_deleted_by_another_client_is_a_violation() {
     let mesh = Mesh::of(Plan::of(3, 2));
     let mut child = chaos(&["--at", &mesh.nodes[0].client, "--for", "4s"]);
     let mut output = BufReader::new(child.stdout.take().expect("it is read"));
     let mut first = String::new();
     output.read_line(&mut first).expect("a line");
     // "...; 9 clients, keys chaos:12ab34cd:*, seed 7"
-    let prefix =
-        first.split("keys ").nth(1).and_then(|rest| rest.split(":*").next()).expect("what its keys begin with");
+    let prefix = first.split("keys ").nth(1).and_then(|rest| rest.split(":*").next()).expect("the key prefix");
     let register = format!("{prefix}:r0");
     let mut client = mesh.client(1);
     let mut printed = String::new();
-    // Whether a reader looks before the next write is chance, so it is deleted again as soon as it is there.
+    // A reader may miss a single deletion before the next write, so the key is deleted repeatedly.
     for _ in 0..40 {
         until("the register is written", Duration::from_secs(10), || {
             client.ask(&["DEL", &register]).expect("a reply") == Reply::Integer(1)
@@ -139,9 +137,9 @@ fn whoever_changes_a_key_is_noticed() {
     eprintln!("{first}{printed}");
     assert_eq!(code, Some(1));
     assert!(printed.contains("verdict: VIOLATED: 0 lost, 0 uncertain, NOT linearizable"), "{printed}");
-    let told = printed.split("not linearizable: ").nth(1).expect("a finding");
-    assert!(told.starts_with(&register), "{told}");
-    let excerpt: Vec<&str> = told.lines().skip(1).take_while(|line| line.starts_with("  ")).collect();
+    let finding = printed.split("not linearizable: ").nth(1).expect("a finding");
+    assert!(finding.starts_with(&register), "{finding}");
+    let excerpt: Vec<&str> = finding.lines().skip(1).take_while(|line| line.starts_with("  ")).collect();
     assert!((2..=4).contains(&excerpt.len()), "{excerpt:?}");
     assert!(excerpt.iter().any(|line| line.ends_with("GET          answered nothing")), "{excerpt:?}");
     assert!(excerpt.iter().any(|line| line.ends_with("acknowledged")), "{excerpt:?}");

@@ -1,10 +1,10 @@
-//! A client that knows nothing of keyval but docs/protocol.md: RESP2 over a socket, one command at a time.
+//! A minimal blocking RESP2 client that shares no code with keyval.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
-/// A reply, as far as the stories look at it.
+/// A RESP2 reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     /// `+...`
@@ -15,14 +15,14 @@ pub enum Reply {
     Integer(i64),
     /// `$...`, as text.
     Bulk(String),
-    /// Nothing.
+    /// A null bulk string or null array.
     Null,
     /// `*...`
     Array(Vec<Reply>),
 }
 
 impl Reply {
-    /// The text of a simple or bulk reply, or a number's.
+    /// The text of a simple string, bulk string or integer.
     pub fn text(&self) -> Option<String> {
         match self {
             Self::Simple(text) | Self::Bulk(text) => Some(text.clone()),
@@ -31,20 +31,20 @@ impl Reply {
         }
     }
 
-    /// Of a flat list of names and values, the value of a name.
+    /// Looks up a name in a flat list of names and values.
     pub fn field(&self, name: &str) -> Option<Reply> {
         let Self::Array(items) = self else { return None };
         items.chunks(2).find(|pair| pair[0].text().as_deref() == Some(name)).map(|pair| pair[1].clone())
     }
 }
 
-/// A connection to one door.
+/// A connection to one port of a node.
 pub struct Client {
     stream: BufReader<TcpStream>,
 }
 
 impl Client {
-    /// Connects, and gives up on a reply after `patience`.
+    /// Connects. `patience` is the timeout for connecting and for each read and write.
     pub fn connect(address: &str, patience: Duration) -> io::Result<Self> {
         let address = address.parse().map_err(io::Error::other)?;
         let stream = TcpStream::connect_timeout(&address, patience)?;
@@ -54,27 +54,27 @@ impl Client {
         Ok(Self { stream: BufReader::new(stream) })
     }
 
-    /// The same connection once more: for who says and hears at the same time.
+    /// A second handle to the same connection, so that one thread can send while another receives.
     pub fn twin(&self) -> io::Result<Self> {
         Ok(Self { stream: BufReader::new(self.stream.get_ref().try_clone()?) })
     }
 
-    /// Says that nothing more comes.
+    /// Shuts down the sending half of the connection.
     pub fn end(&self) -> io::Result<()> {
         self.stream.get_ref().shutdown(Shutdown::Write)
     }
 
-    /// One command, one reply.
-    pub fn ask(&mut self, words: &[&str]) -> io::Result<Reply> {
-        self.send(words)?;
+    /// Sends a command and reads its reply.
+    pub fn ask(&mut self, arguments: &[&str]) -> io::Result<Reply> {
+        self.send(arguments)?;
         self.reply()
     }
 
     /// Sends a command without waiting.
-    pub fn send(&mut self, words: &[&str]) -> io::Result<()> {
-        let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-        for word in words {
-            bytes.extend(format!("${}\r\n{word}\r\n", word.len()).into_bytes());
+    pub fn send(&mut self, arguments: &[&str]) -> io::Result<()> {
+        let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
+        for argument in arguments {
+            bytes.extend(format!("${}\r\n{argument}\r\n", argument.len()).into_bytes());
         }
         self.raw(&bytes)
     }
@@ -88,7 +88,7 @@ impl Client {
     pub fn reply(&mut self) -> io::Result<Reply> {
         let mut line = String::new();
         if self.stream.read_line(&mut line)? == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the door closed the connection"));
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection"));
         }
         let line = line.trim_end();
         let (kind, rest) = line.split_at_checked(1).ok_or_else(|| io::Error::other("an empty line"))?;

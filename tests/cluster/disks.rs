@@ -1,6 +1,6 @@
-//! The archive of a real node on a real file system, which is full, takes no writes, or stands still.
+//! A node whose archive is on a real file system that is full, read-only or frozen.
 //!
-//! To mount one takes root; where that cannot be done these stories say so, and are skipped.
+//! Mounting needs root. Without it, these tests print a notice and are skipped.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -13,10 +13,10 @@ use keyval_storage::archive::Embedded;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
 
-/// For so long a disk is bad, at least.
-const BAD: Duration = Duration::from_secs(2);
+/// The minimum duration of a disk fault.
+const MIN_FAULT_DURATION: Duration = Duration::from_secs(2);
 
-/// Larger than the room that an archive has in its files already.
+/// A value size that exceeds the space that the archive has already allocated in its files.
 const VALUE: usize = 2 << 20;
 
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ impl Disk {
                 while file.write_all(&[1; 1 << 10]).is_ok() {}
             }
             Fault::Full => fs::remove_file(filler).expect("it is there"),
-            // No file system is made read-only while its files are open for writing; these themselves can be.
+            // A file system with files open for writing cannot be remounted read-only, so the files are made immutable instead.
             Fault::ReadOnly => {
                 let archive = Some(self.0.join("archive")).filter(|folder| folder.exists()).unwrap_or(self.0.clone());
                 for file in Embedded::FILES {
@@ -79,8 +79,9 @@ fn set(mesh: &Mesh, key: &str, value: &str) -> String {
     }
 }
 
-/// With one copy: so what is there after a kill has come from that very disk. `meanwhile`: how the answer begins to who writes while it is bad.
-fn play(mode: &str, meanwhile: &str) {
+/// Injects each disk fault in turn. There is one replica, so whatever survives the final kill came from that disk.
+/// `expected_reply` is the start of the reply to a write during the fault.
+fn assert_survives_disk_faults(mode: &str, expected_reply: &str) {
     let plan = Plan::of(2, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", mode);
     let mut mesh = Mesh::of(plan.with("KEYVAL__CLIENT__PARK", "1s").with("KEYVAL__MESH__RANGES", "16"));
     let Some(disk) = Disk::mount(&mesh.folder().join("disk"), mesh.folder().join("node-3/archive")) else {
@@ -94,30 +95,33 @@ fn play(mode: &str, meanwhile: &str) {
         tag = tags.next().expect("there is no last");
         mesh.holders(0, &tag) == [node]
     });
-    let (life, value, mut acknowledged) = (mesh.incarnation(0, node), "v".repeat(VALUE), Vec::new());
+    let (incarnation, value, mut acknowledged) = (mesh.incarnation(0, node), "v".repeat(VALUE), Vec::new());
     for fault in [Fault::Full, Fault::ReadOnly, Fault::Stalled] {
         let (during, after) = (format!("{tag}{fault:?}"), format!("{tag}after {fault:?}"));
         disk.set(fault, true);
         let (begun, answer) = (Instant::now(), set(&mesh, &during, &value));
-        assert!(answer.starts_with(meanwhile), "{fault:?}: {answer}");
+        assert!(answer.starts_with(expected_reply), "{fault:?}: {answer}");
         acknowledged.extend((answer == "OK").then_some(during));
-        let says_so = |at| mesh.ctl(at, &["status"]).expect("an answer")["problems"].to_string().contains("archive");
-        until("every node says what ails it", Duration::from_secs(20), || begun.elapsed() > BAD && (0..3).all(says_so));
+        let reports_fault =
+            |at| mesh.ctl(at, &["status"]).expect("an answer")["problems"].to_string().contains("archive");
+        until("every node reports the fault", Duration::from_secs(20), || {
+            begun.elapsed() > MIN_FAULT_DURATION && (0..3).all(reports_fault)
+        });
         disk.set(fault, false);
-        until("writes go on", Duration::from_secs(20), || set(&mesh, &after, &value) == "OK");
+        until("writes succeed again", Duration::from_secs(20), || set(&mesh, &after, &value) == "OK");
         acknowledged.push(after);
-        until("the archive has all", Duration::from_secs(20), || {
+        until("the archive has every write", Duration::from_secs(20), || {
             mesh.info(node, "persistence", "archive_behind_bytes") == 0
         });
         mesh.until_well(0, 3, Duration::from_secs(30));
         assert_eq!(
             (mesh.holders(0, &tag), mesh.incarnation(0, node)),
-            (vec![node], life),
-            "{fault:?}: it was given up"
+            (vec![node], incarnation),
+            "{fault:?}: the node was declared dead"
         );
     }
     mesh.kill(node);
-    until("its process has ended", Duration::from_secs(20), || mesh.is_gone(node));
+    until("the process has exited", Duration::from_secs(20), || mesh.is_gone(node));
     mesh.restart(node);
     mesh.until_well(0, 3, Duration::from_secs(30));
     for key in &acknowledged {
@@ -127,14 +131,14 @@ fn play(mode: &str, meanwhile: &str) {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn behind_writes_go_on_and_the_disk_has_them_when_it_works_again() {
-    play("behind", "OK");
+fn write_behind_accepts_writes_during_a_disk_fault_and_archives_them_afterwards() {
+    assert_survives_disk_faults("behind", "OK");
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn through_nobody_is_told_ok_for_what_the_disk_does_not_have() {
-    play("through", "UNCERTAIN");
+fn write_through_acknowledges_no_write_during_a_disk_fault() {
+    assert_survives_disk_faults("through", "UNCERTAIN");
 }
 
 const PATIENCE: Duration = Duration::from_secs(40);
@@ -241,7 +245,7 @@ fn a_full_disk_shows_in_info_and_the_exit_code_and_the_node_still_starts_and_ser
         until("INFO reports the failure", PATIENCE, || reports(&mesh, "err", true));
         if let Fault::Full = fault {
             mesh.kill(node);
-            until("its process has ended", PATIENCE, || mesh.is_gone(node));
+            until("the process has exited", PATIENCE, || mesh.is_gone(node));
         }
     }
     disk.set(Fault::ReadOnly, false);

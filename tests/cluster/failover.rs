@@ -1,4 +1,4 @@
-//! Commander and drones killed and paused: how long until others have taken over.
+//! How long a failover takes when the commander or a drone is killed or paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -18,7 +18,7 @@ use crate::siege::Siege;
 const RANGES: usize = 1024;
 
 /// One key in each range.
-fn a_key_a_range() -> BTreeMap<RangeId, String> {
+fn one_key_per_range() -> BTreeMap<RangeId, String> {
     let mut keys = BTreeMap::new();
     let mut number = 0u32;
     while keys.len() < RANGES {
@@ -29,7 +29,7 @@ fn a_key_a_range() -> BTreeMap<RangeId, String> {
     keys
 }
 
-/// Which node heads each slot, as a node's CLUSTER SLOTS says; slots of nobody are missing.
+/// The head of each slot, according to one node's `CLUSTER SLOTS`. Unserved slots are missing.
 fn heads(mesh: &Mesh, at: usize) -> BTreeMap<u16, usize> {
     let mut heads = BTreeMap::new();
     let Ok(Reply::Array(runs)) = mesh.ask(at, &["CLUSTER", "SLOTS"]) else { return heads };
@@ -44,7 +44,7 @@ fn heads(mesh: &Mesh, at: usize) -> BTreeMap<u16, usize> {
     heads
 }
 
-/// The head of each slot, once all nodes name the same for every slot: a node may know of a change before another does.
+/// The head of each slot, once all nodes agree on it. Nodes learn of a change at different times.
 fn settled_heads(mesh: &Mesh) -> BTreeMap<u16, usize> {
     let mut settled = BTreeMap::new();
     until("all nodes know the same head of every slot", Duration::from_secs(20), || {
@@ -55,10 +55,10 @@ fn settled_heads(mesh: &Mesh) -> BTreeMap<u16, usize> {
     settled
 }
 
-/// Waits until a node other than `lost` names a commander of a later term, and says how long that took.
-fn until_another_rules(mesh: &Mesh, lost: usize, term: u64, since: Instant) -> Duration {
+/// Waits until a node other than `lost` names a commander of a later term. Returns the time elapsed since `since`.
+fn until_new_commander(mesh: &Mesh, lost: usize, term: u64, since: Instant) -> Duration {
     let mut clients: Vec<Client> = mesh.others(lost).into_iter().map(|node| mesh.client(node)).collect();
-    until("another commander rules", Duration::from_secs(10), || {
+    until("a new commander is elected", Duration::from_secs(10), || {
         clients.iter_mut().any(|client| {
             let Ok(hello) = client.ask(&["HELLO"]) else { return false };
             let commander = hello.field("commander").and_then(|reply| reply.text());
@@ -69,7 +69,7 @@ fn until_another_rules(mesh: &Mesh, lost: usize, term: u64, since: Instant) -> D
     since.elapsed()
 }
 
-fn report(what: &str, mut times: Vec<Duration>, limit: Duration, but: usize) {
+fn report(what: &str, mut times: Vec<Duration>, limit: Duration, max_late: usize) {
     times.sort();
     let late = times.iter().filter(|time| **time > limit).count();
     eprintln!(
@@ -78,7 +78,7 @@ fn report(what: &str, mut times: Vec<Duration>, limit: Duration, but: usize) {
         times[times.len() / 2],
         times[times.len() - 1]
     );
-    assert!(late <= but, "{what}: {late} of {} over {limit:?}: {times:?}", times.len());
+    assert!(late <= max_late, "{what}: {late} of {} over {limit:?}: {times:?}", times.len());
 }
 
 #[test]
@@ -90,10 +90,10 @@ fn commander_killed_or_paused_is_replaced_within_a_second() {
     let mut times = Vec::new();
     for round in 0..rounds {
         mesh.until_well(0, 5, Duration::from_secs(60));
-        // Who came back is given its share: what it heads must stay there while the story looks.
+        // Wait until the restarted node has its share again, so that no head moves during the round.
         mesh.until_spread(0, Duration::from_secs(60));
         let (commander, term) = mesh.commander(&all);
-        let keys = a_key_a_range();
+        let keys = one_key_per_range();
         let before = settled_heads(&mesh);
         let others = mesh.others(commander);
         let mut client = mesh.client(others[0]);
@@ -111,9 +111,9 @@ fn commander_killed_or_paused_is_replaced_within_a_second() {
         } else {
             mesh.pause(commander)
         }
-        times.push(until_another_rules(&mesh, commander, term, start));
+        times.push(until_new_commander(&mesh, commander, term, start));
 
-        // What was not on the lost drone is there, through every other node.
+        // The keys that the lost node did not head can be read through every other node.
         for node in &others {
             let mut client = mesh.client(*node);
             for key in kept.iter().skip(*node).step_by(5) {
@@ -123,14 +123,14 @@ fn commander_killed_or_paused_is_replaced_within_a_second() {
         }
         if killed { mesh.restart(commander) } else { mesh.resume(commander) }
     }
-    report("another commander rules", times, Duration::from_secs(1), rounds.div_ceil(20));
+    report("a new commander is elected", times, Duration::from_secs(1), rounds.div_ceil(20));
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn nobody_notices_that_the_commander_is_another_every_other_second() {
+fn frequent_commander_changes_do_not_delay_clients() {
     let mesh = Mesh::of(Plan::of(3, 2).with("KEYVAL__CHAOS__COMMANDER_MAX_BEACONS", "20"));
-    // A head that has parked for a move waits for the next commander.
+    // A head that has parked for a move would wait for the next commander, so let all moves finish first.
     mesh.until_spread(0, Duration::from_secs(60));
     let (_, first) = mesh.commander(&[0, 1, 2]);
     let siege = Siege::lay(&mesh, 50);
@@ -143,45 +143,49 @@ fn nobody_notices_that_the_commander_is_another_every_other_second() {
     assert!(gap.length() < Duration::from_millis(500), "{gap:?}");
 }
 
-/// Each worker that has led for a while sleeps, so that another has to. (examples/leader.rs)
+/// Uses the election of examples/leader.rs. Each leader sleeps after a while, so that another worker takes over.
 #[test]
 #[ignore = "slow: make test-long"]
 fn workers_never_have_two_leaders_while_commanders_die() {
     const TERM: Duration = Duration::from_secs(1);
     let mut mesh = Mesh::of(Plan::of(3, 2));
-    let doors: Vec<String> = mesh.nodes.iter().map(|node| node.client.clone()).collect();
+    let addresses: Vec<String> = mesh.nodes.iter().map(|node| node.client.clone()).collect();
     let ((shift, bell), leaders) = (Shift::begin(), Mutex::new(BTreeSet::new()));
     let led = |name: &'static str| {
-        let (mut worker, mut led) = (Worker::new(name, doors.clone(), TERM), Vec::new());
+        let (mut worker, mut led) = (Worker::new(name, addresses.clone(), TERM), Vec::new());
         while !bell.has_rung() {
             for _ in 0..6 {
                 if let Some(until) = worker.campaign() {
                     led.push((Instant::now(), until));
-                    leaders.lock().expect("nobody panics with it").insert(name);
+                    leaders.lock().expect("the lock is not poisoned").insert(name);
                 }
-                thread::sleep(TERM / 4); // deliberate delay: in time to go on
+                thread::sleep(TERM / 4); // deliberate delay: renews the lease before it expires
             }
-            thread::sleep(if worker.is_leader() { TERM * 2 } else { TERM / 20 }); // deliberate delay: so long others may lead
+            thread::sleep(if worker.is_leader() { TERM * 2 } else { TERM / 20 }); // deliberate delay: lets another worker take over
         }
         led
     };
-    let mut reigns = thread::scope(|scope| {
+    let mut tenures = thread::scope(|scope| {
         let led = &led;
         let workers: Vec<_> = ["a", "b", "c"].map(|name| (name, scope.spawn(move || led(name)))).into_iter().collect();
         for _ in 0..3 {
             let (commander, term) = mesh.commander(&[0, 1, 2]);
             mesh.kill(commander);
-            until_another_rules(&mesh, commander, term, Instant::now());
+            until_new_commander(&mesh, commander, term, Instant::now());
             mesh.restart(commander);
             mesh.until_well(commander, 3, Duration::from_secs(30));
         }
-        until("another has led", Duration::from_secs(20), || leaders.lock().expect("nobody panics with it").len() > 1);
+        until("another has led", Duration::from_secs(20), || {
+            leaders.lock().expect("the lock is not poisoned").len() > 1
+        });
         drop(shift);
-        let reigns = workers.into_iter().map(|(name, led)| (name, led.join().expect("it works on")));
-        reigns.flat_map(|(name, led)| led.into_iter().map(move |(from, until)| (from, until, name))).collect::<Vec<_>>()
+        let tenures = workers.into_iter().map(|(name, led)| (name, led.join().expect("the worker does not panic")));
+        tenures
+            .flat_map(|(name, led)| led.into_iter().map(move |(from, until)| (from, until, name)))
+            .collect::<Vec<_>>()
     });
-    reigns.sort();
-    for pair in reigns.windows(2) {
+    tenures.sort();
+    for pair in tenures.windows(2) {
         assert!(pair[0].2 == pair[1].2 || pair[0].1 <= pair[1].0, "two lead: {pair:?}");
     }
 }
@@ -192,15 +196,15 @@ fn ranges_of_a_killed_drone_are_served_by_several_others() {
     let mut mesh = Mesh::of(Plan::of(5, 1).hasty());
     let rounds = rounds(2);
     let all: Vec<usize> = (0..5).collect();
-    let keys = a_key_a_range();
+    let keys = one_key_per_range();
     let mut times = Vec::new();
     for _ in 0..rounds {
         mesh.until_well(0, 5, Duration::from_secs(60));
-        // Who came back is given its share: what it heads must stay there while the story looks.
+        // Wait until the restarted node has its share again, so that no head moves during the round.
         mesh.until_spread(0, Duration::from_secs(60));
         let (commander, _) = mesh.commander(&all);
         let victim = (commander + 2) % 5;
-        let door = (commander + 1) % 5;
+        let entry_node = (commander + 1) % 5;
         let before = settled_heads(&mesh);
         let lost: Vec<(u16, &String)> = keys
             .values()
@@ -212,14 +216,14 @@ fn ranges_of_a_killed_drone_are_served_by_several_others() {
         let start = Instant::now();
         mesh.kill(victim);
         let mut waiting: Vec<&(u16, &String)> = lost.iter().collect();
-        let mut client = mesh.client(door);
+        let mut client = mesh.client(entry_node);
         until("every range of the lost drone takes writes", Duration::from_secs(10), || {
             waiting
                 .retain(|(_, key)| client.ask(&["SET", key, "again"]).is_ok_and(|r| r != Reply::Simple("OK".into())));
             waiting.is_empty()
         });
         times.push(start.elapsed());
-        let after = heads(&mesh, door);
+        let after = heads(&mesh, entry_node);
         let takers: BTreeSet<usize> = lost.iter().filter_map(|(slot, _)| after.get(slot).copied()).collect();
         assert!(takers.len() >= 3 && !takers.contains(&victim), "served by {takers:?}");
         mesh.restart(victim);

@@ -1,4 +1,4 @@
-//! The first five minutes: HELLO, a key set here and read there, map replies, MOVED, pipelining.
+//! The basics of the client and cluster ports: `HELLO`, any key through any node, `MOVED`, pipelining and passwords.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -18,15 +18,15 @@ fn any_node_takes_any_key_and_names_the_commander() {
     let (commander, term) = mesh.commander(&[0, 1, 2]);
     assert!(commander < 3 && term > 0);
 
-    // Inline, as a person with nc would ask.
-    let mut nc = TcpStream::connect(&mesh.nodes[2].client).expect("a door");
+    // An inline command, as typed into nc.
+    let mut nc = TcpStream::connect(&mesh.nodes[2].client).expect("a connection");
     nc.set_read_timeout(Some(Duration::from_secs(3))).expect("a time-out");
     nc.write_all(b"HELLO\r\nQUIT\r\n").expect("written");
     let mut text = String::new();
-    nc.read_to_string(&mut text).expect("the door closes after QUIT");
+    nc.read_to_string(&mut text).expect("the server closes the connection after QUIT");
     assert!(text.contains(&mesh.nodes[commander].client), "HELLO names the commander: {text}");
 
-    // Many keys of many ranges in one command, and the whole mesh counted.
+    // Multi-key commands span ranges, and `DBSIZE` counts the whole mesh.
     assert_eq!(mesh.ask(0, &["MSET", "a", "1", "b", "2", "c", "3"]).expect("a reply"), Reply::Simple("OK".into()));
     assert_eq!(
         mesh.ask(1, &["MGET", "a", "nothing", "c"]).expect("a reply"),
@@ -35,7 +35,7 @@ fn any_node_takes_any_key_and_names_the_commander() {
     assert_eq!(mesh.ask(2, &["DBSIZE"]).expect("a reply"), Reply::Integer(67));
     assert_eq!(mesh.ask(2, &["DEL", "a", "b", "nothing"]).expect("a reply"), Reply::Integer(2));
 
-    // A scan through one door sees every key of the mesh once.
+    // A scan through one node returns every key of the mesh.
     let mut client = mesh.client(1);
     let (mut cursor, mut seen) = ("0".to_owned(), Vec::new());
     loop {
@@ -57,21 +57,21 @@ fn any_node_takes_any_key_and_names_the_commander() {
 }
 
 #[test]
-fn cluster_door_moves_and_pipelines_keep_their_order() {
+fn the_cluster_port_redirects_and_pipelines_keep_their_order() {
     let mesh = Mesh::of(Plan::of(3, 1).beside_others().hasty());
     mesh.until_spread(0, Duration::from_secs(30));
-    // The cluster door answers for what its node heads, and names the right door for the rest.
+    // The cluster port serves the ranges that its node heads, and redirects the rest.
     let (mut answered, mut moved) = (0, 0);
     for key in 0..60 {
         // For a second after a range has moved, its commands are forwarded on a connection that was just redirected.
-        let mut door = Client::connect(&mesh.nodes[0].cluster, Duration::from_secs(3)).expect("a door");
+        let mut connection = Client::connect(&mesh.nodes[0].cluster, Duration::from_secs(3)).expect("a connection");
         let name = format!("key:{key}");
-        match door.ask(&["SET", &name, "x"]).expect("a reply") {
+        match connection.ask(&["SET", &name, "x"]).expect("a reply") {
             Reply::Simple(_) => answered += 1,
             Reply::Error(text) => {
                 let address =
                     text.strip_prefix("MOVED ").and_then(|rest| rest.split(' ').nth(1)).expect("MOVED slot host:port");
-                let mut right = Client::connect(address, Duration::from_secs(3)).expect("the door that was named");
+                let mut right = Client::connect(address, Duration::from_secs(3)).expect("the address in MOVED");
                 assert_eq!(right.ask(&["SET", &name, "x"]).expect("a reply"), Reply::Simple("OK".into()));
                 moved += 1;
             }
@@ -93,39 +93,43 @@ fn cluster_door_moves_and_pipelines_keep_their_order() {
 }
 
 #[test]
-fn whoever_says_readonly_reads_at_any_holder() {
+fn a_readonly_connection_reads_from_any_replica() {
     let mesh = Mesh::of(Plan::of(3, 3).beside_others().with("KEYVAL__REPLICATION__READ_ANY", "true"));
     mesh.until_well(0, 3, Duration::from_secs(30));
     let names: Vec<String> = (0..60).map(|key| format!("key:{key}")).collect();
     for name in &names {
         assert_eq!(mesh.ask(1, &["SET", name, name]).expect("a reply"), Reply::Simple("OK".into()));
     }
-    let mut door = Client::connect(&mesh.nodes[0].cluster, Duration::from_secs(3)).expect("a door");
-    let moved = |door: &mut Client| {
-        let ask = |name: &String| match door.ask(&["GET", name]).expect("a reply") {
+    let mut connection = Client::connect(&mesh.nodes[0].cluster, Duration::from_secs(3)).expect("a connection");
+    let moved = |connection: &mut Client| {
+        let ask = |name: &String| match connection.ask(&["GET", name]).expect("a reply") {
             Reply::Error(_) => 1,
-            told => {
-                assert_eq!(told, Reply::Bulk(name.clone()));
+            value => {
+                assert_eq!(value, Reply::Bulk(name.clone()));
                 0
             }
         };
         names.iter().map(ask).sum::<usize>()
     };
-    let others = |door: &mut Client| {
-        let Reply::Array(runs) = door.ask(&["CLUSTER", "SLOTS"]).expect("a reply") else { panic!("runs of slots") };
+    let others = |connection: &mut Client| {
+        let Reply::Array(runs) = connection.ask(&["CLUSTER", "SLOTS"]).expect("a reply") else {
+            panic!("runs of slots")
+        };
         runs.iter().all(|run| matches!(run, Reply::Array(run) if run.len() == 5))
     };
-    until("heads are even, and it is sent to them", Duration::from_secs(20), || moved(&mut door) > 20);
-    assert!(!others(&mut door), "nothing was said yet");
-    assert_eq!(door.ask(&["READONLY"]).expect("a reply"), Reply::Simple("OK".into()));
-    until("this node is read, whoever heads a range", Duration::from_secs(10), || moved(&mut door) == 0);
-    assert!(others(&mut door), "all holders are told of");
-    assert_eq!(door.ask(&["READWRITE"]).expect("a reply"), Reply::Simple("OK".into()));
-    until("it is sent to heads again", Duration::from_secs(5), || moved(&mut door) > 20);
+    until("heads are balanced, and reads are redirected to them", Duration::from_secs(20), || {
+        moved(&mut connection) > 20
+    });
+    assert!(!others(&mut connection), "replicas are not listed before READONLY");
+    assert_eq!(connection.ask(&["READONLY"]).expect("a reply"), Reply::Simple("OK".into()));
+    until("this node serves reads of every range", Duration::from_secs(10), || moved(&mut connection) == 0);
+    assert!(others(&mut connection), "all replicas are listed");
+    assert_eq!(connection.ask(&["READWRITE"]).expect("a reply"), Reply::Simple("OK".into()));
+    until("reads are redirected again", Duration::from_secs(5), || moved(&mut connection) > 20);
 }
 
 #[test]
-fn password_and_protected_mode() {
+fn a_password_is_required_when_one_is_set() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__CLIENT__PASSWORD", "open sesame"));
     let mut client = mesh.client(0);
     let Reply::Error(text) = client.ask(&["GET", "a"]).expect("a reply") else { panic!("refused") };
@@ -133,27 +137,27 @@ fn password_and_protected_mode() {
     let Reply::Error(text) = client.ask(&["AUTH", "wrong"]).expect("a reply") else { panic!("refused") };
     assert!(text.starts_with("WRONGPASS"), "{text}");
     assert_eq!(client.ask(&["AUTH", "open sesame"]).expect("a reply"), Reply::Simple("OK".into()));
-    until("a single node commands and serves", Duration::from_secs(5), || {
+    until("the single node accepts writes", Duration::from_secs(5), || {
         client.ask(&["SET", "a", "b"]).is_ok_and(|reply| reply == Reply::Simple("OK".into()))
     });
 }
 
 #[test]
-fn clients_that_knock_from_the_first_moment_are_heard() {
+fn a_client_that_connects_as_the_port_opens_is_served() {
     let mut mesh = Mesh::of(Plan::of(1, 1).beside_others());
     let address = mesh.nodes[0].client.clone();
     for _ in 0..40 {
         mesh.kill(0);
         std::thread::scope(|scope| {
-            let knocking = scope.spawn(|| knock(&address));
+            let pinging = scope.spawn(|| ping_when_open(&address));
             mesh.restart(0);
-            assert_eq!(knocking.join().expect("it knocks"), Ok(Reply::Simple("PONG".into())));
+            assert_eq!(pinging.join().expect("the thread does not panic"), Ok(Reply::Simple("PONG".into())));
         });
     }
 }
 
-/// Connects without a pause until a door opens: what the first client there is told.
-fn knock(address: &str) -> Result<Reply, String> {
+/// Connects in a tight loop until the port opens, and returns the reply to the first `PING`.
+fn ping_when_open(address: &str) -> Result<Reply, String> {
     let deadline = Instant::now() + Duration::from_secs(20);
     while Instant::now() < deadline {
         if let Ok(mut client) = Client::connect(address, Duration::from_secs(5)) {
@@ -161,5 +165,5 @@ fn knock(address: &str) -> Result<Reply, String> {
         }
         std::thread::yield_now();
     }
-    Err("nobody opened".into())
+    Err("the port never opened".into())
 }

@@ -1,6 +1,6 @@
-//! All nodes are killed right after an acknowledgement, again and again: what is lost is what the README's table says.
+//! Repeatedly kills all nodes right after an acknowledgement, and checks that no more is lost than the README's table allows.
 //!
-//! Most of a round is waiting for an election. So `KEYVAL_MESHES` meshes share the rounds, side by side.
+//! A round mostly waits for an election, so `KEYVAL_MESHES` meshes share the rounds and run in parallel.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,12 +11,12 @@ use crate::{number_from_environment, rounds};
 /// `archive.window`.
 const WINDOW: Duration = Duration::from_millis(200);
 
-/// So many keys are written in a round, at least.
+/// The minimum number of keys written in a round.
 const KEYS: usize = 300;
 
-/// Writes for so long at least, kills all, and starts them again. Gives how old the oldest write was that is lost, if one is.
+/// Writes for at least `least`, then kills and restarts all nodes. Returns the age of the oldest lost write, if any.
 fn lose(mesh: &mut Mesh, round: usize, least: Duration) -> Option<Duration> {
-    // The end comes at any time within a window.
+    // Vary the point within the flush window at which the nodes are killed.
     let span = least + WINDOW * (round * 37 % 100) as u32 / 100;
     let (mut client, value) = (mesh.client(0), round.to_string());
     let (begun, mut acknowledged) = (Instant::now(), Vec::new());
@@ -32,13 +32,13 @@ fn lose(mesh: &mut Mesh, round: usize, least: Duration) -> Option<Duration> {
     let killed = Instant::now();
     mesh.kill_all();
     mesh.start_again();
-    until_every(WINDOW, "all is well", Duration::from_secs(30), || mesh.is_well(0));
+    until_every(WINDOW, "the mesh is healthy", Duration::from_secs(30), || mesh.is_well(0));
     let mut client = mesh.client(1);
     let mut is_lost = |key: &str| client.ask(&["GET", key]).expect("a reply").text().as_ref() != Some(&value);
     acknowledged.iter().find(|(key, _)| is_lost(key)).map(|(_, at)| killed - *at)
 }
 
-/// The same for all rounds: the oldest of all.
+/// The age of the oldest lost write over all rounds.
 fn oldest_loss(mode: &str, least: Duration) -> Option<Duration> {
     let (rounds, meshes) = (rounds(2), number_from_environment("KEYVAL_MESHES", 1) as usize);
     let play = |first: usize| -> Vec<Duration> {
@@ -59,14 +59,14 @@ fn oldest_loss(mode: &str, least: Duration) -> Option<Duration> {
 }
 
 #[test]
-fn written_through_nothing_is_lost() {
+fn write_through_loses_nothing() {
     assert_eq!(oldest_loss("through", Duration::ZERO), None);
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn written_behind_the_last_moment_is_lost_at_most() {
-    // Who says how many rounds plays this story by itself. Else as long again, for a disk that other stories keep busy.
+fn write_behind_loses_at_most_one_window() {
+    // With `KEYVAL_ROUNDS` the test is assumed to run alone. Otherwise the bound is doubled, because other tests keep the disk busy.
     let bound = if std::env::var_os("KEYVAL_ROUNDS").is_some() { WINDOW } else { WINDOW * 2 };
     assert!(oldest_loss("behind", WINDOW * 3) <= Some(bound));
 }

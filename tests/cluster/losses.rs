@@ -1,4 +1,4 @@
-//! A node is lost while clients write: how long they notice it, and that nothing they were told is lost with it.
+//! A node is lost while clients write: writes pause only briefly, and no acknowledged write is lost.
 
 use std::time::Duration;
 
@@ -8,41 +8,41 @@ use crate::siege::Siege;
 
 const KEYS: usize = 24;
 
-/// What clients may notice of a loss, and how often they may notice more.
+/// The longest write outage that a loss may cause, except in one round of twenty.
 const LIMIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Harm {
+enum Fault {
     Killed,
     Paused,
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn commander_killed_is_noticed_for_a_second() {
-    lose("the commander is killed", Harm::Killed, 0)
+fn a_killed_commander_delays_writes_for_at_most_a_second() {
+    lose("the commander is killed", Fault::Killed, 0)
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn drone_killed_is_noticed_for_a_second() {
-    lose("a drone is killed", Harm::Killed, 2)
+fn a_killed_drone_delays_writes_for_at_most_a_second() {
+    lose("a drone is killed", Fault::Killed, 2)
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn commander_paused_is_noticed_for_a_second() {
-    lose("the commander is paused", Harm::Paused, 0)
+fn a_paused_commander_delays_writes_for_at_most_a_second() {
+    lose("the commander is paused", Fault::Paused, 0)
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn drone_paused_is_noticed_for_a_second() {
-    lose("a drone is paused", Harm::Paused, 2)
+fn a_paused_drone_delays_writes_for_at_most_a_second() {
+    lose("a drone is paused", Fault::Paused, 2)
 }
 
-/// Five nodes, two copies, and the node that stands so many places behind the commander is lost, round after round.
-fn lose(what: &str, harm: Harm, behind: usize) {
+/// In each round, kills or pauses one of five nodes (two replicas). The victim is `behind` positions after the commander.
+fn lose(what: &str, fault: Fault, behind: usize) {
     let mut mesh = Mesh::of(Plan::of(5, 2));
     let all: Vec<usize> = (0..5).collect();
     let rounds = rounds(1);
@@ -53,16 +53,16 @@ fn lose(what: &str, harm: Harm, behind: usize) {
         let victim = (mesh.commander(&all).0 + behind) % 5;
         let siege = Siege::lay(&mesh, KEYS);
         let at = siege.now();
-        match harm {
-            Harm::Killed => mesh.kill(victim),
-            Harm::Paused => mesh.pause(victim),
+        match fault {
+            Fault::Killed => mesh.kill(victim),
+            Fault::Paused => mesh.pause(victim),
         }
         siege.until_written_after(at + LIMIT);
-        match harm {
-            Harm::Killed => mesh.restart(victim),
-            Harm::Paused => mesh.resume(victim),
+        match fault {
+            Fault::Killed => mesh.restart(victim),
+            Fault::Paused => mesh.resume(victim),
         }
-        // The one who comes back may do harm as well.
+        // The returning node could cause an outage too.
         siege.until_written_after(siege.now() + LIMIT);
         let account = siege.lift();
         let gap = account.longest_gap(at);
@@ -77,10 +77,10 @@ fn lose(what: &str, harm: Harm, behind: usize) {
     report(what, gaps, rounds.div_ceil(20));
 }
 
-fn report(what: &str, mut gaps: Vec<Duration>, but: usize) {
+fn report(what: &str, mut gaps: Vec<Duration>, max_late: usize) {
     gaps.sort();
     let late = gaps.iter().filter(|gap| **gap > LIMIT).count();
     let (median, longest) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
     eprintln!("{what}: {} rounds, median {median:?}, longest {longest:?}, {late} over {LIMIT:?}", gaps.len());
-    assert!(late <= but, "{what}: {late} of {} over {LIMIT:?}: {gaps:?}", gaps.len());
+    assert!(late <= max_late, "{what}: {late} of {} over {LIMIT:?}: {gaps:?}", gaps.len());
 }

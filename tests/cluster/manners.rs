@@ -1,5 +1,5 @@
-//! Clients without manners: one that never reads, some that come without end, one that says a million words. Each is told or
-//! cut off, memory stays where it was, and nobody else notices.
+//! Misbehaving clients: ones that never read, connect without limit or send huge commands. Each gets an error or is
+//! disconnected, memory stays bounded, and other clients are not delayed.
 
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -24,19 +24,19 @@ fn resident(mesh: &Mesh) -> u64 {
     mesh.info(0, "memory", "used_memory_rss") >> 20
 }
 
-/// The most that a node has had resident so far, in MiB.
-fn most_resident(mesh: &Mesh, node: usize) -> u64 {
+/// A node's peak resident memory, in MiB.
+fn peak_resident(mesh: &Mesh, node: usize) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", mesh.nodes[node].pid)).expect("it runs");
     let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
     kib.and_then(|kib| kib.trim().parse::<u64>().ok()).expect("a number") >> 10
 }
 
-/// Does something beside a client that writes and reads all the time, and gives the longest that this one had to wait.
+/// Runs `harm` while a well-behaved client writes and reads continuously. Returns that client's longest latency.
 fn beside_another(mesh: &Mesh, harm: impl FnOnce()) -> Duration {
     *waits(mesh, harm).last().expect("it asked")
 }
 
-/// How long each write and read of another client took meanwhile, the shortest first.
+/// The sorted latencies of a well-behaved client's write and read pairs while `harm` runs.
 fn waits(mesh: &Mesh, harm: impl FnOnce()) -> Vec<Duration> {
     let (mut client, (shift, bell)) = (mesh.client(0), Shift::begin());
     let mut work = || {
@@ -51,20 +51,20 @@ fn waits(mesh: &Mesh, harm: impl FnOnce()) -> Vec<Duration> {
             let mut all = Vec::new();
             while !bell.has_rung() {
                 all.push(work());
-                thread::sleep(Duration::from_millis(1)); // deliberate delay: it asks often, and leaves the processor to others
+                thread::sleep(Duration::from_millis(1)); // deliberate delay: leaves CPU time to the other threads
             }
             all.sort();
             all
         });
         harm();
         drop(shift);
-        other.join().expect("nobody is refused")
+        other.join().expect("the well-behaved client gets no error")
     })
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn who_never_reads_is_cut_off() {
+fn a_client_that_never_reads_is_disconnected() {
     let mesh = mesh();
     let mut client = mesh.client(0);
     assert_eq!(client.ask(&["SET", "large", &"v".repeat(16 << 20)]).expect("a reply"), Reply::Simple("OK".into()));
@@ -74,11 +74,11 @@ fn who_never_reads_is_cut_off() {
         let singly = "*2\r\n$3\r\nGET\r\n$5\r\nlarge\r\n".repeat(1_000);
         let together = format!("*6\r\n$4\r\nMGET\r\n{}", "$5\r\nlarge\r\n".repeat(5)).repeat(200);
         for (client, asked) in greedy.iter_mut().zip([&singly, &singly, &singly, &together]) {
-            client.raw(asked.as_bytes()).expect("there is room on the way");
+            client.raw(asked.as_bytes()).expect("the socket accepts it");
         }
-        until("they are cut off", PATIENCE, || mesh.info(0, "clients", "connected_clients") <= clients + 2);
+        until("the clients are disconnected", PATIENCE, || mesh.info(0, "clients", "connected_clients") <= clients + 2);
     });
-    // They asked for 64 GiB, and each may have one answer wait.
+    // The clients requested 64 GiB, but only one reply each may be buffered.
     let after = resident(&mesh);
     assert!(after < before + 100, "{before} MiB before, {after} after");
     assert!(longest < Duration::from_millis(500), "another client waited for {longest:?}");
@@ -86,7 +86,7 @@ fn who_never_reads_is_cut_off() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn who_asks_another_node_for_very_much_has_it_in_parts_or_is_refused() {
+fn large_forwarded_replies_arrive_in_parts_or_are_refused() {
     let mesh = Mesh::of(Plan::of(2, 1).with("KEYVAL__MESH__RANGES", "16"));
     mesh.until_spread(0, PATIENCE);
     let head = mesh.holders(0, "other")[0];
@@ -97,18 +97,18 @@ fn who_asks_another_node_for_very_much_has_it_in_parts_or_is_refused() {
         client.raw(&b"*2\r\n$3\r\nGET\r\n$11\r\n{other}long\r\n".repeat(50)).expect("sent");
         (0..50).for_each(|_| assert!(matches!(client.reply(), Ok(Reply::Bulk(read)) if read == value)));
         for (key, times) in [("{other}long", 10_000), ("{other}short", 100_000)] {
-            let words: Vec<&str> = ["MGET"].into_iter().chain(vec![key; times]).collect();
-            assert!(matches!(client.ask(&words), Ok(Reply::Error(why)) if why.contains("the reply is too long")));
+            let arguments: Vec<&str> = ["MGET"].into_iter().chain(vec![key; times]).collect();
+            assert!(matches!(client.ask(&arguments), Ok(Reply::Error(why)) if why.contains("the reply is too long")));
         }
     });
-    let most = most_resident(&mesh, head);
+    let most = peak_resident(&mesh, head);
     assert!(most < 250, "its head took {most} MiB");
     assert!(longest < Duration::from_millis(500), "another client waited for {longest:?}");
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn very_many_keys_that_end_at_once_hold_up_nobody() {
+fn mass_expiry_delays_no_client() {
     let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
     let count = number_from_environment("KEYVAL_ENDING", 200_000);
     let begun = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
@@ -122,7 +122,7 @@ fn very_many_keys_that_end_at_once_hold_up_nobody() {
                     format!("*5\r\n$3\r\nSET\r\n$10\r\nend{key:07}\r\n$1\r\nv\r\n$4\r\nPXAT\r\n$13\r\n{end_ms}\r\n")
                 };
                 let all: String = (first..count.min(first + 1_000)).map(set).collect();
-                asking.raw(all.as_bytes()).expect("it is heard");
+                asking.raw(all.as_bytes()).expect("sent");
             }
         });
         (0..count).for_each(|_| assert_eq!(reading.reply().expect("a reply"), Reply::Simple("OK".into())));
@@ -134,20 +134,20 @@ fn very_many_keys_that_end_at_once_hold_up_nobody() {
     };
     assert!(left() >= count as i64 && now() + Duration::from_secs(1) < end, "all are there in time");
     let p99 = |waits: Vec<Duration>| waits[waits.len() * 99 / 100];
-    let before = p99(waits(&mesh, || thread::sleep(end.saturating_sub(now())))); // deliberate delay: until they end
-    // Whoever counts them deletes some at once: few looks.
+    let before = p99(waits(&mesh, || thread::sleep(end.saturating_sub(now())))); // deliberate delay: until the keys expire
+    // `DBSIZE` itself deletes some expired keys, so poll rarely.
     let gone = || _ = until_every(Duration::from_millis(500), "all are gone", Duration::from_secs(30), || left() <= 1);
     let after = p99(waits(&mesh, gone));
-    eprintln!("{count} keys end at once: 99 of 100 waited for {before:?} before, {after:?} then");
-    // 1.3 ms for a million of them where nothing else runs. It was most of a second when all went in one step.
-    // Who says how many end runs this alone; else other tests share the processors.
+    eprintln!("{count} keys expire at once: p99 {before:?} before, {after:?} then");
+    // On an idle machine the p99 is 1.3 ms for a million keys. With `KEYVAL_ENDING` the test is assumed to run alone; otherwise
+    // it shares the CPU with other tests.
     let more = Duration::from_millis(if std::env::var_os("KEYVAL_ENDING").is_some() { 5 } else { 50 });
     assert!(after < before + more, "{before:?} before, {after:?} then");
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn who_never_stops_asking_keeps_nobody_else_from_being_answered() {
+fn a_flood_of_commands_does_not_starve_other_clients() {
     let mesh = mesh();
     let before = resident(&mesh);
     let longest = beside_another(&mesh, || {
@@ -159,9 +159,9 @@ fn who_never_stops_asking_keeps_nobody_else_from_being_answered() {
                 scope.spawn(move || {
                     let gets = b"*2\r\n$3\r\nGET\r\n$5\r\nother\r\n".repeat(4_000);
                     while Instant::now() < until {
-                        asking.raw(&gets).expect("it is heard");
+                        asking.raw(&gets).expect("sent");
                     }
-                    asking.end().expect("it is heard");
+                    asking.end().expect("sent");
                 });
                 scope.spawn(move || while reading.reply().is_ok() {});
             }
@@ -174,18 +174,18 @@ fn who_never_stops_asking_keeps_nobody_else_from_being_answered() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn who_comes_without_end_is_told_that_there_is_no_room() {
+fn clients_beyond_the_limit_are_refused() {
     let mesh = mesh();
     let before = resident(&mesh);
     let longest = beside_another(&mesh, || {
         let mut crowd: Vec<Client> = (0..CLIENTS * 5).map(|_| mesh.client(0)).collect();
-        let told = |client: &mut Client| match client.ask(&["PING"]) {
+        let is_refused = |client: &mut Client| match client.ask(&["PING"]) {
             Ok(Reply::Error(why)) => why.contains("max number of clients"),
             Ok(_) => false,
-            // What was said before it was refused may take the refusal away.
+            // Data sent before the refusal can cause a reset, which discards the error reply.
             Err(_) => true,
         };
-        let refused = crowd.iter_mut().filter_map(|client| told(client).then_some(())).count();
+        let refused = crowd.iter_mut().filter_map(|client| is_refused(client).then_some(())).count();
         assert!(refused >= CLIENTS * 4, "{refused} of {} were refused", crowd.len());
         drop(crowd);
         until("there is room again", PATIENCE, || matches!(mesh.ask(0, &["PING"]), Ok(Reply::Simple(_))));
@@ -197,7 +197,7 @@ fn who_comes_without_end_is_told_that_there_is_no_room() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn who_says_too_much_at_once_is_told_and_cut_off() {
+fn oversized_commands_get_an_error_or_are_disconnected() {
     let mesh = mesh();
     let before = resident(&mesh);
     let longest = beside_another(&mesh, || {
@@ -206,14 +206,14 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
             assert_eq!(client.ask(&["PING"]).expect("a reply"), Reply::Simple("PONG".into()));
             client
         };
-        // A million keys are refused, and the connection goes on.
+        // A million keys are refused, and the connection stays open.
         let mut client = known();
         let mget = |count: usize| format!("*{}\r\n$4\r\nMGET\r\n{}", count + 1, "$1\r\na\r\n".repeat(count));
-        for (count, told) in [(1_000_000, "ERR too many arguments"), (100_001, "ERR too many keys")] {
+        for (count, error) in [(1_000_000, "ERR too many arguments"), (100_001, "ERR too many keys")] {
             client.raw(mget(count).as_bytes()).expect("sent");
-            assert!(matches!(client.reply(), Ok(Reply::Error(why)) if why.starts_with(told)));
+            assert!(matches!(client.reply(), Ok(Reply::Error(why)) if why.starts_with(error)));
         }
-        // A hundred thousand are a command like any other, be they of one range or of all.
+        // A hundred thousand keys are accepted, whether they lie in one range or in all.
         client.raw(mget(100_000).as_bytes()).expect("sent");
         assert!(client.reply().expect("a reply") == Reply::Array(vec![Reply::Null; 100_000]));
         let pairs = 100_000;
@@ -223,25 +223,29 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
         assert_eq!(client.reply().expect("a reply"), Reply::Simple("OK".into()));
         client.raw(format!("*{}\r\n$3\r\nDEL\r\n{}", pairs + 1, keys("")).as_bytes()).expect("sent");
         assert_eq!(client.reply().expect("a reply"), Reply::Integer(pairs as i64));
-        // What would be kept for as long as the connection, or make a reply of gigabytes, is refused.
+        // Arguments are refused if they would be stored for the life of the connection, or produce a reply of gigabytes.
         let (name, names) = ("n".repeat(1 << 20), vec!["client"; 100_000]);
         let about = |what| [&["COMMAND", what][..], &names].concat();
-        for words in [
+        for arguments in [
             vec!["CLIENT", "SETNAME", &name],
             vec!["CLIENT", "SETINFO", "LIB-VER", &name],
             about("INFO"),
             about("DOCS"),
         ] {
-            assert!(matches!(client.ask(&words), Ok(Reply::Error(why)) if why.contains("1024")), "{}", words[1]);
+            assert!(
+                matches!(client.ask(&arguments), Ok(Reply::Error(why)) if why.contains("1024")),
+                "{}",
+                arguments[1]
+            );
         }
-        // More than 1,048,576 words are no command.
+        // More than 1,048,576 arguments are a protocol error.
         client.raw(b"*1048577\r\n").expect("sent");
         assert!(matches!(client.reply(), Ok(Reply::Error(why)) if why.contains("invalid multibulk length")));
         assert!(client.reply().is_err(), "the connection is closed");
-        // Nor is one that never ends.
+        // So is a command that exceeds the query limit.
         let mut client = known();
         client.raw(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$400000000\r\n").expect("sent");
-        client.raw(&vec![b'v'; 20 << 20]).expect("it is heard for a while yet, or it would not read why");
+        client.raw(&vec![b'v'; 20 << 20]).expect("the node keeps reading, so that the error reaches the client");
         assert!(matches!(client.reply(), Ok(Reply::Error(why)) if why.contains("too big")));
         assert!(client.reply().is_err(), "the connection is closed");
     });
@@ -252,7 +256,7 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn of_many_who_stay_within_their_own_limits_those_go_who_hold_the_most() {
+fn the_total_client_memory_limit_evicts_the_largest_clients() {
     const LARGE: u64 = 12 << 20;
     let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__NODE__WORKERS", "2");
     let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MEMORY_LIMIT", "40MiB"));
@@ -261,78 +265,80 @@ fn of_many_who_stay_within_their_own_limits_those_go_who_hold_the_most() {
         .for_each(|key| assert_eq!(mesh.ask(0, &["SET", key, &value]).expect("a reply"), Reply::Simple("OK".into())));
     let (held, evicted) =
         (|| mesh.info(0, "memory", "mem_clients_normal"), || mesh.info(0, "stats", "evicted_clients"));
-    let saying = |text: &str| {
+    let connect_and_send = |text: &str| {
         let mut client = mesh.client(0);
-        // It may be the one that is cut off.
+        // The write may fail, because this client may be the one that is evicted.
         _ = client.raw(text.as_bytes());
         client
     };
     let unfinished = |length: usize| format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${length}\r\n{}", &value[..length]);
-    let before = most_resident(&mesh, 0);
+    let before = peak_resident(&mesh, 0);
     let longest = beside_another(&mesh, || {
-        let (mut modest, mut greedy) = (saying(&unfinished(100_000)), Vec::new());
+        let (mut modest, mut greedy) = (connect_and_send(&unfinished(100_000)), Vec::new());
         for count in 1..=20 {
-            greedy.push(saying(&unfinished(value.len())));
-            until("three have room", PATIENCE, || held() / LARGE == count.min(3) && evicted() == count - count.min(3));
+            greedy.push(connect_and_send(&unfinished(value.len())));
+            until("only three clients remain", PATIENCE, || {
+                held() / LARGE == count.min(3) && evicted() == count - count.min(3)
+            });
         }
         modest.raw(b"\r\n").expect("sent");
         assert_eq!(modest.reply().expect("a reply"), Reply::Simple("OK".into()));
         drop(greedy);
         until("what they held is free", PATIENCE, || held() == 0);
-        // Replies share a long value with its key.
-        let crowd: Vec<Client> = (0..20).map(|_| saying("GET 0\r\n")).collect();
+        // Replies share a large value with the keyspace, so they do not count toward the limit.
+        let crowd: Vec<Client> = (0..20).map(|_| connect_and_send("GET 0\r\n")).collect();
         crowd
             .into_iter()
             .for_each(|mut client| assert!(matches!(client.reply(), Ok(Reply::Bulk(read)) if read == value)));
         until("what they held is free", PATIENCE, || held() == 0);
-        // Until the key is gone.
-        let mut deaf = Vec::new();
+        // Once the key is deleted, the buffered replies do count.
+        let mut non_readers = Vec::new();
         for key in keys {
-            deaf.push(saying(&format!("GET {key}\r\nSET {{{key}}}read yes\r\n")));
+            non_readers.push(connect_and_send(&format!("GET {key}\r\nSET {{{key}}}read yes\r\n")));
             let is_read = || matches!(mesh.ask(0, &["GET", &format!("{{{key}}}read")]), Ok(Reply::Bulk(_)));
             until("its value is read", PATIENCE, is_read);
         }
         assert_eq!((evicted(), mesh.ask(0, &[&["DEL"], &keys[..]].concat()).ok()), (17, Some(Reply::Integer(5))));
-        until("three have room", PATIENCE, || held() / LARGE == 3 && evicted() == 19);
+        until("only three clients remain", PATIENCE, || held() / LARGE == 3 && evicted() == 19);
     });
-    let most = most_resident(&mesh, 0);
+    let most = peak_resident(&mesh, 0);
     assert!(most < before + 120, "240 MiB were sent, and as much asked for: {before} MiB before, {most} at most");
     assert!(longest < Duration::from_millis(500), "another client waited for {longest:?}");
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn who_goes_on_and_does_not_read_holds_no_more_than_clients_may() {
+fn unread_replies_stay_within_the_client_memory_limit() {
     let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__CLIENT__PARK", "10s");
     let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MEMORY_LIMIT", "40MiB"));
     assert_eq!(mesh.ask(0, &["SET", "large", &"v".repeat(8 << 20)]).expect("a reply"), Reply::Simple("OK".into()));
-    let (before, evicted) = (most_resident(&mesh, 0), || mesh.info(0, "stats", "evicted_clients"));
+    let (before, evicted) = (peak_resident(&mesh, 0), || mesh.info(0, "stats", "evicted_clients"));
     beside_another(&mesh, || {
-        // Each reply would keep a value of its own: a gigabyte.
+        // Each reply would retain its own version of the value, a gigabyte in total.
         let mut changing = mesh.client(0);
         changing.raw("GET large\r\nAPPEND large v\r\n".repeat(128).as_bytes()).expect("sent");
-        until("it is cut off", PATIENCE, || evicted() == 1);
+        until("the client is evicted", PATIENCE, || evicted() == 1);
         let (mut asking, gets) = (mesh.client(0), "GET large\r\n".repeat(100_000));
-        assert!((0..1_000).any(|_| asking.raw(gets.as_bytes()).is_err()), "a gigabyte was heard");
-        until("it is cut off", PATIENCE, || evicted() == 2);
+        assert!((0..1_000).any(|_| asking.raw(gets.as_bytes()).is_err()), "the node accepted a gigabyte");
+        until("the client is evicted", PATIENCE, || evicted() == 2);
     });
-    let most = most_resident(&mesh, 0);
+    let most = peak_resident(&mesh, 0);
     assert!(most < before + 200, "{before} MiB before, {most} at most");
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn nothing_is_kept_for_who_has_not_said_the_password_and_does_not_read() {
+fn an_unauthenticated_client_that_does_not_read_cannot_fill_memory() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__CLIENT__PASSWORD", "open sesame"));
     let (mut stranger, pings) = (mesh.client(0), "PING\r\n".repeat((1 << 20) / 6));
-    // The system's buffers take some megabytes.
-    let heard = (0..100).take_while(|_| stranger.raw(pings.as_bytes()).is_ok()).count();
-    assert!(heard < 100, "100 MiB were heard");
+    // The kernel's socket buffers accept a few megabytes.
+    let accepted = (0..100).take_while(|_| stranger.raw(pings.as_bytes()).is_ok()).count();
+    assert!(accepted < 100, "the node accepted 100 MiB");
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn who_says_nothing_is_cut_off_after_a_while() {
+fn an_idle_client_is_disconnected_after_the_timeout() {
     let mesh = mesh();
     let (mut silent, begun) = (mesh.client(0), Instant::now());
     assert_eq!(silent.ask(&["PING"]).expect("a reply"), Reply::Simple("PONG".into()));

@@ -1,4 +1,4 @@
-//! Nodes that may hold only so much: memory stays at the bound, reads go on, and what gives way does so at all holders.
+//! Nodes with a memory limit: usage stays at the limit, reads continue, and an evicted key is removed from all replicas.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
 
 const MAX: usize = 8 << 20;
-/// Together they need about twice as much.
+/// These keys need about twice [`MAX`].
 const KEYS: usize = 16_000;
-/// Commands on their way at a time.
-const AT_ONCE: usize = 200;
+/// The pipeline depth.
+const PIPELINE_DEPTH: usize = 200;
 
-/// Few ranges, and patient nodes: nothing is lost here, and there are many meshes to start.
+/// Few ranges, so that the many meshes start quickly, and a long failure timeout, because no node fails here.
 fn mesh(policy: &str) -> Mesh {
     let plan = Plan::of(2, 2).with("KEYVAL__MESH__RANGES", "64").with("KEYVAL__FAILURE_TIMEOUT", "2s");
     let mesh = Mesh::of(plan.with("KEYVAL__MEMORY__MAX", "8MiB").with("KEYVAL__MEMORY__POLICY", policy));
@@ -19,16 +19,16 @@ fn mesh(policy: &str) -> Mesh {
     mesh
 }
 
-/// Writes keys of 1 KiB, some at a time; gives the numbers of those that were acknowledged, and what the others were told.
+/// Writes keys of 1 KiB, of which the first `lasting` have no expiry. Returns the acknowledged key numbers and the errors.
 fn write(client: &mut Client, lasting: usize) -> (Vec<usize>, Vec<String>) {
     let (value, mut taken, mut refused) = ("v".repeat(1_000), Vec::new(), Vec::new());
-    for first in (0..KEYS).step_by(AT_ONCE) {
-        for key in first..first + AT_ONCE {
+    for first in (0..KEYS).step_by(PIPELINE_DEPTH) {
+        for key in first..first + PIPELINE_DEPTH {
             let name = format!("k{key}");
-            let words = ["SET", &name, &value, "EX", "1000"];
-            client.send(if key < lasting { &words[..3] } else { &words }).expect("sent");
+            let arguments = ["SET", &name, &value, "EX", "1000"];
+            client.send(if key < lasting { &arguments[..3] } else { &arguments }).expect("sent");
         }
-        for key in first..first + AT_ONCE {
+        for key in first..first + PIPELINE_DEPTH {
             match client.reply().expect("a reply") {
                 Reply::Error(why) => refused.push(why),
                 _ => taken.push(key),
@@ -38,8 +38,8 @@ fn write(client: &mut Client, lasting: usize) -> (Vec<usize>, Vec<String>) {
     (taken, refused)
 }
 
-/// A number that `INFO` tells.
-fn told(client: &mut Client, name: &str) -> usize {
+/// A numeric field of `INFO`.
+fn reported(client: &mut Client, name: &str) -> usize {
     let info = client.ask(&["INFO"]).expect("a reply").text().expect("text");
     let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':').map(str::to_owned));
     line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in {info}"))
@@ -47,7 +47,7 @@ fn told(client: &mut Client, name: &str) -> usize {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn keys_give_way_by_every_policy() {
+fn every_eviction_policy_keeps_memory_at_the_limit() {
     for policy in [
         "allkeys-lru",
         "allkeys-lfu",
@@ -60,7 +60,7 @@ fn keys_give_way_by_every_policy() {
         let mesh = mesh(policy);
         let mut client = mesh.client(0);
         let (taken, refused) = write(&mut client, 500);
-        assert_eq!((taken.len(), refused.first()), (KEYS, None), "{policy}: a cache takes what it is given");
+        assert_eq!((taken.len(), refused.first()), (KEYS, None), "{policy}: every write is accepted");
         let there = |client: &mut Client, key: usize| {
             client.ask(&["GET", &format!("k{key}")]).expect("a reply").text().is_some()
         };
@@ -68,10 +68,10 @@ fn keys_give_way_by_every_policy() {
         assert_eq!(lasting == 500, policy.starts_with("volatile"), "{policy}: {lasting} are left");
         for index in 0..2 {
             let mut client = mesh.client(index);
-            until("what is held is counted", Duration::from_secs(10), || {
-                told(&mut client, "evicted_keys") > 0 && told(&mut client, "used_memory") < MAX * 115 / 100
+            until("the memory usage is reported", Duration::from_secs(10), || {
+                reported(&mut client, "evicted_keys") > 0 && reported(&mut client, "used_memory") < MAX * 115 / 100
             });
-            let held = told(&mut client, "used_memory") - told(&mut client, "mem_not_counted_for_evict");
+            let held = reported(&mut client, "used_memory") - reported(&mut client, "mem_not_counted_for_evict");
             eprintln!("{policy}: node {index} holds {held} of {MAX} bytes");
             assert!((MAX * 8 / 10..MAX * 103 / 100).contains(&held), "{policy}: {held} of {MAX}");
         }
@@ -82,7 +82,7 @@ fn keys_give_way_by_every_policy() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn nothing_acknowledged_is_lost_where_nothing_gives_way() {
+fn noeviction_refuses_writes_and_loses_no_acknowledged_key() {
     let mesh = mesh("noeviction");
     let mut client = mesh.client(0);
     let (taken, refused) = write(&mut client, KEYS);
@@ -104,22 +104,22 @@ fn nothing_acknowledged_is_lost_where_nothing_gives_way() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn what_is_told_of_memory_is_what_is_taken() {
-    told_is_taken(100, 1_200_000);
+fn reported_memory_matches_resident_memory() {
+    assert_reported_memory_is_resident(100, 1_200_000);
 }
 
-/// An allocator gives a fifth more for these.
+/// The allocator rounds this size up by a fifth.
 #[test]
 #[ignore = "slow: make test-long"]
-fn so_it_is_of_values_just_beyond_a_round_size() {
-    told_is_taken(4_200, 40_000);
+fn reported_memory_matches_for_values_just_above_a_size_class() {
+    assert_reported_memory_is_resident(4_200, 40_000);
 }
 
-fn told_is_taken(bytes: usize, count: usize) {
-    // What other workers hold is told a beat late.
+fn assert_reported_memory_is_resident(bytes: usize, count: usize) {
+    // One worker, because the usage of other workers is reported a heartbeat late.
     let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__NODE__WORKERS", "1"));
-    let told = |what: &str| mesh.info(0, "memory", what) as usize;
-    let (used, resident) = (told("used_memory"), told("used_memory_rss"));
+    let reported = |what: &str| mesh.info(0, "memory", what) as usize;
+    let (used, resident) = (reported("used_memory"), reported("used_memory_rss"));
     let (mut client, value) = (mesh.client(0), "v".repeat(bytes));
     for first in (0..count).step_by(1_000) {
         for key in first..first + 1_000 {
@@ -127,11 +127,11 @@ fn told_is_taken(bytes: usize, count: usize) {
         }
         (0..1_000).for_each(|_| assert_eq!(client.reply().expect("a reply"), Reply::Simple("OK".into())));
     }
-    let taken = told("used_memory_rss") - resident;
-    let is_near = |told: usize| (taken * 9 / 10..taken * 11 / 10).contains(&told);
-    let more = told("used_memory") - used;
-    assert!(is_near(more), "{taken} bytes are taken, {more} told");
-    let Ok(Reply::Array(stats)) = client.ask(&["MEMORY", "STATS"]) else { panic!("MEMORY STATS tells a list") };
+    let taken = reported("used_memory_rss") - resident;
+    let is_near = |reported: usize| (taken * 9 / 10..taken * 11 / 10).contains(&reported);
+    let more = reported("used_memory") - used;
+    assert!(is_near(more), "{taken} bytes are taken, {more} reported");
+    let Ok(Reply::Array(stats)) = client.ask(&["MEMORY", "STATS"]) else { panic!("MEMORY STATS returns an array") };
     let allocated = stats.chunks(2).find(|pair| pair[0].text().as_deref() == Some("total.allocated"));
     assert!(matches!(allocated, Some([_, Reply::Integer(bytes)]) if is_near(*bytes as usize - used)), "{stats:?}");
     let usage = |key: usize| match client.ask(&["MEMORY", "USAGE", &format!("key:{key:012}")]) {
@@ -139,22 +139,23 @@ fn told_is_taken(bytes: usize, count: usize) {
         other => panic!("{other:?}"),
     };
     let keys = (0..count).step_by(count / 100).map(usage).sum::<usize>() / 100 * count;
-    assert!(is_near(keys), "{taken} bytes are taken, {keys} told of single keys");
+    assert!(is_near(keys), "{taken} bytes are taken, {keys} reported of single keys");
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn memory_is_given_back_by_a_node_that_has_nothing_else_to_do() {
+fn an_idle_node_returns_freed_memory_to_the_system() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off"));
-    // In pages. The node is not asked: that would be something to do.
+    // In pages. Read from /proc, because a command would wake the idle node.
     let resident = || {
         let sizes = std::fs::read_to_string(format!("/proc/{}/statm", mesh.nodes[0].pid)).expect("it runs");
         sizes.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("a number")
     };
     let (mut client, value) = (mesh.client(0), "v".repeat(2_000));
-    for first in (0..200_000).step_by(AT_ONCE) {
-        (first..first + AT_ONCE).for_each(|key| client.send(&["SET", &format!("k{key}"), &value]).expect("sent"));
-        (0..AT_ONCE).for_each(|_| assert_eq!(client.reply().expect("a reply"), Reply::Simple("OK".into())));
+    for first in (0..200_000).step_by(PIPELINE_DEPTH) {
+        (first..first + PIPELINE_DEPTH)
+            .for_each(|key| client.send(&["SET", &format!("k{key}"), &value]).expect("sent"));
+        (0..PIPELINE_DEPTH).for_each(|_| assert_eq!(client.reply().expect("a reply"), Reply::Simple("OK".into())));
     }
     let full = resident();
     assert_eq!(client.ask(&["FLUSHALL"]).expect("a reply"), Reply::Simple("OK".into()));

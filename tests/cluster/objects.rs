@@ -1,4 +1,4 @@
-//! A backup in an object store: a server that speaks like S3 (moto, a package for Python), started by this test.
+//! Backups to an object store. The test starts moto, an S3-compatible server written in Python.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::backup::{fill, json, mesh, verify};
 use crate::mesh::{binary, until};
 
-/// Names the server's program, which has to work then. Without it, it is looked for in the path.
+/// Names the server's program, which is then required. Otherwise `moto_server` is looked up in `PATH`.
 const PROGRAM: &str = "KEYVAL_MOTO";
 const PLACE: &str = "s3://backups/mesh/monday";
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -23,9 +23,9 @@ struct Store {
 }
 
 impl Store {
-    /// None where it is not installed.
+    /// `None` if the server is not installed.
     fn start() -> Option<Self> {
-        let free = TcpListener::bind("127.0.0.1:0").and_then(|door| door.local_addr()).expect("a free port");
+        let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
         let program = env::var(PROGRAM).unwrap_or_else(|_| "moto_server".into());
         let mut command = Command::new(program);
         command.args(["-H", "127.0.0.1", "-p", &free.port().to_string()]).stdout(Stdio::null()).stderr(Stdio::null());
@@ -57,16 +57,16 @@ impl Store {
         Ok(reply)
     }
 
-    /// `keyval` with these words, which finds this store, and keeps here what is on its way.
-    fn keyval(&self, on_the_way: &Path, words: &[&str]) -> Command {
+    /// A `keyval` command that uses this store, and `staging` for its temporary files.
+    fn keyval(&self, staging: &Path, arguments: &[&str]) -> Command {
         let mut command = Command::new(binary());
         command
-            .args(words)
+            .args(arguments)
             .env_clear()
             .env("AWS_ENDPOINT_URL", format!("http://{}", self.address))
             .env("AWS_ACCESS_KEY_ID", "anybody")
             .env("AWS_SECRET_ACCESS_KEY", "anything")
-            .env("TMPDIR", on_the_way);
+            .env("TMPDIR", staging);
         command
     }
 
@@ -82,33 +82,33 @@ impl Drop for Store {
     }
 }
 
-/// Whether a folder in this one has a file of this name.
+/// Whether a direct subfolder of `folder` contains a file called `name`.
 fn find(folder: &Path, name: &str) -> bool {
     fs::read_dir(folder).expect("a folder").flatten().any(|found| found.path().join(name).exists())
 }
 
 #[test]
-fn a_backup_in_an_object_store_comes_back_also_when_it_was_interrupted() {
+fn an_interrupted_backup_to_an_object_store_resumes_and_restores() {
     let Some(store) = Store::start() else { return };
-    let on_the_way = tempfile::tempdir().expect("a folder");
-    let keyval = |words: &[&str]| store.keyval(on_the_way.path(), words);
+    let staging = tempfile::tempdir().expect("a folder");
+    let keyval = |arguments: &[&str]| store.keyval(staging.path(), arguments);
     let mesh = mesh(3);
-    // More than is sent at a time.
+    // More than one part of a multipart upload.
     fill(&mesh, 20_000, 1_000);
     let at = mesh.nodes[1].client.as_str();
     let back_up = ["ctl", "backup", PLACE, "--json", "--at", at];
 
-    // The store falls silent once the copy has begun; whoever makes the backup ends when it is whole, and not sent.
+    // Freeze the store once the copy has begun, and kill the backup when it is complete locally but not uploaded.
     let mut interrupted = keyval(&back_up).stdout(Stdio::null()).spawn().expect("it starts");
-    until("the copy has begun", PATIENCE, || find(on_the_way.path(), "ranges.data"));
+    until("the copy has begun", PATIENCE, || find(staging.path(), "ranges.data"));
     store.signal(Signal::STOP);
-    until("the copy is whole", PATIENCE, || find(on_the_way.path(), "manifest.json"));
+    until("the copy is whole", PATIENCE, || find(staging.path(), "manifest.json"));
     interrupted.kill().expect("it waits for the store");
     interrupted.wait().expect("it is ours");
     store.signal(Signal::CONT);
 
     let early = keyval(&["restore", PLACE, "--at", at]).output().expect("it starts");
-    assert!(!early.status.success(), "what was not sent to its end is no backup");
+    assert!(!early.status.success(), "an incomplete upload cannot be restored");
     let (held, made) = (verify(&mesh), json(&mut keyval(&back_up)));
     assert_eq!((&made["digest"], &made["keys"]), (&held["digest"], &held["keys"]));
     let again = keyval(&back_up).output().expect("it starts");
@@ -117,5 +117,5 @@ fn a_backup_in_an_object_store_comes_back_also_when_it_was_interrupted() {
     mesh.ask(0, &["FLUSHALL"]).expect("a reply");
     let restored = json(&mut keyval(&["restore", PLACE, "--json", "--at", at]));
     assert_eq!((&restored["digest"], &verify(&mesh)["digest"]), (&made["digest"], &made["digest"]));
-    assert_eq!(fs::read_dir(on_the_way.path()).expect("a folder").count(), 0, "nothing is left on the way");
+    assert_eq!(fs::read_dir(staging.path()).expect("a folder").count(), 0, "no temporary file is left");
 }

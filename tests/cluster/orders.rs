@@ -1,4 +1,4 @@
-//! What operators ask of a mesh that clients use: whether all copies are the same, and that writes wait for a while.
+//! Operator commands on a mesh in use: comparing replicas, pausing writes, and changing weights, zones and settings.
 
 use std::time::{Duration, Instant};
 
@@ -37,43 +37,43 @@ fn copies_are_compared_while_clients_write_and_writes_can_be_paused() {
         let written = writing.join().expect("every write was answered");
         assert!(written > 0);
     });
-    // Ranges were on their way to their holders all the while. In the end each has two.
+    // Ranges were moving during the comparisons. Eventually each has two replicas.
     until("the copies of a range are the same", Duration::from_secs(30), || {
         let one = mesh.ctl(0, &["verify", "slot:0"]).expect("an answer");
         let holders = one["ranges"][0]["holders"].as_array().expect("a list");
-        one["well"] == true && holders.len() == 2 && holders.iter().all(|holder| holder["compared"] == "same")
+        one["well"] == true && holders.len() == 2 && holders.iter().all(|replica| replica["compared"] == "same")
     });
 
-    // Paused at one node, agreed by all.
+    // A pause requested at one node applies to all.
     assert!(mesh.ctl(2, &["pause"]).is_some_and(|done| done["error"].is_null()));
-    let told = |code: &str| {
+    let has_problem = |code: &str| {
         let status = mesh.ctl(1, &["status"]).expect("a status");
         status["problems"].as_array().expect("a list").iter().any(|problem| problem["code"] == code)
     };
-    until("every node knows of it", Duration::from_secs(5), || told("writes-paused"));
+    until("every node knows of it", Duration::from_secs(5), || has_problem("writes-paused"));
     let asked = Instant::now();
     let Reply::Error(refusal) = mesh.ask(0, &["SET", "k1", "late"]).expect("a reply") else { panic!("written") };
     assert!(refusal.starts_with("TRYAGAIN writes are paused"), "{refusal}");
     assert!(asked.elapsed() >= Duration::from_secs(1), "it was held for {:?}", asked.elapsed());
     assert_eq!(mesh.ask(0, &["GET", "k1"]).expect("a reply"), Reply::Bulk("v1".into()));
 
-    // What is held when it ends is carried out.
+    // A write that is still held when the pause ends is executed.
     let mut client = mesh.client(0);
     client.send(&["SET", "k1", "in time"]).expect("it is taken");
     assert!(mesh.ctl(1, &["resume"]).is_some_and(|done| done["error"].is_null()));
     assert_eq!(client.reply().expect("a reply"), Reply::Simple("OK".into()));
     assert_eq!(mesh.ask(2, &["GET", "k1"]).expect("a reply"), Reply::Bulk("in time".into()));
-    until("nothing is wrong", Duration::from_secs(5), || !told("writes-paused"));
+    until("the pause has ended", Duration::from_secs(5), || !has_problem("writes-paused"));
 }
 
 #[test]
 fn weight_zone_and_settings_are_changed_by_ctl() {
     let mesh = Mesh::of(Plan::of(2, 1).beside_others().with("KEYVAL__MESH__RANGES", "16"));
-    for words in
+    for arguments in
         [&["weight", "node-2", "300"][..], &["zone", "node-2", "east"], &["config", "set", "node_expiry", "1h"]]
     {
-        let done = mesh.ctl(1, words).expect("an answer");
-        assert!(done["lines"].is_array(), "{words:?}: {done}");
+        let done = mesh.ctl(1, arguments).expect("an answer");
+        assert!(done["lines"].is_array(), "{arguments:?}: {done}");
     }
     until("the other node knows it", Duration::from_secs(10), || {
         let nodes = mesh.ctl(0, &["nodes"]).expect("the roster");

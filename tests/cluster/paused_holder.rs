@@ -1,5 +1,5 @@
-//! One holder is paused under a flood of writes, the node that heads its ranges is killed meanwhile, and the paused one goes on
-//! as if nothing had happened: nothing that was acknowledged may be missing.
+//! Under a flood of writes, one replica is paused, the head of its ranges is killed, and the paused replica resumes with stale
+//! state. No acknowledged write may be lost.
 
 use std::thread;
 use std::time::Duration;
@@ -13,29 +13,29 @@ const LONG: Duration = Duration::from_secs(2);
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn two_copies_that_both_must_have_a_write_lose_none_in_a_short_pause() {
-    play(Plan::of(3, 2).beside_others().with("KEYVAL__REPLICATION__MIN_COPIES", "2"), SHORT)
+fn two_required_copies_lose_no_write_in_a_short_pause() {
+    assert_no_write_is_lost(Plan::of(3, 2).beside_others().with("KEYVAL__REPLICATION__MIN_COPIES", "2"), SHORT)
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn two_copies_that_both_must_have_a_write_lose_none_in_a_long_pause() {
-    play(Plan::of(3, 2).beside_others().with("KEYVAL__REPLICATION__MIN_COPIES", "2"), LONG)
+fn two_required_copies_lose_no_write_in_a_long_pause() {
+    assert_no_write_is_lost(Plan::of(3, 2).beside_others().with("KEYVAL__REPLICATION__MIN_COPIES", "2"), LONG)
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn three_copies_lose_none_in_a_short_pause() {
-    play(Plan::of(3, 3).beside_others(), SHORT)
+fn three_copies_lose_no_write_in_a_short_pause() {
+    assert_no_write_is_lost(Plan::of(3, 3).beside_others(), SHORT)
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn three_copies_lose_none_in_a_long_pause() {
-    play(Plan::of(3, 3).beside_others(), LONG)
+fn three_copies_lose_no_write_in_a_long_pause() {
+    assert_no_write_is_lost(Plan::of(3, 3).beside_others(), LONG)
 }
 
-fn play(plan: Plan, pause: Duration) {
+fn assert_no_write_is_lost(plan: Plan, pause: Duration) {
     let what = format!("{} copies, a pause of {pause:?}", plan.copies);
     let mut mesh = Mesh::of(plan);
     let rounds = rounds(1);
@@ -58,14 +58,14 @@ fn play(plan: Plan, pause: Duration) {
         flood.until_more(5_000);
         let acknowledged = flood.end();
 
-        // A range that only the killed one served waits for it, since silence is no death; then the newest copy that is left
-        // goes on.
+        // A range that only the killed node served waits for it, because a silent node is not presumed dead. The range then continues
+        // from the newest remaining copy.
         mesh.restart(killed);
         mesh.until_well(left, 3, Duration::from_secs(120));
         let lost = missing(&mesh, left, &acknowledged);
         eprintln!("{what}, round {round}: {} writes acknowledged, {} lost", acknowledged.len(), lost.len());
         assert!(lost.is_empty(), "{what}: {} of {} are lost: {lost:?}", lost.len(), acknowledged.len());
-        // What the next round writes are the same keys.
+        // The next round writes the same keys.
         mesh.ask(left, &["FLUSHALL"]).expect("a reply");
     }
 }

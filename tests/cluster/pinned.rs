@@ -54,8 +54,8 @@ pub fn replicas(mesh: &Mesh, at: usize, database: usize) -> Vec<usize> {
     let map = mesh.ctl(at, &["map"]).expect("a map");
     let databases = map["databases"].as_array().into_iter().flatten();
     let holders = databases.filter(|it| it["database"] == database).flat_map(|it| it["holders"].as_array()).flatten();
-    let serving = holders.filter(|holder| holder["state"] != "loading");
-    serving.map(|holder| mesh.nodes.iter().position(|node| holder["name"] == *node.name).expect("a node")).collect()
+    let serving = holders.filter(|replica| replica["state"] != "loading");
+    serving.map(|replica| mesh.nodes.iter().position(|node| replica["name"] == *node.name).expect("a node")).collect()
 }
 
 #[test]

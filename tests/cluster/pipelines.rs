@@ -11,52 +11,52 @@ use rand_chacha::ChaCha8Rng;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan};
 
-/// What a mesh should answer where nobody else writes.
+/// Predicts the replies, assuming that no other client writes the same keys.
 #[derive(Default)]
 struct Model(BTreeMap<String, String>);
 
 impl Model {
-    fn answer(&mut self, words: &[String]) -> Reply {
+    fn answer(&mut self, arguments: &[String]) -> Reply {
         let held = |keys: &BTreeMap<String, String>, key: &str| keys.get(key).cloned().map_or(Reply::Null, Reply::Bulk);
-        let key = words[1].clone();
-        match &*words[0] {
+        let key = arguments[1].clone();
+        match &*arguments[0] {
             "GET" => held(&self.0, &key),
-            "MGET" => Reply::Array(words[1..].iter().map(|key| held(&self.0, key)).collect()),
+            "MGET" => Reply::Array(arguments[1..].iter().map(|key| held(&self.0, key)).collect()),
             "SET" => {
-                self.0.insert(key, words[2].clone());
+                self.0.insert(key, arguments[2].clone());
                 Reply::Simple("OK".into())
             }
             "SETEX" => {
-                self.0.insert(key, words[3].clone());
+                self.0.insert(key, arguments[3].clone());
                 Reply::Simple("OK".into())
             }
             "INCR" => self.add(key, 1),
-            "INCRBY" => self.add(key, words[2].parse().expect("a number")),
-            "DEL" => Reply::Integer(words[1..].iter().filter_map(|key| self.0.remove(key)).count() as i64),
+            "INCRBY" => self.add(key, arguments[2].parse().expect("a number")),
+            "DEL" => Reply::Integer(arguments[1..].iter().filter_map(|key| self.0.remove(key)).count() as i64),
             "MSET" => {
-                self.0.extend(words[1..].chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())));
+                self.0.extend(arguments[1..].chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())));
                 Reply::Simple("OK".into())
             }
             "SETNX" => {
                 let is_new = !self.0.contains_key(&key);
-                self.0.entry(key).or_insert_with(|| words[2].clone());
+                self.0.entry(key).or_insert_with(|| arguments[2].clone());
                 Reply::Integer(is_new.into())
             }
-            "GETSET" => self.0.insert(key, words[2].clone()).map_or(Reply::Null, Reply::Bulk),
+            "GETSET" => self.0.insert(key, arguments[2].clone()).map_or(Reply::Null, Reply::Bulk),
             "GETEX" => held(&self.0, &key),
             "STRLEN" => Reply::Integer(self.0.get(&key).map_or(0, String::len) as i64),
             "ECHO" => Reply::Bulk(key),
             "SELECT" => Reply::Simple("OK".into()),
             "APPEND" => {
                 let held = self.0.entry(key).or_default();
-                held.push_str(&words[2]);
+                held.push_str(&arguments[2]);
                 Reply::Integer(held.len() as i64)
             }
             other => panic!("{other} is not among them"),
         }
     }
 
-    /// `00` is no number.
+    /// Increments a key. As in Redis, only canonical integers count, so `00` is an error.
     fn add(&mut self, key: String, more: i64) -> Reply {
         let held = self.0.get(&key).map_or("0", String::as_str);
         let Some(number) = held.parse::<i64>().ok().filter(|number| number.to_string() == held) else {
@@ -70,10 +70,10 @@ impl Model {
 fn command(random: &mut ChaCha8Rng, keys: &[String]) -> Vec<String> {
     let (key, number) = (keys.choose(random).expect("some").clone(), random.gen_range(1..1_000).to_string());
     let value = if random.gen_bool(0.8) { number.clone() } else { format!("v{number}") };
-    // Values that are shared rather than copied, and one that only the parser reads.
+    // The sizes include values that are shared instead of copied, and one that only the general parser handles.
     let (other, long) =
         (keys.choose(random).expect("some"), "x".repeat(*[1_000, 5_000, 17_000].choose(random).expect("some")));
-    let words: Vec<&str> = match random.gen_range(0..25) {
+    let arguments: Vec<&str> = match random.gen_range(0..25) {
         0..4 => vec!["GET", &key],
         4..7 => vec!["SET", &key, &value],
         7 => vec!["SET", &key, &value, "EX", "1000"],
@@ -97,44 +97,44 @@ fn command(random: &mut ChaCha8Rng, keys: &[String]) -> Vec<String> {
             return std::iter::once("MGET").chain(all).map(str::to_owned).collect();
         }
     };
-    words.into_iter().map(str::to_owned).collect()
+    arguments.into_iter().map(str::to_owned).collect()
 }
 
-fn written(commands: &[Vec<String>]) -> String {
-    let parts = commands.iter().flat_map(|words| {
-        let words = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
-        std::iter::once(format!("*{}\r\n", words.len())).chain(words)
+fn encode(commands: &[Vec<String>]) -> String {
+    let parts = commands.iter().flat_map(|arguments| {
+        let arguments = arguments.iter().map(|argument| format!("${}\r\n{argument}\r\n", argument.len()));
+        std::iter::once(format!("*{}\r\n", arguments.len())).chain(arguments)
     });
     parts.collect()
 }
 
-/// Plays pipelines at a door, cut in two at any byte.
+/// Sends random pipelines, each split at a random byte, and compares the replies with the model.
 fn play(mut client: Client, keys: &[String], seed: u64) {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let mut model = Model::default();
     for round in 0..400 {
         let commands: Vec<Vec<String>> = (0..random.gen_range(1..60)).map(|_| command(&mut random, keys)).collect();
-        let bytes = written(&commands);
+        let bytes = encode(&commands);
         let (front, behind) = bytes.split_at(random.gen_range(0..bytes.len()));
         client.raw(front.as_bytes()).expect("sent");
         client.raw(behind.as_bytes()).expect("sent");
-        for words in &commands {
-            let told = client.reply().expect("a reply");
-            assert_eq!(told, model.answer(words), "seed {seed}, round {round}: {words:?} of {commands:?}");
+        for arguments in &commands {
+            let actual = client.reply().expect("a reply");
+            assert_eq!(actual, model.answer(arguments), "seed {seed}, round {round}: {arguments:?} of {commands:?}");
         }
     }
 }
 
-/// At both doors of a node.
+/// Runs the comparison on the client port and on the cluster port of the first node.
 fn play_at(mesh: &Mesh, seed: u64) {
     let keys = |prefix: &str| (0..30).map(|key| format!("{prefix}:{key}")).collect::<Vec<_>>();
     play(mesh.client(0), &keys("any"), seed);
-    // At the cluster door all keys of a command are in one slot, and a node answers for its own.
+    // On the cluster port, all keys of a command must be in one slot that this node heads.
     let slot = (0..).map(|tag| keys(&format!("{{{tag}}}"))).find(|keys| mesh.holders(0, &keys[0])[0] == 0);
-    let mut door = Client::connect(&mesh.nodes[0].cluster, Duration::from_secs(3)).expect("a door");
-    let crossed = door.ask(&["MGET", "{a}1", "{b}1"]).expect("a reply");
+    let mut connection = Client::connect(&mesh.nodes[0].cluster, Duration::from_secs(3)).expect("a connection");
+    let crossed = connection.ask(&["MGET", "{a}1", "{b}1"]).expect("a reply");
     assert!(matches!(&crossed, Reply::Error(text) if text.starts_with("CROSSSLOT ")), "{crossed:?}");
-    play(door, &slot.expect("it heads some"), seed);
+    play(connection, &slot.expect("it heads some"), seed);
 }
 
 #[test]
@@ -145,50 +145,50 @@ fn pipelines_of_all_kinds_are_answered_in_order() {
     play_at(&mesh, 2);
 }
 
-/// Such commands wait for each other, so that their keys are approached together.
+/// Single commands of different clients are batched, so that their keys are prefetched together.
 #[test]
-fn many_who_send_one_command_each_are_all_answered() {
+fn many_clients_with_one_command_each_get_correct_replies() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
     let (mut random, mut model) = (ChaCha8Rng::seed_from_u64(3), Model::default());
     let mut clients: Vec<_> = (0..60).map(|number| (mesh.client(0), [format!("of:{number}")])).collect();
     for round in 0..200 {
         let commands: Vec<_> = clients.iter().map(|(_, keys)| command(&mut random, keys)).collect();
-        for ((client, _), words) in clients.iter_mut().zip(&commands) {
-            client.send(&words.iter().map(String::as_str).collect::<Vec<_>>()).expect("sent");
+        for ((client, _), arguments) in clients.iter_mut().zip(&commands) {
+            client.send(&arguments.iter().map(String::as_str).collect::<Vec<_>>()).expect("sent");
         }
-        for ((client, _), words) in clients.iter_mut().zip(&commands) {
-            assert_eq!(client.reply().expect("a reply"), model.answer(words), "round {round}: {words:?}");
+        for ((client, _), arguments) in clients.iter_mut().zip(&commands) {
+            assert_eq!(client.reply().expect("a reply"), model.answer(arguments), "round {round}: {arguments:?}");
         }
     }
 }
 
-/// As the pipelines of most libraries do. It is far more than the operating system holds on the way.
+/// Most client libraries pipeline this way. The data far exceeds the kernel's socket buffers.
 #[test]
 #[ignore = "slow: make test-long"]
-fn who_writes_all_before_reading_anything_is_answered() {
+fn a_client_that_sends_everything_before_reading_gets_all_replies() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off"));
-    let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(20)).expect("a door");
+    let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(20)).expect("a connection");
     let value = |number: usize| format!("{number:10}").repeat(if number.is_multiple_of(5_000) { 300_000 } else { 100 });
     for number in 0..30_000 {
-        client.send(&["SET", "k", &value(number)]).expect("it is heard");
-        client.send(&["GET", "k"]).expect("it is heard");
+        client.send(&["SET", "k", &value(number)]).expect("sent");
+        client.send(&["GET", "k"]).expect("sent");
     }
-    client.end().expect("it is heard");
+    client.end().expect("sent");
     for number in 0..30_000 {
         assert_eq!(client.reply().expect("a reply"), Reply::Simple("OK".into()));
         assert!(client.reply().expect("a reply") == Reply::Bulk(value(number)), "{number}");
     }
 }
 
-/// So many clients send their commands to a node at the same time, and none is told an error.
+/// Sends the commands of `clients` clients to a node concurrently, and asserts that none gets an error.
 fn all_at_once(mesh: &Mesh, node: usize, clients: usize, commands: impl Fn(usize) -> Vec<Vec<String>> + Sync) {
-    let connect = |_| Client::connect(&mesh.nodes[node].client, Duration::from_secs(30)).expect("a door");
+    let connect = |_| Client::connect(&mesh.nodes[node].client, Duration::from_secs(30)).expect("a connection");
     let (clients, commands): (Vec<Client>, _) = ((0..clients).map(connect).collect(), &commands);
     thread::scope(|scope| {
         for (number, mut client) in clients.into_iter().enumerate() {
             scope.spawn(move || {
                 let commands = commands(number);
-                client.raw(written(&commands).as_bytes()).expect("sent");
+                client.raw(encode(&commands).as_bytes()).expect("sent");
                 for _ in &commands {
                     let reply = client.reply().expect("a reply");
                     assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
@@ -200,8 +200,8 @@ fn all_at_once(mesh: &Mesh, node: usize, clients: usize, commands: impl Fn(usize
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn a_mesh_in_which_all_is_well_refuses_nothing_of_a_burst() {
-    // However slow this machine is: nothing is refused for time.
+fn a_healthy_mesh_refuses_no_command_of_a_burst() {
+    // Long timeouts, so that nothing is refused merely because the machine is slow.
     let plan = Plan::of(2, 2).with("KEYVAL__CLIENT__PARK", "20s").with("KEYVAL__FAILURE_TIMEOUT", "3s");
     let plan = plan.with("KEYVAL__MESH__RANGES", "64").with("KEYVAL__REPLICATION__READ_ANY", "true");
     let mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off"));
@@ -209,23 +209,23 @@ fn a_mesh_in_which_all_is_well_refuses_nothing_of_a_burst() {
     mesh.until_spread(0, Duration::from_secs(30));
     let (head, value) = (mesh.holders(0, "hot")[0], "v".repeat(4 << 20));
     let set = |key: String| vec![vec!["SET".to_owned(), key.clone(), value.clone()], vec!["STRLEN".to_owned(), key]];
-    // More than a link takes away meanwhile, and more than waits in one range.
+    // More data than a link can drain meanwhile, and more than one range may queue.
     all_at_once(&mesh, head, 48, |number| set(format!("large:{number}")));
     all_at_once(&mesh, 1 - head, 24, |_| set("{hot}large".to_owned()));
-    // More commands than a range has room for: what waits is not looked through again for each of them.
+    // More commands than a range may queue. The CPU bound fails if the queue is rescanned for each command.
     let hot = [["GET", "hot"].map(str::to_owned).to_vec(), ["SET", "hot", "1"].map(str::to_owned).to_vec()];
-    let [direct, passed_on] = [head, 1 - head].map(|node| {
+    let [direct, forwarded] = [head, 1 - head].map(|node| {
         let before = mesh.cpu();
         all_at_once(&mesh, node, 100, |_| hot.iter().cycle().take(256).cloned().collect());
         mesh.cpu() - before
     });
-    eprintln!("{direct:?} at the head, {passed_on:?} passed on");
-    assert!(passed_on < 15 * direct.max(Duration::from_millis(50)), "{direct:?} at the head, {passed_on:?} passed on");
+    eprintln!("{direct:?} at the head, {forwarded:?} forwarded");
+    assert!(forwarded < 15 * direct.max(Duration::from_millis(50)), "{direct:?} at the head, {forwarded:?} forwarded");
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn pipelines_that_are_between_workers_while_their_node_stands_still_are_answered() {
+fn pipelines_in_flight_between_workers_are_answered_after_the_node_is_paused() {
     const DEPTH: usize = 16;
     let plan = Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off");
     let mesh = Mesh::of(plan.with("KEYVAL__NODE__WORKERS", "3").with("KEYVAL__CLIENT__PARK", "100ms"));
@@ -234,10 +234,10 @@ fn pipelines_that_are_between_workers_while_their_node_stands_still_are_answered
     for _ in 0..4 {
         clients.iter_mut().for_each(|client| client.raw(pipeline.as_bytes()).expect("sent"));
         mesh.pause(0);
-        thread::sleep(Duration::from_millis(1_100)); // deliberate delay: deadlines of clients are looked at each second
+        thread::sleep(Duration::from_millis(1_100)); // deliberate delay: client deadlines are checked once a second
         mesh.resume(0);
         for client in &mut clients {
-            (0..50 * DEPTH).for_each(|_| drop(client.reply().expect("a reply, be it an error")));
+            (0..50 * DEPTH).for_each(|_| drop(client.reply().expect("a reply or an error")));
         }
     }
 }

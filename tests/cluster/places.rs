@@ -1,5 +1,4 @@
-//! Every place that a node can have in a chain, and in the mesh, is lost in turn while clients write: head, middle, tail,
-//! commander, a node that is just joining, and two at once where there are three copies.
+//! Kills a node in each role while clients write: head, middle, tail, commander, a joining node, and two of three replicas at once.
 
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ const KEYS: usize = 24;
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn head_middle_tail_commander_and_a_joining_node_are_killed() {
+fn no_write_is_lost_when_the_head_middle_tail_commander_or_a_joiner_is_killed() {
     let mut mesh = Mesh::of(Plan::of(5, 3));
     mesh.until_well(0, 5, Duration::from_secs(60));
     for (place, what) in ["the head", "the middle", "the tail"].iter().enumerate() {
@@ -33,7 +32,7 @@ fn head_middle_tail_commander_and_a_joining_node_are_killed() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn two_of_three_holders_are_killed_at_once() {
+fn no_write_is_lost_when_two_of_three_replicas_are_killed_at_once() {
     let mut mesh = Mesh::of(Plan::of(5, 3));
     mesh.until_well(0, 5, Duration::from_secs(60));
     for (one, other, what) in [(0, 1, "head and middle"), (1, 2, "middle and tail"), (0, 2, "head and tail")] {
@@ -51,9 +50,9 @@ fn two_of_three_holders_are_killed_at_once() {
     }
 }
 
-fn kill_one(mesh: &mut Mesh, what: &str, whom: impl Fn(&Mesh, &str) -> usize) {
+fn kill_one(mesh: &mut Mesh, what: &str, choose_victim: impl Fn(&Mesh, &str) -> usize) {
     let siege = Siege::lay(mesh, KEYS);
-    let victim = whom(mesh, siege.key(0));
+    let victim = choose_victim(mesh, siege.key(0));
     let at = siege.now();
     mesh.kill(victim);
     end(what, mesh, siege, at);
@@ -61,7 +60,7 @@ fn kill_one(mesh: &mut Mesh, what: &str, whom: impl Fn(&Mesh, &str) -> usize) {
     mesh.until_well((victim + 1) % 5, 5, Duration::from_secs(120));
 }
 
-/// Waits until all keys take writes again, and looks what it has cost.
+/// Waits until every key accepts writes again, prints the longest outage and checks the history.
 fn end(what: &str, mesh: &Mesh, siege: Siege, at: Time) {
     siege.until_written_after(at + Duration::from_secs(1));
     let account = siege.lift();

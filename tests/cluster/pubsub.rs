@@ -123,7 +123,7 @@ fn tracking_covers_writes_expiry_flushes_and_a_failover_at_other_nodes() {
     });
 }
 
-/// Turns notifications on, and waits until every node has heard of that.
+/// Turns notifications on, and waits until every node has applied the setting.
 fn notify(mesh: &Mesh, flags: &str) {
     assert_eq!(ask(&mut mesh.client(0), &format!("CONFIG SET notify-keyspace-events {flags}")), "OK");
     for node in 0..mesh.nodes.len() {

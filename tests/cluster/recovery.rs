@@ -1,4 +1,4 @@
-//! A disaster: most voters are lost for good, with all that they kept.
+//! Disaster recovery after a majority of the voters is permanently lost, including their data directories.
 
 use std::fs;
 use std::time::Duration;
@@ -13,8 +13,8 @@ fn three_of_five_directories_are_lost_and_the_mesh_runs_again() {
     let left = mesh.holders(0, "color")[0];
     let other = mesh.others(left)[0];
     let lost: Vec<usize> = mesh.others(left).into_iter().filter(|node| *node != other).collect();
-    let told = mesh.ctl(left, &["recover", "--list"]).expect("an answer");
-    let version = told[0]["version"].to_string();
+    let listed = mesh.ctl(left, &["recover", "--list"]).expect("an answer");
+    let version = listed[0]["version"].to_string();
     let refused = mesh.ctl(left, &["recover", "--use", &version]).expect("an answer");
     assert!(refused["error"].as_str().is_some_and(|why| why.contains("there is nothing to recover")), "{refused}");
 
@@ -23,9 +23,9 @@ fn three_of_five_directories_are_lost_and_the_mesh_runs_again() {
         fs::remove_dir_all(&mesh.nodes[*node].data_dir).expect("it had one");
     }
     let mut newest = 0;
-    until("nobody knows a commander any more", Duration::from_secs(20), || {
-        let told = mesh.ctl(left, &["recover", "--list"]).expect("an answer");
-        let known = told.as_array().expect("a list").iter();
+    until("no node knows a commander", Duration::from_secs(20), || {
+        let listed = mesh.ctl(left, &["recover", "--list"]).expect("an answer");
+        let known = listed.as_array().expect("a list").iter();
         newest = known.clone().filter_map(|node| node["version"].as_u64()).max().expect("two are left");
         known.filter(|node| node["commander"].is_null()).count() == 5
     });

@@ -1,5 +1,5 @@
-//! What a repair costs: a holder that was away for a while receives what it missed, and a large range that lost a holder is
-//! copied without making anybody else wait.
+//! The cost of a repair: a returning replica receives only the writes that it missed, and copying a large range does not delay
+//! commands for other ranges.
 //!
 //! `KEYVAL_KEYS` and `KEYVAL_MEGABYTES` make the meshes larger (docs/proof.md).
 
@@ -19,25 +19,25 @@ use crate::shift::Shift;
 
 const NODES: usize = 5;
 
-/// Commands that leave before the first reply is read.
+/// The pipeline depth.
 const PIPELINE: usize = 500;
 
-/// How long any command may take that has nothing to do with the range under repair.
+/// The maximum latency of a command for a range that is not being repaired.
 const STALL: Duration = Duration::from_millis(50);
 
-/// Keys that are asked for at each node while a range is repaired.
+/// The number of unrelated keys that are used on each node during a repair.
 const BYSTANDERS: usize = 8;
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn who_was_away_receives_what_it_missed() {
-    be_away(Plan::of(NODES, 2).beside_others(), Mesh::pause, |mesh, node| mesh.resume(node));
+fn a_paused_replica_receives_only_the_writes_that_it_missed() {
+    assert_catches_up(Plan::of(NODES, 2).beside_others(), Mesh::pause, |mesh, node| mesh.resume(node));
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn who_was_killed_has_its_archive_and_receives_what_it_missed() {
-    // Others are given its ranges at once, which is not what is counted.
+fn a_killed_replica_loads_its_archive_and_receives_only_the_writes_that_it_missed() {
+    // The killed node's ranges are copied to other nodes immediately. Wait for that, so that it is not counted.
     let kill = |mesh: &Mesh, node| {
         mesh.kill(node);
         until("it heads nothing", Duration::from_secs(30), || {
@@ -47,10 +47,10 @@ fn who_was_killed_has_its_archive_and_receives_what_it_missed() {
         });
         until_nothing_moves(mesh);
     };
-    be_away(Plan::of(NODES, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"), kill, Mesh::restart);
+    assert_catches_up(Plan::of(NODES, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"), kill, Mesh::restart);
 }
 
-/// Waits until all lies where the commander wants it: one range that moves counts as much as fifty writes that were missed.
+/// Waits until no move is pending. A single moving range would count as much as fifty missed writes.
 fn until_nothing_moves(mesh: &Mesh) {
     until("nothing would move", Duration::from_secs(60), || {
         let is_loaded = || mesh.ctl(0, &["status"]).is_some_and(|status| status["ranges"]["loading"] == 0);
@@ -59,7 +59,7 @@ fn until_nothing_moves(mesh: &Mesh) {
     });
 }
 
-fn be_away(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
+fn assert_catches_up(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
     const MISSED: usize = 1_000;
     const AWAY: Duration = Duration::from_secs(10);
     let keys = number_from_environment("KEYVAL_KEYS", 50_000) as usize;
@@ -71,7 +71,7 @@ fn be_away(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
     let victim = mesh.others(mesh.commander(&[0, 1, 2, 3, 4]).0).into_iter().find(|node| *node != 0).expect("three");
     let changed: Vec<String> = (0..MISSED).map(|number| format!("key:{}", number * (keys / MISSED))).collect();
     let missed = changed.iter().filter(|key| mesh.holders(0, key).contains(&victim)).count() as u64;
-    until("its archive has all", Duration::from_secs(60), || {
+    until("its archive has every write", Duration::from_secs(60), || {
         mesh.info(victim, "persistence", "archive_behind_bytes") == 0
     });
 
@@ -79,12 +79,12 @@ fn be_away(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
     let start = Instant::now();
     let mut client = mesh.client(0);
     for key in &changed {
-        // Until the mesh has gone on without it, clients are told to try again.
-        until("a write is taken", Duration::from_secs(10), || {
+        // Writes may fail until the mesh has removed the node from its chains.
+        until("the write is acknowledged", Duration::from_secs(10), || {
             client.ask(&["SET", key, "changed"]).expect("a reply") == Reply::Simple("OK".into())
         });
     }
-    thread::sleep(AWAY.saturating_sub(start.elapsed())); // deliberate delay: so long it is away
+    thread::sleep(AWAY.saturating_sub(start.elapsed())); // deliberate delay: the duration of the absence
     let others = mesh.others(victim);
     let before = repaired(&mesh, &others);
     come_back(&mut mesh, victim);
@@ -92,7 +92,7 @@ fn be_away(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
     mesh.until_spread(0, Duration::from_secs(60));
     until_nothing_moves(&mesh);
 
-    // Counters are gathered now and then. A write that was on its way when it was paused may have reached it after all.
+    // The counters are updated periodically. A write in flight when the node was paused may have reached it after all.
     let sent = || repaired(&mesh, &others).writes - before.writes;
     until("what was sent is counted", Duration::from_secs(10), || sent() >= missed - missed / 20);
     let after = repaired(&mesh, &others);
@@ -113,7 +113,7 @@ fn be_away(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn a_range_of_many_values_is_repaired_beside_clients() {
+fn repairing_a_range_of_many_values_delays_no_other_range() {
     let megabytes = number_from_environment("KEYVAL_MEGABYTES", 30) as usize;
     let value = "s".repeat(280);
     let mesh = Mesh::of(Plan::of(NODES, 2));
@@ -125,30 +125,30 @@ fn a_range_of_many_values_is_repaired_beside_clients() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn a_range_of_one_huge_value_is_repaired_beside_clients() {
+fn repairing_a_range_of_one_huge_value_delays_no_other_range() {
     let mesh = Mesh::of(Plan::of(NODES, 2));
     mesh.until_well(0, NODES, Duration::from_secs(60));
     let value = "h".repeat(60_000_000);
-    let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(60)).expect("it listens");
+    let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(60)).expect("the node accepts it");
     assert_eq!(client.ask(&["SET", "{large}", &value]).expect("a reply"), Reply::Simple("OK".into()));
     repair_beside_clients(mesh, "one value of 60 MB");
 }
 
-/// The second holder of the large range is killed, and all other nodes are asked for keys that it did not hold.
+/// Kills a replica of the large range, while clients use keys that the victim does not hold on all other nodes.
 fn repair_beside_clients(mesh: Mesh, what: &str) {
     mesh.until_spread(0, Duration::from_secs(60));
     let (commander, _) = mesh.commander(&[0, 1, 2, 3, 4]);
     let holders = mesh.holders(0, "{large}");
-    // Whoever loses its commander waits for another reason.
+    // Spare the commander, because an election would delay clients for another reason.
     let victim = holders.iter().copied().find(|node| *node != commander).expect("one of two");
     let at = mesh.others(victim)[0];
     let large = Slot::of_key(b"large");
 
     let watched = watch(&mesh, &bystanders(&mesh, at, victim, large), || {
-        thread::sleep(Duration::from_secs(1)); // deliberate delay: how long commands take while all is well is measured, too
+        thread::sleep(Duration::from_secs(1)); // deliberate delay: also measures the latency before the fault
         mesh.kill(victim);
         let killed = Instant::now();
-        until("the large range has two holders again", Duration::from_secs(120), || {
+        until("the large range has two replicas again", Duration::from_secs(120), || {
             let states = mesh.holder_states(at, "{large}");
             states.iter().all(|(node, state)| *node != victim && state == "serving") && states.len() == 2
         });
@@ -156,14 +156,14 @@ fn repair_beside_clients(mesh: Mesh, what: &str) {
     });
     let (whole, longest) = (watched.outcome, watched.longest);
     eprintln!(
-        "{what}: whole again {whole:?} after a holder was killed; {} commands to others, the longest took {longest:?} ({:?} of \
+        "{what}: repaired {whole:?} after a replica was killed; {} commands to others, the longest took {longest:?} ({:?} of \
          it the machine's own)",
         watched.asked, watched.machine
     );
     assert!(longest.saturating_sub(watched.machine) <= STALL, "{what}: a command took {longest:?}");
 }
 
-/// For each living node some keys that it heads and the victim does not hold.
+/// For each surviving node, some keys that it heads and the victim does not hold.
 fn bystanders(mesh: &Mesh, at: usize, victim: usize, large: Slot) -> BTreeMap<usize, Vec<String>> {
     let mut keys: BTreeMap<usize, Vec<String>> = BTreeMap::new();
     let wanted = (NODES - 1) * BYSTANDERS;
@@ -183,28 +183,28 @@ fn bystanders(mesh: &Mesh, at: usize, victim: usize, large: Slot) -> BTreeMap<us
     keys
 }
 
-/// What clients noticed while something was done.
+/// The result of an action, and the latency that clients saw during it.
 struct Watched<T> {
     outcome: T,
     asked: usize,
     longest: Duration,
-    /// How long a thread that had nothing to do but wait for a millisecond was kept waiting, at that time.
+    /// The longest stall of an otherwise idle thread during the slowest command: the delay that the machine itself caused.
     machine: Duration,
 }
 
-/// Reads and writes these keys while something is done, at the plain doors of those who head them at first: heads change places
-/// when a node is lost.
+/// Reads and writes these keys while `act` runs, through the client port of each key's initial head. The cluster port would
+/// redirect, because heads move when a node is lost.
 fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce() -> T) -> Watched<T> {
     let (shift, bell) = Shift::begin();
-    // When a command was said, and how long it took.
+    // The start and duration of each command.
     let (commands, ruler) = (Mutex::new(Vec::new()), Ruler::lay());
     let asked = Mutex::new(0);
     let outcome = thread::scope(|scope| {
         for (node, keys) in keys {
-            let door = &mesh.nodes[*node].client;
+            let address = &mesh.nodes[*node].client;
             let (bell, commands, asked) = (&bell, &commands, &asked);
             scope.spawn(move || {
-                let mut client = Client::connect(door, Duration::from_secs(10)).expect("it listens");
+                let mut client = Client::connect(address, Duration::from_secs(10)).expect("the node accepts it");
                 for round in 0.. {
                     if bell.has_rung() {
                         return;
@@ -217,8 +217,8 @@ fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce()
                     };
                     let reply = reply.expect("a reply");
                     assert!(!matches!(reply, Reply::Error(_)), "{key}: {reply:?}");
-                    commands.lock().expect("nobody panics with it").push((start, start.elapsed()));
-                    *asked.lock().expect("nobody panics with it") += 1;
+                    commands.lock().expect("the lock is not poisoned").push((start, start.elapsed()));
+                    *asked.lock().expect("the lock is not poisoned") += 1;
                     thread::sleep(Duration::from_millis(1)); // deliberate delay: limits the rate
                 }
             });
@@ -227,24 +227,24 @@ fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce()
         drop(shift);
         outcome
     });
-    let commands = commands.into_inner().expect("nobody panics with it");
+    let commands = commands.into_inner().expect("the lock is not poisoned");
     let (start, longest) = commands.into_iter().max_by_key(|(_, took)| *took).expect("at least one");
     let machine = ruler.longest(start, start + longest);
-    Watched { outcome, asked: asked.into_inner().expect("nobody panics with it"), longest, machine }
+    Watched { outcome, asked: asked.into_inner().expect("the lock is not poisoned"), longest, machine }
 }
 
-/// Writes so many keys through the first node.
+/// Writes `keys` keys through the first node.
 fn fill(mesh: &Mesh, keys: usize, name: impl Fn(usize) -> String, value: &str) {
-    let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(30)).expect("it listens");
+    let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(30)).expect("the node accepts it");
     for first in (0..keys).step_by(PIPELINE) {
         let some = first..keys.min(first + PIPELINE);
-        until("a pipeline of writes is taken", Duration::from_secs(30), || {
+        until("a pipeline of writes is acknowledged", Duration::from_secs(30), || {
             pipeline(&mut client, some.clone().map(&name), value).expect("replies")
         });
     }
 }
 
-/// False: not all were taken.
+/// Returns whether every write was acknowledged.
 fn pipeline(client: &mut Client, names: impl Iterator<Item = String>, value: &str) -> io::Result<bool> {
     let mut count = 0;
     for name in names {
@@ -255,7 +255,7 @@ fn pipeline(client: &mut Client, names: impl Iterator<Item = String>, value: &st
     Ok(replies.iter().all(|reply| *reply == Reply::Simple("OK".into())))
 }
 
-/// What the whole mesh has sent to bring holders up to date.
+/// What the nodes have sent to bring replicas up to date.
 #[derive(Default)]
 struct Repaired {
     writes: u64,
@@ -272,12 +272,12 @@ fn repaired(mesh: &Mesh, nodes: &[usize]) -> Repaired {
     sum
 }
 
-/// How many clients write at the same moment, and how much each: more in all than may wait on a link between two nodes.
+/// The number of concurrent writers and the size of each value. The total exceeds the queue limit of a peer link.
 const AT_ONCE: (usize, usize) = (24, 6 << 20);
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn more_is_written_at_one_moment_than_may_wait_on_a_link() {
+fn a_range_recovers_from_a_burst_that_exceeds_the_queue_of_a_link() {
     const PATIENCE: Duration = Duration::from_secs(60);
     let mesh = Mesh::of(Plan::of(3, 2).hasty());
     mesh.until_spread(0, PATIENCE);
@@ -288,18 +288,18 @@ fn more_is_written_at_one_moment_than_may_wait_on_a_link() {
     let mut clients: Vec<Client> = keys
         .iter()
         .map(|key| {
-            let mut client = Client::connect(&mesh.nodes[pair[0]].client, PATIENCE).expect("it listens");
+            let mut client = Client::connect(&mesh.nodes[pair[0]].client, PATIENCE).expect("the node accepts it");
             let command = format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n{value}", key.len(), value.len());
-            client.raw(command.as_bytes()).expect("it listens");
+            client.raw(command.as_bytes()).expect("the node accepts it");
             client
         })
         .collect();
-    clients.iter_mut().for_each(|client| client.raw(b"\r\n").expect("it listens"));
+    clients.iter_mut().for_each(|client| client.raw(b"\r\n").expect("the node accepts it"));
     let replies: Vec<Reply> = clients.iter_mut().map(|client| client.reply().expect("a reply")).collect();
     let unknown =
         replies.iter().filter(|reply| matches!(reply, Reply::Error(why) if why.starts_with("UNCERTAIN"))).count();
     let taken = replies.iter().filter(|reply| **reply == Reply::Simple("OK".into())).count();
-    eprintln!("{taken} of {} are acknowledged, of {unknown} nothing is known", replies.len());
+    eprintln!("{taken} of {} are acknowledged, {unknown} are uncertain", replies.len());
     assert_eq!(taken + unknown, replies.len(), "{replies:?}");
     for key in &keys {
         until("the range takes writes", Duration::from_secs(20), || {

@@ -1,4 +1,4 @@
-//! Nodes that come and go: many at once, growing, shrinking, dropped.
+//! Changes of the roster: many nodes starting at once, growing, shrinking, and dropping nodes.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -62,10 +62,10 @@ fn ten_started_at_once_form_one_mesh() {
     }
 }
 
-/// With so many ranges a look at all takes a commander longer than it means to pause between two, on any machine.
+/// With this many ranges, one pass over all of them takes the commander longer than its interval between passes, on any machine.
 #[test]
 #[ignore = "slow: make test-long"]
-fn a_commander_that_hears_of_hundreds_of_ranges_at_once_keeps_its_command() {
+fn the_commander_stays_in_office_when_hundreds_of_ranges_report_at_once() {
     let plan = Plan::of(1, 3).with("KEYVAL__MESH__RANGES", "4096").with("KEYVAL__PLACEMENT__BUDGET", "0B");
     let mut mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off"));
     let before = mesh.commander(&[0]);
@@ -77,7 +77,7 @@ fn a_commander_that_hears_of_hundreds_of_ranges_at_once_keeps_its_command() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn three_to_nine_to_three_and_then_the_commander_is_killed() {
+fn a_mesh_that_grew_to_nine_and_shrank_to_three_survives_its_commander() {
     let mut mesh = Mesh::of(Plan::of(3, 1).hasty());
     for key in 0..200 {
         mesh.ask(0, &["SET", &format!("k{key}"), &format!("v{key}")]).expect("a reply");
@@ -86,14 +86,14 @@ fn three_to_nine_to_three_and_then_the_commander_is_killed() {
         mesh.add(joined % 3);
     }
     mesh.until_well(0, 9, Duration::from_secs(90));
-    // They took their shares by themselves, and no key was lost on the way.
+    // The new nodes get their shares automatically, and no key is lost.
     mesh.until_spread(0, Duration::from_secs(90));
     for key in 0..200 {
         let reply = mesh.ask(key % 9, &["GET", &format!("k{key}")]).expect("a reply");
         assert_eq!(reply, Reply::Bulk(format!("v{key}")), "k{key}");
     }
 
-    // Six leave for good, one after the other: killed, then dropped by the operator.
+    // Six nodes leave permanently, one at a time: each is killed and then dropped.
     for gone in (3..9).rev() {
         mesh.kill(gone);
         let name = mesh.nodes[gone].name.clone();
@@ -108,20 +108,20 @@ fn three_to_nine_to_three_and_then_the_commander_is_killed() {
     let start = Instant::now();
     mesh.kill(commander);
     let other = mesh.others(commander)[0];
-    until("another rules", Duration::from_secs(10), || {
+    until("a new commander is elected", Duration::from_secs(10), || {
         mesh.commander_seen_by(other).is_some_and(|(now, later)| now != commander && later > term)
     });
     assert!(start.elapsed() < Duration::from_secs(3), "took {:?}", start.elapsed());
 }
 
 #[test]
-fn two_drones_and_a_witness_bear_the_loss_of_either_drone() {
+fn two_drones_and_a_witness_survive_the_loss_of_either_drone() {
     let mut mesh = Mesh::of(Plan::of(2, 2).beside_others());
     let witness = mesh.add_with(0, &[("KEYVAL__NODE__ROLE", "witness"), ("KEYVAL__REPLICATION__FACTOR", "3")]);
     mesh.until_well(0, 3, Duration::from_secs(30));
-    // What it was told of copies is not what holds here, and it says so.
-    let told = mesh.ask(witness, &["CONFIG", "GET", "replication.factor"]).expect("a reply");
-    assert_eq!(told.field("replication.factor"), Some(Reply::Bulk("2".into())));
+    // The mesh-wide replication factor overrides the witness's own setting, and `CONFIG GET` shows the effective value.
+    let factor = mesh.ask(witness, &["CONFIG", "GET", "replication.factor"]).expect("a reply");
+    assert_eq!(factor.field("replication.factor"), Some(Reply::Bulk("2".into())));
     let votes = |mesh: &Mesh| {
         let nodes = mesh.ctl(0, &["nodes"])?;
         let its = nodes["nodes"].as_array()?.iter().find(|node| node["role"] == "witness")?.clone();
@@ -130,10 +130,10 @@ fn two_drones_and_a_witness_bear_the_loss_of_either_drone() {
     until("the witness votes, and holds nothing", Duration::from_secs(20), || votes(&mesh) == Some((true, 0)));
     mesh.ask(witness, &["SET", "k", "v"]).expect("a reply");
     let (commander, term) = mesh.commander(&[0, 1, 2]);
-    assert_ne!(commander, witness, "it never stands");
+    assert_ne!(commander, witness, "a witness is never the commander");
     mesh.kill(commander);
     let other = 1 - commander;
-    until("the other drone commands", Duration::from_secs(10), || {
+    until("the other drone is the commander", Duration::from_secs(10), || {
         mesh.commander_seen_by(other).is_some_and(|(now, later)| now == other && later > term)
     });
     until("it serves all", Duration::from_secs(10), || {
@@ -145,12 +145,12 @@ fn two_drones_and_a_witness_bear_the_loss_of_either_drone() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn who_was_away_for_too_long_comes_back_as_a_new_node() {
+fn an_expired_node_rejoins_as_a_new_node() {
     let mut mesh = Mesh::of(Plan::of(2, 2).beside_others().with("KEYVAL__NODE_EXPIRY", "8s"));
     let away = mesh.add_with(0, &[("KEYVAL__NODE__ON_TERM", "leave")]);
     mesh.until_well(0, 3, Duration::from_secs(30));
     mesh.kill(away);
-    until("the mesh does without it", Duration::from_secs(40), || mesh.roster_size(0) == Some(2));
+    until("the node has expired from the roster", Duration::from_secs(40), || mesh.roster_size(0) == Some(2));
     mesh.restart(away);
     mesh.until_well(0, 3, Duration::from_secs(30));
 }

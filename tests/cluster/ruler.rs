@@ -1,4 +1,4 @@
-//! What the machine itself does to times: a virtual one stands still now and then, or one of its cores does, or its disk.
+//! Measures the stalls of the machine itself, so that tests can discount them. A virtual machine, a core or a disk may pause.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -10,52 +10,52 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::shift::{Bell, Shift};
 
-/// So long a thread wants to sleep.
-const NAP: Duration = Duration::from_millis(1);
+/// How long each probe thread sleeps.
+const PROBE_SLEEP: Duration = Duration::from_millis(1);
 
-/// Between two writes to a disk.
-const REST: Duration = Duration::from_millis(50);
+/// The interval between two writes of the disk probe.
+const DISK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Threads that do again and again what should take no time, and note how long it took.
+/// Probe threads that repeat a short operation and record when it is slow.
 pub struct Ruler {
-    /// From when to when, of all that took longer than two naps.
-    held_up: Arc<Mutex<Vec<(Instant, Instant)>>>,
+    /// The start and end of each operation that took longer than twice [`PROBE_SLEEP`].
+    stalls: Arc<Mutex<Vec<(Instant, Instant)>>>,
     bell: Bell,
     _shift: Shift,
 }
 
 impl Ruler {
-    /// With a thread on each core that sleeps for a moment.
+    /// Starts one sleeping probe on each core.
     pub fn lay() -> Self {
         let (shift, bell) = Shift::begin();
-        let ruler = Self { held_up: Arc::default(), bell, _shift: shift };
+        let ruler = Self { stalls: Arc::default(), bell, _shift: shift };
         let allowed = sched_getaffinity(None).expect("the cores");
         for core in (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)) {
             let mut only = CpuSet::new();
             only.set(core);
-            ruler.time(only, Duration::ZERO, || thread::sleep(NAP)); // deliberate delay: it is measured how long that takes
+            ruler.time(only, Duration::ZERO, || thread::sleep(PROBE_SLEEP)); // deliberate delay: the probe measures this sleep
         }
         ruler
     }
 
-    /// And with one that makes a byte stable in this folder.
+    /// Adds a probe that writes and syncs one byte in this folder.
     pub fn with_disk(self, folder: &Path) -> Self {
         let file = tempfile::tempfile_in(folder).expect("a file");
         let write = move || file.write_all_at(&[0], 0).and_then(|()| file.sync_all()).expect("a disk that works");
-        self.time(sched_getaffinity(None).expect("the cores"), REST, write);
+        self.time(sched_getaffinity(None).expect("the cores"), DISK_INTERVAL, write);
         self
     }
 
     fn time(&self, cores: CpuSet, rest: Duration, act: impl Fn() + Send + 'static) {
-        let (bell, held_up) = (self.bell.clone(), Arc::clone(&self.held_up));
+        let (bell, stalls) = (self.bell.clone(), Arc::clone(&self.stalls));
         thread::spawn(move || {
             sched_setaffinity(None, &cores).expect("they are allowed");
             let mut from = Instant::now();
             while !bell.has_rung() {
                 act();
                 let to = Instant::now();
-                if to - from > NAP * 2 {
-                    held_up.lock().expect("nobody panics with it").push((from, to));
+                if to - from > PROBE_SLEEP * 2 {
+                    stalls.lock().expect("the lock is not poisoned").push((from, to));
                 }
                 thread::sleep(rest); // deliberate delay: limits the rate
                 from = to + rest;
@@ -63,10 +63,10 @@ impl Ruler {
         });
     }
 
-    /// The longest that one of the threads was held up, of the times that touch this span and are over.
+    /// The longest finished stall that overlaps the span from `start` to `end`.
     pub fn longest(&self, start: Instant, end: Instant) -> Duration {
-        let held_up = self.held_up.lock().expect("nobody panics with it");
-        let meanwhile = held_up.iter().filter(|(from, to)| *from < end && *to > start);
-        meanwhile.map(|(from, to)| *to - *from).max().unwrap_or_default()
+        let stalls = self.stalls.lock().expect("the lock is not poisoned");
+        let overlapping = stalls.iter().filter(|(from, to)| *from < end && *to > start);
+        overlapping.map(|(from, to)| *to - *from).max().unwrap_or_default()
     }
 }

@@ -1,4 +1,4 @@
-//! An archive that all drones share: a PostgreSQL server of this test's own, which ends, and comes back.
+//! A PostgreSQL archive that all drones share. Each test has its own server, which it may lock, stop and restart.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use crate::client::Reply;
 use crate::mesh::{Mesh, Plan, until};
 use crate::postgres::Server;
 
-/// All of them vote: when two are lost a majority is left, whoever they are.
+/// All nodes are voters, so a majority survives the loss of any two.
 const NODES: usize = 5;
 
-/// How many keys there are.
+/// The number of keys.
 const KEYS: usize = 300;
 
 fn mesh(server: &Server, mode: &str) -> Mesh {
@@ -35,7 +35,7 @@ fn set(mesh: &Mesh, key: usize, value: &str) -> String {
     }
 }
 
-/// Every key has this value, as a node tells it.
+/// Asserts that every key has this value, read through the node `at`.
 fn assert_all_hold(mesh: &Mesh, at: usize, value: &str) {
     let mut client = mesh.client(at);
     for key in 0..KEYS {
@@ -44,7 +44,7 @@ fn assert_all_hold(mesh: &Mesh, at: usize, value: &str) {
     }
 }
 
-/// How many connections of nodes the server has of which this is true.
+/// The number of the nodes' connections to the server that satisfy an SQL condition.
 fn connections(server: &Server, what: &str) -> i64 {
     let mut client = Client::connect(&server.url(), NoTls).expect("it runs");
     let question = format!(
@@ -53,7 +53,7 @@ fn connections(server: &Server, what: &str) -> i64 {
     client.query_one(&question, &[]).expect("an answer").get(0)
 }
 
-/// The server keeps all nodes waiting while this is done.
+/// Runs `act` while the archive's tables are locked, which blocks every node's writes to them.
 fn while_locked(server: &Server, act: impl FnOnce()) {
     let mut other = Client::connect(&server.url(), NoTls).expect("it runs");
     let mut held = other.transaction().expect("works");
@@ -63,7 +63,7 @@ fn while_locked(server: &Server, act: impl FnOnce()) {
 }
 
 #[test]
-fn directories_of_all_holders_are_lost_and_nothing_that_was_acknowledged() {
+fn no_acknowledged_write_is_lost_with_the_directories_of_all_replicas() {
     let Some(server) = Server::start() else { return };
     let mut mesh = mesh(&server, "through");
     (0..KEYS).for_each(|key| assert_eq!(set(&mesh, key, "kept"), "OK"));
@@ -75,7 +75,7 @@ fn directories_of_all_holders_are_lost_and_nothing_that_was_acknowledged() {
         fs::remove_dir_all(&mesh.nodes[*node].data_dir).expect("it had one");
     }
     for node in &lost {
-        until("an operator's word is taken", Duration::from_secs(20), || {
+        until("the drop is accepted", Duration::from_secs(20), || {
             let name = mesh.nodes[*node].name.clone();
             mesh.ctl(left, &["drop", &name]).is_some_and(|answer| answer["lines"].is_array())
         });
@@ -88,7 +88,7 @@ fn directories_of_all_holders_are_lost_and_nothing_that_was_acknowledged() {
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn what_the_server_does_not_have_is_not_acknowledged() {
+fn write_through_acknowledges_only_what_the_server_has() {
     let Some(mut server) = Server::start() else { return };
     let mut mesh = mesh(&server, "through");
     (0..KEYS).for_each(|key| assert_eq!(set(&mesh, key, "before"), "OK"));
@@ -97,17 +97,17 @@ fn what_the_server_does_not_have_is_not_acknowledged() {
         let answer = set(&mesh, 0, "slowly");
         assert!(answer.starts_with("UNCERTAIN"), "{answer}");
     });
-    until("writes go on", Duration::from_secs(20), || set(&mesh, 0, "in time") == "OK");
+    until("writes succeed again", Duration::from_secs(20), || set(&mesh, 0, "in time") == "OK");
     server.stop();
     let answer = set(&mesh, 0, "meanwhile");
     assert!(answer.starts_with("UNCERTAIN"), "{answer}");
     server.resume();
-    until("writes go on", Duration::from_secs(20), || set(&mesh, 0, "again") == "OK");
-    assert_eq!(mesh.holders(0, "k0"), holders, "nobody was given up");
-    // Each node notices by itself that the server is back.
+    until("writes succeed again", Duration::from_secs(20), || set(&mesh, 0, "again") == "OK");
+    assert_eq!(mesh.holders(0, "k0"), holders, "no node was declared dead");
+    // Each node reconnects on its own.
     mesh.until_well(0, NODES, Duration::from_secs(10));
 
-    // Somebody deletes all copies there: what is written then waits until they are there anew.
+    // After the archive's rows are deleted, a write waits until its range has been archived again.
     let mut client = Client::connect(&server.url(), NoTls).expect("it runs");
     client.batch_execute("DELETE FROM keyval_copies; DELETE FROM keyval_keys").expect("works");
     (0..KEYS).for_each(|key| assert_eq!(set(&mesh, key, "after"), "OK"));
@@ -117,15 +117,15 @@ fn what_the_server_does_not_have_is_not_acknowledged() {
     assert_all_hold(&mesh, 1, "after");
 }
 
-/// How long the server keeps everybody waiting.
+/// The minimum duration of a server outage.
 const SLOW: Duration = Duration::from_secs(3);
 
-/// Bytes that the server does not have yet.
+/// The bytes that are not archived yet.
 fn behind(mesh: &Mesh) -> u64 {
     (0..NODES).map(|node| mesh.info(node, "persistence", "archive_behind_bytes")).sum()
 }
 
-/// Writes all keys beside a server that takes none of them: nobody waits, and every node tells of it.
+/// Writes all keys while the server is unavailable. Asserts that no write waits for it, and that every node reports the problem.
 fn write_without_server(mesh: &Mesh, value: &str) {
     let (begun, mut longest, mut written) = (Instant::now(), Duration::ZERO, 0);
     while written < KEYS || begun.elapsed() < SLOW {
@@ -139,13 +139,14 @@ fn write_without_server(mesh: &Mesh, value: &str) {
         behind(mesh)
     );
     assert!(behind(mesh) > 0 && longest < SLOW / 3, "{longest:?}");
-    let says_so = |at| mesh.ctl(at, &["status"]).expect("an answer")["problems"].to_string().contains("archive");
-    until("every node tells of it", Duration::from_secs(20), || (0..NODES).all(says_so));
+    let reports_problem =
+        |at| mesh.ctl(at, &["status"]).expect("an answer")["problems"].to_string().contains("archive");
+    until("every node reports the problem", Duration::from_secs(20), || (0..NODES).all(reports_problem));
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn a_slow_or_stopped_server_holds_up_nobody_who_writes_behind_and_has_all_in_the_end() {
+fn write_behind_does_not_wait_for_a_slow_or_stopped_server_and_catches_up() {
     let Some(mut server) = Server::start() else { return };
     let mut mesh = mesh(&server, "behind");
     (0..KEYS).for_each(|key| assert_eq!(set(&mesh, key, "before"), "OK"));
@@ -154,12 +155,12 @@ fn a_slow_or_stopped_server_holds_up_nobody_who_writes_behind_and_has_all_in_the
         assert_eq!(set(&mesh, KEYS, "once"), "OK");
         write_without_server(&mesh, "slowly");
     });
-    until("the server has all", Duration::from_secs(20), || behind(&mesh) == 0);
+    until("the server has every write", Duration::from_secs(20), || behind(&mesh) == 0);
     server.stop();
     write_without_server(&mesh, "meanwhile");
     server.resume();
-    until("the server has all", Duration::from_secs(20), || behind(&mesh) == 0);
-    assert_eq!(mesh.holders(0, "k0"), holders, "nobody was given up");
+    until("the server has every write", Duration::from_secs(20), || behind(&mesh) == 0);
+    assert_eq!(mesh.holders(0, "k0"), holders, "no node was declared dead");
     mesh.kill_all();
     mesh.start_again();
     mesh.until_well(0, NODES, Duration::from_secs(60));

@@ -1,12 +1,12 @@
-//! Threads that work beside a story end with it, also where it fails. Else it would wait for them for ever, or they would go on and write to
-//! the next mesh that has the same ports.
+//! Stops a test's background threads when the test ends, even by a panic. Otherwise the test would wait for them forever, or they
+//! would write to the next mesh that uses the same ports.
 
 use std::sync::{Arc, Weak};
 
-/// Goes on until it is dropped. The story has it; in a scope of threads it is dropped within the scope.
-pub struct Shift(#[expect(dead_code, reason = "held, and never looked at")] Arc<()>);
+/// A guard whose drop stops the threads. With scoped threads, it must be dropped inside the scope.
+pub struct Shift(#[expect(dead_code, reason = "only its drop matters")] Arc<()>);
 
-/// Tells those who work that their shift is over.
+/// Lets a background thread check whether its [`Shift`] has been dropped.
 #[derive(Clone)]
 pub struct Bell(Weak<()>);
 

@@ -76,7 +76,7 @@ fn replies_are_those_that_were_recorded() {
 }
 
 #[test]
-fn the_record_is_true() {
+fn the_recorded_replies_match_a_real_valkey() {
     if is_recording() {
         return eprintln!("skipped: it is being written");
     }

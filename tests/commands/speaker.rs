@@ -1,4 +1,4 @@
-//! One who answers commands, and scripts of commands with their replies.
+//! Runs scripts of commands against a server, and formats the replies.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -8,31 +8,31 @@ use goldenscript::{Command, Context, Runner};
 use keyval_engine::resp::{Limits, Parser};
 use keyval_messages::client::Reply;
 
-/// One who answers commands.
+/// A server that executes commands: keyval's command layer or a real Valkey.
 pub trait Speaker {
     /// The reply to one command.
-    fn call(&mut self, words: &[Bytes]) -> Reply;
+    fn call(&mut self, arguments: &[Bytes]) -> Reply;
 
-    /// Time goes by; false where it cannot be made to.
+    /// Advances the clock. Returns false if the server does not support that.
     fn advance(&mut self, _ms: u64) -> bool {
         false
     }
 
-    /// From now on this listener is spoken to; false where there is one alone.
+    /// Switches to the named port. Returns false if the server has only one.
     fn door(&mut self, _name: &str) -> bool {
         false
     }
 }
 
-/// Plays scripts. A line after `>` is sent as a client would type it; others happen: `advance ms`, `door plain|cluster`.
+/// Runs scripts. A line after `>` is sent as an inline command. Other lines are directives: `advance ms`, `door plain|cluster`.
 pub struct Script<S> {
     speaker: S,
-    /// All commands that were said.
+    /// Every command that was sent.
     pub said: BTreeSet<Vec<Bytes>>,
 }
 
 impl<S: Speaker> Script<S> {
-    /// With this one to answer.
+    /// Creates a runner for this server.
     pub fn new(speaker: S) -> Self {
         Self { speaker, said: BTreeSet::new() }
     }
@@ -43,33 +43,33 @@ impl<S: Speaker> Runner for Script<S> {
 
     fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
         let argument = || command.consume_args().next_pos().unwrap_or_default();
-        let happened = match command.name.as_str() {
+        let is_supported = match command.name.as_str() {
             "advance" => self.speaker.advance(argument().parse()?),
             "door" => self.speaker.door(argument()),
             line => {
                 let mut input = BytesMut::from(format!("{line}\r\n").as_bytes());
-                let words = Parser::new(Limits::CLIENT).next(&mut input)?.ok_or("an empty command")?;
-                let reply = self.speaker.call(&words);
-                self.said.insert(words.into_vec());
+                let arguments = Parser::new(Limits::CLIENT).next(&mut input)?.ok_or("an empty command")?;
+                let reply = self.speaker.call(&arguments);
+                self.said.insert(arguments.into_vec());
                 return Ok(cut(shown(&reply)));
             }
         };
-        if happened { Ok(String::new()) } else { Err(format!("cannot {}", command.name).into()) }
+        if is_supported { Ok(String::new()) } else { Err(format!("cannot {}", command.name).into()) }
     }
 }
 
-/// Nobody reads a record of the whole table: its beginning will do.
+/// Truncates a long reply, such as the whole command table, to keep the golden files readable.
 fn cut(mut text: String) -> String {
-    const MOST: usize = 1500;
-    if text.len() > MOST {
-        let rest = text.len() - MOST;
-        text.truncate(MOST);
+    const MAX_LENGTH: usize = 1500;
+    if text.len() > MAX_LENGTH {
+        let rest = text.len() - MAX_LENGTH;
+        text.truncate(MAX_LENGTH);
         text += &format!("... and {rest} more");
     }
     text
 }
 
-/// A reply as one line. Sets are put in order, for theirs is nobody's promise; text for people keeps its lines.
+/// Formats a reply as one line. Sets are sorted, because their order is unspecified. Verbatim text keeps its line breaks.
 pub fn shown(reply: &Reply) -> String {
     match reply {
         Reply::Simple(text) => format!("+{text}"),

@@ -1,4 +1,4 @@
-//! A mesh in a variable: three nodes in a dictionary, all ranges in this process, one client.
+//! An in-process stand-in for a mesh: a dictionary of three nodes, the keyspaces of all ranges, and one client.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, Slot, Term, Versi
 
 use crate::speaker::Speaker;
 
-/// Few, so that scans cross them often.
+/// Few ranges, so that scans often cross from one to the next.
 const RANGES: u16 = 16;
 
 pub struct World {
@@ -63,8 +63,8 @@ fn dictionary() -> Dictionary {
     }
     for (place, chain) in dictionary.chains.iter_mut().enumerate() {
         let node = NodeId(1 + place as u64 / 6);
-        let holder = Replica { node, incarnation: Incarnation(1), state: ReplicaState::Serving };
-        *chain = Arc::new(Chain { holders: vec![holder], ..(**chain).clone() });
+        let replica = Replica { node, incarnation: Incarnation(1), state: ReplicaState::Serving };
+        *chain = Arc::new(Chain { holders: vec![replica], ..(**chain).clone() });
     }
     dictionary.version = Version(7);
     dictionary
@@ -108,8 +108,8 @@ impl World {
         Self { ranges: vec![Keyspace::new(); RANGES.into()], state: ConnectionState::new(3, false), view }
     }
 
-    fn carry_out(&mut self, request: &Request) -> Reply {
-        // At the cluster door of this node, what another node heads is answered like this.
+    fn execute_request(&mut self, request: &Request) -> Reply {
+        // The cluster port redirects commands for ranges that another node heads.
         let published = self.view.published.as_ref().expect("this mesh is known");
         let own = headed_ranges(published, NodeId(1)).contains(&request.range);
         if self.view.door == PortKind::Cluster && !own {
@@ -125,10 +125,7 @@ impl World {
             keyspace.apply(change);
         }
         let only_deletes = || done.changes.iter().all(|change| matches!(change, Change::Delete(_)));
-        assert!(
-            request.write || only_deletes(),
-            "{request:?} is a read, and reads delete what is over and nothing else"
-        );
+        assert!(request.write || only_deletes(), "{request:?} is a read, and a read may only delete expired keys");
         done.reply
     }
 
@@ -139,13 +136,13 @@ impl World {
         let reach = if self.view.door == PortKind::Plain { Reach::Mesh } else { Reach::Node(&own) };
         Ok(match plan(spec, words.into(), RANGES.into(), reach)? {
             Plan::Connection => {
-                self.look(spec.name);
+                self.refresh_view(spec.name);
                 run(&mut self.state, &self.view, spec, words).reply
             }
             Plan::Mesh => Reply::Simple("told by others".into()),
-            Plan::One(request) => self.carry_out(&request),
+            Plan::One(request) => self.execute_request(&request),
             Plan::Many(requests, merge) => {
-                let replies = requests.iter().map(|request| self.carry_out(request)).collect();
+                let replies = requests.iter().map(|request| self.execute_request(request)).collect();
                 merge.finish(replies)
             }
             Plan::Walk(walk) => self.walk(*walk),
@@ -156,13 +153,15 @@ impl World {
         let mut step = walk.start(1);
         loop {
             step = match step {
-                Step::Send(requests) => walk.step(requests.iter().map(|request| self.carry_out(request)).collect()),
+                Step::Send(requests) => {
+                    walk.step(requests.iter().map(|request| self.execute_request(request)).collect())
+                }
                 Step::Reply(reply) => return reply,
             };
         }
     }
 
-    fn look(&mut self, command: &str) {
+    fn refresh_view(&mut self, command: &str) {
         let since_ms = self.view.now.wall_ms - 5000;
         let client = ClientInfo {
             state: self.state.clone(),
@@ -193,7 +192,7 @@ impl World {
 impl Speaker for World {
     fn call(&mut self, words: &[Bytes]) -> Reply {
         let reply = self.answer(words).unwrap_or_else(|error| error);
-        // Through the bytes, for the reply in RESP2 is another than that in RESP3.
+        // Encode and decode the reply, because it differs between RESP2 and RESP3.
         let protocol: Protocol = self.state.protocol;
         let mut bytes = bytes::BytesMut::from(&encode_flat(&reply, protocol)[..]);
         decode(&mut bytes).expect("what was encoded").expect("all of it")

@@ -101,7 +101,7 @@ fn a_released_mesh_keeps_working_beside_an_upgraded_one() {
     set(&released, &mut keys, numbered("before", 30));
     released.kill(0);
 
-    // A second `Mesh` could wait for ever for the machine, so the other mesh is a node that joins nobody.
+    // A second `Mesh` could deadlock waiting for its share of the machine, so the other mesh is a single node started by hand.
     released.binary = builds().1;
     let other = released.add_with(0, &[("KEYVAL__MESH__JOIN", "")]);
     released.until_well(other, 1, TIMEOUT);

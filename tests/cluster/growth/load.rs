@@ -1,10 +1,8 @@
-//! A steady load, whatever the mesh makes of it: so many writes a second and as many reads, pipelined to the doors that the map
-//! names, by clients that follow MOVED as cluster-aware clients do. Each operation is due at an instant; its latency counts from
-//! then, so a mesh that stops is not spared by clients that wait for it.
+//! An open-loop load: a fixed rate of writes and as many reads, pipelined to the cluster ports by clients that follow `MOVED`.
+//! Latency counts from the time when an operation was due, so a stalled mesh cannot hide behind clients that wait for it.
 //!
-//! Each key has one writer and never two writes under way, and each write is a number above all before. So every read can be
-//! judged at once: it must be no less than what was acknowledged, or read by anybody, before it was asked, and no more than what
-//! has been asked for when it is answered.
+//! Each key has one writer, at most one write in flight, and increasing values. So each read is checked immediately: it must be at
+//! least the highest value acknowledged or read before it was sent, and at most the highest value sent before its reply arrived.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,35 +27,35 @@ use tokio::task::LocalSet;
 
 use crate::shift::{Bell, Shift};
 
-/// Between two looks at what is due.
+/// The interval at which a client sends the operations that are due.
 const TICK: Duration = Duration::from_micros(500);
 
-/// After MOVED a client fetches the map anew, but not more often than this.
+/// The minimum interval between two refreshes of the slot map after `MOVED`.
 const REFRESH: Duration = Duration::from_millis(250);
 
-/// Writes under way at a time for each client while keys are filled in.
-const FILLING: usize = 1_000;
+/// The most operations that a client has in flight while it writes or reads all of its keys.
+const MAX_IN_FLIGHT: usize = 1_000;
 
-/// Each value begins with its number, in so many digits. The rest is the same in all: what clients do with it would be taken from the mesh.
+/// A value starts with its number, in this many digits. The rest is constant padding, to leave the CPU to the mesh.
 const DIGITS: usize = 20;
 
-/// How much is asked for.
+/// The size and rate of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// How many keys there are.
+    /// The number of keys.
     pub keys: u32,
-    /// Writes a second; and as many reads.
+    /// Writes per second. Reads have the same rate.
     pub rate: u32,
-    /// How long values are, 20 bytes at least.
+    /// The length of a value, at least 20 bytes.
     pub value_bytes: usize,
-    /// Clients, each with a thread.
+    /// The number of clients, each with its own thread.
     pub clients: usize,
-    /// Connections of each client to each door. Answers on one of them wait for each other, so with few connections whatever
-    /// holds up one range holds up many clients' commands.
+    /// Connections from each client to each node. Replies on a connection are ordered, so with few connections a stalled range
+    /// delays commands for many others.
     pub connections: u32,
 }
 
-/// What is known of one key.
+/// The highest values of one key that were sent, acknowledged and read.
 #[derive(Default)]
 struct Key {
     asked: AtomicU64,
@@ -68,7 +66,7 @@ struct Key {
 struct Shared {
     plan: Plan,
     keys: Vec<Key>,
-    /// In microseconds. Counted at once: to sort them later would keep a processor from the mesh.
+    /// In microseconds. A histogram, because sorting samples would take CPU from the mesh.
     latencies: Mutex<Histogram<u64>>,
     wrong: Mutex<Vec<String>>,
     moved: AtomicUsize,
@@ -79,21 +77,21 @@ struct Shared {
 
 impl Shared {
     fn note(&self, latencies: Vec<u64>) {
-        let mut all = self.latencies.lock().expect("nobody panics with it");
+        let mut all = self.latencies.lock().expect("the lock is not poisoned");
         latencies.into_iter().for_each(|latency| all.saturating_record(latency));
     }
 }
 
-/// How clients fared for a while.
+/// The latencies during one measurement window.
 #[derive(Clone, Debug)]
 pub struct Window {
     /// Operations answered.
     pub answered: u64,
-    /// Half of them within this.
+    /// The median latency.
     pub p50: Duration,
-    /// All but one in a hundred within this.
+    /// The 99th percentile.
     pub p99: Duration,
-    /// All within this.
+    /// The maximum latency.
     pub longest: Duration,
 }
 
@@ -104,7 +102,7 @@ impl fmt::Display for Window {
     }
 }
 
-/// Clients at work.
+/// A running load.
 pub struct Load {
     shared: Arc<Shared>,
     clients: Vec<JoinHandle<()>>,
@@ -112,8 +110,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Writes all keys once, as fast as that goes, and waits until it is done. The load itself begins with [`Load::begin`].
-    pub fn fill(doors: &[String], plan: Plan) -> Self {
+    /// Writes every key once, as fast as possible, and waits for that. The steady load starts with [`Load::begin`].
+    pub fn fill(addresses: &[String], plan: Plan) -> Self {
         let (shift, bell) = Shift::begin();
         let shared = Arc::new(Shared {
             plan,
@@ -126,10 +124,10 @@ impl Load {
             filled: AtomicUsize::new(0),
         });
         let client = |number: usize| {
-            let (shared, doors) = (Arc::clone(&shared), doors.to_vec());
+            let (shared, addresses) = (Arc::clone(&shared), addresses.to_vec());
             thread::spawn(move || {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-                LocalSet::new().block_on(&runtime, Client::new(number, shared, doors).work());
+                LocalSet::new().block_on(&runtime, Client::new(number, shared, addresses).work());
             })
         };
         let load = Self { clients: (0..plan.clients).map(client).collect(), shared: Arc::clone(&shared), shift };
@@ -140,62 +138,62 @@ impl Load {
         load
     }
 
-    /// From now on operations are due at the rate.
+    /// Starts sending operations at the planned rate.
     pub fn begin(&self) {
         self.shared.pace.store(true, Ordering::Relaxed);
     }
 
-    /// What was before counts no more.
+    /// Discards the latencies recorded so far.
     pub fn forget(&self) {
-        self.shared.latencies.lock().expect("nobody panics with it").reset();
+        self.shared.latencies.lock().expect("the lock is not poisoned").reset();
     }
 
-    /// How clients fared since the last call.
+    /// The latencies since the last call.
     pub fn window(&self) -> Window {
         let all = {
-            let mut counted = self.shared.latencies.lock().expect("nobody panics with it");
+            let mut counted = self.shared.latencies.lock().expect("the lock is not poisoned");
             let all = counted.clone();
             counted.reset();
             all
         };
-        assert!(!all.is_empty(), "nothing was answered at all");
+        assert!(!all.is_empty(), "no operation completed");
         let at = |share: f64| Duration::from_micros(all.value_at_quantile(share));
         Window { answered: all.len(), p50: at(0.5), p99: at(0.99), longest: at(1.0) }
     }
 
-    /// What was refused, lost or answered wrongly since the last call.
+    /// The operations that were refused, lost or answered incorrectly since the last call.
     pub fn take_wrong(&self) -> Vec<String> {
-        std::mem::take(&mut *self.shared.wrong.lock().expect("nobody panics with it"))
+        std::mem::take(&mut *self.shared.wrong.lock().expect("the lock is not poisoned"))
     }
 
-    /// How often a door has named another.
+    /// The number of `MOVED` replies so far.
     pub fn moved(&self) -> usize {
         self.shared.moved.load(Ordering::Relaxed)
     }
 
-    /// Ends, after all that was asked is answered, and every key was read once more.
+    /// Stops the load, waits for all replies and reads every key once more. Returns the errors that were not taken yet.
     pub fn end(self) -> Vec<String> {
         drop(self.shift);
         self.clients.into_iter().for_each(|client| client.join().expect("a client does not panic"));
-        std::mem::take(&mut *self.shared.wrong.lock().expect("nobody panics with it"))
+        std::mem::take(&mut *self.shared.wrong.lock().expect("the lock is not poisoned"))
     }
 }
 
-/// One operation under way.
-struct Deed {
+/// One operation in flight.
+struct Operation {
     key: u32,
-    /// The value that is written; none to read.
+    /// The value to write, or `None` for a read.
     value: Option<u64>,
-    /// A read must not be below this.
+    /// The lowest value that a read may return.
     floor: u64,
     due: Instant,
 }
 
-/// A connection to one door.
-struct Line {
+/// A connection to one node's cluster port.
+struct Connection {
     stream: OwnedWriteHalf,
     output: BytesMut,
-    under_way: VecDeque<Deed>,
+    in_flight: VecDeque<Operation>,
 }
 
 struct Client {
@@ -209,23 +207,30 @@ struct Client {
 
 #[derive(Default)]
 struct State {
-    lines: BTreeMap<(String, u32), Rc<RefCell<Line>>>,
-    /// To be asked (again) at whatever door the map names.
-    waiting: VecDeque<Deed>,
+    lines: BTreeMap<(String, u32), Rc<RefCell<Connection>>>,
+    /// Operations to send, or resend, to the node that the slot map names.
+    waiting: VecDeque<Operation>,
     busy: Vec<bool>,
-    under_way: usize,
+    in_flight: usize,
     latencies: Vec<u64>,
-    /// A door has named another: most of the map may have changed.
+    /// A `MOVED` reply has arrived, so much of the slot map may be stale.
     is_outdated: bool,
 }
 
 impl Client {
-    fn new(number: usize, shared: Arc<Shared>, doors: Vec<String>) -> Self {
+    fn new(number: usize, shared: Arc<Shared>, addresses: Vec<String>) -> Self {
         let manners = Manners { password: None, patience: Duration::from_secs(3) };
         let busy = vec![false; shared.plan.keys as usize];
         let state = Rc::new(RefCell::new(State { busy, ..State::default() }));
         let random = ChaCha8Rng::seed_from_u64(number as u64);
-        Self { number, shared, route: Arc::new(Route::new(doors, manners)), state, random, refreshed: Instant::now() }
+        Self {
+            number,
+            shared,
+            route: Arc::new(Route::new(addresses, manners)),
+            state,
+            random,
+            refreshed: Instant::now(),
+        }
     }
 
     async fn work(mut self) {
@@ -236,24 +241,24 @@ impl Client {
         while !self.shared.pace.load(Ordering::Relaxed) && !self.shared.bell.has_rung() {
             tokio::time::sleep(TICK).await; // polling interval
         }
-        self.go_on_at_the_rate().await;
+        self.run_at_rate().await;
         self.each_of_its_keys(false).await;
     }
 
-    /// Writes or reads them all, as fast as that goes.
+    /// Writes or reads all of this client's keys, as fast as possible.
     async fn each_of_its_keys(&mut self, writes: bool) {
         for key in (self.number as u32..self.shared.plan.keys).step_by(self.shared.plan.clients) {
-            while self.state.borrow().under_way >= FILLING {
+            while self.state.borrow().in_flight >= MAX_IN_FLIGHT {
                 self.turn().await;
             }
             self.ask(key, writes, Instant::now());
         }
-        while self.state.borrow().under_way > 0 {
+        while self.state.borrow().in_flight > 0 {
             self.turn().await;
         }
     }
 
-    async fn go_on_at_the_rate(&mut self) {
+    async fn run_at_rate(&mut self) {
         let Plan { keys, rate, clients, .. } = self.shared.plan;
         let each = Duration::from_secs(1) * clients as u32 / (2 * rate);
         let mut due = Instant::now();
@@ -278,28 +283,28 @@ impl Client {
         state.busy[key as usize] |= writes;
         let value = writes.then(|| known.asked.fetch_add(1, Ordering::SeqCst) + 1);
         let floor = known.acknowledged.load(Ordering::SeqCst).max(known.read.load(Ordering::SeqCst));
-        state.under_way += 1;
-        state.waiting.push_back(Deed { key, value, floor, due });
+        state.in_flight += 1;
+        state.waiting.push_back(Operation { key, value, floor, due });
     }
 
-    /// Sends what waits, and lets replies come in.
+    /// Sends the waiting operations, and yields so that replies are read.
     async fn turn(&mut self) {
         if self.state.borrow().is_outdated && self.refreshed.elapsed() >= REFRESH {
             self.state.borrow_mut().is_outdated = false;
             self.refreshed = Instant::now();
-            let (route, edition) = (Arc::clone(&self.route), self.route.address_of(0).0);
-            // What it costs to read a map is not what the mesh makes others wait.
-            drop(tokio::task::spawn_blocking(move || route.refresh(edition, None)));
+            let (route, map_version) = (Arc::clone(&self.route), self.route.address_of(0).0);
+            // Refresh on another thread, so that it does not count as latency of the mesh.
+            drop(tokio::task::spawn_blocking(move || route.refresh(map_version, None)));
         }
         self.dispatch().await;
         let lines: Vec<_> = self.state.borrow().lines.values().cloned().collect();
-        for line in lines {
-            let mut line = line.borrow_mut();
-            while !line.output.is_empty() {
-                let Line { stream, output, .. } = &mut *line;
+        for connection in lines {
+            let mut connection = connection.borrow_mut();
+            while !connection.output.is_empty() {
+                let Connection { stream, output, .. } = &mut *connection;
                 match stream.try_write(output) {
                     Ok(count) => drop(output.split_to(count)),
-                    // Full, or broken: whoever reads from it will notice.
+                    // The socket is full or broken. The reader handles a broken one.
                     Err(_) => break,
                 }
             }
@@ -311,45 +316,46 @@ impl Client {
     async fn dispatch(&mut self) {
         let waiting = self.state.borrow().waiting.len();
         for _ in 0..waiting {
-            let Some(deed) = self.state.borrow_mut().waiting.pop_front() else { return };
-            let name = format!("key:{:08}", deed.key);
-            let (edition, door) = self.route.address_of(Slot::of_key(name.as_bytes()).0);
-            let line = match &door {
-                Some(door) => self.line(door, deed.key % self.shared.plan.connections).await,
+            let Some(operation) = self.state.borrow_mut().waiting.pop_front() else { return };
+            let name = format!("key:{:08}", operation.key);
+            let (map_version, address) = self.route.address_of(Slot::of_key(name.as_bytes()).0);
+            let connection = match &address {
+                Some(address) => self.connection(address, operation.key % self.shared.plan.connections).await,
                 None => None,
             };
-            let Some(line) = line else {
-                self.route.refresh(edition, door.as_deref());
-                self.state.borrow_mut().waiting.push_back(deed);
+            let Some(connection) = connection else {
+                self.route.refresh(map_version, address.as_deref());
+                self.state.borrow_mut().waiting.push_back(operation);
                 continue;
             };
-            let mut line = line.borrow_mut();
-            write_command(&mut line.output, &name, deed.value, self.shared.plan.value_bytes);
-            line.under_way.push_back(deed);
+            let mut connection = connection.borrow_mut();
+            write_command(&mut connection.output, &name, operation.value, self.shared.plan.value_bytes);
+            connection.in_flight.push_back(operation);
         }
     }
 
-    /// One of the connections to a door, made if there is none.
-    async fn line(&self, door: &str, number: u32) -> Option<Rc<RefCell<Line>>> {
-        let name = (door.to_owned(), number);
-        if let Some(line) = self.state.borrow().lines.get(&name) {
-            return Some(Rc::clone(line));
+    /// Returns one of the connections to an address, and opens it if necessary.
+    async fn connection(&self, address: &str, number: u32) -> Option<Rc<RefCell<Connection>>> {
+        let name = (address.to_owned(), number);
+        if let Some(connection) = self.state.borrow().lines.get(&name) {
+            return Some(Rc::clone(connection));
         }
-        let stream = TcpStream::connect(door).await.ok()?;
+        let stream = TcpStream::connect(address).await.ok()?;
         stream.set_nodelay(true).ok()?;
         let (input, stream) = stream.into_split();
-        let line = Rc::new(RefCell::new(Line { stream, output: BytesMut::new(), under_way: VecDeque::new() }));
-        self.state.borrow_mut().lines.insert(name, Rc::clone(&line));
-        let ear = Ear {
+        let connection =
+            Rc::new(RefCell::new(Connection { stream, output: BytesMut::new(), in_flight: VecDeque::new() }));
+        self.state.borrow_mut().lines.insert(name, Rc::clone(&connection));
+        let reader = ReplyReader {
             shared: Arc::clone(&self.shared),
             route: Arc::clone(&self.route),
             state: Rc::clone(&self.state),
-            line: Rc::clone(&line),
-            door: door.to_owned(),
+            connection: Rc::clone(&connection),
+            address: address.to_owned(),
             number,
         };
-        tokio::task::spawn_local(ear.listen(input));
-        Some(line)
+        tokio::task::spawn_local(reader.listen(input));
+        Some(connection)
     }
 }
 
@@ -368,25 +374,25 @@ fn write_command(output: &mut BytesMut, name: &str, value: Option<u64>, value_by
 }
 
 impl State {
-    fn end(&mut self, deed: &Deed) {
-        self.under_way -= 1;
-        if deed.value.is_some() {
-            self.busy[deed.key as usize] = false;
+    fn end(&mut self, operation: &Operation) {
+        self.in_flight -= 1;
+        if operation.value.is_some() {
+            self.busy[operation.key as usize] = false;
         }
     }
 }
 
-/// Hears what one door answers.
-struct Ear {
+/// Reads and checks the replies of one connection.
+struct ReplyReader {
     shared: Arc<Shared>,
     route: Arc<Route>,
     state: Rc<RefCell<State>>,
-    line: Rc<RefCell<Line>>,
-    door: String,
+    connection: Rc<RefCell<Connection>>,
+    address: String,
     number: u32,
 }
 
-impl Ear {
+impl ReplyReader {
     async fn listen(self, stream: OwnedReadHalf) {
         let mut input = BytesMut::with_capacity(1 << 16);
         let why = loop {
@@ -400,52 +406,52 @@ impl Ear {
                 Err(error) => break error.to_string(),
             }
             while let Some(reply) = resp::decode(&mut input).expect("a reply") {
-                let deed = self.line.borrow_mut().under_way.pop_front().expect("a reply to something");
-                self.hear(deed, &reply);
+                let operation = self.connection.borrow_mut().in_flight.pop_front().expect("a reply to something");
+                self.check_reply(operation, &reply);
             }
         };
-        self.state.borrow_mut().lines.remove(&(self.door.clone(), self.number));
-        let lost = std::mem::take(&mut self.line.borrow_mut().under_way);
-        for deed in lost {
-            self.complain(&deed, &format!("lost: {why}"));
-            self.state.borrow_mut().end(&deed);
+        self.state.borrow_mut().lines.remove(&(self.address.clone(), self.number));
+        let lost = std::mem::take(&mut self.connection.borrow_mut().in_flight);
+        for operation in lost {
+            self.record_error(&operation, &format!("lost: {why}"));
+            self.state.borrow_mut().end(&operation);
         }
-        let (edition, _) = self.route.address_of(0);
-        self.route.refresh(edition, Some(&self.door));
+        let (map_version, _) = self.route.address_of(0);
+        self.route.refresh(map_version, Some(&self.address));
     }
 
-    fn hear(&self, deed: Deed, reply: &Reply) {
-        let known = &self.shared.keys[deed.key as usize];
-        match (reply, deed.value) {
+    fn check_reply(&self, operation: Operation, reply: &Reply) {
+        let known = &self.shared.keys[operation.key as usize];
+        match (reply, operation.value) {
             (Reply::Simple(_), Some(value)) => drop(known.acknowledged.fetch_max(value, Ordering::SeqCst)),
             (Reply::Bulk(bytes), None) => {
                 let digits = bytes.get(..DIGITS).and_then(|digits| std::str::from_utf8(digits).ok());
                 let read: u64 = digits.and_then(|digits| digits.parse().ok()).unwrap_or(0);
                 let asked = known.asked.load(Ordering::SeqCst);
                 known.read.fetch_max(read, Ordering::SeqCst);
-                if !(deed.floor..=asked).contains(&read) {
-                    self.complain(&deed, &format!("answered {read}, not {} to {asked}", deed.floor));
+                if !(operation.floor..=asked).contains(&read) {
+                    self.record_error(&operation, &format!("answered {read}, not {} to {asked}", operation.floor));
                 }
             }
             (Reply::Error(text), _) if text.starts_with("MOVED ") => {
                 self.shared.moved.fetch_add(1, Ordering::Relaxed);
                 let mut words = text.split(' ').skip(1);
-                let slot = words.next().and_then(|slot| slot.parse().ok()).expect("MOVED slot door");
-                self.route.moved(slot, words.next().expect("MOVED slot door"));
+                let slot = words.next().and_then(|slot| slot.parse().ok()).expect("MOVED slot host:port");
+                self.route.moved(slot, words.next().expect("MOVED slot host:port"));
                 let mut state = self.state.borrow_mut();
                 state.is_outdated = true;
-                return state.waiting.push_back(deed);
+                return state.waiting.push_back(operation);
             }
-            (reply, _) => self.complain(&deed, &format!("answered {reply:?}")),
+            (reply, _) => self.record_error(&operation, &format!("answered {reply:?}")),
         }
         let mut state = self.state.borrow_mut();
-        state.latencies.push(deed.due.elapsed().as_micros() as u64);
-        state.end(&deed);
+        state.latencies.push(operation.due.elapsed().as_micros() as u64);
+        state.end(&operation);
     }
 
-    fn complain(&self, deed: &Deed, what: &str) {
-        let command = deed.value.map_or("GET".to_owned(), |value| format!("SET {value}"));
-        let text = format!("{command} key:{:08} at {}: {what}", deed.key, self.door);
-        self.shared.wrong.lock().expect("nobody panics with it").push(text);
+    fn record_error(&self, operation: &Operation, what: &str) {
+        let command = operation.value.map_or("GET".to_owned(), |value| format!("SET {value}"));
+        let text = format!("{command} key:{:08} at {}: {what}", operation.key, self.address);
+        self.shared.wrong.lock().expect("the lock is not poisoned").push(text);
     }
 }

@@ -1,8 +1,6 @@
-//! Drones that come and go while clients work: they take their shares and give them away by themselves, and clients notice
-//! neither errors nor, much, the time it takes.
+//! Drones join and leave under load. Ranges are rebalanced automatically, and clients see no errors and little extra latency.
 //!
-//! A few thousand keys unless told otherwise; what the README promises is measured with a release build and
-//! `KEYVAL_KEYS=1000000 KEYVAL_RATE=20000`.
+//! The default load is small. The README's figures are measured with a release build and `KEYVAL_KEYS=1000000 KEYVAL_RATE=20000`.
 
 mod drain;
 pub mod load;
@@ -15,67 +13,70 @@ use serde_json::Value;
 use crate::mesh::{self, Mesh, until, until_every};
 use crate::number_from_environment;
 
-/// How long clients are watched while nothing moves, and at least while something does.
-const CALM: Duration = Duration::from_secs(3);
+/// The length of a baseline measurement, and the minimum length of a measurement during a change.
+const BASELINE: Duration = Duration::from_secs(3);
 
 /// How long any one change may take.
 const PATIENCE: Duration = Duration::from_secs(240);
 
-/// Between two looks at the shares. Each look is a process of its own: on two cores, many of them would be what clients wait for.
-const LOOK: Duration = Duration::from_millis(500);
+/// The interval for polling the shares. Each poll starts a process, so frequent polls would add latency on a small machine.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// One story: a mesh and its clients.
-struct Story {
+/// A mesh and its load.
+struct LoadedMesh {
     mesh: Mesh,
     load: Load,
 }
 
-impl Story {
+impl LoadedMesh {
     fn begin(plan: mesh::Plan) -> Self {
         let keys = number_from_environment("KEYVAL_KEYS", 20_000) as u32;
         let rate = number_from_environment("KEYVAL_RATE", 1_000) as u32;
         let mesh = Mesh::of(plan);
-        let doors: Vec<String> = mesh.nodes.iter().map(|node| node.cluster.clone()).collect();
+        let addresses: Vec<String> = mesh.nodes.iter().map(|node| node.cluster.clone()).collect();
         let connections = number_from_environment("KEYVAL_CONNECTIONS", 1) as u32;
-        let load = Load::fill(&doors, Plan { keys, rate, value_bytes: 100, clients: 2, connections });
+        let load = Load::fill(&addresses, Plan { keys, rate, value_bytes: 100, clients: 2, connections });
         load.begin();
-        std::thread::sleep(CALM); // deliberate delay: the first of it is not measured
-        let story = Self { mesh, load };
-        let (before, calm) = (story.mesh.cpu(), story.calm());
-        let each = (story.mesh.cpu() - before) / calm.answered as u32;
-        eprintln!("{keys} keys, {rate} writes/s and as many reads; nothing moves: {calm}; {each:?} of CPU each");
-        story
+        std::thread::sleep(BASELINE); // deliberate delay: warm-up
+        let loaded = Self { mesh, load };
+        let (before, baseline) = (loaded.mesh.cpu(), loaded.baseline());
+        let each = (loaded.mesh.cpu() - before) / baseline.answered as u32;
+        eprintln!("{keys} keys, {rate} writes/s and as many reads; nothing moves: {baseline}; {each:?} of CPU each");
+        loaded
     }
 
-    /// How clients fare while nothing moves.
-    fn calm(&self) -> Window {
+    /// Measures the baseline latency, while no range moves.
+    fn baseline(&self) -> Window {
         self.load.forget();
-        std::thread::sleep(CALM); // deliberate delay: what is measured
+        std::thread::sleep(BASELINE); // deliberate delay: the measurement window
         self.load.window()
     }
 
-    /// Clients meanwhile: no error, and how their p99 was, beside that of the moment before. Where a node was killed, what it had not
-    /// answered is lost to its clients, and the time in which it was missed is not part of the moving.
-    fn while_it(&mut self, what: &str, killed: Option<&str>, act: impl FnOnce(&mut Self)) {
-        let calm = self.calm();
+    /// Runs `act`, asserts that clients see no errors, and prints their p99 latency relative to the baseline just before. If a node was
+    /// `killed`, the commands that it had not answered may fail.
+    fn measure_during(&mut self, what: &str, killed: Option<&str>, act: impl FnOnce(&mut Self)) {
+        let baseline = self.baseline();
         self.load.forget();
         let (start, before) = (Instant::now(), self.mesh.cpu());
         act(self);
         let took = start.elapsed();
-        std::thread::sleep(CALM.saturating_sub(took)); // deliberate delay: as long as the calm at least
+        std::thread::sleep(BASELINE.saturating_sub(took)); // deliberate delay: measure for at least as long as the baseline
         let window = self.load.window();
         let wrong = self.load.take_wrong();
-        // Of the nodes that are still there.
+        // Counts only the nodes that are still running.
         let each = self.mesh.cpu().saturating_sub(before) / window.answered as u32;
-        let times = ratio(&window, &calm);
-        eprintln!("{what}: {took:?}; {window}; {each:?} of CPU each: {times} times the p99 before ({:?})", calm.p99);
+        let times = ratio(&window, &baseline);
+        eprintln!(
+            "{what}: {took:?}; {window}; {each:?} of CPU each: {times} times the p99 before ({:?})",
+            baseline.p99
+        );
         match killed {
             Some(killed) => assert_only_lost(what, killed, &wrong),
             None => assert!(wrong.is_empty(), "{what}: {} errors: {:#?}", wrong.len(), &wrong[..wrong.len().min(5)]),
         }
     }
 
-    /// Every key was read once more, and all copies are the same. What clients complained of, all in all.
+    /// Reads every key once more and verifies that all replicas match. Returns the clients' remaining errors.
     fn end(self, at: usize) -> Vec<String> {
         let wrong = self.load.end();
         until("all copies are the same", Duration::from_secs(10), || {
@@ -84,23 +85,25 @@ impl Story {
         wrong
     }
 
-    /// Bytes that keys and values take at the first three nodes together.
+    /// The total size of the keys and values on the first three nodes.
     fn bytes(&self) -> u64 {
         (0..3).map(|node| self.mesh.info(node, "memory", "used_memory_dataset")).sum()
     }
 
-    /// Waits until they have less than before others took their shares.
+    /// Waits until the first three nodes hold less than `before` bytes.
     fn until_freed(&self, before: u64) {
         until("what has moved away is freed", Duration::from_secs(10), || self.bytes() < before);
     }
 
-    /// Waits until all ranges lie as they should, among so many nodes.
+    /// Waits until the ranges are balanced over `nodes` nodes.
     fn until_even(&self, nodes: usize) {
-        until_every(LOOK, &format!("{nodes} nodes have their shares"), PATIENCE, || is_even(&self.mesh, 0, nodes));
+        until_every(POLL_INTERVAL, &format!("{nodes} nodes have their shares"), PATIENCE, || {
+            is_even(&self.mesh, 0, nodes)
+        });
     }
 }
 
-/// Whether so many nodes hold and head their shares of all ranges, with two copies, as one of them says.
+/// Whether the node `at` reports `nodes` nodes that each hold and head their share of the ranges, with two replicas.
 fn is_even(mesh: &Mesh, at: usize, nodes: usize) -> bool {
     let Some(roster) = mesh.ctl(at, &["nodes"]) else { return false };
     let roster: Vec<&Value> = roster["nodes"].as_array().into_iter().flatten().collect();
@@ -112,17 +115,17 @@ fn is_even(mesh: &Mesh, at: usize, nodes: usize) -> bool {
     roster.len() == nodes && !loads && has_share("heads", 1024.0) && has_share("holds", 2048.0)
 }
 
-/// What a killed node had not answered is lost to its clients, and nothing else: their connections broke, or it was asked by another
-/// node, which tells them so.
+/// Asserts that the only errors are commands lost with the killed node: the client's connection broke, or a node that had
+/// forwarded the command replied `UNCERTAIN`.
 fn assert_only_lost(what: &str, killed: &str, wrong: &[String]) {
-    let told = format!("UNCERTAIN the link to {killed} broke ");
-    let strange: Vec<&String> =
-        wrong.iter().filter(|line| !line.contains(": lost: ") && !line.contains(&told)).collect();
-    assert!(strange.is_empty(), "{what}: {strange:#?}");
+    let uncertain = format!("UNCERTAIN the link to {killed} broke ");
+    let unexpected: Vec<&String> =
+        wrong.iter().filter(|line| !line.contains(": lost: ") && !line.contains(&uncertain)).collect();
+    assert!(unexpected.is_empty(), "{what}: {unexpected:#?}");
 }
 
-fn ratio(window: &Window, calm: &Window) -> f64 {
-    (window.p99.as_secs_f64() / calm.p99.as_secs_f64() * 100.0).round() / 100.0
+fn ratio(window: &Window, baseline: &Window) -> f64 {
+    (window.p99.as_secs_f64() / baseline.p99.as_secs_f64() * 100.0).round() / 100.0
 }
 
 #[test]
@@ -132,123 +135,124 @@ fn drones_come_and_go_while_clients_work() {
         .with("KEYVAL__NODE_EXPIRY", "8s")
         .with("KEYVAL__NODE__ON_TERM", "leave")
         .with("KEYVAL__NODE__GRACE", "120s");
-    let mut story = Story::begin(plan);
-    let before = story.bytes();
-    story.while_it("a fourth node joins", None, |story| {
-        story.mesh.add(1);
-        story.until_even(4);
+    let mut loaded = LoadedMesh::begin(plan);
+    let before = loaded.bytes();
+    loaded.measure_during("a fourth node joins", None, |loaded| {
+        loaded.mesh.add(1);
+        loaded.until_even(4);
     });
-    story.until_freed(before);
-    story.while_it("a fifth node joins", None, |story| {
-        story.mesh.add(3);
-        story.until_even(5);
+    loaded.until_freed(before);
+    loaded.measure_during("a fifth node joins", None, |loaded| {
+        loaded.mesh.add(3);
+        loaded.until_even(5);
     });
-    story.until_freed(before);
-    let name = story.mesh.nodes[3].name.clone();
-    let preview = story.mesh.ctl(2, &["drain", &name, "--dry-run"]).expect("an answer");
+    loaded.until_freed(before);
+    let name = loaded.mesh.nodes[3].name.clone();
+    let preview = loaded.mesh.ctl(2, &["drain", &name, "--dry-run"]).expect("an answer");
     assert!(preview["lines"][0].as_str().is_some_and(|line| line.contains("copies are made")), "{preview}");
-    story.while_it("the fourth is drained", None, |story| {
-        let drained = story.mesh.ctl(2, &["drain", &name]).expect("an answer");
+    loaded.measure_during("the fourth is drained", None, |loaded| {
+        let drained = loaded.mesh.ctl(2, &["drain", &name]).expect("an answer");
         assert!(drained["error"].is_null(), "{drained}");
-        story.until_even(4);
+        loaded.until_even(4);
     });
-    assert_eq!(story.mesh.ended(3), Some(0), "its process ends in order");
-    story.while_it("the fifth leaves by SIGTERM", None, |story| {
-        story.mesh.terminate(4);
-        story.until_even(3);
+    assert_eq!(loaded.mesh.ended(3), Some(0), "the process exits cleanly");
+    loaded.measure_during("the fifth leaves by SIGTERM", None, |loaded| {
+        loaded.mesh.terminate(4);
+        loaded.until_even(3);
     });
-    assert_eq!(story.mesh.ended(4), Some(0), "its process ends in order");
-    // The commander is not the one that is killed: elections have stories of their own.
-    let victim = (1..3).find(|node| Some(*node) != story.mesh.commander_seen_by(0).map(|it| it.0)).expect("another");
-    let killed = story.mesh.nodes[victim].name.clone();
-    story.mesh.kill(victim);
+    assert_eq!(loaded.mesh.ended(4), Some(0), "the process exits cleanly");
+    // Kill a node other than the commander. Elections have their own tests.
+    let victim = (1..3).find(|node| Some(*node) != loaded.mesh.commander_seen_by(0).map(|it| it.0)).expect("another");
+    let killed = loaded.mesh.nodes[victim].name.clone();
+    loaded.mesh.kill(victim);
     until("its ranges are served by others", Duration::from_secs(10), || {
-        story.mesh.ctl(0, &["status"]).is_some_and(|status| status["ranges"]["served"] == 1024)
+        loaded.mesh.ctl(0, &["status"]).is_some_and(|status| status["ranges"]["served"] == 1024)
     });
-    std::thread::sleep(Duration::from_secs(1)); // deliberate delay: what was asked of the killed one is answered or lost by then
-    assert_only_lost("the third was killed", &killed, &story.load.take_wrong());
-    story.while_it("the third was killed, and expires", Some(&killed), |story| story.until_even(2));
-    let moved = story.load.moved();
-    let wrong = story.end(0);
+    std::thread::sleep(Duration::from_secs(1)); // deliberate delay: commands sent to the killed node have failed by then
+    assert_only_lost("the third was killed", &killed, &loaded.load.take_wrong());
+    loaded.measure_during("the third was killed, and expires", Some(&killed), |loaded| loaded.until_even(2));
+    let moved = loaded.load.moved();
+    let wrong = loaded.end(0);
     assert!(wrong.is_empty(), "{wrong:#?}");
-    eprintln!("{moved} times a door named another");
+    eprintln!("{moved} MOVED replies");
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
 fn six_drones_come_and_leave_together_and_then_the_commander_is_killed() {
     let plan = mesh::Plan::of(3, 2).with("KEYVAL__NODE__ON_TERM", "leave").with("KEYVAL__NODE__GRACE", "27s");
-    let mut story = Story::begin(plan);
-    let open: Vec<usize> = (0..3).map(|node| story.mesh.open_files(node)).collect();
-    story.while_it("six nodes join", None, |story| {
-        (0..6).for_each(|at| _ = story.mesh.add(at % 3));
-        story.until_even(9);
+    let mut loaded = LoadedMesh::begin(plan);
+    let open: Vec<usize> = (0..3).map(|node| loaded.mesh.open_files(node)).collect();
+    loaded.measure_during("six nodes join", None, |loaded| {
+        (0..6).for_each(|at| _ = loaded.mesh.add(at % 3));
+        loaded.until_even(9);
     });
-    story.while_it("they leave by SIGTERM, all at once", None, |story| {
-        (3..9).for_each(|node| story.mesh.terminate(node));
-        story.until_even(3);
+    loaded.measure_during("they leave by SIGTERM, all at once", None, |loaded| {
+        (3..9).for_each(|node| loaded.mesh.terminate(node));
+        loaded.until_even(3);
     });
-    until("their processes have ended", Duration::from_secs(10), || (3..9).all(|node| story.mesh.is_gone(node)));
-    (3..9).for_each(|node| assert_eq!(story.mesh.ended(node), Some(0), "it ends in order"));
-    // Those who stay may have needed one more link meanwhile, to and from each other; six who left had more than that.
+    until("their processes have ended", Duration::from_secs(10), || (3..9).all(|node| loaded.mesh.is_gone(node)));
+    (3..9).for_each(|node| assert_eq!(loaded.mesh.ended(node), Some(0), "the process exits cleanly"));
+    // The remaining nodes may have opened one more link to and from each other. Leaked links to six nodes would exceed that.
     until("links to those who left are closed", Duration::from_secs(10), || {
-        (0..3).all(|node| story.mesh.open_files(node) <= open[node] + 4)
+        (0..3).all(|node| loaded.mesh.open_files(node) <= open[node] + 4)
     });
-    let (commander, term) = story.mesh.commander(&[0, 1, 2]);
+    let (commander, term) = loaded.mesh.commander(&[0, 1, 2]);
     let killed = Instant::now();
-    story.mesh.kill(commander);
-    let others = story.mesh.others(commander);
+    loaded.mesh.kill(commander);
+    let others = loaded.mesh.others(commander);
     let others: Vec<usize> = others.into_iter().filter(|node| *node < 3).collect();
-    until("another commands", Duration::from_secs(10), || {
-        others.iter().all(|node| story.mesh.commander_seen_by(*node).is_some_and(|(_, now)| now > term))
+    until("a new commander is elected", Duration::from_secs(10), || {
+        others.iter().all(|node| loaded.mesh.commander_seen_by(*node).is_some_and(|(_, now)| now > term))
     });
     let took = killed.elapsed();
-    eprintln!("another commands {took:?} after the commander was killed");
+    eprintln!("a new commander was elected {took:?} after the commander was killed");
     assert!(took <= Duration::from_secs(1), "{took:?}");
     until("its ranges are served by others", Duration::from_secs(10), || {
-        story.mesh.ctl(others[0], &["status"]).is_some_and(|status| status["ranges"]["served"] == 1024)
+        loaded.mesh.ctl(others[0], &["status"]).is_some_and(|status| status["ranges"]["served"] == 1024)
     });
-    let killed = story.mesh.nodes[commander].name.clone();
-    assert_only_lost("the commander was killed", &killed, &story.end(others[0]));
+    let killed = loaded.mesh.nodes[commander].name.clone();
+    assert_only_lost("the commander was killed", &killed, &loaded.end(others[0]));
 }
 
-/// The longest that any operation may wait while a node is started anew.
+/// The maximum latency of any operation while a node restarts.
 const LONGEST: Duration = Duration::from_millis(500);
 
-/// How many copies each range has meanwhile.
+/// The number of replicas during the rolling restart.
 const COPIES: u8 = 3;
 
 #[test]
 #[ignore = "slow: make test-long"]
-fn nodes_are_started_anew_one_after_the_other_and_nobody_notices() {
-    let mut story = Story::begin(mesh::Plan::of(5, COPIES));
+fn a_rolling_restart_causes_no_error_or_long_delay() {
+    let mut loaded = LoadedMesh::begin(mesh::Plan::of(5, COPIES));
     for node in 0..5 {
-        story.load.forget();
+        loaded.load.forget();
         let other = (node + 1) % 5;
-        story.mesh.terminate(node);
-        until("its process has ended", Duration::from_secs(10), || {
-            assert_others_serve(&story.mesh, other, node);
-            story.mesh.is_gone(node)
+        loaded.mesh.terminate(node);
+        until("the process has exited", Duration::from_secs(10), || {
+            assert_others_serve(&loaded.mesh, other, node);
+            loaded.mesh.is_gone(node)
         });
-        story.mesh.restart(node);
+        loaded.mesh.restart(node);
         until("it is back, and every range has its copies", PATIENCE, || {
-            assert_others_serve(&story.mesh, other, node);
-            story.mesh.may_go_on(other)
+            assert_others_serve(&loaded.mesh, other, node);
+            loaded.mesh.may_go_on(other)
         });
-        let (window, wrong) = (story.load.window(), story.load.take_wrong());
-        eprintln!("node {} was started anew: {window}", node + 1);
+        let (window, wrong) = (loaded.load.window(), loaded.load.take_wrong());
+        eprintln!("node {} was restarted: {window}", node + 1);
         assert!(wrong.is_empty(), "{wrong:#?}");
         assert!(window.longest <= LONGEST, "{window}");
     }
-    let wrong = story.end(0);
+    let wrong = loaded.end(0);
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// No range has fewer holders that serve than one less than there should be: whatever becomes of one node, all others serve.
+/// Asserts that every range has at least `COPIES - 1` serving replicas on nodes other than `gone`.
 fn assert_others_serve(mesh: &Mesh, at: usize, gone: usize) {
     let Some(map) = mesh.ctl(at, &["map"]) else { return };
     for run in map["runs"].as_array().into_iter().flatten() {
-        let serves = |holder: &&Value| holder["state"] != "loading" && holder["name"] != mesh.nodes[gone].name.as_str();
+        let serves =
+            |replica: &&Value| replica["state"] != "loading" && replica["name"] != mesh.nodes[gone].name.as_str();
         let serving = run["holders"].as_array().map_or(0, |holders| holders.iter().filter(serves).count());
         assert!(serving >= usize::from(COPIES) - 1, "{run}");
     }

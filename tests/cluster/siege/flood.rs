@@ -1,7 +1,6 @@
-//! As many writes as a mesh takes: long pipelines at the cluster doors, a fresh key for each write, and a list of those that were
-//! acknowledged.
+//! Writes as fast as the mesh allows, in long pipelines to the cluster ports, and records which writes were acknowledged.
 //!
-//! Nothing is written twice, so what was acknowledged must be there, whatever became of the others.
+//! Each write has its own key, so every acknowledged write must be readable afterwards, whatever happened to the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,16 +17,16 @@ use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, until};
 use crate::shift::Shift;
 
-/// Writes that leave before the first reply is read.
+/// The pipeline depth.
 const PIPELINE: u64 = 300;
 
-/// How many write at once.
+/// The number of concurrent writers.
 const WRITERS: u64 = 3;
 
-/// Keys read at once afterwards.
+/// The pipeline depth for reading the keys back.
 const READ: usize = 500;
 
-/// Writers at work.
+/// The running writers.
 pub struct Flood {
     shift: Shift,
     acknowledged: Arc<AtomicU64>,
@@ -35,7 +34,7 @@ pub struct Flood {
 }
 
 impl Flood {
-    /// Begins.
+    /// Starts the writers.
     pub fn begin(mesh: &Mesh) -> Self {
         let route = Arc::new(route(mesh));
         let (shift, bell) = Shift::begin();
@@ -43,35 +42,35 @@ impl Flood {
         let writers = (0..WRITERS).map(|writer| {
             let (route, bell, acknowledged) = (Arc::clone(&route), bell.clone(), Arc::clone(&acknowledged));
             thread::spawn(move || {
-                let mut spout = Spout { route, lines: BTreeMap::new(), kept: Vec::new() };
+                let mut state = Writer { route, connections: BTreeMap::new(), kept: Vec::new() };
                 let mut next = writer << 32;
                 while !bell.has_rung() {
-                    let before = spout.kept.len();
-                    spout.pour(next..next + PIPELINE);
+                    let before = state.kept.len();
+                    state.write_batch(next..next + PIPELINE);
                     next += PIPELINE;
-                    acknowledged.fetch_add((spout.kept.len() - before) as u64, Ordering::Relaxed);
+                    acknowledged.fetch_add((state.kept.len() - before) as u64, Ordering::Relaxed);
                 }
-                spout.kept
+                state.kept
             })
         });
         let writers = writers.collect();
         Self { shift, acknowledged, writers }
     }
 
-    /// Waits until so many more writes have been acknowledged.
+    /// Waits until `more` further writes have been acknowledged.
     pub fn until_more(&self, more: u64) {
         let goal = self.acknowledged.load(Ordering::Relaxed) + more;
         until("the mesh takes writes", Duration::from_secs(60), || self.acknowledged.load(Ordering::Relaxed) >= goal);
     }
 
-    /// Ends. Returns the numbers of the writes that were acknowledged.
+    /// Stops the writers. Returns the numbers of the acknowledged writes.
     pub fn end(self) -> Vec<u64> {
         drop(self.shift);
         self.writers.into_iter().flat_map(|writer| writer.join().expect("a writer does not panic")).collect()
     }
 }
 
-/// Which of these writes are not there, read through the plain door of a node.
+/// The writes that cannot be read back through the client port of the node `at`.
 pub fn missing(mesh: &Mesh, at: usize, writes: &[u64]) -> Vec<u64> {
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut missing = Vec::new();
@@ -79,7 +78,7 @@ pub fn missing(mesh: &Mesh, at: usize, writes: &[u64]) -> Vec<u64> {
         let values = loop {
             match read(&mesh.nodes[at].client, some) {
                 Ok(values) => break values,
-                Err(error) => assert!(Instant::now() < deadline, "nobody tells what is there: {error}"),
+                Err(error) => assert!(Instant::now() < deadline, "cannot read the keys back: {error}"),
             }
         };
         let is_lost = |(number, value): &(&u64, Reply)| *value != Reply::Bulk(number.to_string());
@@ -88,8 +87,8 @@ pub fn missing(mesh: &Mesh, at: usize, writes: &[u64]) -> Vec<u64> {
     missing
 }
 
-fn read(door: &str, numbers: &[u64]) -> io::Result<Vec<Reply>> {
-    let mut client = Client::connect(door, Duration::from_secs(5))?;
+fn read(address: &str, numbers: &[u64]) -> io::Result<Vec<Reply>> {
+    let mut client = Client::connect(address, Duration::from_secs(5))?;
     numbers.iter().try_for_each(|number| client.send(&["GET", &name(*number)]))?;
     let values = numbers.iter().map(|_| match client.reply()? {
         Reply::Error(text) => Err(io::Error::other(text)),
@@ -103,50 +102,50 @@ fn name(number: u64) -> String {
 }
 
 /// One writer.
-struct Spout {
+struct Writer {
     route: Arc<Route>,
-    lines: BTreeMap<String, Client>,
+    connections: BTreeMap<String, Client>,
     kept: Vec<u64>,
 }
 
-impl Spout {
-    /// One pipeline for each door, all sent before the first reply is read.
-    fn pour(&mut self, numbers: std::ops::Range<u64>) {
+impl Writer {
+    /// Writes these keys with one pipeline per node. All pipelines are sent before the first reply is read.
+    fn write_batch(&mut self, numbers: std::ops::Range<u64>) {
         let mut shares: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-        let mut edition = 0;
+        let mut map_version = 0;
         for number in numbers {
-            let (known, door) = self.route.address_of(Slot::of_key(name(number).as_bytes()).0);
-            edition = known;
-            if let Some(door) = door {
-                shares.entry(door).or_default().push(number);
+            let (known, address) = self.route.address_of(Slot::of_key(name(number).as_bytes()).0);
+            map_version = known;
+            if let Some(address) = address {
+                shares.entry(address).or_default().push(number);
             }
         }
         if shares.is_empty() {
-            return self.route.refresh(edition, None);
+            return self.route.refresh(map_version, None);
         }
         let mut sent: Vec<(String, Client, Vec<u64>)> = Vec::new();
-        for (door, share) in shares {
-            match self.send(&door, &share) {
-                Ok(line) => sent.push((door, line, share)),
-                Err(_) => self.route.refresh(edition, Some(&door)),
+        for (address, share) in shares {
+            match self.send(&address, &share) {
+                Ok(connection) => sent.push((address, connection, share)),
+                Err(_) => self.route.refresh(map_version, Some(&address)),
             }
         }
-        for (door, mut line, share) in sent {
-            match self.hear(&mut line, &share) {
-                Ok(true) => drop(self.lines.insert(door, line)),
+        for (address, mut connection, share) in sent {
+            match self.read_replies(&mut connection, &share) {
+                Ok(true) => drop(self.connections.insert(address, connection)),
                 Ok(false) => {
-                    self.lines.insert(door, line);
-                    self.route.refresh(edition, None);
+                    self.connections.insert(address, connection);
+                    self.route.refresh(map_version, None);
                 }
-                Err(_) => self.route.refresh(edition, Some(&door)),
+                Err(_) => self.route.refresh(map_version, Some(&address)),
             }
         }
     }
 
-    fn send(&mut self, door: &str, share: &[u64]) -> io::Result<Client> {
-        let mut line = match self.lines.remove(door) {
-            Some(line) => line,
-            None => Client::connect(door, PATIENCE)?,
+    fn send(&mut self, address: &str, share: &[u64]) -> io::Result<Client> {
+        let mut connection = match self.connections.remove(address) {
+            Some(connection) => connection,
+            None => Client::connect(address, PATIENCE)?,
         };
         let mut bytes = Vec::new();
         for number in share {
@@ -156,15 +155,15 @@ impl Spout {
                 format!("*3\r\n$3\r\nSET\r\n${long}\r\n{name}\r\n${wide}\r\n{value}\r\n").as_bytes(),
             );
         }
-        line.raw(&bytes)?;
-        Ok(line)
+        connection.raw(&bytes)?;
+        Ok(connection)
     }
 
-    /// False: not all were taken.
-    fn hear(&mut self, line: &mut Client, share: &[u64]) -> io::Result<bool> {
+    /// Reads the replies. Returns whether every write was acknowledged.
+    fn read_replies(&mut self, connection: &mut Client, share: &[u64]) -> io::Result<bool> {
         let mut all = true;
         for number in share {
-            match line.reply()? {
+            match connection.reply()? {
                 Reply::Simple(_) => self.kept.push(*number),
                 _ => all = false,
             }

@@ -1,5 +1,4 @@
-//! The clients of `keyval chaos`, laid around a mesh of a story, which fails where they find something to say against it; and
-//! as many writes as a mesh takes (`flood`).
+//! Runs the clients of `keyval chaos` against a test's mesh, and fails the test on any violation. `flood` writes at full speed.
 
 mod flood;
 
@@ -20,29 +19,28 @@ pub use flood::{Flood, missing};
 /// How long a writer waits for a reply.
 const PATIENCE: Duration = Duration::from_millis(300);
 
-/// Between two operations of one writer or reader, so that the mesh is asked all the time and yet has time to heal itself on
-/// a small machine.
+/// The pause between two operations of a client. It keeps the load constant, but leaves a small machine CPU time for repairs.
 const PACE: Duration = Duration::from_millis(5);
 
-/// How many readers there are; each goes around its share of the keys.
+/// The number of readers. Each cycles through its share of the keys.
 const READERS: usize = 4;
 
-/// How many there were in this process.
+/// The number of workloads that this process has started.
 static SIEGES: AtomicUsize = AtomicUsize::new(0);
 
-/// The way to the keys of a mesh.
+/// Routes keys to the cluster ports of a mesh.
 fn route(mesh: &Mesh) -> Route {
-    let doors = mesh.nodes.iter().map(|node| node.cluster.clone()).collect();
-    Route::new(doors, Manners { password: None, patience: PATIENCE })
+    let addresses = mesh.nodes.iter().map(|node| node.cluster.clone()).collect();
+    Route::new(addresses, Manners { password: None, patience: PATIENCE })
 }
 
-/// A mesh under siege.
+/// Clients that write and read continuously, and record their history.
 pub struct Siege(siege::Siege);
 
 impl Siege {
-    /// Begins, with one writer for each of so many keys, and waits until a write of each has been acknowledged.
+    /// Starts one writer for each of `keys` keys, and waits until each has had a write acknowledged.
     pub fn lay(mesh: &Mesh, keys: usize) -> Self {
-        // Keys of its own for each: what an earlier one wrote would be nobody's.
+        // Each workload has its own keys, because a value left by an earlier one would look like a value that was never written.
         let prefix = format!("siege:{}", SIEGES.fetch_add(1, Ordering::Relaxed));
         let ttl = Duration::from_secs(3600);
         let load = Load { prefix, registers: keys, readers: READERS.min(keys), counters: 0, pace: PACE, ttl };
@@ -51,12 +49,12 @@ impl Siege {
         siege
     }
 
-    /// Waits until a write of each key has been acknowledged after an instant.
+    /// Waits until every key has had a write acknowledged after `at`.
     pub fn until_written_after(&self, at: Time) {
         until("every key takes writes", Duration::from_secs(60), || self.unwritten_after(at).is_empty());
     }
 
-    /// Ends, and gives account of all.
+    /// Stops the clients and returns their history.
     pub fn lift(self) -> Account {
         Account(self.0.finish())
     }
@@ -70,24 +68,24 @@ impl Deref for Siege {
     }
 }
 
-/// The history of a siege.
+/// The recorded history of all operations.
 pub struct Account(account::Account);
 
 impl Account {
-    /// The longest time in which no write of one key was acknowledged, of those that had not ended before `after`.
+    /// The longest time without an acknowledged write to some key, among the gaps that had not ended before `after`.
     pub fn longest_gap(&self, after: Time) -> Gap {
         self.0.longest_gap(after).expect("every key is written more than once")
     }
 
-    /// Panics unless nothing speaks against the mesh.
+    /// Panics if the history has a violation.
     pub fn check(&self) {
         let findings = Verdict::of(&self.0).findings;
-        let told = findings.iter().map(|finding| {
-            let excerpt: Vec<String> = finding.excerpt.iter().map(|deed| format!("\n  {deed}")).collect();
+        let reports = findings.iter().map(|finding| {
+            let excerpt: Vec<String> = finding.excerpt.iter().map(|operation| format!("\n  {operation}")).collect();
             format!("{}: {}: {}{}", finding.rule.label(), finding.key, finding.what, excerpt.concat())
         });
-        let told: Vec<String> = told.collect();
-        assert!(told.is_empty(), "{} findings:\n{}", told.len(), told.join("\n"));
+        let reports: Vec<String> = reports.collect();
+        assert!(reports.is_empty(), "{} findings:\n{}", reports.len(), reports.join("\n"));
     }
 }
 
