@@ -163,7 +163,8 @@ spec:
             - {name: "KEYVAL__CLUSTER__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:7234"}
             - {name: "KEYVAL__CONSOLE__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:8234"}
             - {name: "KEYVAL__MEMORY__MAX", value: "1024MiB"}
-            - {name: "KEYVAL__MESH__JOIN", value: "keyval.$(NAMESPACE).svc.cluster.local:16234"}
+            - {name: "KEYVAL__MESH__FOUND_NEEDS_ALL", value: "true"}
+            - {name: "KEYVAL__MESH__JOIN", value: "keyval.$(NAMESPACE).svc.cluster.local:16234,keyval-1.keyval.$(NAMESPACE).svc.cluster.local:16234,keyval-2.keyval.$(NAMESPACE).svc.cluster.local:16234"}
             - {name: "KEYVAL__NODE__DATA_DIR", value: "/var/lib/keyval/data"}
             - {name: "KEYVAL__NODE__DRAINED_FILE", value: "/run/keyval/drained"}
             - {name: "KEYVAL__NODE__GRACE", value: "27s"}

@@ -1,4 +1,4 @@
-//! Lets a node that was removed from the roster come back as a new node.
+//! Lets a node that was removed from the roster, or that yields to an older mesh, come back as a new node.
 //!
 //! Its journal and archive move into a subfolder, because the data directory may be a mount point. A marker file lists its former peers.
 //! A node that starts with the marker and no mesh never founds one, although its settings may be a founder's: it would
@@ -14,6 +14,7 @@ use keyval_storage::journal;
 use keyval_types::NodeId;
 
 use crate::actors::archive::directory::{self, ARCHIVE_DIR};
+use crate::actors::state::markers::set_aside_dir;
 
 /// Holds one peer address per line.
 const MARKER_FILE: &str = "rejoin";
@@ -21,7 +22,7 @@ const MARKER_FILE: &str = "rejoin";
 /// Makes the next process in `data_dir` a new node that joins the mesh of `peers`. Returns the folder with the old files.
 pub fn set_aside(data_dir: &Path, node: NodeId, peers: &[String]) -> io::Result<PathBuf> {
     record_peers(data_dir, peers)?;
-    let aside = data_dir.join(format!("removed-{node}"));
+    let aside = set_aside_dir(data_dir, node);
     fs::create_dir_all(&aside)?;
     // The journal goes first. After a crash here, the new node finds another node's archive and moves it away.
     fs::rename(data_dir.join(journal::FILE), aside.join(journal::FILE))?;

@@ -24,6 +24,7 @@ mod events;
 mod failover;
 mod fixture;
 mod forwarding;
+mod founder;
 mod front_door;
 mod growth;
 mod import;

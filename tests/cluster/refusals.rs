@@ -131,7 +131,7 @@ fn a_wrong_start_says_why_and_touches_nothing() {
 }
 
 #[test]
-fn a_directory_of_another_mesh_is_refused() {
+fn a_member_of_another_mesh_reports_it_and_keeps_its_own() {
     // A node that once belonged to a mesh of its own, pointed at this one.
     let mesh = Mesh::of(Plan::of(2, 1).beside_others());
     let node = spare(&mesh);
@@ -151,19 +151,19 @@ fn a_directory_of_another_mesh_is_refused() {
         .stderr(fs::File::create(&log).expect("a log"))
         .spawn()
         .expect("a node starts");
-    // It says that the address it was given belongs to another mesh, and ends.
-    until("it ends", Duration::from_secs(20), || again.try_wait().expect("a child of ours").is_some());
-    assert!(fs::read_to_string(&log).is_ok_and(|text| text.contains("WrongMesh")), "it says why");
-    assert_eq!(mesh.roster_size(0), Some(2));
-    // Its own mesh is as it was.
-    let mut alone = mesh.command(&node, "").stderr(Stdio::null()).spawn().expect("a node starts");
-    until("it is back in its own mesh", Duration::from_secs(10), || {
-        Client::connect(&node.client, Duration::from_secs(1))
-            .and_then(|mut client| client.ask(&["HELLO"]))
-            .is_ok_and(|hello| hello.field("mesh") == own.field("mesh"))
+    let ask = |arguments: &[&str]| Client::connect(&node.client, Duration::from_secs(1))?.ask(arguments);
+    until("the node reports the other mesh", Duration::from_secs(20), || {
+        ask(&["MESH", "STATUS"]).is_ok_and(|reply| reply.text().is_some_and(|text| text.contains("wrong-mesh")))
     });
-    alone.kill().expect("killed");
-    alone.wait().expect("ended");
+    until("the node logs it", Duration::from_secs(10), || {
+        fs::read_to_string(&log).is_ok_and(|text| text.contains("WrongMesh"))
+    });
+    until("the node serves its own mesh", Duration::from_secs(10), || {
+        ask(&["HELLO"]).is_ok_and(|hello| hello.field("mesh") == own.field("mesh"))
+    });
+    assert_eq!(mesh.roster_size(0), Some(2));
+    again.kill().expect("killed");
+    again.wait().expect("ended");
 }
 
 #[test]

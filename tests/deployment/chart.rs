@@ -130,12 +130,27 @@ fn announced_names_include_the_namespace_and_the_cluster_domain() {
     let Some(helm) = Helm::find() else { return };
     let expected = [
         ("node.name", "keyval-1"),
-        ("mesh.join", "keyval.shop.svc.example.org:16234"),
+        (
+            "mesh.join",
+            "keyval.shop.svc.example.org:16234,keyval-1.keyval.shop.svc.example.org:16234,keyval-2.keyval.shop.svc.example.org:16234",
+        ),
         ("client.announce", "keyval-1.keyval.shop.svc.example.org:6234"),
         ("cluster.announce", "keyval-1.keyval.shop.svc.example.org:7234"),
         ("peer.announce", "keyval-1.keyval.shop.svc.example.org:16234"),
     ];
     assert_settings(&helm, &json!({"clusterDomain": "example.org"}), &expected);
+}
+
+#[test]
+fn the_founder_waits_for_pods_1_and_2_as_far_as_they_exist() {
+    let Some(helm) = Helm::find() else { return };
+    let names = ["", "keyval-1.", "keyval-2."].map(|pod| format!("{pod}keyval.shop.svc.cluster.local:16234"));
+    for replicas in [1_usize, 2, 3, 5] {
+        let join = names[..replicas.min(3)].join(",");
+        let expected =
+            [("mesh.join", join.as_str()), ("mesh.found_needs_all", if replicas > 1 { "true" } else { "false" })];
+        assert_settings(&helm, &json!({"replicas": replicas}), &expected);
+    }
 }
 
 #[test]

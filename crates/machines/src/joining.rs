@@ -5,6 +5,9 @@
 //! `mesh.found` set founds one after 5 s in which no peer reported a mesh, and never once a peer has. Any other node retries forever, so
 //! the order in which nodes start does not matter.
 //!
+//! With `mesh.found_needs_all`, those 5 s run only while every address answers. They still have to pass, because a member that is starting
+//! reports no mesh until it has read its journal.
+//!
 //! If two nodes with `mesh.found` meet, the one with the lower id founds the mesh. The other restarts its 5 s on every reply from it.
 //!
 //! Name resolution and sockets belong to the actors. The commander's side of joining is in `ownership`.
@@ -79,6 +82,8 @@ pub struct Joining {
     join: Vec<String>,
     /// Whether `mesh.found` is set.
     found: bool,
+    /// Whether `mesh.found_needs_all` is set.
+    found_needs_all: bool,
     /// This node, as it applies for admission.
     me: NodeDescriptor,
     /// The duration of the current round.
@@ -140,6 +145,7 @@ impl Joining {
         Self {
             join,
             found,
+            found_needs_all: false,
             me,
             round: FIRST_ROUND,
             next: 0,
@@ -151,6 +157,13 @@ impl Joining {
             logged: None,
             done: false,
         }
+    }
+
+    /// Sets whether a founder waits until every address answers that it has no mesh. One node behind a host name answers for that name.
+    #[must_use]
+    pub fn with_found_needs_all(mut self, found_needs_all: bool) -> Self {
+        self.found_needs_all = found_needs_all;
+        self
     }
 
     /// This node's reply to another node's join request while it is still joining itself.
@@ -183,7 +196,17 @@ impl Joining {
         if self.join.is_empty() {
             return true;
         }
-        self.found && self.mesh == MeshSeen::Nothing && now.since(self.looking_since) >= FOUNDING_DELAY
+        self.is_about_to_found() && now.since(self.looking_since) >= FOUNDING_DELAY
+    }
+
+    /// Whether only [`FOUNDING_DELAY`] keeps this node from founding a mesh.
+    fn is_about_to_found(&self) -> bool {
+        self.found && self.mesh == MeshSeen::Nothing && !self.lacks_answers()
+    }
+
+    fn lacks_answers(&self) -> bool {
+        let has_no_mesh = |address: &String| matches!(self.answers.get(address), Some((AddressStatus::NoMesh, _)));
+        self.found_needs_all && !self.join.iter().all(has_no_mesh)
     }
 
     /// Sends a join request to the commander if a redirect named it, and otherwise to the next address.
@@ -247,6 +270,9 @@ impl Joining {
                 AddressStatus::Unreachable(reason)
             }
         };
+        if self.lacks_answers() {
+            self.looking_since = now;
+        }
         // A host name may resolve to many nodes. The best recent reply from any of them counts.
         let is_worse =
             |(known, at): &(AddressStatus, Instant)| status.rank() < known.rank() && now.since(*at) < BEST_REPLY_TTL;
@@ -337,8 +363,7 @@ impl Machine for Joining {
         if self.done {
             return None;
         }
-        let founding = self.found && self.mesh == MeshSeen::Nothing;
-        let found_at = founding.then(|| self.looking_since + FOUNDING_DELAY);
+        let found_at = self.is_about_to_found().then(|| self.looking_since + FOUNDING_DELAY);
         found_at.into_iter().chain([self.ask_at]).min()
     }
 }
@@ -474,6 +499,31 @@ mod tests {
             );
         assert!(!seen.iter().any(|(_, effect)| *effect == Effect::Found));
         assert_eq!(machine.answer(), JoinAnswer::Later { mesh: MESH });
+    }
+
+    #[test]
+    fn with_found_needs_all_the_wait_runs_only_while_every_address_answers() {
+        let mut machine = joining(&["a", "b"], true).with_found_needs_all(true);
+        let seen = run(&mut machine, 0, 90_000, |address, now| match (address, now) {
+            ("a", _) | (_, 20_000..22_000 | 60_000..) => Ok(JoinAnswer::NoMesh),
+            _ => refused(),
+        });
+        assert!(matches!(seen.last(), Some((65_000..=66_000, Effect::Found))), "{:?}", seen.last());
+    }
+
+    #[test]
+    fn with_found_needs_all_one_address_is_enough_to_join() {
+        let mut machine = joining(&["a", "b"], true).with_found_needs_all(true);
+        let seen =
+            run(
+                &mut machine,
+                0,
+                60_000,
+                |address, now| {
+                    if address == "b" && now > 30_000 { Ok(admitted()) } else { refused() }
+                },
+            );
+        assert!(matches!(seen.last(), Some((_, Effect::Joined { .. }))), "{:?}", seen.last());
     }
 
     #[test]

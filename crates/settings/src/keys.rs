@@ -102,6 +102,7 @@ keys! {
     Node "tls.require_client_cert" tls.require_client_cert,
     Node "mesh.join" mesh.join,
     Node "mesh.found" mesh.found,
+    Node "mesh.found_needs_all" mesh.found_needs_all,
     Node "mesh.secret" mesh.secret,
     Node "mesh.secret_file" mesh.secret_file,
     Founding "mesh.ranges" mesh.ranges,

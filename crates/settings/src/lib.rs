@@ -139,6 +139,7 @@ pub struct MembershipSettings {
     /// Each as host:port.
     pub join: Vec<String>,
     pub found: bool,
+    pub found_needs_all: bool,
     pub secret: Secret,
     pub secret_file: Option<PathBuf>,
     pub ranges: u16,
@@ -656,6 +657,7 @@ impl Default for MembershipSettings {
         Self {
             join: Vec::new(),
             found: false,
+            found_needs_all: false,
             secret: Secret::default(),
             secret_file: None,
             ranges: MeshSettings::default().ranges,

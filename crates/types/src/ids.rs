@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
-/// Identifies a mesh. It is chosen at random when the mesh is founded. Nodes of different meshes refuse each other's connections.
+/// Identifies a mesh. It holds random bits and the founding time. Nodes of different meshes refuse each other's connections.
 ///
 /// Binary formats encode it as sixteen bytes, because CBOR has no integers above 64 bits. Text formats use hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -48,6 +48,10 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
     let published = node.observed();
     let chronicle = lock(&node.events);
     let asking: &[String] = if node.mesh().is_none() { &node.settings.mesh.join } else { &[] };
+    let mut node_problems = security::problems(node);
+    if let Some(own) = node.mesh() {
+        node_problems.extend(node.health.other_meshes.problems(own));
+    }
     read(&mesh::View {
         now: node.now(),
         me: &node.me,
@@ -59,7 +63,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
         evicts: node.effective_settings().memory.policy.evicts(),
         asking,
         idle_meshes: &node.health.idle_meshes.get(),
-        security_problems: &security::problems(node),
+        security_problems: &node_problems,
         tls: node.tls.as_deref().map(security::tls_status).as_ref(),
         skewed_clocks: &node.health.clocks.get().skewed,
         chronicle: &chronicle,

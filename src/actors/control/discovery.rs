@@ -4,14 +4,17 @@
 //! majority has connected. The names in `mesh.join` still lead to members. A member that answers there gives its id,
 //! and its links then dial that address too.
 //!
-//! The addresses are always probed once at startup, to detect a data directory that belongs to another mesh.
+//! The addresses are always probed once at startup, to report any that belongs to another mesh. That is never fatal: the
+//! node at that address may be the one that is wrong.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
 use keyval_messages::peer::{Lane, PeerRefusal};
+use keyval_types::MeshId;
 use keyval_wire::handshake::Side;
 
 use crate::actors::peer::handshake::{ConnectError, connect_to_address, resolve};
@@ -21,24 +24,26 @@ use crate::actors::state::node::Node;
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Probes now, and again whenever members are unreachable.
-pub async fn run(node: Arc<Node>) {
+/// The longest interval while another mesh is being reported, so that the report ends soon after its cause.
+const OTHER_MESH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Probes now, and again whenever members are unreachable or another mesh is being reported.
+pub async fn run(node: Arc<Node>, mesh: MeshId) {
     if node.settings.mesh.join.is_empty() {
         return;
     }
-    if let Err(reason) = probe_all(&node).await {
-        return node.fail(reason);
-    }
+    probe_all(&node, mesh).await;
     let mut interval = MIN_INTERVAL;
     loop {
         // Deliberate delay: poll interval.
         sleep(interval).await;
-        if unreachable_peers(&node) == 0 {
+        if unreachable_peers(&node) == 0 && node.health.other_meshes.is_empty() {
             interval = MIN_INTERVAL;
             continue;
         }
-        let _ = probe_all(&node).await;
-        interval = (interval * 2).min(MAX_INTERVAL);
+        probe_all(&node, mesh).await;
+        let limit = if node.health.other_meshes.is_empty() { MAX_INTERVAL } else { OTHER_MESH_INTERVAL };
+        interval = (interval * 2).min(limit);
     }
 }
 
@@ -48,34 +53,30 @@ fn unreachable_peers(node: &Node) -> usize {
     peers.saturating_sub(node.connections.connected_peers(Lane::Control).len())
 }
 
-/// Fails with a message for the operator if an address belongs to another mesh.
-async fn probe_all(node: &Arc<Node>) -> Result<(), String> {
+async fn probe_all(node: &Arc<Node>, mesh: MeshId) {
     for address in &node.settings.mesh.join {
+        let mut others = BTreeSet::new();
         for target in resolve(address).await.unwrap_or_default() {
-            probe(node, address, target).await?;
+            if let Some(other) = probe(node, target).await {
+                others.insert(other);
+            }
         }
+        node.health.other_meshes.replace(mesh, address, others);
     }
-    Ok(())
 }
 
-async fn probe(node: &Arc<Node>, address: &str, target: SocketAddr) -> Result<(), String> {
+/// Returns the mesh at `target` if it is not this node's.
+async fn probe(node: &Arc<Node>, target: SocketAddr) -> Option<MeshId> {
     match connect_to_address(node, target, None, Lane::Control).await {
         Ok(established) => node.connections.record_address(established.peer.node, target),
-        Err(ConnectError::Refused(refused)) => {
-            if let (PeerRefusal::WrongMesh { mine: Some(theirs) }, Some(mesh)) = (&refused.why, node.mesh()) {
-                let theirs = if *theirs == mesh { "another mesh".into() } else { format!("mesh {theirs}") };
-                return Err(format!(
-                    "WrongMesh: the data directory {} belongs to mesh {mesh}, but {address} (mesh.join) belongs to \
-                     {theirs}; use another data directory or change mesh.join",
-                    node.settings.node.data_dir.display()
-                ));
+        Err(ConnectError::Refused(refused)) if refused.by == Side::Theirs => {
+            if let PeerRefusal::WrongMesh { mine } = refused.why {
+                return mine;
             }
             // No peer dials a removed node, so this may be the only way for it to find out.
-            if refused.by == Side::Theirs {
-                node.on_refusal(node.me.id, &refused.why);
-            }
+            node.on_refusal(&refused.why);
         }
         Err(error) => tracing::debug!(%target, %error, "no member found at a mesh.join address"),
     }
-    Ok(())
+    None
 }

@@ -21,6 +21,7 @@ use crate::actors::peer::handshake::{ConnectError, Established, connect_to_addre
 use crate::actors::runtime::machine_actor::{Driver, MachineActor};
 use crate::actors::runtime::macros::{machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::markers::Marker;
 use crate::actors::state::node::Node;
 
 /// Long enough for the commander to commit the admission before it replies.
@@ -46,7 +47,8 @@ pub struct Joining {
 impl Joining {
     pub fn new(node: Arc<Node>, supervisor: Recipient<Joined>) -> Self {
         let mesh = &node.settings.mesh;
-        let machine = joining::Joining::new(mesh.join.clone(), mesh.found, node.me.clone(), node.now());
+        let machine = joining::Joining::new(mesh.join.clone(), mesh.found, node.me.clone(), node.now())
+            .with_found_needs_all(mesh.found_needs_all);
         Self { node, driver: Driver::new(machine), supervisor }
     }
 }
@@ -105,7 +107,7 @@ async fn ask_all(node: Arc<Node>, address: String, joining: Addr<Joining>) {
                 Ok(Err(error)) if is_final(&error) => {
                     // A node can be admitted and later removed without ever having recorded its mesh.
                     if let Some(refusal) = error.refusal_by_peer() {
-                        node.on_refusal(node.me.id, refusal);
+                        node.on_refusal(refusal);
                     }
                     Ok(JoinAnswer::Refused(error.to_string()))
                 }
@@ -127,6 +129,11 @@ async fn ask(node: &Arc<Node>, target: SocketAddr) -> Result<JoinAnswer, Connect
     let Established { peer, mut stream, mut input } = connect_to_address(node, target, None, Lane::Control).await?;
     if node.lacks_password(&peer) {
         return Err(std::io::Error::other("that node does not have this node's client.password").into());
+    }
+    if peer.mesh.is_some() && peer.mesh == Marker::Abandoned.read(node) {
+        let file = Marker::Abandoned.file_name();
+        let reason = format!("that node is in the mesh that this node gave up (see {file} in the data directory)");
+        return Err(std::io::Error::other(reason).into());
     }
     let mut output = BytesMut::new();
     frame::push(&JoinMessage::Ask(node.me.clone()), frame::HANDSHAKE_LIMIT, &mut output)

@@ -4,6 +4,7 @@
 mod archive_outage;
 pub mod discovery;
 pub mod election;
+pub mod founder;
 pub mod heartbeat;
 pub mod joining;
 mod journal_writer;

@@ -13,7 +13,7 @@ use bytes::BytesMut;
 use keyval_messages::peer::{HandshakeReply, Lane, MAGIC, PeerRefusal};
 use keyval_types::NodeId;
 use keyval_wire::frame;
-use keyval_wire::handshake::{Called, Caller, Peer, Refused, Side, TIME_LIMIT};
+use keyval_wire::handshake::{Called, Caller, LocalState, Peer, Refused, Side, TIME_LIMIT};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::lookup_host;
 
@@ -92,6 +92,19 @@ pub async fn connect_to_address(
     to: Option<NodeId>,
     lane: Lane,
 ) -> Result<Established, ConnectError> {
+    let stream = open_stream(node, address).await?;
+    initiate_in_time(node, stream, node.known(), to, lane).await
+}
+
+/// Authenticates the node at `address`, whichever mesh it belongs to, by connecting as a node without a mesh.
+pub async fn identify(node: &Arc<Node>, address: SocketAddr) -> Result<Peer, ConnectError> {
+    let stream = open_stream(node, address).await?;
+    // The other mesh may be at a lower feature level than this node's mesh allows.
+    let known = LocalState { mesh: None, versions: node.environment.versions(), ..node.known() };
+    Ok(initiate_in_time(node, stream, known, None, Lane::Control).await?.peer)
+}
+
+async fn open_stream(node: &Arc<Node>, address: SocketAddr) -> Result<Stream, ConnectError> {
     let mut stream = dial(node, address).await?;
     if let Some(tls) = &node.tls {
         let secured = timeout(TIME_LIMIT, tls.connect(stream, node.me.id)).await;
@@ -100,7 +113,17 @@ pub async fn connect_to_address(
             None => dial(node, address).await?,
         };
     }
-    timeout(TIME_LIMIT, initiate(node, stream, to, lane)).await.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
+    Ok(stream)
+}
+
+async fn initiate_in_time(
+    node: &Arc<Node>,
+    stream: Stream,
+    known: LocalState,
+    to: Option<NodeId>,
+    lane: Lane,
+) -> Result<Established, ConnectError> {
+    timeout(TIME_LIMIT, initiate(node, stream, known, to, lane)).await.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
 }
 
 async fn dial(node: &Node, address: SocketAddr) -> Result<Stream, ConnectError> {
@@ -114,12 +137,12 @@ async fn dial(node: &Node, address: SocketAddr) -> Result<Stream, ConnectError> 
 async fn initiate(
     node: &Arc<Node>,
     mut stream: Stream,
+    known: LocalState,
     to: Option<NodeId>,
     lane: Lane,
 ) -> Result<Established, ConnectError> {
     let mut output = BytesMut::new();
     let mut input = BytesMut::with_capacity(512);
-    let known = node.known();
     let mut caller = Caller::new(&known, to, lane, node.environment.random(), &mut output);
     loop {
         stream.write_all_buf(&mut output).await?;

@@ -274,7 +274,7 @@ impl LinkTask {
             self.logged_error = Some(cause);
         }
         if let Some(refusal) = error.refusal_by_peer() {
-            self.node.on_refusal(self.peer, refusal);
+            self.node.on_refusal(refusal);
         }
     }
 

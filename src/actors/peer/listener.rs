@@ -82,6 +82,10 @@ async fn on_handshake(node: Arc<Node>, stores: Stores, handshake: Result<Establi
             }
         }
         Ok(inbound) => spawn_connection(node, stores, inbound),
+        // The caller retries for as long as it has this address, and logs the refusal once.
+        Err(ConnectError::Refused(refused)) if matches!(refused.why, PeerRefusal::WrongMesh { .. }) => {
+            tracing::debug!("inbound peer handshake failed: {refused}");
+        }
         Err(error @ ConnectError::Refused(_)) => tracing::info!("inbound peer handshake failed: {error}"),
         Err(error) => tracing::debug!("inbound peer handshake failed: {error}"),
     }

@@ -125,6 +125,15 @@ impl Environment {
         }
     }
 
+    /// Whether `node.data_dir` is a real directory of this node.
+    pub fn has_files(&self) -> bool {
+        match self {
+            Self::Real => true,
+            #[cfg(test)]
+            Self::Simulated(_) => false,
+        }
+    }
+
     pub fn mailbox_capacity(&self) -> usize {
         match self {
             Self::Real => MAILBOX_CAPACITY,

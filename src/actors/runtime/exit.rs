@@ -18,7 +18,7 @@ pub enum Exit {
     Error,
     /// The mesh has given up on this incarnation. The process restarts in place, with empty memory.
     Restart,
-    /// The mesh has removed the node, and it may come back. The process restarts in place, as a new node.
+    /// The node was removed and may come back, or has yielded to an older mesh. The process restarts in place, as a new node.
     Rejoin,
 }
 

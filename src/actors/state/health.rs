@@ -9,6 +9,7 @@ use keyval_messages::heartbeat::{FullNodes, Progress};
 use keyval_types::{Instant, MeshId, NodeId};
 
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::other_meshes::OtherMeshes;
 
 /// A value that one thread replaces and any thread reads.
 #[derive(Default)]
@@ -38,6 +39,7 @@ pub struct Health {
     pub clocks: Latest<Clocks>,
     /// Other meshes that have keys in the shared archive and are not writing to it.
     pub idle_meshes: Latest<Vec<MeshId>>,
+    pub other_meshes: OtherMeshes,
     /// Why the journal cannot be written.
     pub journal_error: Latest<Option<String>>,
     /// Why the archive cannot be written.

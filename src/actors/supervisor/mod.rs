@@ -12,7 +12,7 @@ use std::sync::Arc;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use actix_rt::time::sleep;
 use keyval_machines::dictionary::Dictionary;
-use keyval_machines::election;
+use keyval_machines::{election, founding};
 use keyval_messages::ownership::Role;
 use keyval_messages::peer::PeerKey;
 use keyval_settings::Settings;
@@ -21,9 +21,10 @@ use keyval_storage::journal::Journal;
 use keyval_types::MeshId;
 
 use crate::actors::control::joining::{Joined, Joining};
-use crate::actors::control::{discovery, recovery, transfer_notices};
+use crate::actors::control::{discovery, founder, recovery, transfer_notices};
 use crate::actors::runtime::environment::{Environment, Thread};
 use crate::actors::runtime::exit::Exit;
+use crate::actors::state::markers::Marker;
 use crate::actors::state::messages::Shutdown;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::state::security;
@@ -84,7 +85,11 @@ impl Supervisor {
                     .into(),
             );
         }
-        let mesh = MeshId(u128::from_be_bytes(node.environment.random()));
+        let mesh = founding::new_mesh_id(node.now().wall_ms, u128::from_be_bytes(node.environment.random()));
+        if !node.settings.mesh.join.is_empty() {
+            // The marker comes first, so that a crash cannot leave a second mesh that never yields.
+            Marker::Unconfirmed.write(node, mesh)?;
+        }
         let level = node.environment.feature_level();
         let mut dictionary = Dictionary::bootstrap_at(level, mesh, node.settings.mesh_settings(), node.me.clone());
         dictionary.peer_key = Some(PeerKey(node.environment.random()));
@@ -92,6 +97,13 @@ impl Supervisor {
         let first = election::founding_save(&dictionary);
         journal.write(&[first]).and_then(|()| journal.set_mesh(mesh)).map_err(|error| error.to_string())?;
         tracing::info!(%mesh, "created a new mesh");
+        Ok(mesh)
+    }
+
+    /// Records the mesh that has admitted this node. A former founder is an ordinary member of it.
+    fn join_mesh(&mut self, mesh: MeshId) -> Result<MeshId, String> {
+        Marker::Unconfirmed.remove(&self.node)?;
+        self.journal().set_mesh(mesh).map_err(|error| error.to_string())?;
         Ok(mesh)
     }
 
@@ -114,7 +126,8 @@ impl Supervisor {
         }
         tracing::info!(%mesh, term = recovered.hard.term.0, "running as a member of the mesh");
         startup::start_election(node, &self.control, journal, recovered);
-        self.control.spawn(discovery::run(node.clone()));
+        self.control.spawn(discovery::run(node.clone(), mesh));
+        self.control.spawn(founder::run(node.clone(), mesh));
         self.control.spawn(transfer_notices::run(node.clone()));
         let max_heartbeats = node.settings.chaos.commander_max_beacons;
         if max_heartbeats > 0 {
@@ -176,7 +189,7 @@ impl Handler<Joined> for Supervisor {
     fn handle(&mut self, joined: Joined, _context: &mut Context<Self>) {
         let mesh = match joined {
             Joined::Founder => self.found_mesh(),
-            Joined::Member(mesh) => self.journal().set_mesh(mesh).map(|()| mesh).map_err(|error| error.to_string()),
+            Joined::Member(mesh) => self.join_mesh(mesh),
         };
         match mesh {
             Ok(mesh) => self.enter_mesh(mesh, false),

@@ -76,7 +76,8 @@ fn node_level(level: Option<&FeatureLevelStatus>, node: &NodeStatus) -> String {
 /// The problems that make it unsafe to restart another node. Minor ones that waiting would not resolve are left out.
 pub(super) fn restart_blockers(status: &Status) -> Vec<&Problem> {
     let lasts = |problem: &&Problem| {
-        let capacity = ["few-voters", "address-differs", "memory-full", "archive-other-mesh", "clock-skew"];
+        let capacity =
+            ["few-voters", "address-differs", "memory-full", "archive-other-mesh", "clock-skew", "wrong-mesh"];
         let security = ["peer-port-open", "tls-optional", "tls-expiring"];
         !problem.grave && capacity.iter().chain(&security).any(|code| *code == problem.code)
     };

@@ -25,13 +25,21 @@
 {{/* All settings of a node except its secrets, as JSON with dotted keys. */}}
 {{- define "keyval.settings" -}}
 {{- $service := printf "%s.$(NAMESPACE).svc.%s" (include "keyval.name" .) .Values.clusterDomain -}}
+{{- /* Pod 0 founds a mesh only if pods 1 and 2 have none. Naming further pods would restart all pods at each scaling. */ -}}
+{{- $join := list (printf "%s:16234" $service) -}}
+{{- range list 1 2 -}}
+  {{- if lt . (int $.Values.replicas) -}}
+    {{- $join = append $join (printf "%s-%d.%s:16234" (include "keyval.name" $) . $service) -}}
+  {{- end -}}
+{{- end -}}
 {{- $settings := dict
   "node.name" "$(POD)"
   "node.data_dir" "/var/lib/keyval/data"
   "node.drained_file" "/run/keyval/drained"
   "node.rejoin_after_drop" "true"
   "node.grace" (printf "%ds" (sub .Values.terminationGracePeriodSeconds 3))
-  "mesh.join" (printf "%s:16234" $service)
+  "mesh.join" (join "," $join)
+  "mesh.found_needs_all" (gt (len $join) 1 | toString)
   "client.announce" (printf "$(POD).%s:6234" $service)
   "cluster.announce" (printf "$(POD).%s:7234" $service)
   "console.announce" (printf "$(POD).%s:8234" $service)

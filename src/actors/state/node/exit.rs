@@ -7,7 +7,7 @@ use std::time::Duration;
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::peer::PeerRefusal;
 use keyval_settings::OnTerm;
-use keyval_types::{Instant, NodeId, Version};
+use keyval_types::{Instant, Version};
 
 use super::Node;
 use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
@@ -78,17 +78,13 @@ impl Node {
     }
 
     /// Handles a refused handshake. Exits if this node was removed or its id is in use.
-    pub fn on_refusal(&self, peer: NodeId, refusal: &PeerRefusal) {
+    pub fn on_refusal(&self, refusal: &PeerRefusal) {
         match refusal {
             PeerRefusal::NotOnRoster { version, removed: true } | PeerRefusal::Expired { version } => {
                 let ours = self.published().map_or(Version(0), |published| published.dictionary.version);
                 if *version >= ours {
                     self.exit_removed_while_away(refusal);
                 }
-            }
-            PeerRefusal::WrongMesh { mine: Some(mine) } if self.mesh().is_some_and(|mesh| mesh != *mine) => {
-                // A node of another mesh at one peer's address is not fatal: the other peers are still there.
-                tracing::error!(peer = %self.name_of(peer), "{refusal}");
             }
             PeerRefusal::NodeIdInUse => self.on_duplicate_id(refusal),
             _ => {}
