@@ -1,55 +1,58 @@
-# Prometheus alert rules for keyval. They assume one scrape job per mesh, which scrapes every node.
+# Prometheus alert rules for keyval. They assume that every node is scraped.
+#
+# Two meshes must differ in one of the labels that the rules group by, and the nodes of a mesh must agree in all of them. Any may be
+# absent. The rules do not use `without`, because an unforeseen label of a node, such as its zone, would split its mesh.
 groups:
   - name: keyval-mesh
     rules:
       # A node that is cut off reports every range as unserved, so the node with the best view counts.
       - alert: KeyvalRangesUnserved
-        expr: min by (job) (keyval_ranges_unserved) > 0
+        expr: min by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (keyval_ranges_unserved) > 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} ranges of {{ $labels.job }} are not served. Run keyval ctl status."
+          summary: "{{ $value }} ranges of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} are not served. Run keyval ctl status."
       - alert: KeyvalNoCommander
-        expr: sum by (job) (keyval_commanding) == 0
+        expr: sum by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (keyval_commanding) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }} has no commander, so it cannot fail over."
+          summary: "{{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} has no commander, so it cannot fail over."
       - alert: KeyvalNodeUnreachable
-        expr: max by (job) (keyval_nodes_unreachable) > 0
+        expr: max by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (keyval_nodes_unreachable) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} nodes of {{ $labels.job }} are unreachable."
+          summary: "{{ $value }} nodes of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} are unreachable."
       - alert: KeyvalRangesUnderReplicated
-        expr: min by (job) (keyval_ranges_under_replicated) > 0
+        expr: min by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (keyval_ranges_under_replicated) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} ranges of {{ $labels.job }} have too few replicas."
+          summary: "{{ $value }} ranges of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} have fewer reachable replicas than replication.factor. Bring back the drones that are down, or add drones."
       - alert: KeyvalFrequentFailovers
-        expr: max by (job) (changes(keyval_range_failovers_total[30m])) > 3
+        expr: max by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (changes(keyval_range_failovers_total[30m])) > 3
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }} fails over repeatedly. keyval ctl watch shows the causes."
+          summary: "{{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} fails over repeatedly. keyval ctl watch shows the causes."
       - alert: KeyvalFrequentElections
-        expr: max by (job) (delta(keyval_term[15m])) > 5
+        expr: max by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (delta(keyval_term[15m])) > 5
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }} holds elections repeatedly, usually because a CPU or disk is overloaded."
+          summary: "{{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} holds elections repeatedly, usually because a CPU or disk is overloaded."
       - alert: KeyvalAvailabilityErrors
         expr: >-
-          sum by (job) (rate(keyval_errors_total{code=~"TRYAGAIN|CLUSTERDOWN|UNCERTAIN"}[5m]))
-          / sum by (job) (rate(keyval_commands_total[5m])) > 0.01
+          sum by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (rate(keyval_errors_total{code=~"TRYAGAIN|CLUSTERDOWN|UNCERTAIN"}[5m]))
+          / sum by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (rate(keyval_commands_total[5m])) > 0.01
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "More than 1 % of the commands to {{ $labels.job }} get TRYAGAIN, CLUSTERDOWN or UNCERTAIN."
+          summary: "More than 1 % of the commands to {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} get TRYAGAIN, CLUSTERDOWN or UNCERTAIN."
 
   - name: keyval-node
     rules:
       - alert: KeyvalNodeDown
-        expr: up == 0 and on (job) last_over_time(keyval_uptime_seconds[1d])
+        expr: up == 0 and on (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) last_over_time(keyval_uptime_seconds[1d])
         for: 2m
         labels: { severity: warning }
         annotations:

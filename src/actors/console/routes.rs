@@ -1,6 +1,6 @@
 //! The console's paths, and the headers of every response.
 
-use actix_web::http::header;
+use actix_web::http::{Method, header};
 use actix_web::middleware::DefaultHeaders;
 use actix_web::web::{self, Data, ServiceConfig};
 use actix_web::{FromRequest, Handler, HttpResponse, Resource, Responder};
@@ -14,7 +14,9 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
     require-trusted-types-for 'script'; trusted-types 'none'";
 
 pub fn configure(config: &mut ServiceConfig, has_api: bool) {
-    config.service(readable("/health", health::respond)).service(readable("/metrics", respond_with_metrics));
+    // HAProxy checks with OPTIONS by default. The response has no CORS headers, so a browser's preflight request still fails.
+    let health_check = readable("/health", health::respond).route(web::method(Method::OPTIONS).to(health::respond));
+    config.service(health_check).service(readable("/metrics", respond_with_metrics));
     if !has_api {
         config.default_service(web::to(|| not_found("console.api is false, so there are only /health and /metrics")));
         return;

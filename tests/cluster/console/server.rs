@@ -8,6 +8,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::{Http, PATIENCE, plan, start};
+use crate::mesh::{Mesh, until};
 
 #[test]
 fn head_and_query_strings_work_and_other_requests_get_an_error() {
@@ -24,6 +25,29 @@ fn head_and_query_strings_work_and_other_requests_get_an_error() {
     assert_eq!([http.send("POST", "/health", "").status, http.get("/api/key/delete?key=a").status], [405, 405]);
     http.get(&format!("/health?{}", "a".repeat(40_000))).assert_error(431, "32 KiB");
     http.post("/api/key/delete", &json!({ "key": "a".repeat(40_000) })).assert_error(413, "TOOLARGE");
+}
+
+#[test]
+fn options_on_health_has_the_status_of_get_and_allows_no_other_origin() {
+    let mut mesh = Mesh::without_nodes(plan(2).with("KEYVAL__CLIENT__PASSWORD", "p"));
+    let absent_peer = mesh.peer_address(2);
+    mesh.add(0);
+    mesh.add_with(0, &[("KEYVAL__MESH__JOIN", &absent_peer)]);
+    for (node, status) in [(0, 200), (1, 503)] {
+        let http = Http::of(&mesh, node);
+        until("GET has its final status", PATIENCE, || {
+            TcpStream::connect(&http.address).is_ok() && http.get("/health").status == status
+        });
+        let (mut haproxy, mut response) = (TcpStream::connect(&http.address).expect("a console"), String::new());
+        haproxy.write_all(b"OPTIONS /health HTTP/1.0\r\n\r\n").expect("an open connection");
+        haproxy.read_to_string(&mut response).expect("a response");
+        assert_eq!(response[9..12].parse(), Ok(status), "{response}");
+
+        let browser = http.with("Origin: http://example.org").with("Access-Control-Request-Method: GET");
+        let preflight = browser.send("OPTIONS", "/health", "");
+        assert!(preflight.status == status && !preflight.head.contains("access-control-"), "{preflight:?}");
+        assert_eq!(browser.send("OPTIONS", "/api/status", "").status, 401);
+    }
 }
 
 fn assert_served(http: &Http, root: &Path, path: &Path) {

@@ -39,9 +39,54 @@ tests:
       - { series: 'keyval_uptime_seconds{job="mesh", instance="a"}', values: "0+60x12 stale" }
       - { series: 'up{job="mesh", instance="a"}', values: "1x12 0x10" }
       - { series: 'up{job="other", instance="b"}', values: "1x12 0x10" }
+      - { series: 'up{job="mesh", namespace="other", instance="c"}', values: "1x12 0x10" }
     alert_rule_test:
       - eval_time: 17m
         alertname: KeyvalNodeDown
         exp_alerts:
           - exp_labels: { severity: warning, job: mesh, instance: a }
             exp_annotations: { summary: a cannot be scraped. }
+
+  - name: a healthy mesh does not hide a dead one
+    interval: 1m
+    input_series:
+      - { series: 'keyval_ranges_unserved{namespace="a", job="kv", pod="0", zone="x"}', values: "0x20" }
+      - { series: 'keyval_ranges_under_replicated{namespace="a", job="kv", pod="0", zone="x"}', values: "0x20" }
+      - { series: 'keyval_commanding{namespace="a", job="kv", pod="0", zone="x"}', values: "1x20" }
+      - { series: 'keyval_commanding{namespace="a", job="kv", pod="1", zone="y"}', values: "0x20" }
+      - { series: 'keyval_commands_total{namespace="a", job="kv", pod="0", zone="x"}', values: "0+100000x20" }
+      - { series: 'keyval_ranges_unserved{namespace="b", job="kv", pod="0"}', values: "16x20" }
+      - { series: 'keyval_ranges_under_replicated{namespace="b", job="kv", pod="0"}', values: "16x20" }
+      - { series: 'keyval_commands_total{namespace="b", job="kv", pod="0"}', values: "0+60x20" }
+      - { series: 'keyval_errors_total{namespace="b", job="kv", pod="0", code="CLUSTERDOWN"}', values: "0+60x20" }
+      - { series: 'keyval_commanding{namespace="b", job="kv", pod="0"}', values: "0x20" }
+      - { series: 'keyval_commanding{cluster="east", namespace="a", job="kv", pod="0"}', values: "0x20" }
+      - { series: 'keyval_commanding{namespace="a", job="kv", service="two", pod="0"}', values: "0x20" }
+      - { series: 'keyval_commanding{namespace="a", job="kv", app_kubernetes_io_instance="two", pod="0"}', values: "0x20" }
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: KeyvalNoCommander
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: b, job: kv }
+            exp_annotations: { summary: "b/kv has no commander, so it cannot fail over." }
+          - exp_labels: { severity: critical, cluster: east, namespace: a, job: kv }
+            exp_annotations: { summary: "a/kv has no commander, so it cannot fail over." }
+          - exp_labels: { severity: critical, namespace: a, job: kv, service: two }
+            exp_annotations: { summary: "a/kv has no commander, so it cannot fail over." }
+          - exp_labels: { severity: critical, namespace: a, job: kv, app_kubernetes_io_instance: two }
+            exp_annotations: { summary: "a/kv has no commander, so it cannot fail over." }
+      - eval_time: 18m
+        alertname: KeyvalRangesUnserved
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: b, job: kv }
+            exp_annotations: { summary: "16 ranges of b/kv are not served. Run keyval ctl status." }
+      - eval_time: 18m
+        alertname: KeyvalRangesUnderReplicated
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: b, job: kv }
+            exp_annotations: { summary: "16 ranges of b/kv have fewer reachable replicas than replication.factor. Bring back the drones that are down, or add drones." }
+      - eval_time: 18m
+        alertname: KeyvalAvailabilityErrors
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: b, job: kv }
+            exp_annotations: { summary: "More than 1 % of the commands to b/kv get TRYAGAIN, CLUSTERDOWN or UNCERTAIN." }

@@ -30,6 +30,7 @@ fn every_query_of_the_dashboard_is_valid() {
     let queries = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
     let as_rule = |(number, target): (usize, &Value)| {
         let query = target["expr"].as_str().expect("a query").replace("$__rate_interval", "1m");
+        let query = query.replace("${mesh:raw}", r#"job="keyval", namespace="a""#);
         json!({ "record": format!("query{number}"), "expr": query })
     };
     let rules: Vec<Value> = queries.enumerate().map(as_rule).collect();
@@ -40,6 +41,18 @@ fn every_query_of_the_dashboard_is_valid() {
         std::fs::write(&file, json!({ "groups": [{ "name": "dashboard", "rules": rules }] }).to_string())
             .expect("room");
         promtool(&["check", "rules", file.path().to_str().expect("UTF-8")], "");
+    }
+}
+
+#[test]
+fn the_dashboard_and_the_alerts_tell_meshes_apart_by_the_same_labels() {
+    const LABELS: &str = "cluster, namespace, job, service, app_kubernetes_io_instance, mesh)";
+    assert!(DASHBOARD.contains(&format!("query_result(count by ({LABELS}")));
+    for grouping in ALERTS.split(" by (").skip(1).chain(ALERTS.split(" on (").skip(1)) {
+        assert!(grouping.starts_with(LABELS), "{grouping}");
+    }
+    for query in DASHBOARD.lines().filter(|line| line.contains("\"expr\"")) {
+        assert_eq!(query.matches("keyval_").count(), query.matches("{${mesh:raw},").count(), "{query}");
     }
 }
 
