@@ -91,6 +91,11 @@ impl User {
         (password.is_among(&self.passwords) || self.nopass) && self.is_enabled
     }
 
+    /// Whether it has the flag `on`.
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
     /// Whether it has the flag `nopass`.
     pub fn is_nopass(&self) -> bool {
         self.nopass

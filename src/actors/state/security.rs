@@ -1,8 +1,10 @@
-//! What the log and `MESH STATUS` report about an open peer port and about the certificate.
+//! What the log and `MESH STATUS` report about an open peer port, an unused password and the certificate.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use humantime::format_rfc3339_seconds;
+use keyval_acl::{DEFAULT_USER, PasswordHash};
 use keyval_messages::status::{Problem, TlsStatus};
 use keyval_settings::TlsMode;
 use keyval_types::FeatureLevel;
@@ -14,7 +16,7 @@ use crate::actors::state::tls::Tls;
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
 pub fn problems(node: &Node) -> Vec<Problem> {
-    let mut found: Vec<Problem> = open_peer_port(node).into_iter().collect();
+    let mut found: Vec<Problem> = open_peer_port(node).into_iter().chain(unused_password(node)).collect();
     let Some(tls) = &node.tls else { return found };
     found.extend(expiry(tls, SystemTime::UNIX_EPOCH + Duration::from_millis(node.now().wall_ms)));
     found.extend(tls.reload_error.get().map(|error| {
@@ -33,6 +35,15 @@ pub fn problems(node: &Node) -> Vec<Problem> {
 
 pub fn log_problems(node: &Node) {
     for Problem { what, doing, .. } in problems(node) {
+        tracing::warn!("{what}; {doing}");
+    }
+}
+
+/// Logs `password-unused` when it arises. A node knows the users only once it has joined, and they may change at any time.
+pub fn log_unused_password(node: &Node) {
+    let problem = unused_password(node);
+    let was_logged = node.users.has_logged_unused_password.swap(problem.is_some(), Ordering::Relaxed);
+    if let Some(Problem { what, doing, .. }) = problem.filter(|_| !was_logged) {
         tracing::warn!("{what}; {doing}");
     }
 }
@@ -63,6 +74,31 @@ fn open_peer_port(node: &Node) -> Option<Problem> {
     );
     let doing = "set mesh.secret or client.password on every node";
     (!listen.ip().to_canonical().is_loopback()).then(|| note("peer-port-open", what, doing))
+}
+
+/// Reports a `client.password` that the mesh's default user overrides.
+fn unused_password(node: &Node) -> Option<Problem> {
+    let password = node.password()?;
+    let user = node.known_users().get(DEFAULT_USER, Some(password))?;
+    let (why, doing) = if !user.is_enabled() {
+        if !node.settings.mesh.secret.is_set() {
+            // The password is still needed, because nothing else protects the peer port.
+            return None;
+        }
+        ("is disabled", "remove the setting, or enable the user with ACL SETUSER default on")
+    } else if user.is_nopass() {
+        ("accepts any password", "require it with ACL SETUSER default >PASSWORD")
+    } else if user.accepts(&PasswordHash::of(password.as_bytes())) {
+        return None;
+    } else {
+        (
+            "has other passwords, from an ACL file or ACL SETUSER",
+            "replace them with ACL SETUSER default resetpass >PASSWORD, or change the setting to one of them",
+        )
+    };
+    let key = if node.settings.client.password_file.is_some() { "client.password_file" } else { "client.password" };
+    let what = format!("this node's {key} has no effect on clients: the mesh's default user {why}");
+    Some(note("password-unused", what, doing))
 }
 
 fn expiry(tls: &Tls, now: SystemTime) -> Option<Problem> {

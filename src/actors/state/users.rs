@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -36,6 +36,8 @@ pub struct NodeUsers {
     pub log: Mutex<Log>,
     /// Held for a change or a write of the ACL file, so that those of one node do not conflict.
     pub turn: tokio::sync::Mutex<()>,
+    /// Whether the log has reported that `client.password` has no effect. Cleared when it has one again.
+    pub(super) has_logged_unused_password: AtomicBool,
     /// Rises whenever `known` changes.
     generation: AtomicU64,
     /// With the revision of the users.

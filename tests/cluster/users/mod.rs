@@ -2,6 +2,7 @@
 
 mod every_path;
 mod logins;
+mod rotation;
 
 use std::fs;
 use std::time::Duration;

@@ -9,6 +9,7 @@ use keyval_types::FeatureLevel;
 use super::Node;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::UsersChanged;
+use crate::actors::state::security;
 use crate::actors::state::users::Knowledge;
 
 impl Node {
@@ -33,6 +34,9 @@ impl Node {
         let Some(observed) = self.observed() else { return };
         if self.users.update(self.knowledge_from(&observed.dictionary), observed.dictionary.users.revision()) {
             self.gateways().iter().for_each(|gateway| deliver(&gateway.users_changed, UsersChanged));
+            if self.users.knowledge() == Knowledge::Current {
+                security::log_unused_password(self);
+            }
         }
     }
 
