@@ -16,6 +16,7 @@ const LAYERS: &[&str] = &[
     "supervisor",
     "drained",
     "rejoin",
+    "preflight",
     "process",
 ];
 

@@ -6,7 +6,7 @@
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use actix::System;
@@ -37,20 +37,22 @@ pub fn mark(file: &Path) -> io::Result<()> {
 
 /// Blocks while the file exists. Returns `None` if it does not, after making sure that a drain could create it.
 pub fn idle_while_marked(file: &Path, console: SocketAddr) -> io::Result<Option<Wakeup>> {
-    if !file.try_exists()? {
-        return prepare_directory(file).map(|()| None);
-    }
-    if file.is_dir() {
-        return Err(io::ErrorKind::IsADirectory.into());
+    if !check(file)? {
+        return fs::create_dir_all(directory_of(file)?).map(|()| None);
     }
     System::new().block_on(idle(file, console)).map(Some)
 }
 
-fn prepare_directory(file: &Path) -> io::Result<()> {
-    let file = std::path::absolute(file)?;
-    let directory = file.parent().ok_or(io::ErrorKind::IsADirectory)?;
-    fs::create_dir_all(directory)?;
-    Ok(rustix::fs::access(directory, rustix::fs::Access::WRITE_OK)?)
+/// Whether the file exists. Fails if it does not and a drain could not create it. Changes nothing.
+pub fn check(file: &Path) -> io::Result<bool> {
+    if !file.try_exists()? {
+        return files::check_directory(&directory_of(file)?).map(|()| false);
+    }
+    if file.is_dir() { Err(io::ErrorKind::IsADirectory.into()) } else { Ok(true) }
+}
+
+fn directory_of(file: &Path) -> io::Result<PathBuf> {
+    Ok(std::path::absolute(file)?.parent().ok_or(io::ErrorKind::IsADirectory)?.to_owned())
 }
 
 async fn idle(file: &Path, console: SocketAddr) -> io::Result<Wakeup> {

@@ -37,6 +37,7 @@ mod console;
 pub(crate) mod control;
 mod drained;
 mod peer;
+mod preflight;
 mod process;
 mod rejoin;
 pub(crate) mod runtime;
@@ -44,4 +45,5 @@ pub(crate) mod state;
 mod store;
 pub(crate) mod supervisor;
 
+pub(crate) use preflight::check;
 pub use process::run;

@@ -11,8 +11,8 @@ use keyval_settings::Settings;
 use keyval_storage::journal::{self, Journal};
 
 use crate::actors::archive::directory;
-use crate::actors::control::recovery;
 use crate::actors::drained::{self, Wakeup};
+use crate::actors::preflight;
 use crate::actors::rejoin;
 use crate::actors::runtime::environment::Environment;
 use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
@@ -70,6 +70,7 @@ fn stay_away_if_drained(settings: &Settings) -> Option<ExitCode> {
 }
 
 /// Binds the ports first, because a port in use means that another node may be using the data directory.
+/// A step that can fail needs its read-only form in [`preflight::check`].
 fn open(mut settings: Settings) -> Result<Resources, String> {
     settings.peer.listen = keyval_settings::peer_listen_address(&settings);
     let tls = Tls::open(&settings.tls).map_err(|error| error.to_string())?;
@@ -83,18 +84,10 @@ fn open(mut settings: Settings) -> Result<Resources, String> {
     if let Err(error) = privacy::protect(&settings.node.data_dir) {
         tracing::warn!("other users may be able to read {}: {error}", settings.node.data_dir.display());
     }
-    match journal.mesh() {
-        Some(_) => rejoin::finish(&settings.node.data_dir),
-        None => rejoin::adjust_settings(&mut settings)?,
+    if journal.mesh().is_some() {
+        rejoin::finish(&settings.node.data_dir);
     }
-    if settings.announces_only_loopback() && settings.has_remote_peers(&recovery::peer_addresses(&journal)?) {
-        // With a loopback address on the roster, the peers would drop their connections and dial themselves.
-        return Err(
-            "NoAddress: this host has no address that other nodes can reach; set peer.announce, or start again \
-                    when the network is up"
-                .into(),
-        );
-    }
+    preflight::reconcile(&mut settings, &journal)?;
     let archive = directory::open(&settings, &journal)?;
     Ok(Resources { settings, environment: Environment::Real, journal, archive, listeners, tls })
 }

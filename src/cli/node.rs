@@ -52,7 +52,7 @@ pub(super) struct Arguments {
     /// Create a new mesh if none of the nodes to join belongs to one (mesh.found).
     #[arg(long)]
     found: bool,
-    /// Validate and print the settings, then exit.
+    /// Check that the node could start, print the settings and exit. Changes nothing, and works beside a running node.
     #[arg(long)]
     check: bool,
     /// Exit when this process exits.
@@ -84,15 +84,12 @@ fn start(arguments: &Arguments, settings: Settings) -> Result<ExitCode, String> 
         parent::exit_with_parent(parent)?;
     }
     let filter = log::filter(&settings.log)?;
+    log::install(settings.log.format, filter);
     if arguments.check {
-        keyval_settings::tls_files(&settings.tls)
-            .map(|files| files.load())
-            .transpose()
-            .map_err(|error| error.to_string())?;
+        actors::check(settings.clone())?;
         settings.entries().iter().for_each(|(key, value)| say(format_args!("{key} = {value:?}")));
         return Ok(ExitCode::SUCCESS);
     }
-    log::install(settings.log.format, filter);
     #[cfg(feature = "planted")]
     keyval_faults::planted::plant(arguments.plant);
     Ok(actors::run(settings))

@@ -36,18 +36,27 @@ pub fn listen(address: &str) -> io::Result<TcpListener> {
     Err(last)
 }
 
+/// Checks that [`listen`] could use `address`. The socket never listens, so it cannot keep a node from starting.
+pub(crate) fn check_address(address: SocketAddr) -> io::Result<()> {
+    bind_or_fall_back(address).map(drop)
+}
+
 fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = bind_or_fall_back(address)?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}
+
+fn bind_or_fall_back(address: SocketAddr) -> io::Result<Socket> {
     let lacks_ipv6 = |error: &io::Error| {
         matches!(Errno::from_io_error(error), Some(Errno::AFNOSUPPORT | Errno::PROTONOSUPPORT | Errno::ADDRNOTAVAIL))
     };
-    let socket = match bind(address) {
+    match bind(address) {
         Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && lacks_ipv6(&error) => {
-            bind((Ipv4Addr::UNSPECIFIED, address.port()).into())?
+            bind((Ipv4Addr::UNSPECIFIED, address.port()).into())
         }
-        bound => bound?,
-    };
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
+        bound => bound,
+    }
 }
 
 fn bind(address: SocketAddr) -> io::Result<Socket> {

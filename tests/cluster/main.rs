@@ -50,6 +50,7 @@ mod pipelines;
 mod places;
 #[path = "../../crates/storage/src/archive/postgres/server.rs"]
 mod postgres;
+mod preflight;
 mod programs;
 mod pubsub;
 mod rdb;

@@ -37,8 +37,14 @@ fn all_options() -> Value {
 /// Asserts that `keyval node --check` accepts pod 1's environment and prints these lines.
 #[track_caller]
 fn assert_settings(helm: &Helm, values: &Value, expected: &[(&str, &str)]) {
-    let environment = helm.render(values).environment(1);
-    let settings = run(Command::new(BINARY).args(["node", "--check"]).env_clear().envs(environment));
+    let mut environment = helm.render(values).environment(1);
+    // The check needs the pod's volumes to be writable.
+    let volumes = tempfile::tempdir().expect("a folder");
+    let root = volumes.path().to_str().expect("UTF-8");
+    for name in ["KEYVAL__NODE__DATA_DIR", "KEYVAL__NODE__DRAINED_FILE"] {
+        environment.get_mut(name).expect("a path").insert_str(0, root);
+    }
+    let settings = run(Command::new(BINARY).args(["node", "--check"]).env_clear().envs(environment)).replace(root, "");
     for line in expected.iter().map(|(key, value)| format!("{key} = {value:?}")) {
         assert!(settings.lines().any(|setting| setting == line), "no {line} in\n{settings}");
     }

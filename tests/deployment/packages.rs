@@ -53,12 +53,18 @@ fn assert_installation(root: &Path, prefix: &Path, installed_as: &str) {
     }
     let (binary, config) = (prefix.join("bin/keyval"), root.join("etc/keyval/keyval.toml"));
     assert_eq!(fs::metadata(&config).unwrap().permissions().mode() & 0o777, 0o640);
-    let settings = run(Command::new(&binary).args(["node", "--check", "--config"]).arg(config).env_clear());
+    // The check needs the state directory to be writable.
+    let (relocated, root_text) = (root.join("relocated.toml"), root.to_str().unwrap());
+    let text = fs::read_to_string(config).unwrap();
+    fs::write(&relocated, text.replace("/var/lib/", &format!("{root_text}/var/lib/"))).unwrap();
+    let settings = run(Command::new(&binary).args(["node", "--check", "--config"]).arg(relocated).env_clear());
+    let settings = settings.replace(root_text, "");
     let listeners = settings.lines().filter(|line| line.contains(".listen = \"127.0.0.1:"));
     assert_eq!(listeners.count(), 4, "{settings}");
     assert!(settings.contains("node.drained_file = \"/var/lib/keyval/drained\""), "{settings}");
     let unit = fs::read_to_string(root.join("lib/systemd/system/keyval.service")).unwrap();
     assert!(unit.contains(&format!("\nExecStart={installed_as} node --config /etc/keyval/keyval.toml\n")), "{unit}");
+    assert!(unit.contains("\nReadWritePaths=-/etc/keyval/acl\n"), "{unit}");
     assert_local_mesh_serves(&binary);
 }
 
@@ -82,6 +88,7 @@ fn check_deb(deb: &Path, folder: &Path) {
         fields.contains(&format!("\nVersion: {VERSION}\n")) && fields.contains("\nDepends: libc6 (>= "),
         "{fields}"
     );
+    assert!(control("postinst").contains("/etc/keyval/acl"));
     assert_eq!(control("conffiles"), "/etc/keyval/keyval.toml\n");
     run(Command::new("dpkg-deb").arg("--extract").arg(deb).arg(folder));
     for file in ["zsh/vendor-completions/_keyval", "doc/keyval/copyright", "doc/keyval/changelog.gz"] {

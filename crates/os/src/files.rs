@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use rustix::fs::{Access, access};
+
 /// File mode that leaves the permissions to the umask.
 pub const USUAL: u32 = 0o666;
 /// File mode that gives access to the owner only.
@@ -22,6 +24,20 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     fs::rename(&new, path)?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+/// Checks that this process could create files in the directory at `path`, after creating it if necessary. Changes nothing.
+///
+/// # Errors
+/// When the nearest part of the path that exists is not a writable directory.
+pub fn check_directory(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let is_missing = |part: &Path| part.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+    let existing = path.ancestors().find(|part| !is_missing(part)).ok_or(io::ErrorKind::NotFound)?;
+    if !existing.metadata()?.is_dir() {
+        return Err(io::ErrorKind::NotADirectory.into());
+    }
+    Ok(access(existing, Access::WRITE_OK | Access::EXEC_OK)?)
 }
 
 #[cfg(test)]

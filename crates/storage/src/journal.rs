@@ -11,19 +11,21 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
 use crc::{CRC_32_ISO_HDLC, Crc};
 use keyval_messages::election::{Entry, JournalWrite, Recovered};
-use keyval_os::clock;
+use keyval_os::{clock, files};
 use keyval_types::{Incarnation, MeshId, NodeId};
 use keyval_wire::codec;
 use rand::RngCore;
-use redb::backends::InMemoryBackend;
+use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{
     Database, DatabaseError, ReadOnlyDatabase, ReadableDatabase, ReadableTable, StorageBackend, StorageError,
     TableDefinition, WriteTransaction,
 };
+use rustix::fs::{Access, access};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -44,6 +46,9 @@ const CHECKSUM: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
 
 /// redb's page cache can be small, because the log is read once and then kept in memory.
 const CACHE_BYTES: usize = 1 << 20;
+
+/// How often a journal is read in search of a moment without a write.
+const MAX_COPY_ATTEMPTS: usize = 1000;
 
 /// Identifies a node and one run of its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,10 +134,7 @@ pub fn inspect(directory: &Path) -> Outcome<JournalContents> {
     if let Err(DatabaseError::DatabaseAlreadyOpen) = ReadOnlyDatabase::open(&path) {
         return Err(JournalError::InUse { path: directory.into() });
     }
-    let copy = InMemoryBackend::new();
-    let copied =
-        fs::read(&path).and_then(|bytes| copy.set_len(bytes.len() as u64).and_then(|()| copy.write(0, &bytes)));
-    copied.map_err(|error| io_error(&path, &error))?;
+    let copy = copy_to_memory(&path).map_err(|error| io_error(&path, &error))?;
     let open = || Database::builder().create_with_backend(copy).map_err(|error| open_error(&path, error));
     let store = doubting(&path, open)?;
     let placeholder = Identity { node: NodeId(0), incarnation: Incarnation(0) };
@@ -144,6 +146,29 @@ pub fn inspect(directory: &Path) -> Outcome<JournalContents> {
         incarnation: journal.meta("incarnation")?.ok_or_else(missing)?,
     };
     Ok(JournalContents { identity, mesh: journal.meta("mesh")?, recovered: journal.recover()? })
+}
+
+/// Whether a process has the journal open, or the file system cannot tell. Takes no lock, so it cannot keep a node from starting.
+pub fn may_be_in_use(directory: &Path) -> bool {
+    let Ok(file) = File::open(directory.join(FILE)) else { return false };
+    let is_locked = |file: FileBackend| file.query_lock_range(Bound::Unbounded, Bound::Unbounded).ok();
+    FileBackend::new(file).ok().and_then(is_locked).unwrap_or(true)
+}
+
+/// Copies a journal that its node may be writing. Two equal reads show a state that a crash could have left, which redb can open.
+fn copy_to_memory(path: &Path) -> io::Result<InMemoryBackend> {
+    let mut previous = fs::read(path)?;
+    for _ in 0..MAX_COPY_ATTEMPTS {
+        let bytes = fs::read(path)?;
+        if bytes == previous {
+            let copy = InMemoryBackend::new();
+            copy.set_len(bytes.len() as u64)?;
+            copy.write(0, &bytes)?;
+            return Ok(copy);
+        }
+        previous = bytes;
+    }
+    Err(io::Error::other("it changed during every attempt to read it"))
 }
 
 /// The open journal of one node. It locks the file against other processes.
@@ -163,7 +188,7 @@ impl Journal {
     /// When the directory cannot be used, or the journal is corrupt or has another format.
     pub fn open(directory: &Path) -> Outcome<Self> {
         let path = directory.join(FILE);
-        make_directory(directory)?;
+        fs::create_dir_all(directory).map_err(|error| directory_error(directory, &error))?;
         let exists = path.metadata().is_ok_and(|file| file.len() > 0);
         let store = match doubting(&path, || open_store(&path, exists)) {
             // A node that crashed while creating its journal has not announced its id yet, so it can safely start over.
@@ -179,6 +204,24 @@ impl Journal {
                 .and_then(|directory| directory.sync_all())
                 .map_err(|error| io_error(&path, &error))?;
         }
+        Self::begin(path, store, new_node_id(), clock::wall_ms())
+    }
+
+    /// Does what [`Journal::open`] would, to a copy in memory. Changes nothing on disk, and works while a node has the journal open.
+    ///
+    /// # Errors
+    /// As [`Journal::open`].
+    pub fn open_copy(directory: &Path) -> Outcome<Self> {
+        let path = directory.join(FILE);
+        let exists = path.exists() && !corruption::is_unfinished(&path);
+        let copy = if exists {
+            let allowed = access(&path, Access::READ_OK | Access::WRITE_OK).map_err(io::Error::from);
+            allowed.and_then(|()| copy_to_memory(&path)).map_err(|error| io_error(&path, &error))?
+        } else {
+            files::check_directory(directory).map_err(|error| directory_error(directory, &error))?;
+            InMemoryBackend::new()
+        };
+        let store = doubting(&path, || open_backend(&path, copy, exists))?;
         Self::begin(path, store, new_node_id(), clock::wall_ms())
     }
 
@@ -402,23 +445,22 @@ fn new_node_id() -> NodeId {
     }
 }
 
-fn make_directory(directory: &Path) -> Outcome<()> {
-    let error = match fs::create_dir_all(directory) {
-        Ok(()) => return Ok(()),
-        Err(error) => error,
-    };
+fn directory_error(directory: &Path, error: &io::Error) -> JournalError {
     match error.kind() {
         io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
-            Err(JournalError::NotADirectory { path: directory.into() })
+            JournalError::NotADirectory { path: directory.into() }
         }
-        _ => Err(io_error(directory, &error)),
+        _ => io_error(directory, error),
     }
 }
 
 fn open_store(path: &Path, exists: bool) -> Outcome<Database> {
-    let error = |error| open_error(path, error);
-    let file = Preallocated::open(path).map_err(error)?;
-    let mut store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file).map_err(error)?;
+    open_backend(path, Preallocated::open(path).map_err(|error| open_error(path, error))?, exists)
+}
+
+fn open_backend(path: &Path, backend: impl StorageBackend, exists: bool) -> Outcome<Database> {
+    let store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(backend);
+    let mut store = store.map_err(|error| open_error(path, error))?;
     if exists {
         // Reads every page, so that corruption is found at startup and not when a vote depends on it.
         store.check_integrity().map_err(|error| open_error(path, error))?;

@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use keyval_messages::ownership::Role;
@@ -26,35 +26,65 @@ pub(crate) const ARCHIVE_DIR: &str = "archive";
 const OWNER_FILE: &str = "node";
 const ELSEWHERE: &str = ", elsewhere";
 
+/// The archive that the settings ask for, and what its folder holds. Making a plan changes nothing.
+struct Plan {
+    directory: PathBuf,
+    is_enabled: bool,
+    database: Option<Postgres>,
+    owner: Owner,
+}
+
+impl Plan {
+    /// Fails if the settings would abandon this node's archive.
+    fn new(settings: &Settings, node: NodeId) -> Result<Self, String> {
+        let directory = settings.node.data_dir.join(ARCHIVE_DIR);
+        let is_enabled = settings.archive.mode != ArchiveMode::Off && settings.node.role == Role::Drone;
+        let database =
+            (is_enabled && settings.archive.is_shared()).then(|| Postgres::new(&settings.archive.url.0, node));
+        let database = database.transpose().map_err(|reason| format!("archive.url cannot be used: {reason}"))?;
+        let database = database.map(|database| {
+            keyval_storage::archive::with_synchronous_commit(database, settings.archive.mode == ArchiveMode::Through)
+        });
+        let location = database.as_ref().map(Postgres::place);
+        let owner = owner(&directory, node).map_err(|error| format!("{}: {error}", directory.display()))?;
+        if let Owner::ThisNode(recorded) = &owner
+            && !(is_enabled && is_same_location(recorded, location))
+        {
+            return Err(location_changed(&directory, recorded, is_enabled.then_some(location)));
+        }
+        Ok(Self { directory, is_enabled, database, owner })
+    }
+}
+
+/// Checks that [`open`] would succeed and that a database answers, without writing. A running node may have the archive in use.
+pub fn check(settings: &Settings, journal: &Journal, is_in_use: bool) -> Result<(), String> {
+    let Plan { directory, is_enabled, database, owner } = Plan::new(settings, journal.identity().node)?;
+    let writable = |path: &Path| files::check_directory(path).map_err(|error| format!("{}: {error}", path.display()));
+    match owner {
+        Owner::None if is_enabled => writable(&directory)?,
+        Owner::OtherNode => writable(&settings.node.data_dir)?,
+        Owner::ThisNode(_) if database.is_none() => {
+            Embedded::check_files(&directory, is_in_use).map_err(|error| error.to_string())?;
+        }
+        Owner::None | Owner::ThisNode(_) => {}
+    }
+    database.map_or(Ok(()), |database| database.check_access().map_err(|error| error.to_string()))
+}
+
 /// Opens this node's archive, if it has one. Another node's archive in its place is moved aside.
 pub fn open(settings: &Settings, journal: &Journal) -> Result<Option<Arc<dyn Archive>>, String> {
-    let directory = settings.node.data_dir.join(ARCHIVE_DIR);
     let node = journal.identity().node;
-    let is_enabled = settings.archive.mode != ArchiveMode::Off && settings.node.role == Role::Drone;
-    let database = (is_enabled && settings.archive.is_shared()).then(|| Postgres::new(&settings.archive.url.0, node));
-    let database = database.transpose().map_err(|reason| format!("archive.url cannot be used: {reason}"))?;
-    let database = database.map(|database| {
-        keyval_storage::archive::with_synchronous_commit(database, settings.archive.mode == ArchiveMode::Through)
-    });
-    let location = database.as_ref().map(|database| database.place().to_owned());
-    let location = location.as_deref();
+    let Plan { directory, is_enabled, database, owner } = Plan::new(settings, node)?;
     let describe = |error: std::io::Error| format!("{}: {error}", directory.display());
-    let exists = match owner(&directory, node).map_err(describe)? {
-        Owner::None => false,
-        Owner::OtherNode => {
-            move_aside(&directory, "old").map_err(describe)?;
-            false
-        }
-        Owner::ThisNode(recorded) if is_enabled && is_same_location(&recorded, location) => true,
-        Owner::ThisNode(recorded) => {
-            return Err(location_changed(&directory, &recorded, is_enabled.then_some(location)));
-        }
-    };
+    if matches!(owner, Owner::OtherNode) {
+        move_aside(&directory, "old").map_err(describe)?;
+    }
     if !is_enabled {
         return Ok(None);
     }
+    let location = database.as_ref().map(Postgres::place);
     let owner_line = location.map_or(node.to_string(), |location| format!("{node}{ELSEWHERE}, {location}"));
-    let archive = open_backend(&directory, database, exists)?;
+    let archive = open_backend(&directory, database, matches!(owner, Owner::ThisNode(_)))?;
     let owner = directory.join(OWNER_FILE);
     if fs::read_to_string(&owner).ok().is_none_or(|recorded| recorded != owner_line) {
         files::replace(&owner, owner_line.as_bytes(), files::USUAL).map_err(describe)?;

@@ -11,7 +11,7 @@ use actix_rt::task::spawn_blocking;
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_acl::file::{self, MAX_FILE_BYTES};
-use keyval_acl::{User, UserChange, UserEdit};
+use keyval_acl::{User, UserChange, UserEdit, Users};
 use keyval_commands::acl::{AclAction, describe_log, find_name};
 use keyval_commands::client_control::Action;
 use keyval_commands::connection::{self, CommandOutcome};
@@ -96,7 +96,13 @@ impl AclCommand {
     }
 }
 
-/// Validates the ACL file when the node starts, and loads it if the mesh has never had users.
+/// Validates an ACL file. The limits on users apply only if the file `will_be_loaded`.
+pub fn check_file(path: &str, will_be_loaded: bool) -> Result<(), String> {
+    let change = UserChange { id: 0, revision: 0, edit: UserEdit::Replace(read_file(path)?) };
+    if will_be_loaded { Users::default().with(&change).map(drop) } else { Ok(()) }
+}
+
+/// Loads the ACL file when the node starts, if the mesh has never had users.
 pub(super) async fn load_at_start(node: Arc<Node>) {
     if node.settings.acl.file.is_empty() {
         return;
@@ -145,15 +151,16 @@ fn not_loaded(why: String) -> Reply {
 }
 
 async fn load(node: &Node) -> Result<BTreeMap<Bytes, User>, String> {
-    with_file(node, |path| {
-        let mut text = Vec::new();
-        let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut text));
-        if read.map_err(|error| format!("cannot read {path}: {error}."))? > MAX_FILE_BYTES {
-            return Err(format!("{path} is larger than {} MiB.", MAX_FILE_BYTES >> 20));
-        }
-        file::parse(path, &text, &find_name)
-    })
-    .await
+    with_file(node, read_file).await
+}
+
+fn read_file(path: &str) -> Result<BTreeMap<Bytes, User>, String> {
+    let mut text = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut text));
+    if read.map_err(|error| format!("cannot read {path}: {error}."))? > MAX_FILE_BYTES {
+        return Err(format!("{path} is larger than {} MiB.", MAX_FILE_BYTES >> 20));
+    }
+    file::parse(path, &text, &find_name)
 }
 
 async fn save(node: &Node, text: Vec<u8>) -> Result<(), String> {
@@ -163,10 +170,20 @@ async fn save(node: &Node, text: Vec<u8>) -> Result<(), String> {
         let temporary = format!("{path}.{suffix}");
         write_private(&temporary, &text).and_then(|()| fs::rename(&temporary, path)).map_err(|error| {
             let _ = fs::remove_file(&temporary);
-            format!("cannot write {path}: {error}")
+            format!("cannot write {path}: {error}. {}", save_advice(&error))
         })
     })
     .await
+}
+
+fn save_advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "Free some space.",
+        _ => {
+            "ACL SAVE replaces the file, so the node must be able to write to its folder. Move the file to such a folder \
+             (/etc/keyval/acl with the packaged service), set acl.file and restart the node."
+        }
+    }
 }
 
 fn write_private(path: &str, text: &[u8]) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! Client connections. A `Gateway` accepts them, a `Session` serves each one, and a `Router` sends commands to the node
 //! and worker that own their ranges.
 
-mod acl_actions;
+pub mod acl_actions;
 pub mod admin;
 mod announcer;
 pub mod gateway;

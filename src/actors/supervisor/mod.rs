@@ -30,6 +30,9 @@ use crate::actors::state::security;
 use crate::actors::state::tls::Tls;
 use crate::io::streams::Listener;
 
+pub const WITNESS_CANNOT_FOUND: &str =
+    "a witness stores no data and cannot create a mesh; set mesh.join to the peer address of a drone";
+
 /// Everything that is opened before the first actor starts.
 pub struct Resources {
     pub settings: Settings,
@@ -79,10 +82,7 @@ impl Supervisor {
     fn found_mesh(&mut self) -> Result<MeshId, String> {
         let node = &self.node;
         if node.me.role == Role::Witness {
-            return Err(
-                "a witness stores no data and cannot create a mesh; set mesh.join to the peer address of a drone"
-                    .into(),
-            );
+            return Err(WITNESS_CANNOT_FOUND.into());
         }
         let mesh = MeshId(u128::from_be_bytes(node.environment.random()));
         let level = node.environment.feature_level();

@@ -41,7 +41,7 @@ fn options_on_health_has_the_status_of_get_and_allows_no_other_origin() {
         let (mut haproxy, mut response) = (TcpStream::connect(&http.address).expect("a console"), String::new());
         haproxy.write_all(b"OPTIONS /health HTTP/1.0\r\n\r\n").expect("an open connection");
         haproxy.read_to_string(&mut response).expect("a response");
-        assert_eq!(response[9..12].parse(), Ok(status), "{response}");
+        assert_eq!(response[9..12].parse::<u16>(), Ok(status), "{response}");
 
         let browser = http.with("Origin: http://example.org").with("Access-Control-Request-Method: GET");
         let preflight = browser.send("OPTIONS", "/health", "");

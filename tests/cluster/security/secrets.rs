@@ -31,7 +31,8 @@ fn an_unusable_secret_file_stops_the_start() {
     let file = folder.path().join("secret").display().to_string();
     for key in ["client.password", "mesh.secret", "archive.url"] {
         let from_file = format!("--set={key}_file={file}");
-        let check = |more: &[&str]| keyval(&[&["node", "--check", &from_file], more].concat(), &[]);
+        let check =
+            |more: &[&str]| keyval(&[&["node", "--check", "--set=archive.mode=off", &from_file], more].concat(), &[]);
         assert_fails_with(&check(&[]), &[key, &file, "No such file"]);
         fs::write(&file, "\n").unwrap();
         assert_fails_with(&check(&[]), &[key, &file, "empty"]);

@@ -171,3 +171,17 @@ fn an_acl_file_is_loaded_at_the_first_start_and_on_demand() {
     });
     until("the node exits", PATIENCE, || mesh.is_gone(0));
 }
+
+#[test]
+fn a_failed_acl_save_says_where_the_file_belongs() {
+    let mut mesh = Mesh::without_nodes(Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "16"));
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("users.acl");
+    fs::write(&path, "user admin on >a ~* +@all\n").expect("written");
+    mesh.add_with(0, &[("KEYVAL__ACL__FILE", path.to_str().expect("UTF-8"))]);
+    let mut admin = log_in(&mesh, 0, "admin a");
+    // Permissions would not stop root.
+    folder.close().expect("removed");
+    let reply = call(&mut admin, "ACL SAVE");
+    assert!(reply.starts_with("ERR cannot write") && reply.contains("/etc/keyval/acl"), "{reply}");
+}

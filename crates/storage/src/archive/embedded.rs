@@ -26,7 +26,8 @@ use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::Change;
 use keyval_messages::changes;
 use keyval_types::{Epoch, RangeId};
-use redb::{Database, DatabaseError};
+use redb::backends::InMemoryBackend;
+use redb::{Database, DatabaseError, StorageBackend};
 
 use super::{Archive, ArchiveError, ArchiveSize};
 use crate::corruption;
@@ -155,14 +156,32 @@ impl Embedded {
     /// # Errors
     /// As [`Embedded::open`], and when the redb file is missing or empty.
     pub fn reopen(directory: &Path) -> Result<Self, ArchiveError> {
+        Self::require_store(directory)?;
+        // An older format lacks some of the files. If they cannot be created, opening them reports the error.
+        let _ = create_files(directory);
+        Self::in_directory(directory).probe(|archive| archive.readable(|_| Ok(())))
+    }
+
+    /// Checks that [`Embedded::reopen`] would succeed, without writing. The files of an archive that is in use change all the
+    /// time, so they are not opened.
+    ///
+    /// # Errors
+    /// As [`Embedded::reopen`].
+    pub fn check_files(directory: &Path, is_in_use: bool) -> Result<(), ArchiveError> {
+        Self::require_store(directory)?;
+        if is_in_use {
+            return Ok(());
+        }
+        let (place, directory) = (directory.display().to_string(), directory.to_owned());
+        let archive = Self::new(place, DEFAULT_SIZES, Box::new(move || open_overlays_or_empty(&directory)));
+        archive.probe(|archive| archive.with(|_| Ok(()))).map(drop)
+    }
+
+    fn require_store(directory: &Path) -> Result<(), ArchiveError> {
         let what = match Self::exists_in(directory) {
             false => "is missing",
             true if corruption::is_unfinished(&directory.join(Self::FILE)) => "is empty",
-            true => {
-                // An older format lacks some of the files. If they cannot be created, opening them reports the error.
-                let _ = create_files(directory);
-                return Self::in_directory(directory).probe(|archive| archive.readable(|_| Ok(())));
-            }
+            true => return Ok(()),
         };
         Err(ArchiveError::Ruined { place: directory.display().to_string(), what: format!("{} {what}", Self::FILE) })
     }
@@ -308,6 +327,20 @@ fn open_overlays(directory: &Path) -> Result<Files, DatabaseError> {
     let overlay = |file| SideFile::open_read_only(&directory.join(file)).and_then(Overlay::new);
     let store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(overlay(Embedded::FILE)?)?;
     Ok(Files { store, wal: Some(Box::new(overlay(Embedded::WAL)?)), annex: Arc::new(overlay(Embedded::ANNEX)?) })
+}
+
+/// Like [`open_overlays`], but a missing side file counts as the empty one that [`create_files`] would leave.
+fn open_overlays_or_empty(directory: &Path) -> Result<Files, DatabaseError> {
+    let overlay = |file: &str| SideFile::open_read_only(&directory.join(file)).and_then(Overlay::new);
+    let side_file = |file: &str| -> io::Result<Box<dyn StorageBackend>> {
+        match overlay(file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Box::new(InMemoryBackend::new())),
+            opened => Ok(Box::new(opened?)),
+        }
+    };
+    let store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(overlay(Embedded::FILE)?)?;
+    let (wal, annex) = (side_file(Embedded::WAL)?, side_file(Embedded::ANNEX)?);
+    Ok(Files { store, wal: Some(wal), annex: annex.into() })
 }
 
 impl Archive for Embedded {

@@ -99,6 +99,14 @@ impl Postgres {
         self.endpoint.place()
     }
 
+    /// Logs in and reads the format of the tables, if there are any. Writes nothing.
+    ///
+    /// # Errors
+    /// When the server is unavailable or refuses the login, or the format is too new.
+    pub fn check_access(&self) -> Result<(), ArchiveError> {
+        self.readers.snapshot(&self.endpoint, schema::format).map(drop)
+    }
+
     /// Marks this node's copies as no longer its own, because it has run without them.
     ///
     /// # Errors

@@ -275,3 +275,13 @@ fn write_until_failure(journal: &mut Journal, known: &mut Recovered, random: &mu
         known.apply(&save);
     }
 }
+
+#[test]
+fn a_copy_of_an_open_journal_has_its_identity_and_is_refused_in_a_newer_format() {
+    let directory = tempfile::tempdir().unwrap();
+    let journal = Journal::open(directory.path()).unwrap();
+    assert!(may_be_in_use(directory.path()));
+    assert_eq!(Journal::open_copy(directory.path()).unwrap().identity().node, journal.identity().node);
+    journal.change(|transaction| put_meta(transaction, "format", &(FORMAT + 1))).unwrap();
+    assert_eq!(Journal::open_copy(directory.path()).unwrap_err().code(), "JournalNewer");
+}

@@ -1,0 +1,93 @@
+//! Why a node would refuse to start, for the start itself and for `keyval node --check`.
+//!
+//! The check takes the steps of `process::open` in their read-only forms. It may run beside the node that it checks, so it writes
+//! nothing, takes no lock and listens on no port.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+
+use keyval_messages::ownership::Role;
+use keyval_settings::Settings;
+use keyval_storage::journal::{self, Journal};
+use keyval_types::FeatureLevel;
+
+use crate::actors::archive::directory;
+use crate::actors::client::acl_actions;
+use crate::actors::control::recovery;
+use crate::actors::drained;
+use crate::actors::rejoin;
+use crate::actors::supervisor::WITNESS_CANNOT_FOUND;
+use crate::io::sockets;
+
+/// Returns the error with which a start would fail, as far as that does not depend on other nodes.
+pub fn check(mut settings: Settings) -> Result<(), String> {
+    keyval_settings::tls_files(&settings.tls)
+        .map(|files| files.load())
+        .transpose()
+        .map_err(|error| error.to_string())?;
+    if let Some(file) = &settings.node.drained_file
+        && drained::check(file).map_err(|error| format!("node.drained_file = {}: {error}", file.display()))?
+    {
+        tracing::warn!("this node was drained, and idles while {} exists; nothing more is checked", file.display());
+        return Ok(());
+    }
+    let is_running = journal::may_be_in_use(&settings.node.data_dir);
+    check_port("client.listen", settings.client.listen, is_running)?;
+    check_port("cluster.listen", settings.cluster.listen, is_running)?;
+    settings.peer.listen = keyval_settings::peer_listen_address(&settings);
+    check_port("peer.listen", settings.peer.listen, is_running)?;
+    check_port("console.listen", settings.console.listen, is_running)?;
+    let journal = Journal::open_copy(&settings.node.data_dir).map_err(|error| error.to_string())?;
+    reconcile(&mut settings, &journal)?;
+    directory::check(&settings, &journal, is_running)
+}
+
+/// A port in use is no error, because it may belong to the server that this node is about to replace.
+fn check_port(key: &str, address: SocketAddr, is_running: bool) -> Result<(), String> {
+    match sockets::check_address(address) {
+        Err(error) if error.kind() == ErrorKind::AddrInUse => {
+            if !is_running {
+                tracing::warn!("{key} = {address} is in use; the node cannot start until it is free");
+            }
+            Ok(())
+        }
+        checked => checked.map_err(|error| format!("{key} = {address}: {error}")),
+    }
+}
+
+/// Adjusts the settings of a node that is rejoining, and checks them against what the journal holds. Writes nothing.
+pub fn reconcile(settings: &mut Settings, journal: &Journal) -> Result<(), String> {
+    if journal.mesh().is_none() {
+        rejoin::adjust_settings(settings)?;
+        if settings.node.role == Role::Witness && settings.mesh.join.is_empty() {
+            return Err(WITNESS_CANNOT_FOUND.into());
+        }
+    }
+    let dictionary = recovery::committed_dictionary(&journal.recover().map_err(|error| error.to_string())?)?;
+    if let Some(dictionary) = &dictionary {
+        check_feature_level(dictionary.feature_level())?;
+    }
+    if settings.announces_only_loopback() && settings.has_remote_peers(&recovery::peer_addresses(journal)?) {
+        // With a loopback address on the roster, the peers would drop their connections and dial themselves.
+        return Err(
+            "NoAddress: this host has no address that other nodes can reach; set peer.announce, or start again \
+                    when the network is up"
+                .into(),
+        );
+    }
+    if settings.acl.file.is_empty() {
+        return Ok(());
+    }
+    let will_be_loaded = dictionary.is_none_or(|dictionary| dictionary.users.is_unused());
+    acl_actions::check_file(&settings.acl.file, will_be_loaded).map_err(|why| format!("acl.file: {why}"))
+}
+
+fn check_feature_level(committed: FeatureLevel) -> Result<(), String> {
+    let supported = FeatureLevel::HIGHEST;
+    if committed <= supported {
+        return Ok(());
+    }
+    Err(format!(
+        "the mesh has committed feature level {committed}, but this node supports only level {supported}; upgrade this node"
+    ))
+}
