@@ -5,8 +5,8 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
@@ -192,8 +192,24 @@ impl Drop for Triangle {
 #[test]
 fn every_node_serves_every_key_while_one_link_is_broken() {
     let Some(mesh) = Triangle::start(2) else { return };
-    let ends = mesh.cut();
-    mesh.until("the heads have moved", || ends.iter().all(|node| mesh.heads()[*node] == 0));
+    let is_done = AtomicBool::new(false);
+    let ends = std::thread::scope(|scope| {
+        // Commands that fail on the broken link must not keep the heads from moving.
+        for node in 0..NODES {
+            let (mut client, is_done) = (mesh.connect(node).unwrap(), &is_done);
+            scope.spawn(move || {
+                let deadline = Instant::now() + 2 * TIMEOUT;
+                for key in (0..).take_while(|_| !is_done.load(Ordering::Relaxed) && Instant::now() < deadline) {
+                    let _ = client.ask(&["GET", &format!("load:{key}")]);
+                    std::thread::sleep(POLL / 20); // deliberate delay: a light load
+                }
+            });
+        }
+        let ends = mesh.cut();
+        mesh.until("the heads have moved", || ends.iter().all(|node| mesh.heads()[*node] == 0));
+        is_done.store(true, Ordering::Relaxed);
+        ends
+    });
     for node in 0..NODES {
         let mut client = mesh.connect(node).unwrap();
         for key in 0..KEYS {

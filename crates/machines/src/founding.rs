@@ -30,6 +30,13 @@ pub fn is_older(mesh: MeshId, other: MeshId) -> bool {
     order(mesh) < order(other)
 }
 
+/// Whether a mesh counts as confirmed although a join address has never answered: it has other members and is a day old. Otherwise
+/// one spare address would let its founder yield for ever.
+pub fn is_established(mesh: MeshId, members: usize, wall_ms: u64) -> bool {
+    const DAY_MS: u128 = 24 * 3600 * 1000;
+    members > 1 && u128::from(wall_ms) >= (mesh.0 & TIME_MASK) + DAY_MS
+}
+
 /// What a probe found at one of the socket addresses that a join address resolves to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Probed {
@@ -152,5 +159,13 @@ mod tests {
         let mut mesh = unconfirmed(&["all"]);
         assert_eq!(mesh.record("all", &[ThisNode]), Verdict::Undecided);
         assert_eq!(mesh.record("all", &[ThisNode, MemberOf(founded_at(100))]), Verdict::Confirmed);
+    }
+
+    #[test]
+    fn a_mesh_with_other_members_is_established_after_a_day() {
+        let (mesh, day) = (new_mesh_id(1000, 7), 86_400_000);
+        assert!(is_established(mesh, 2, 1000 + day));
+        assert!(!is_established(mesh, 2, 999 + day));
+        assert!(!is_established(mesh, 1, 1000 + 100 * day));
     }
 }

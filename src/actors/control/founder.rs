@@ -44,6 +44,10 @@ async fn confirm_or_yield(node: Arc<Node>, mesh: MeshId) {
     }
     drop(sender);
     while let Some((address, results)) = probes.recv().await {
+        let Some(published) = node.published() else { continue };
+        if founding::is_established(mesh, published.dictionary.roster.len(), node.now().wall_ms) {
+            return confirm(&node);
+        }
         report_newer_meshes(&node, mesh, &address, &results);
         match unconfirmed.record(&address, &results) {
             Verdict::Undecided => {}
@@ -74,7 +78,12 @@ async fn probe(node: &Arc<Node>, target: SocketAddr, own_targets: &[SocketAddr])
         return Probed::ThisNode;
     }
     match identify(node, target).await {
-        Ok(peer) if node.lacks_password(&peer) => Probed::Nothing,
+        // Release 0.1.0 cannot prove a password, and its word is not enough to give up data for.
+        Ok(peer)
+            if node.settings.client.password.is_set() && !node.settings.mesh.secret.is_set() && !peer.shares_key =>
+        {
+            Probed::Nothing
+        }
         Ok(peer) => peer.mesh.map_or(Probed::Nothing, Probed::MemberOf),
         Err(error) if error.refusal_by_peer() == Some(&PeerRefusal::WrongNode { mine: node.me.id }) => Probed::ThisNode,
         Err(error) => {

@@ -32,6 +32,10 @@ const MAX_RELAPSES: u32 = 6;
 /// A node's relapses are forgotten once it has kept up for this many times its probation.
 const RELAPSE_MEMORY: u32 = 4;
 
+pub(super) fn reconnect_time(timing: &Timing) -> Duration {
+    (timing.failure_timeout * RECONNECT_TIME.0).max(RECONNECT_TIME.1)
+}
+
 fn probation(max_lag: Duration, relapses: u32) -> Duration {
     max_lag * (1 << relapses.min(MAX_RELAPSES))
 }
@@ -66,6 +70,9 @@ pub(super) struct Suspicion {
     given_up: Option<Incarnation>,
     /// On other nodes: when the peer was last reported to the commander.
     last_reported: Option<Instant>,
+    /// On other nodes: when its missing heartbeats were last reported. Only such reports prove a partition, so the reports that
+    /// failed commands cause must not hold them back.
+    last_reported_silent: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -98,11 +105,6 @@ impl Suspicion {
         let mut reports = std::mem::take(&mut self.reports);
         reports.retain(|report| report.at >= since);
         *self = Self { reports, ..Self::default() };
-    }
-
-    /// Whether this node has reported the peer to the commander after `instant`.
-    pub(super) fn was_reported_since(&self, instant: Instant) -> bool {
-        self.last_reported.is_some_and(|reported| reported > instant)
     }
 
     /// Forgets the lag of the previous incarnation, which says nothing about the new one.
@@ -303,7 +305,7 @@ impl Heartbeat {
         let suspicion = &mut peer.suspicion;
         let reports = std::mem::take(&mut suspicion.reports);
         suspicion.probe = None;
-        suspicion.last_reported = None;
+        (suspicion.last_reported, suspicion.last_reported_silent) = (None, None);
         if !commanding || given_up {
             return;
         }
@@ -363,7 +365,9 @@ impl Heartbeat {
         };
         let beat = published.dictionary.settings.timing.heartbeat_interval();
         let Some(peer) = self.peers.get_mut(&about) else { return };
-        if peer.suspicion.last_reported.is_some_and(|reported| now < reported + beat) {
+        if why == FailureReason::NoBeacon {
+            peer.suspicion.last_reported_silent = Some(now);
+        } else if peer.suspicion.last_reported.is_some_and(|reported| now < reported + beat) {
             return;
         }
         peer.suspicion.last_reported = Some(now);
@@ -376,8 +380,10 @@ impl Heartbeat {
         let published = self.published.as_ref()?;
         let can_report = published.commander.is_some_and(|commander| commander != node && commander != self.me);
         let peer = self.peers.get(&node).filter(|_| can_report && self.topology.neighbours.contains(&node))?;
-        let last =
-            peer.suspicion.last_reported.map_or(peer.silent_since(), |reported| reported.max(peer.silent_since()));
+        let last = peer
+            .suspicion
+            .last_reported_silent
+            .map_or(peer.silent_since(), |reported| reported.max(peer.silent_since()));
         Some(last + published.dictionary.settings.timing.failure_timeout)
     }
 
@@ -409,7 +415,7 @@ impl Heartbeat {
     /// partitioned from all others does not regain all its links at the same moment.
     fn had_time_to_reconnect(&self, now: Instant, nodes: [NodeId; 2]) -> bool {
         let Some(timing) = self.timing() else { return false };
-        let span = (timing.failure_timeout * RECONNECT_TIME.0).max(RECONNECT_TIME.1);
+        let span = reconnect_time(&timing);
         nodes.iter().all(|node| self.peers.get(node).is_some_and(|peer| now.since(peer.connected_since) >= span))
     }
 

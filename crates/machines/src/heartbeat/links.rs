@@ -1,42 +1,31 @@
 //! Detects a broken link between two nodes that are both up.
 //!
 //! Any node forwards commands to any head, so every link matters, also one between nodes that share no chain and exchange no heartbeats.
-//! Such nodes probe each other, and report a silent peer to the commander as neighbours do. The commander moves heads away from a
-//! broken link (`ownership::broken_links`). Both ends list it among their health problems, so that the status of every node names it.
+//! Such nodes probe each other. A node lists each broken link among the health problems in its heartbeats. From those, the commander
+//! moves heads away from the link (`ownership::broken_links`), and the status of every node names it.
 
-use keyval_messages::heartbeat::{FailureReason, HeartbeatMessage};
+use keyval_messages::heartbeat::HeartbeatMessage;
 use keyval_messages::ownership::MemberState;
 use keyval_types::{Instant, NodeId, Timing};
 
 use super::contact::Contact;
+use super::failure_detector::reconnect_time;
 use super::{Effect, Heartbeat, SMALL_MESH, send};
 use crate::links;
 
 /// A peer is probed once it has been silent for this many heartbeat intervals, which leaves time for more probes before the timeout.
 const PROBE_AFTER_INTERVALS: u32 = 2;
 
-/// A link counts as broken after this many failure timeouts. By then the commander has marked a peer that is really down as suspect.
-const BROKEN_AFTER_TIMEOUTS: u32 = 4;
-
 impl Heartbeat {
-    /// The health problems that name this node's broken links.
+    /// The health problems that name this node's broken links. A link counts as broken only once it has had time to reconnect. By then
+    /// the commander has also marked a peer that is really down as suspect.
     pub(crate) fn link_problems(&self, now: Instant) -> Vec<String> {
         let Some(published) = &self.published else { return Vec::new() };
-        let dictionary = &published.dictionary;
-        let limit = dictionary.settings.timing.failure_timeout * BROKEN_AFTER_TIMEOUTS;
-        // Without a working commander, nobody would tell this node that a peer is down.
-        let is_lost = |node: &NodeId| self.peers.get(node).is_some_and(|peer| peer.contact == Contact::Lost);
-        let commander = self.commander_hint.as_ref().map(|hint| hint.commander).or(published.commander);
-        let Some(commander) = commander.filter(|commander| *commander != self.me) else { return Vec::new() };
-        let can_judge =
-            |node: NodeId| if is_lost(&commander) { node == commander && self.commander_hint.is_some() } else { true };
-        let broken = self.peers.iter().filter(|(node, peer)| {
-            is_lost(node)
-                && can_judge(**node)
-                && self.is_listed_as_up(**node)
-                && now.since(peer.silent_since()) >= limit
+        let limit = reconnect_time(&published.dictionary.settings.timing);
+        let broken = self.peers.iter().filter(|(_, peer)| {
+            peer.contact == Contact::Lost && peer.link_down_since.is_some_and(|since| now.since(since) >= limit)
         });
-        broken.map(|(node, _)| links::describe(&dictionary.name_of(*node))).collect()
+        broken.map(|(node, _)| links::describe(&published.dictionary.name_of(*node))).collect()
     }
 
     /// Whether this node watches the link to `node` with probes, because no heartbeats cross it.
@@ -48,18 +37,31 @@ impl Heartbeat {
             && self.is_listed_as_up(node)
     }
 
-    /// Probes the peers that have been silent for a while, and reports those that stay silent. Runs once per heartbeat interval.
-    pub(super) fn probe_links(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
-        let watched: Vec<NodeId> = self.peers.keys().copied().filter(|node| self.probes_link_to(*node)).collect();
-        for node in watched {
-            let peer = &self.peers[&node];
-            if now.since(peer.silent_since()) >= timing.heartbeat_interval() * PROBE_AFTER_INTERVALS {
+    /// Probes the peers that have been silent for a while, and notes since when each link is down. Runs once per heartbeat interval.
+    pub(super) fn watch_links(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
+        let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
+        for node in nodes {
+            let (is_down, is_probed) = (self.is_lost(node) && self.is_known_to_run(node), self.probes_link_to(node));
+            let peer = self.peers.get_mut(&node).expect("the peer was just listed");
+            peer.link_down_since = is_down.then(|| peer.link_down_since.unwrap_or(now));
+            if is_probed && now.since(peer.silent_since()) >= timing.heartbeat_interval() * PROBE_AFTER_INTERVALS {
                 effects.push(send(node, HeartbeatMessage::Probe(0)));
             }
-            if peer.contact == Contact::Lost && !peer.suspicion.was_reported_since(now - timing.failure_timeout) {
-                self.on_unreachable(now, node, FailureReason::NoBeacon, effects);
-            }
         }
+    }
+
+    /// Whether others confirm that a peer is running: the commander by its roster, or any node by naming the peer as commander. The
+    /// commander itself marks a silent peer as suspect instead.
+    fn is_known_to_run(&self, node: NodeId) -> bool {
+        match (&self.commander_hint, self.published.as_ref().and_then(|published| published.commander)) {
+            (Some(hint), _) => hint.commander == node,
+            (None, Some(commander)) => commander != self.me && !self.is_lost(commander) && self.is_listed_as_up(node),
+            (None, None) => false,
+        }
+    }
+
+    fn is_lost(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.contact == Contact::Lost)
     }
 
     fn is_listed_as_up(&self, node: NodeId) -> bool {

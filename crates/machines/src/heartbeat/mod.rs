@@ -379,7 +379,7 @@ impl Heartbeat {
         self.next_heartbeat = if next <= now { now + timing.heartbeat_interval() } else { next };
         self.update_progress(now, effects);
         self.review_contact(now, timing);
-        self.probe_links(now, timing, effects);
+        self.watch_links(now, timing, effects);
         if !sites::fires(Site::NoBeacon) {
             let targets = self.targets.clone();
             self.send_heartbeats(now, &targets, effects);

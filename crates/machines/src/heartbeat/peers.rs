@@ -42,6 +42,8 @@ pub(super) struct Peer {
     pub suspicion: Suspicion,
     /// Whether its heartbeats reach this node, for status replies.
     pub contact: Contact,
+    /// Since when contact has been lost although the peer is known to be running.
+    pub link_down_since: Option<Instant>,
     /// Its wall clock, compared with this node's.
     pub clock: PeerClock,
 }
@@ -62,6 +64,7 @@ impl Peer {
             gone: false,
             suspicion: Suspicion::default(),
             contact: Contact::NotExpected,
+            link_down_since: None,
             clock: PeerClock::default(),
         }
     }

@@ -15,13 +15,9 @@ use crate::dictionary::Dictionary;
 pub(super) struct BrokenLinks(pub BTreeSet<(NodeId, NodeId)>);
 
 impl BrokenLinks {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Changes each range's planned replicas so that they reach each other, and puts a well-connected one first.
     pub fn avoid(&self, plan: &mut [Vec<NodeId>], dictionary: &Dictionary, drones: &BTreeSet<NodeId>) {
-        if self.is_empty() {
+        if self.0.is_empty() {
             return;
         }
         let cut_off = self.cut_off();

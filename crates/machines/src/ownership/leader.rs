@@ -281,9 +281,7 @@ impl LeaderState {
             self.pacer.finish();
         }
         self.moving.report(std::mem::take(&mut steps.moving), &steps.stuck, effects);
-        // No input tells that a link has healed: its reports just stop.
-        let awaits_timeout = !self.restarting.is_empty() || !self.target.broken_links.is_empty();
-        self.settled = steps.is_empty() && self.chains.is_idle() && !awaits_timeout;
+        self.settled = steps.is_empty() && self.chains.is_idle() && self.restarting.is_empty();
         self.report_waiting(dictionary, &steps, effects);
         let timing = &dictionary.settings.timing;
         let beat = timing.heartbeat_interval();

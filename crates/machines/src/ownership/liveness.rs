@@ -16,12 +16,6 @@ use super::reports::NodeIncarnation;
 /// ranges involved for about two failure timeouts.
 const PARTITION_MEMORY_TIMEOUTS: u32 = 120;
 
-/// For how many failure timeouts a partition must be reported before heads move because of it. An overloaded node causes shorter ones.
-const LINK_BROKEN_TIMEOUTS: u32 = 3;
-
-/// For how many failure timeouts a broken link must go unreported before heads move back.
-const LINK_HEALED_TIMEOUTS: u32 = 10;
-
 /// The failure detector's reports during one term.
 #[derive(Debug)]
 pub(super) struct Liveness {
@@ -37,6 +31,8 @@ pub(super) struct Liveness {
     partitions: BTreeMap<(NodeId, NodeId), Partition>,
     /// The nodes that report problems of their own.
     unhealthy: BTreeMap<NodeId, Unhealthy>,
+    /// For each node, the names of the peers to which it reports a broken link.
+    unreached: BTreeMap<NodeId, Vec<String>>,
 }
 
 #[derive(Debug)]
@@ -54,8 +50,6 @@ struct Partition {
     proven: bool,
     /// When the partition was last confirmed while both nodes had been reachable for a while.
     lasting: Option<Instant>,
-    /// When the partition was last confirmed after it had been reported for `LINK_BROKEN_TIMEOUTS`.
-    broken: Option<Instant>,
 }
 
 /// Why a node is suspected.
@@ -87,6 +81,7 @@ impl Liveness {
             expired: BTreeMap::new(),
             partitions: BTreeMap::new(),
             unhealthy: BTreeMap::new(),
+            unreached: BTreeMap::new(),
         }
     }
 
@@ -104,7 +99,10 @@ impl Liveness {
 
     /// Records the problems that a node reports in its heartbeats. A broken link is no fault of the node itself.
     pub fn on_problems(&mut self, node: NodeId, incarnation: Incarnation, problems: &[String]) {
-        if problems.iter().all(|problem| links::peer_of(problem).is_some()) {
+        let unreached: Vec<String> = problems.iter().filter_map(|it| links::peer_of(it)).map(str::to_owned).collect();
+        let has_own_fault = problems.len() > unreached.len();
+        self.unreached.insert(node, unreached);
+        if !has_own_fault {
             self.unhealthy.remove(&node);
         } else {
             let archive_failed = problems.iter().any(|problem| problem.starts_with(ARCHIVE_FAILED));
@@ -138,32 +136,33 @@ impl Liveness {
     /// Records that one reachable node cannot reach another. The partition counts once reports span half a failure timeout.
     pub fn on_partition(&mut self, now: Instant, one: NodeId, other: NodeId, lasting: bool, timing: &Timing) {
         let pair = (one.min(other), one.max(other));
-        let begun = Partition { first: now, last: now, proven: false, lasting: None, broken: None };
+        let begun = Partition { first: now, last: now, proven: false, lasting: None };
         let partition = self.partitions.entry(pair).or_insert(begun);
         // Reports repeat every failure timeout, so a longer gap starts a new series.
         if now.since(partition.last) > timing.failure_timeout * 2 {
-            *partition = Partition { first: now, last: now, proven: false, ..*partition };
+            *partition = Partition { first: now, last: now, proven: false, lasting: partition.lasting };
         }
         partition.last = now;
         partition.proven |= now.since(partition.first) >= timing.failure_timeout / 2;
         if partition.proven && lasting {
             partition.lasting = Some(now);
         }
-        if lasting && now.since(partition.first) >= timing.failure_timeout * LINK_BROKEN_TIMEOUTS {
-            partition.broken = Some(now);
-        }
     }
 
-    /// The lasting partitions between nodes that are both reachable.
-    pub fn broken_links(&self, now: Instant, dictionary: &Dictionary) -> BrokenLinks {
-        let healed_after = dictionary.settings.timing.failure_timeout * LINK_HEALED_TIMEOUTS;
-        let is_up = |node: NodeId| {
-            dictionary.member(node).is_some_and(|member| self.is_reachable(dictionary, node, member.node.incarnation))
+    /// The links that either end reports as broken, between nodes that are both reachable.
+    pub fn broken_links(&self, dictionary: &Dictionary) -> BrokenLinks {
+        let reachable = || {
+            let nodes = dictionary.roster.values().map(|member| &member.node);
+            nodes.filter(|node| self.is_reachable(dictionary, node.id, node.incarnation))
         };
-        let broken = self.partitions.iter().filter(|((one, other), partition)| {
-            partition.broken.is_some_and(|at| now.since(at) < healed_after) && is_up(*one) && is_up(*other)
-        });
-        BrokenLinks(broken.map(|(pair, _)| *pair).collect())
+        let mut links = BrokenLinks::default();
+        for node in reachable() {
+            for name in self.unreached.get(&node.id).into_iter().flatten() {
+                let peers = reachable().filter(|peer| peer.name == *name && peer.id != node.id);
+                links.0.extend(peers.map(|peer| (node.id.min(peer.id), node.id.max(peer.id))));
+            }
+        }
+        links
     }
 
     /// Forgets all partitions, because an operator has asked for a rebalance.
@@ -318,6 +317,7 @@ impl Liveness {
         self.statuses.retain(|node, _| dictionary.roster.contains_key(node));
         self.expired.retain(|node, _| dictionary.roster.contains_key(node));
         self.unhealthy.retain(|node, _| dictionary.roster.contains_key(node));
+        self.unreached.retain(|node, _| dictionary.roster.contains_key(node));
         let known = |node: &NodeId| dictionary.roster.contains_key(node);
         self.partitions.retain(|(one, other), _| known(one) && known(other));
     }

@@ -27,7 +27,7 @@ pub(super) struct Plan {
     /// The ranges that absent drones should get back.
     homes: HomeRanges,
     /// The broken links that the plan avoids.
-    pub broken_links: BrokenLinks,
+    broken_links: BrokenLinks,
 }
 
 impl Plan {
@@ -63,7 +63,7 @@ impl LeaderState {
     /// drain match its preview, and spares parked heads the time that planning takes.
     pub(super) fn plan(&mut self, now: Instant, dictionary: &Dictionary) {
         let inputs = (self.eligible(now, dictionary, None), dictionary.settings.factor, self.restarting.nodes());
-        let broken_links = self.liveness.broken_links(now, dictionary);
+        let broken_links = self.liveness.broken_links(dictionary);
         let is_same = self.target.inputs.as_ref() == Some(&inputs) && self.target.broken_links == broken_links;
         if is_same && (self.target.version == dictionary.version || self.target.is_on_track(dictionary)) {
             self.target.follow(dictionary);

@@ -24,8 +24,11 @@ pub(super) fn status(status: &Status) -> String {
     if status.mesh.is_some() {
         let (nodes, ranges) = (&status.nodes, &status.ranges);
         lines.push(format!(
-            "nodes      {} on the roster, {} up; {} voters, {} learners",
-            nodes.roster, nodes.up, nodes.voters, nodes.learners
+            "nodes      {} on the roster, {} up; {}, {}",
+            nodes.roster,
+            nodes.up,
+            counted(nodes.voters, "voter"),
+            counted(nodes.learners, "learner")
         ));
         let moving = ranges.loading.max(ranges.leaving);
         let moving = if moving > 0 { format!(", {moving} moving") } else { String::new() };
@@ -71,6 +74,10 @@ fn node_level(level: Option<&FeatureLevelStatus>, node: &NodeStatus) -> String {
     } else {
         format!("{committed} (ready for {supported})")
     }
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// The problems that make it unsafe to restart another node. Minor ones that waiting would not resolve are left out.

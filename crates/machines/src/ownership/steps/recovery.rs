@@ -38,11 +38,7 @@ impl StepContext<'_> {
         let settings = &self.dictionary.settings;
         let restarted =
             || self.dictionary.recovery_sources(chain).filter(|member| self.is_node_reachable(member.node.id));
-        let sources: Vec<_> = restarted().map(|member| (member.node.id, CopyExtent::All)).collect();
-        match self.search_copies(range, chain, &sources) {
-            Ok(found) => found.newest?,
-            Err(step) => return Some(step),
-        };
+        restarted().next()?;
         let longest_lease = settings.timing.for_grantor(settings.timing.sole_lease());
         let leases_expired = restarted().any(|member| self.liveness.alive_for(self.now, member) >= longest_lease);
         let silent = chain.serving().filter(|replica| !self.is_dead(replica));
@@ -52,6 +48,12 @@ impl StepContext<'_> {
         if let Some(member) = awaited {
             return Some(NextStep::Wait(WaitReason::Member(member.node.id)));
         }
+        // Ask only now: during the wait, a silent replica may have written more to a shared archive.
+        let sources: Vec<_> = restarted().map(|member| (member.node.id, CopyExtent::All)).collect();
+        match self.search_copies(range, chain, &sources) {
+            Ok(found) => found.newest?,
+            Err(step) => return Some(step),
+        };
         match self.newest_archive(range, chain) {
             Ok(from) => Some(self.recover_from(range, chain, from?)),
             Err(step) => Some(step),
