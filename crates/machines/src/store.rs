@@ -3,8 +3,8 @@
 //! Settling does the work that the input has unblocked, and sends the forwards, acknowledgements and replies of the whole step together. So
 //! batches form without a timer. An idle store has no deadline.
 //!
-//! `now` must be read after the input was taken from the mailbox. Nothing else changes the store, so a value read in a step is the value at
-//! that instant, and leases that are valid at `now` cover it however long the reply takes (G11).
+//! `now` must be read after the input was taken from the mailbox. Nothing else changes the store, so a value read in a step is the
+//! value at that instant, and leases that are valid at `now` cover it however long the reply takes (guard G11 in docs/protocol.md).
 //!
 //! `direct` executes commands between steps, `prefetch` warms the CPU cache, `eviction` frees memory, and `recovery` loads the archive.
 
@@ -54,7 +54,7 @@ const BACKLOG_BYTES: usize = 256 << 20;
 /// The smallest buffer for archive records, in bytes.
 const ARCHIVE_BUFFER_BYTES: usize = 64 << 10;
 
-/// The ranges of one worker.
+/// The state machine that holds one worker's range replicas.
 #[derive(Clone, Debug)]
 pub struct Store {
     pub(crate) config: Config,
@@ -70,7 +70,7 @@ pub struct Store {
     limits: Limits,
     /// Chooses the ranges to evict from.
     evictor: Evictor,
-    /// The ranges to settle at the end of this step.
+    /// The ranges that the current input has affected. Each gets one call of `settle` at the end of the step.
     touched: Vec<RangeId>,
     /// The ranges that new leases may unblock. A bit set, because every replicated write adds its range and removes it again.
     stalled: FixedBitSet,
@@ -82,7 +82,7 @@ pub struct Store {
     shared_lookups: BTreeMap<RangeId, SharedLookup>,
     /// Buffers for the next batch of archive records.
     archive_buffers: Pool,
-    /// Inputs that wait for a keyspace that is lent to a script.
+    /// Inputs that wait for a long script to return the keyspace that it has borrowed.
     deferred: Vec<Input>,
 }
 
@@ -108,7 +108,7 @@ impl Machine for Store {
                 self.drop_waiters_of(now, node, effects);
             }
             Input::Park { range, epoch } => self.with(now, range, effects, |replica, _| {
-                // G20: a request for another epoch is stale.
+                // A handover request for another epoch is stale, and is ignored (guard G20).
                 if replica.chain().epoch == epoch {
                     replica.park();
                 }
@@ -227,7 +227,7 @@ impl Store {
         self.replica(range).map_or(0, RangeReplica::keys)
     }
 
-    /// The ranges of which this node holds anything.
+    /// The ranges of which this store has a replica or a leftover copy.
     pub fn ranges(&self) -> impl Iterator<Item = RangeId> {
         self.replicas
             .iter()
@@ -266,7 +266,7 @@ impl Store {
         self.shared.archive.archived_changes()
     }
 
-    /// How many attempts of cross-range transactions hold locks here, counted once for each range. Intents do not count.
+    /// How many cross-range transactions hold in-memory locks here, counted once for each range. Prepared ones do not count.
     pub fn lock_holders(&self) -> usize {
         self.replicas.iter().flatten().map(|replica| replica.lock_holders()).sum()
     }
@@ -304,7 +304,7 @@ impl Store {
         held + self.shared.garbage.bytes()
     }
 
-    /// The dictionary version adopted.
+    /// The version of the newest dictionary that this store has processed.
     pub fn version(&self) -> Version {
         self.shared.mesh.version()
     }
@@ -473,12 +473,13 @@ impl Store {
         self.touch_stalled();
     }
 
-    /// Schedules the stalled ranges for settling, because their leases or settings may have changed.
+    /// Schedules `settle` for the ranges that wait for leases, because the leases or settings may have changed.
     fn touch_stalled(&mut self) {
         self.touched.extend(self.stalled.ones().map(|range| RangeId(range as u16)));
     }
 
-    /// G19: confirms which of these ranges this incarnation serves, in exactly the given epoch.
+    /// Reports which of these ranges this incarnation serves in exactly the given epoch, before the commander removes another
+    /// replica (guard G19).
     fn confirm_serving(&mut self, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
         let serves = |(range, epoch): &&(RangeId, Epoch)| {
             self.replica(*range).is_some_and(|replica| replica.serves() && replica.chain().epoch == *epoch)
@@ -537,7 +538,7 @@ impl Store {
         effects.push(Effect::Archive { number, records, is_awaited: self.limits.archiving == Archiving::Through });
     }
 
-    /// Schedules the ranges whose timers have fired for settling.
+    /// Schedules `settle` for the ranges whose timers have fired.
     fn fire_timers(&mut self, now: Now) {
         while let Some((alarm, range)) = self.alarms.first().copied().filter(|(alarm, _)| *alarm <= now.instant) {
             self.alarms.remove(&(alarm, range));
@@ -550,7 +551,7 @@ impl Store {
 
     fn settle(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.settle_touched(now, effects);
-        // Confirmed parts free room in the window for transfers that were waiting.
+        // Confirmations may have freed flow-control room, so let the full copies that were waiting for it continue.
         while let Some(range) = self.shared.window.next_range(&self.shared.limits) {
             self.touched.push(range);
             self.settle_touched(now, effects);

@@ -1,4 +1,4 @@
-//! Finds the clients and nodes that an announcement concerns.
+//! Finds the clients and nodes that must receive a pub/sub message, a cache invalidation or a `MONITOR` line.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,10 @@ use keyval_types::NodeId;
 
 use super::{Broker, Effect, Listeners, Push, Scope, TRACKING};
 
-/// The limit on the steps for matching one name against many patterns, or many names against one. Beyond it nothing matches.
+/// The limit on glob-matching steps for one name against many patterns, or many names against one. Beyond it nothing matches.
 const MAX_MATCH_STEPS: usize = 16 << 20;
 
-/// Announcements share a frame up to this size.
+/// Messages and invalidations for the same peer are batched into frames of up to this size.
 const MAX_FRAME_BYTES: usize = 256 << 10;
 
 /// Matches glob patterns within a shared budget.
@@ -64,7 +64,7 @@ impl Broker {
         self.names(topic, scope).filter(|name| matcher.matches(pattern, name)).cloned().collect()
     }
 
-    /// Sends what a head of this node has released to its listeners on all nodes.
+    /// Sends the messages and invalidations of this node's replicated writes to the listening clients on all nodes.
     pub fn announce(&mut self, announcements: &[Announcement], effects: &mut Vec<Effect>) {
         let mut frames: BTreeMap<NodeId, (usize, Vec<Announcement>)> = BTreeMap::new();
         for announcement in announcements {
@@ -83,7 +83,7 @@ impl Broker {
             .extend(frames.into_iter().map(|(node, (_, frame))| Effect::Respond(node, PubSubMessage::Announce(frame))));
     }
 
-    /// Records that a tracking client is about to read keys. Other keys are invalidated if the table is full.
+    /// Records the keys that a `CLIENT TRACKING` client is about to read. Other keys are invalidated if the table is full.
     pub fn track<'a>(&mut self, client: u64, keys: impl Iterator<Item = &'a Bytes>, effects: &mut Vec<Effect>) {
         for key in keys {
             self.read_keys.insert(key, client);
@@ -100,7 +100,7 @@ impl Broker {
         effects.extend(clients.into_iter().map(|client| Effect::Push(client, Push::Invalidate(None))));
     }
 
-    /// Hands an announcement to this node's clients.
+    /// Pushes a message, invalidation or `MONITOR` line to the clients of this node that listen for it.
     pub(super) fn deliver(&mut self, announcement: &Announcement, effects: &mut Vec<Effect>) {
         match announcement {
             Announcement::Published(publication) => self.publish_locally(publication, effects),

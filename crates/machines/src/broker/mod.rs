@@ -1,13 +1,14 @@
-//! The broker of a node: which clients and nodes listen to what, and where each announcement goes.
+//! A node's pub/sub broker: knows what clients and nodes subscribe to, and routes *announcements* (published messages, cache
+//! invalidations and `MONITOR` lines) to them.
 //!
-//! Every node sends its interests to every other, so an announcement travels straight from the node where it arises to those with
-//! listeners. It is delivered at most once. Nothing is stored or replicated.
+//! Every node sends its *interests* (its clients' subscriptions) to every other, so an announcement travels straight from the node
+//! where it arises to those with listeners. It is delivered at most once. Nothing is stored or replicated.
 //!
 //! - A subscription is confirmed once every reachable node knows it.
 //! - A node publishes once it knows the interests of every node that is up. Both waits are bounded by [`Mesh::patience`].
 //! - Whenever an invalidation may have been missed, all tracking clients flush their caches.
 //!
-//! Commands need its results at once, so the broker has methods in place of one input type. It is as pure as any machine.
+//! Commands need the broker's results at once, so it has methods in place of one input type. Like the state machines, it does no I/O.
 
 mod delivery;
 mod monitors;
@@ -45,9 +46,9 @@ pub enum Push {
     Message(Publication, Option<Bytes>),
     /// The reply to subscribing or unsubscribing, which keeps its place among the messages.
     Subscription {
-        /// What the name stands for.
+        /// The kind of subscription, such as a channel or a pattern.
         topic: Topic,
-        /// False for unsubscribing.
+        /// True for the reply to subscribing, and false for unsubscribing.
         is_added: bool,
         /// None if the client unsubscribed from everything while it had no subscriptions.
         name: Option<Bytes>,
@@ -56,29 +57,29 @@ pub enum Push {
     },
     /// These keys have changed. None stands for all keys.
     Invalidate(Option<Vec<Bytes>>),
-    /// Invalidated keys that are passed on from a client that tracks with `REDIRECT`.
+    /// Invalidations for the target of another client's `CLIENT TRACKING ... REDIRECT`. None stands for all keys.
     Redirected(Option<Vec<Bytes>>),
-    /// A line of `MONITOR`, or the `OK` before the first.
+    /// A line of `MONITOR` output, or the `OK` that precedes the first line.
     Monitor(Bytes),
 }
 
-/// The effects of the broker.
+/// What the broker asks its caller to send to clients and peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Queues a push for the client with this id.
     Push(u64, Push),
     /// Sends a message over the connection that this node has dialled.
     Request(NodeId, PubSubMessage),
-    /// Sends a message over the connection that brought the peer's interests.
+    /// Sends a message over the connection on which the peer sent its subscriptions.
     Respond(NodeId, PubSubMessage),
 }
 
 /// Whose subscriptions a query covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Those of all nodes.
+    /// The subscriptions on all nodes.
     Mesh,
-    /// Those of this node's clients.
+    /// The subscriptions of this node's clients only.
     Node,
 }
 
@@ -89,19 +90,19 @@ pub struct Stats {
     pub subscribers: usize,
     /// Clients with tracking on.
     pub trackers: usize,
-    /// The distinct names of each [`Topic`].
+    /// The number of distinct subscribed names (channels, patterns and so on), indexed by [`Topic`].
     pub names: [usize; Topic::ALL.len()],
     /// The distinct keys that tracking clients have read.
     pub tracked_keys: usize,
-    /// Those keys, counted once per client.
+    /// The tracked keys, counted once for each client that has read them.
     pub tracked_items: usize,
 }
 
-/// The listeners of one name. There is always at least one.
+/// The subscribers of one channel, pattern or tracked prefix. There is always at least one.
 #[derive(Debug, Default)]
 struct Listeners {
     clients: BTreeSet<u64>,
-    /// Other nodes, with the number of their clients.
+    /// The other nodes that have subscribers, each with their number.
     nodes: BTreeMap<NodeId, u32>,
 }
 
@@ -112,21 +113,21 @@ impl Listeners {
     }
 }
 
-/// The names that one client listens to, by topic.
+/// The channels, patterns and prefixes that one client subscribes to, indexed by `Topic`.
 type Names = [BTreeSet<Bytes>; Topic::ALL.len()];
 
 /// The subscriptions that one node knows.
 #[derive(Debug)]
 pub struct Broker {
     me: NodeId,
-    /// The listeners of each name, indexed by topic.
+    /// The subscribers of each channel, pattern or prefix, indexed by `Topic`.
     listeners: [BTreeMap<Bytes, Listeners>; Topic::ALL.len()],
     clients: BTreeMap<u64, Names>,
-    /// What counts toward [`MAX_TOTAL_BYTES`].
+    /// The size of this node's subscriptions, limited by [`MAX_TOTAL_BYTES`].
     bytes: usize,
     /// The clients that want no invalidations for their own writes.
     no_loop: BTreeSet<u64>,
-    /// The monitors that see only this node's commands.
+    /// The `MONITOR` clients that see only this node's commands.
     node_monitors: BTreeSet<u64>,
     read_keys: ReadKeys,
     peers: Peers,
@@ -147,10 +148,10 @@ impl Broker {
         }
     }
 
-    /// Makes a client listen to names.
+    /// Subscribes a client to channels, patterns or tracked prefixes.
     ///
     /// # Errors
-    /// The error reply, if that would exceed a limit. Nothing has changed then.
+    /// Returns the error reply if the subscriptions would exceed a limit. Nothing has changed then.
     pub fn subscribe(
         &mut self,
         now: Instant,
@@ -175,7 +176,7 @@ impl Broker {
         Ok(())
     }
 
-    /// Makes a client stop listening to names, or to all of the topic if there are none.
+    /// Unsubscribes a client from `names`, or from everything of this kind (`topic`) if `names` is empty.
     pub fn unsubscribe(
         &mut self,
         now: Instant,
@@ -216,12 +217,12 @@ impl Broker {
         _ = if no_loop { self.no_loop.insert(client) } else { self.no_loop.remove(&client) };
     }
 
-    /// How many names of a topic a client listens to.
+    /// How many subscriptions of one kind, such as channels or patterns, a client has.
     pub fn count_of(&self, client: u64, topic: Topic) -> usize {
         self.clients.get(&client).map_or(0, |names| names[topic as usize].len())
     }
 
-    /// The names of a topic that have listeners, in order.
+    /// The channels, patterns or prefixes of one kind that have subscribers, in sorted order.
     pub fn names(&self, topic: Topic, scope: Scope) -> impl Iterator<Item = &Bytes> {
         let all = self.listeners[topic as usize].iter();
         all.filter(move |(_, listeners)| listeners.count(scope) > 0).map(|(name, _)| name)
@@ -232,12 +233,12 @@ impl Broker {
         self.listeners[topic as usize].get(name).map_or(0, |listeners| listeners.count(scope))
     }
 
-    /// Whether any client of the mesh tracks keys, so that this node's heads must announce their changes.
+    /// Whether any client of the mesh uses `CLIENT TRACKING`, so that this node's heads must send invalidations.
     pub fn has_trackers(&self) -> bool {
         TRACKING.iter().any(|topic| !self.listeners[*topic as usize].is_empty())
     }
 
-    /// The gauges of `INFO`.
+    /// The pub/sub and tracking figures for `INFO`.
     pub fn stats(&self) -> Stats {
         let clients = |topics: &[Topic]| {
             let listens = |names: &&Names| topics.iter().any(|topic| !names[*topic as usize].is_empty());
@@ -268,12 +269,12 @@ impl Broker {
         }))
     }
 
-    /// The names of a topic that a client listens to.
+    /// A client's subscriptions of one kind, such as its channels or its patterns.
     pub fn names_of(&self, client: u64, topic: Topic) -> Vec<Bytes> {
         self.clients.get(&client).into_iter().flat_map(|names| &names[topic as usize]).cloned().collect()
     }
 
-    /// Returns the node's new interest in the name, if the client listened to it.
+    /// Removes one subscription. If it existed, returns the node's new subscriber count for that name, to be sent to the peers.
     fn remove(&mut self, client: u64, topic: Topic, name: &[u8]) -> Option<Interest> {
         let names = self.clients.get_mut(&client)?;
         let name = names[topic as usize].take(name)?;
@@ -311,5 +312,5 @@ impl Broker {
     }
 }
 
-/// The topics of `CLIENT TRACKING`.
+/// The kinds of subscription that `CLIENT TRACKING` uses: prefixes (`BCAST`), and keys that were read.
 pub const TRACKING: [Topic; 2] = [Topic::Prefix, Topic::ReadKeys];

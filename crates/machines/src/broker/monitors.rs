@@ -7,10 +7,10 @@ use keyval_types::Instant;
 use super::{Broker, Effect, Listeners, Push, Scope};
 
 impl Broker {
-    /// Makes a client a monitor, and acknowledges that ahead of its first line. [`Scope::Mesh`] needs feature level 7.
+    /// Starts `MONITOR` for a client, and pushes `OK` ahead of the first line. [`Scope::Mesh`] needs feature level 7.
     pub fn add_monitor(&mut self, now: Instant, client: u64, scope: Scope, effects: &mut Vec<Effect>) {
         effects.push(Effect::Push(client, Push::Monitor(Bytes::from_static(b"OK"))));
-        // A node that has no room for another subscription can still show its own commands.
+        // If the mesh-wide subscription exceeds a limit, the client still sees this node's commands.
         if scope == Scope::Node || self.subscribe(now, client, (Topic::Monitor, &[Bytes::new()]), effects).is_err() {
             self.node_monitors.insert(client);
         }

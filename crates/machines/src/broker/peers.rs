@@ -1,4 +1,4 @@
-//! Keeps the brokers of a mesh informed of each other's interests.
+//! Exchanges subscriptions (*interests*) between the brokers of a mesh, so that each knows which nodes want which messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,11 +13,11 @@ use crate::dictionary::Dictionary;
 /// What a broker needs to know of the dictionary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mesh {
-    /// The feature level allows the messages between brokers.
+    /// Whether the mesh's feature level allows pub/sub messages between nodes.
     pub is_enabled: bool,
     /// The nodes that are not suspected.
     pub up: BTreeSet<NodeId>,
-    /// How long a silent node delays a command.
+    /// The longest that a command waits for a peer to confirm a subscription, or to send its own subscriptions.
     pub patience: Duration,
 }
 
@@ -36,22 +36,22 @@ impl Mesh {
 /// A connection that this node has dialled.
 #[derive(Debug, Default)]
 struct Link {
-    /// The last version of this node's interests that was sent, and the last that the peer has confirmed. Zero for none.
+    /// The last version of this node's subscriptions that was sent, and the last that the peer has confirmed. Zero for none.
     sent: u64,
     confirmed: u64,
-    /// Since when the peer owes a confirmation.
+    /// Since when this node has been waiting for the peer to confirm a version.
     silent_since: Instant,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     mesh: Mesh,
-    /// The version of this node's interests.
+    /// The version of this node's subscriptions, incremented whenever they are sent to peers.
     version: u64,
     links: BTreeMap<NodeId, Link>,
-    /// The peers whose interests are known, and as of when.
+    /// The peers whose subscriptions are known, each with the incarnation and version last received.
     known: BTreeMap<NodeId, (Incarnation, u64)>,
-    /// The peers that are up but whose interests are unknown, and since when.
+    /// The peers that are up but whose subscriptions are unknown, and since when.
     unknown: BTreeMap<NodeId, Instant>,
 }
 
@@ -74,7 +74,7 @@ impl Peers {
 }
 
 impl Broker {
-    /// Adopts the state of the mesh.
+    /// Updates which peers are up, and sends this node's subscriptions to those that lack them.
     pub fn set_mesh(&mut self, now: Instant, mesh: Mesh, effects: &mut Vec<Effect>) {
         let peers = &mut self.peers;
         peers.unknown.retain(|peer, _| mesh.up.contains(peer));
@@ -85,7 +85,8 @@ impl Broker {
         self.greet_links(now, effects);
     }
 
-    /// This node's data connection to a peer is up. Reads that were queued for it precede the interests, so caches are flushed.
+    /// Handles a new data connection to a peer. Queued reads reach the peer before it knows that this node tracks keys, so tracking
+    /// clients could miss invalidations and must flush their caches.
     pub fn link_up(&mut self, now: Instant, peer: NodeId, effects: &mut Vec<Effect>) {
         self.peers.links.insert(peer, Link::default());
         self.greet_links(now, effects);
@@ -99,7 +100,7 @@ impl Broker {
         }
     }
 
-    /// The connection that brought a peer's interests has broken.
+    /// Forgets a peer's subscriptions, because the connection that brought them has broken.
     pub fn forget_peer(&mut self, now: Instant, peer: NodeId) {
         self.drop_interests(peer);
         if self.peers.known.remove(&peer).is_some() && self.peers.mesh.up.contains(&peer) {
@@ -107,7 +108,8 @@ impl Broker {
         }
     }
 
-    /// Handles a message. Returns whether its connection carries the peer's interests from now on.
+    /// Handles a message from another node's broker. Returns true if it lists all of the peer's subscriptions, so that messages for
+    /// the peer must use its connection from now on.
     pub fn on_peer(
         &mut self,
         now: Instant,
@@ -137,12 +139,12 @@ impl Broker {
         false
     }
 
-    /// The version of this node's interests, for [`Broker::unconfirmed_for`].
+    /// The current version of this node's subscriptions, for [`Broker::unconfirmed_for`].
     pub fn version(&self) -> u64 {
         self.peers.version
     }
 
-    /// How much longer to wait at most until the other nodes know a version of this node's interests. None if the wait is over.
+    /// The longest remaining wait for all peers to confirm this version of the node's subscriptions. None if the wait is over.
     pub fn unconfirmed_for(&self, now: Instant, version: u64) -> Option<Duration> {
         let Peers { mesh, links, .. } = &self.peers;
         let owing =
@@ -150,7 +152,7 @@ impl Broker {
         self.time_left(now, owing.map(|(_, link)| link.silent_since))
     }
 
-    /// Whether this node knows the interests of the others, or has waited long enough for them.
+    /// Whether this node knows the subscriptions of all other nodes, or has waited long enough for them.
     pub fn knows_peers(&self, now: Instant) -> bool {
         self.peers.mesh.is_enabled && self.time_left(now, self.peers.unknown.values().copied()).is_none()
     }
@@ -159,7 +161,7 @@ impl Broker {
         Some((since.max()? + self.peers.mesh.patience).since(now)).filter(|left| !left.is_zero())
     }
 
-    /// Sends all interests over the links that have had none.
+    /// Sends the full list of this node's subscriptions over each connection that has not had it yet.
     fn greet_links(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if !self.peers.mesh.is_enabled || self.peers.links.values().all(|link| link.sent > 0) {
             return;

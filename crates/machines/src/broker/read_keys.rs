@@ -45,7 +45,7 @@ impl ReadKeys {
         readers
     }
 
-    /// The key to evict if the table is too large. Taking the successor of the newest key spreads evictions like the reads.
+    /// The key to evict if the table is too large: the next in key order after the one just read, which spreads the evictions.
     pub fn victim_after(&self, newest: &[u8]) -> Option<Bytes> {
         if self.key_bytes + self.items * ITEM_BYTES <= MAX_BYTES {
             return None;

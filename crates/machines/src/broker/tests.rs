@@ -1,4 +1,4 @@
-//! Brokers that exchange their messages without loss, unless a test holds them back.
+//! Tests of several brokers that exchange their messages without loss, unless a test holds them back.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const NOW: Instant = Instant(1);
 struct Network {
     brokers: Vec<Broker>,
     pushes: Vec<(u64, Push)>,
-    /// The receivers of announcements.
+    /// The nodes to which an `Announce` message was sent.
     announced_to: Vec<usize>,
 }
 

@@ -11,23 +11,23 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, ReplicaState};
 use keyval_types::{Incarnation, Instant, NodeId, Sequence};
 
-/// A node's position in a chain. None if the chain does not list this incarnation of the node (G1).
+/// A node's position in a chain. None if the chain does not list this incarnation of the node (guard G1 in docs/protocol.md).
 pub fn position_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> Option<usize> {
     let same = |listed| listed == incarnation || planted::is(Bug::OtherLife);
     chain.holders.iter().position(|holder| holder.node == node && same(holder.incarnation))
 }
 
-/// This replica's role in the previously adopted epoch.
+/// This replica's chain and role in the previously adopted epoch.
 struct Before {
     chain: Arc<Chain>,
     role: Option<(usize, ReplicaState)>,
     was_head: bool,
-    /// The head of that epoch had released the range (G21).
+    /// Whether the head of that epoch had promised to send no more replies, as part of a handover (guard G21).
     released: bool,
 }
 
 impl RangeReplica {
-    /// Adopts a newer committed chain. Epochs may be skipped, but never go back (G3). Returns whether the copy is still needed.
+    /// Adopts a newer committed chain. Epochs may be skipped, but never go back (guard G3). Returns whether the copy is still needed.
     pub fn adopt(&mut self, chain: &Arc<Chain>, promises: &BTreeMap<NodeId, Instant>, ctx: &mut Context) -> bool {
         if chain.epoch <= self.epoch {
             return true;
@@ -55,7 +55,8 @@ impl RangeReplica {
         self.role.is_some() || former && self.whole || self.may_be_needed(ctx)
     }
 
-    /// G23: a higher generation means that the range was restarted. Older copies are discarded, except the one that it restarted from.
+    /// Handles a new generation, which means that the range was restarted after losing all replicas. Older copies are discarded,
+    /// except the one that it restarted from (guard G23).
     fn begin_generation(&mut self, before: &Before, ctx: &mut Context) {
         let has_leapt = spans_take_over(before.chain.epoch, self.epoch);
         assert!(has_leapt || self.chain.generation >= before.chain.generation, "{}: {}", self.range, self.describe());
@@ -63,16 +64,19 @@ impl RangeReplica {
             return;
         }
         self.schedule_flush(ctx);
-        // After a forced takeover, the new commander knows no later generation than this copy's, and relies on the copy.
+        // After `MESH TAKEOVER`, the new commander knows no later generation than this copy's and relies on the copy, so it is kept.
         let counts = has_leapt && self.serves() && self.whole;
         let revived = self.chain.revived == Some(ctx.shared.me) && self.serves();
-        // Starting empty would lose the data that the commander found here. After this process restarts, the commander searches again.
+        // The commander chose this node's copy to restart the range from, so starting empty would lose data. Crashing is safe: the
+        // commander then searches for a copy again.
         assert!(self.whole || !revived, "{}: restarts from a copy that is not here; {}", self.range, self.describe());
-        // A copy loaded from the archive is kept, because its stamp is compared with the chain's before it is used (G6).
+        // A copy loaded from the archive is kept, because its last write is compared with the predecessor's log before it is used
+        // (guard G6).
         if revived || counts || self.is_from_archive && !self.serves() && self.has_valid_writes() {
             self.mark_all_dirty();
         } else {
-            // A replica that has since dropped its copy must not start empty. After this process restarts, other nodes are asked.
+            // After `MESH TAKEOVER`, the chain may list this replica as serving although it has dropped its copy. It must not serve
+            // an empty range. Crashing is safe: the commander then asks other nodes for their copies.
             let begins = !self.serves() || !spans_take_over(self.chain.begun, self.epoch);
             assert!(begins, "{}: is listed as serving, but has no copy; {}", self.range, self.describe());
             self.drop_copy(ctx);
@@ -80,18 +84,18 @@ impl RangeReplica {
         }
     }
 
-    /// Marks everything as dirty, because no other replica has this copy yet.
+    /// Marks all keys as not yet replicated, because no other replica has this copy yet.
     fn mark_all_dirty(&mut self) {
         self.clean = Sequence(0);
         self.dirty.clear();
         self.dirty.note_all(self.applied.sequence);
     }
 
-    /// G13, G14, G21: computes how long this replica must wait for earlier leases to expire before it may reply.
+    /// Computes how long this replica must wait for earlier leases to expire before it may reply (guards G13, G14 and G21).
     fn start_lease_wait(&mut self, before: &Before, promises: &BTreeMap<NodeId, Instant>, ctx: &Context) {
         let follows = before.chain.epoch.next() == self.epoch;
         let same_generation = before.chain.generation == self.chain.generation;
-        // G13: the lease granted to the previous epoch's head must expire first.
+        // The lease that this replica granted to the previous epoch's head must expire first (guard G13).
         if let Some((place, _)) = before.role
             && place > 0
             && !planted::is(Bug::PromiseForgotten)
@@ -99,10 +103,10 @@ impl RangeReplica {
         {
             self.leases.extend_wait(*until);
         }
-        // G14: a replica that starts serving waits for a whole lease too. So does one that skipped epochs: it may have been out of the
-        // chain in between, which comparing the first and last chain would not show.
+        // A replica that starts serving also waits for a whole lease period (guard G14). So does one that skipped epochs: it may
+        // have been out of the chain in between, which comparing the first and last chain would not show.
         let served = before.role.is_some_and(|(_, state)| state.serves());
-        // The first chain of a pinned range has no earlier head to wait for.
+        // A newly created range (for a pinned database) has no earlier head to wait for.
         let has_unknown_grants =
             self.serves() && !(served && follows && same_generation) && self.chain.cause != Cause::Created;
         self.freeze_clean(&before.chain, has_unknown_grants, promises, ctx);
@@ -110,7 +114,8 @@ impl RangeReplica {
             let lease = ctx.shared.mesh.timing().lease();
             self.leases.extend_wait(ctx.instant() + ctx.shared.mesh.timing().for_grantor(lease));
         }
-        // G21: if the previous head has released the range, it never replies again, and it has already waited out its own grants.
+        // A previous head that has sent `Released` never replies again, and has already waited for the leases of earlier heads to
+        // expire. The new head then need not wait (guard G21).
         self.releases = Releases::default();
         if self.is_head() && served && follows && same_generation {
             if before.released {
@@ -121,7 +126,8 @@ impl RangeReplica {
         }
     }
 
-    /// Resets the state that is valid for one epoch only: the gate (G16), the handover (G20) and the cached lease expiry.
+    /// Resets the state that is valid for one epoch only: the wait for a joining replica's acknowledgements (guard G16), the
+    /// handover (guard G20) and the cached lease expiry.
     fn reset_epoch_state(&mut self) {
         self.gate = CatchUpGate::default();
         self.handover = Handover::default();
@@ -133,7 +139,7 @@ impl RangeReplica {
         let place = self.role.map(|(place, _)| place);
         self.predecessor = self.neighbour(place.and_then(|place| place.checked_sub(1))).map(Predecessor::new);
         self.successor = self.neighbour(place.map(|place| place + 1)).map(Successor::new);
-        // G18: a partly transferred copy is dropped, whichever node is the source now.
+        // A partly transferred copy is dropped in every new epoch, even if the same predecessor sends the next one (guard G18).
         if !self.whole {
             assert!(!self.serves(), "{}: promoted without a complete copy: {}", self.range, self.describe());
             self.drop_partial_copy(ctx);
@@ -142,7 +148,7 @@ impl RangeReplica {
         self.probe_successor(ctx);
     }
 
-    /// Leaves a chain that no longer exists, and ends its held commands and waiting replies.
+    /// Leaves a chain that no longer exists, and fails its queued commands and unsent replies.
     pub(crate) fn abandon(&mut self, ctx: &mut Context) {
         self.role = None;
         self.cancel_transfer(ctx);
@@ -155,7 +161,7 @@ impl RangeReplica {
     }
 
     /// Ends the requests of a replica that is no longer the head, or whose generation has changed. Commands that have not run are
-    /// redirected to the next head. Executed writes may survive on any copy, so their outcome is uncertain (G25).
+    /// redirected to the next head. Executed writes may survive on any copy, so their outcome is uncertain (guard G25).
     fn end_client_requests(&mut self, before: &Before, ctx: &mut Context) {
         if !before.was_head {
             return;

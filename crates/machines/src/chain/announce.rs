@@ -1,4 +1,5 @@
-//! Holds what a write announces until the write is on all replicas: its published messages, notifications and invalidations.
+//! Holds back a write's *announcements* (published messages, keyspace notifications and cache invalidations) until the write is on
+//! all replicas.
 //!
 //! - Only the head that ran a write announces it, under the same conditions as its reply.
 //! - A head that loses the range drops what it holds, so an announcement is made at most once and never for a lost write.
@@ -18,14 +19,14 @@ use keyval_types::{KeyspaceEvents, NodeId, Sequence};
 use crate::chain::{Context, RangeReplica};
 use crate::store::Effect;
 
-/// What the ranges of a store know about listeners.
+/// What the ranges of a store know about pub/sub subscribers and `CLIENT TRACKING` clients.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Listeners {
     /// Counts the subscribers for a `PUBLISH` inside a transaction or script.
     pub audience: Option<Arc<dyn Audience>>,
     /// Set while any client of the mesh tracks keys.
     pub has_trackers: Arc<AtomicBool>,
-    /// The node and the client of the request that is running.
+    /// The node and client id of the running request, so that a `NOLOOP` client is spared its own invalidations.
     pub requester: Option<(NodeId, u64)>,
 }
 
@@ -36,23 +37,23 @@ impl Listeners {
     }
 }
 
-/// The announcements of a range, each with the write that must be clean first.
+/// A range's unsent messages and invalidations, each with the write that must first reach all replicas.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unannounced(VecDeque<(Sequence, Announcement)>);
 
 impl RangeReplica {
-    /// Whether the range must be settled for its announcements.
+    /// Whether messages or invalidations are waiting to be sent, so that `settle` must be called.
     #[inline]
     pub fn has_announcements(&self) -> bool {
         self.unannounced.is_some()
     }
 
-    /// Whether a read may add its notifications. Those of writes are bounded by the dirty writes.
+    /// Whether there is room to queue a read's notifications. Writes need no such check, because unreplicated writes are limited.
     pub(super) fn has_room_to_announce(&self, ctx: &Context) -> bool {
         self.unannounced.as_ref().is_none_or(|held| held.0.len() < ctx.shared.limits.waiting_a_range)
     }
 
-    /// Deletes keys as a write of the head's own, with one event for each.
+    /// Deletes expired or evicted keys as one replicated write, with a keyspace notification for each.
     pub(super) fn delete_keys(
         &mut self,
         keys: Vec<Bytes>,
@@ -65,7 +66,8 @@ impl RangeReplica {
         self.hold_messages(outbox.take());
     }
 
-    /// Commits the deletion of expired hash fields, with its events. Each hash's changes end with a change of its key.
+    /// Commits the deletion of expired hash fields, with keyspace notifications. In `changes`, the deleted fields of each hash are
+    /// followed by one change to the hash's key.
     pub(super) fn delete_fields(&mut self, changes: Vec<Change>, ctx: &mut Context) {
         let mut outbox = self.new_outbox(ctx);
         for change in changes.iter().map(ChangeRef::from).filter(|change| !change.is_element()) {
@@ -81,12 +83,12 @@ impl RangeReplica {
         outbox
     }
 
-    /// Holds messages until the last write is clean.
+    /// Queues published messages until the range's latest write is on all replicas.
     pub(super) fn hold_messages(&mut self, messages: Vec<Publication>) {
         messages.into_iter().for_each(|message| self.hold(Announcement::Published(message)));
     }
 
-    /// Holds the invalidation of the keys that the last write has changed.
+    /// Queues a cache invalidation for the keys of the latest write, to be sent once that write is on all replicas.
     #[inline(never)]
     pub(super) fn hold_invalidation(&mut self, write: WriteRef<'_>, writer: Option<(NodeId, u64)>) {
         // A write that changes an element also changes its collection's key, so elements can be skipped.
@@ -105,7 +107,8 @@ impl RangeReplica {
         self.unannounced.get_or_insert_default().0.push_back((self.applied.sequence, announcement));
     }
 
-    /// Releases what may leave now. A replica that is not the head holds only the notifications of reads of clean keys.
+    /// Sends the queued messages and invalidations whose writes are on all replicas. A replica other than the head queues only
+    /// notifications from reads of fully replicated keys, so it sends them all.
     pub(super) fn announce(&mut self, ctx: &mut Context) {
         if !self.has_announcements() || self.is_head() && !self.may_reply(ctx) {
             return;
@@ -121,7 +124,8 @@ impl RangeReplica {
         }
     }
 
-    /// Drops the announcements of writes whose outcome this node will not learn. Tracking clients must assume that they happened.
+    /// Drops the queued messages and invalidations of writes whose outcome this node will not learn. The writes may have been
+    /// applied, so tracking clients are told to flush their caches.
     pub(super) fn drop_announcements(&mut self, ctx: &mut Context) {
         if self.unannounced.take().is_some() && ctx.shared.listeners.has_trackers() {
             ctx.effects.push(Effect::Announce(self.range, vec![Announcement::Flushed]));

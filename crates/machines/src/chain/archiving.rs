@@ -34,7 +34,7 @@ const SNAPSHOT_FACTOR: usize = 3;
 /// Only ranges up to this size are archived as snapshots. A larger one would stall its store.
 const MAX_SNAPSHOT_BYTES: usize = 256 << 10;
 
-/// The approximate overhead of a change, on top of its key and value.
+/// The approximate bytes that a change takes in the archive, on top of its key and value.
 const CHANGE_BYTES: usize = 32;
 
 /// Whether changes are archived, and whether replies wait for that.
@@ -78,14 +78,14 @@ pub(crate) struct ArchiveQueue {
     due: Option<Instant>,
     /// The batches that the archive has not confirmed, oldest first.
     in_flight: VecDeque<Batch>,
-    /// The bytes of those batches.
+    /// The total size of the `in_flight` batches.
     in_flight_bytes: usize,
     /// The number of key changes so far, and how many of them are durable.
     changes: u64,
     archived_changes: u64,
-    /// The number of the last batch.
+    /// The number of the last batch handed to the archive.
     last: u64,
-    /// The last copy id assigned. A replica gets a new id whenever its data starts over.
+    /// The last copy id assigned. A replica gets a new id whenever it discards its data, so that late confirmations are ignored.
     copies: u64,
 }
 
@@ -99,14 +99,14 @@ struct Batch {
     copies: Vec<(RangeId, Position)>,
 }
 
-/// Which copy a record belongs to, and the last write in it.
+/// How far an archive record reaches: the id of the replica's copy, and the last write included.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
     copy: u64,
     sequence: Sequence,
 }
 
-/// One replica's unflushed changes, and how much of it is durable.
+/// One replica's unflushed changes, and how many of its writes are durable.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ArchiveState {
     changes: Changes,
@@ -117,7 +117,7 @@ pub(super) struct ArchiveState {
     history_bytes: usize,
     /// Whether the range is listed for the next flush.
     is_listed: bool,
-    /// The id of the current copy. The archive's confirmations for an earlier copy do not apply to it.
+    /// The id of the replica's current copy of the data. The archive's confirmations for an earlier copy do not apply to it.
     copy: u64,
     /// The writes up to here are durable.
     durable: Sequence,
@@ -146,7 +146,7 @@ impl ArchiveQueue {
         self.archived_changes
     }
 
-    /// How many bytes have not been handed over.
+    /// How many bytes of changes have not been handed to the archive yet.
     pub fn unflushed_bytes(&self) -> usize {
         self.unflushed_bytes
     }
@@ -211,7 +211,7 @@ impl RangeReplica {
     /// A replica loaded from the archive at startup. It serves nothing until its chain lists it.
     pub fn from_archive(range: RangeId, archived: ArchivedCopy, keyspace: Keyspace) -> Self {
         let mut replica = Self::new(range);
-        // One epoch less, so that the archived epoch is adopted again: this incarnation is not a member in it.
+        // Start one epoch earlier, so that `adopt` processes the archived epoch again and finds that this restarted node is no member.
         let (epoch, generation) = (Epoch(archived.epoch.0.saturating_sub(1)), archived.generation);
         replica.replace_chain(Arc::new(Chain { epoch, generation, ..Chain::clone(&replica.chain) }));
         replica.install(archived, keyspace);
@@ -226,7 +226,8 @@ impl RangeReplica {
             return;
         }
         self.drop_copy(ctx);
-        // Parts from the failed source may still be in flight. They belong to the dropped copy, and must be ignored.
+        // Messages of a full copy from the failed predecessor may still be in flight. They belong to the dropped copy, and must be
+        // ignored.
         self.predecessor = None;
         self.install(archived, keyspace);
         self.retain_in(self.epoch);
@@ -274,7 +275,7 @@ impl RangeReplica {
             return;
         }
         if write.is_out_of_line() || write.changes().any(|change| matches!(change, ChangeRef::Clear)) {
-            // Needed even for a write without changes: earlier writes cannot be read from the backlog past an out-of-line one.
+            // Needed even for a write without changes: `Backlog::changes_after` cannot read past a write that is stored out of line.
             self.copy_unflushed();
             write.changes().for_each(|change| self.archive_change(change, ctx));
         } else {
@@ -312,13 +313,13 @@ impl RangeReplica {
             ctx.shared.archive.changed.push(self.range);
             ctx.shared.archive.schedule(ctx.now.instant, &ctx.shared.limits);
         }
-        // The source is waiting for this joiner's copy to become durable, so flush now. Later writes are flushed on the usual schedule.
+        // This joining replica is promoted only once its copy is durable, so flush now. Later writes are flushed on the usual schedule.
         if self.whole && self.predecessor.is_some() && !self.serves() && !self.archive.was_up_to_date {
             ctx.shared.archive.flush_now(ctx.now.instant);
         }
     }
 
-    /// Assigns a new copy id, because the previous copy was dropped.
+    /// Assigns a new copy id, so that the archive's confirmations for the dropped data are ignored.
     pub(super) fn begin_copy(&mut self, ctx: &mut Context) {
         ctx.shared.archive.copies += 1;
         self.archive.copy = ctx.shared.archive.copies;
@@ -366,12 +367,13 @@ impl RangeReplica {
         self.backlog.prefetch();
     }
 
-    /// The second stage: prefetches the unflushed writes.
+    /// Prefetches the unflushed writes into the CPU cache. Call it after `prefetch_backlog`.
     pub fn prefetch_unflushed(&self) {
         self.archive.unflushed_after.into_iter().for_each(|after| self.backlog.prefetch_after(after));
     }
 
-    /// Builds this replica's archive record in `pool`, which the whole batch shares. Also returns its position and any snapshot's size.
+    /// Builds this replica's archive record in `pool`, which the whole batch shares. Also returns the last write that the record
+    /// covers, and the size of the snapshot if it is one.
     pub fn take_archive_record(&mut self, limits: &Limits, pool: &mut Pool) -> (Record, Position, usize) {
         self.archive.is_listed = false;
         let copy = ArchivedCopy {
@@ -395,14 +397,14 @@ impl RangeReplica {
         (record, Position { copy: self.archive.copy, sequence: self.applied.sequence }, snapshot_bytes.unwrap_or(0))
     }
 
-    /// Prefetches the fields that the archive's confirmation touches.
+    /// Prefetches the fields that `on_archived` uses into the CPU cache.
     pub fn prefetch_durable(&self) {
         prefetch::value(&self.archive.durable);
         prefetch::value(&self.applied);
         prefetch::value(&self.role);
     }
 
-    /// Records that the copy is durable up to a position.
+    /// Records that the archive has synced this replica's writes up to `position`.
     pub fn on_archived(&mut self, position: Position) {
         if position.copy == self.archive.copy {
             self.archive.durable = self.archive.durable.max(position.sequence);
@@ -410,24 +412,24 @@ impl RangeReplica {
         }
     }
 
-    /// The last write that the archive allows to be acknowledged. Only write-through sets a limit.
+    /// The last write that this replica may acknowledge: with write-through the last durable one, otherwise any.
     pub(super) fn ack_limit(&self, limits: &Limits) -> Sequence {
         let waits = limits.archiving == Archiving::Through && !planted::is(Bug::ThroughUnsynced);
         if waits { self.archive.durable } else { Sequence(u64::MAX) }
     }
 
-    /// The last write that counts toward a joiner's promotion. With write-behind, that is the last durable one.
+    /// The last write that counts toward a joining replica's promotion to serving. With write-behind, that is the last durable one.
     pub(super) fn promotion_limit(&self, limits: &Limits) -> Sequence {
         let waits = matches!(limits.archiving, Archiving::Behind(_)) && !self.serves();
         if waits { self.archive.durable } else { Sequence(u64::MAX) }
     }
 
-    /// Whether a client or a joiner's source waits for this copy to become durable.
+    /// Whether a client's reply, or this replica's promotion to serving, waits for the archive.
     pub fn is_awaited(&self, limits: &Limits) -> bool {
         limits.archiving == Archiving::Through || !self.serves()
     }
 
-    /// The last write of the copy, if the copy is complete and still valid. Retains the copy, since the commander may restart the range from it.
+    /// The last write of this copy, if it is complete and valid. Also keeps the copy, since the commander may restart the range from it.
     pub fn offer_copy(&mut self) -> Option<Stamp> {
         let counts = self.whole && !self.chain.predates_reset(self.applied);
         if counts {
@@ -436,13 +438,13 @@ impl RangeReplica {
         counts.then_some(self.applied)
     }
 
-    /// Retains the copy for as long as the range stays in this epoch.
+    /// Keeps this copy, even outside the chain, for as long as the range stays in `epoch`.
     pub fn retain_in(&mut self, epoch: Epoch) {
         self.retained_in = Some(epoch);
     }
 
-    /// Whether the copy has a write from after the range last restarted empty. A stamp identifies one write across all generations, so
-    /// such a copy can be compared with any other.
+    /// Whether the copy is complete and has a write from after the range last restarted empty. Epoch and sequence number identify
+    /// one write across all restarts, so such a copy can be compared with any other.
     pub(super) fn has_valid_writes(&self) -> bool {
         self.whole && !self.chain.predates_reset(self.applied) && self.applied != Stamp::default()
     }

@@ -1,4 +1,4 @@
-//! The backlog of recent writes, from which a lagging replica catches up, and the set of keys with writes that are not yet clean.
+//! The backlog of recent writes, from which a lagging replica catches up, and the keys whose writes are not yet on all replicas.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -17,21 +17,21 @@ const WRITE_BYTES: usize = size_of::<u32>();
 /// The smallest and largest capacity of a segment, unless a single write needs more.
 const SEGMENT_BYTES: RangeInclusive<usize> = 512..=16 << 10;
 
-/// A dirty-key list with more capacity than this is freed once it is empty.
+/// The list of not yet replicated keys is freed when it becomes empty, if its capacity exceeds this.
 const MAX_IDLE_CAPACITY: usize = 1_024;
 
-/// Up to this many dirty keys are searched linearly.
+/// Up to this many not yet replicated keys are searched linearly. Beyond that an index is built.
 const MAX_LINEAR_SEARCH: usize = 16;
 
 /// The newest writes of a range after `base`, in order and without gaps. They are stored in their wire encoding, except for writes with
 /// a large value or a command to replay, which are kept *out of line*. Segments are filled and freed, but never moved.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Backlog {
-    /// The stamp before the oldest write kept.
+    /// The stamp (epoch and sequence number) of the write just before the oldest one kept.
     base: Stamp,
     /// The cumulative size of all writes up to `base`.
     trimmed: u64,
-    /// The newest stamp. It is cached here, like `total`, because reading it from a segment would be a cache miss.
+    /// The stamp of the newest write. It is cached here, like `total`, because reading it from a segment would be a cache miss.
     last: Stamp,
     /// The cumulative size of all writes up to `last`.
     total: u64,
@@ -48,7 +48,7 @@ struct Segment {
     text: Vec<u8>,
     /// The end offset of each write in `text`.
     ends: Vec<u32>,
-    /// The size and content of the last write, if it is stored out of line.
+    /// The size and content of the segment's last write, if that is kept outside `text` (a large value or a command to replay).
     out_of_line: Option<Box<(usize, Write)>>,
 }
 
@@ -56,14 +56,14 @@ struct Segment {
 #[derive(Debug)]
 pub(super) struct WriteBatch {
     pub writes: Writes,
-    /// The stamp of the last write in the batch.
+    /// The epoch and sequence number of the last write in the batch.
     pub last: Stamp,
-    /// The size of the writes in the backlog.
+    /// The bytes that these writes take in the backlog.
     pub bytes: usize,
 }
 
 impl Segment {
-    /// The stamp of this segment's `count`-th write, counted from 1.
+    /// The epoch and sequence number of this segment's `count`-th write, counted from 1.
     fn stamp(&self, count: usize) -> Stamp {
         Stamp { epoch: self.epoch, sequence: Sequence(self.first.0 + count as u64 - 1) }
     }
@@ -91,12 +91,12 @@ impl Backlog {
         *self = Self { base, last: base, ..Self::default() };
     }
 
-    /// The stamp that the first write kept here follows.
+    /// The stamp of the write just before the oldest one kept.
     pub fn base(&self) -> Stamp {
         self.base
     }
 
-    /// The stamp of the newest write.
+    /// The epoch and sequence number of the newest write.
     pub fn last(&self) -> Stamp {
         self.last
     }
@@ -128,14 +128,15 @@ impl Backlog {
             segment.out_of_line = Some(Box::new((size(&write), write)));
         }
         (self.last, self.total) = (stamp, segment.cost(segment.ends.len()));
-        // The segment is closed, and its spare capacity would be memory that is not accounted for.
+        // No more writes go into this segment, so its spare capacity would be memory that is not accounted for.
         if segment.out_of_line.is_some() || needed > *SEGMENT_BYTES.end() {
             segment.text.shrink_to_fit();
             segment.ends.shrink_to_fit();
         }
     }
 
-    /// Whether a stamp is the base or one of the kept writes. Both epoch and sequence number must match (G6).
+    /// Whether `stamp` names a kept write or the one just before them. Both epoch and sequence number must match (guard G6 in
+    /// docs/protocol.md).
     pub fn knows(&self, stamp: Stamp) -> bool {
         let found = match self.segment(stamp.sequence) {
             Some(segment) => Some(segment.stamp(segment.count_until(stamp.sequence))),
@@ -149,7 +150,7 @@ impl Backlog {
         self.run(previous, limit, pool, |_, write| Write { recipe: None, ..write.clone() })
     }
 
-    /// The same for a serving replica: a write after `values_until` is sent as its command, if it has one to replay.
+    /// Like `batch_after`, for a serving replica: a write after `values_until` is sent as its command, if it has one to replay.
     pub fn recipes_after(&self, previous: Stamp, values_until: Sequence, limit: usize, pool: &mut Pool) -> WriteBatch {
         self.run(previous, limit, pool, |sequence, write| match &write.recipe {
             Some(recipe) if sequence > values_until => Write { changes: Vec::new(), recipe: Some(recipe.clone()) },
@@ -157,7 +158,7 @@ impl Backlog {
         })
     }
 
-    /// `encode` gives the form in which an out-of-line write is sent.
+    /// Builds a batch of the writes after `previous`. `encode` chooses the form (values or command) of each out-of-line write.
     fn run(
         &self,
         previous: Stamp,
@@ -165,7 +166,7 @@ impl Backlog {
         pool: &mut Pool,
         encode: impl Fn(Sequence, &Write) -> Write,
     ) -> WriteBatch {
-        // The receiver numbers the writes from `previous`, so any other starting point would give them wrong stamps.
+        // The receiver numbers the writes from `previous` on, so any other starting point would give them wrong sequence numbers.
         assert!(self.knows(previous), "recent writes from {} to {} do not reach {previous}", self.base, self.last());
         let (mut last, from) = (previous.sequence, self.cost(previous.sequence));
         let (mut out_of_line, mut until) = (Vec::new(), from);
@@ -235,7 +236,7 @@ impl Backlog {
         self.segments.back().into_iter().for_each(prefetch::value);
     }
 
-    /// The second stage: prefetches the memory for the next write.
+    /// Prefetches the memory for the next write into the CPU cache. Call it after `prefetch`.
     #[inline]
     pub fn prefetch_end(&self) {
         let Some(segment) = self.segments.back() else { return };
@@ -292,14 +293,15 @@ impl Backlog {
     }
 }
 
-/// The keys written or deleted after the commit point. Every replica tracks them, because any may become the head.
+/// The keys whose last write may not be on all replicas yet. Every replica tracks them, because any may become the head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Dirty {
-    /// The key hashes in write order. A hash collision only makes another key dirty for a moment.
+    /// The key hashes in write order. A hash collision only makes a read of another key wait for a moment.
     written: VecDeque<(Sequence, u64)>,
-    /// The last write of each hash. This index is built when there are too many for a linear search, and used until all are clean.
+    /// The last write of each key hash. This index is built when `written` is too long for a linear search, and used until it empties.
     keys: BTreeMap<u64, Sequence>,
-    /// All keys are dirty until this write is clean: after a flush, or after a full copy whose commit point is not known yet.
+    /// Every key counts as not yet replicated until this write is on all replicas. Set by `FLUSHDB`, and by a full copy, whose
+    /// commit point is unknown.
     all: Sequence,
 }
 
@@ -308,13 +310,13 @@ impl Dirty {
         *self = Self::default();
     }
 
-    /// Marks all keys as dirty until `sequence` is clean.
+    /// Marks all keys as not yet replicated, until the write `sequence` is on all replicas.
     pub fn note_all(&mut self, sequence: Sequence) {
         self.all = self.all.max(sequence);
     }
 
     pub fn note(&mut self, sequence: Sequence, write: WriteRef<'_>) {
-        // A write that changes the elements of a key's collection also changes the key.
+        // A write to a collection's elements also changes the collection's key, so elements can be skipped.
         for key in write.changes().filter(|change| !change.is_element()).map(ChangeRef::key) {
             let Some(key) = key else {
                 self.all = sequence;
@@ -355,7 +357,7 @@ impl Dirty {
         }
     }
 
-    /// Prefetches the oldest entry, or the slot for it.
+    /// Prefetches the front of `written` into the CPU cache.
     #[inline]
     pub fn prefetch(&self) {
         prefetch::queue_front(&self.written);
@@ -430,7 +432,7 @@ mod tests {
     #[test]
     fn the_backlog_is_trimmed_as_far_as_the_floor_allows() {
         let mut backlog = backlog();
-        // Epoch, count, kind and length before a key of two bytes.
+        // An encoded write takes six bytes: one each for epoch, change count, kind and key length, and two for the key.
         let each = WRITE_BYTES + 6;
         let kept = |backlog: &Backlog| backlog.last().sequence.0 - backlog.base().sequence.0;
         assert_eq!(backlog.bytes_after(Sequence(3)), 5 * each);

@@ -1,14 +1,15 @@
 //! Replicates a command instead of the values that it produced (`replication.mode = command`).
 //!
-//! Appending ten bytes to a plain string produces a whole new value. A serving replica has the same data as its predecessor before each write
-//! (G6), so it can run the command again with the head's wall clock. Each replica keeps the resulting values in its backlog. A replica
-//! that missed writes is always sent values, and so is a joiner, which may lack the keys (G9).
+//! Appending ten bytes to a plain string produces a whole new value. A serving replica has the same data as its predecessor before
+//! each write (guard G6 in docs/protocol.md), so it can run the command again with the head's wall clock. Each replica keeps the
+//! resulting values in its backlog. A replica that missed writes is always sent values, and so is a joiner, which may lack the keys
+//! (guard G9).
 //!
 //! Such a command with its clock is a `ReplicatedCommand`. Only the string commands of the first feature level have one, and only while they write plain
 //! strings. Other commands may be random, and replicate just the elements that they change anyway.
 //!
-//! A recipe carries a digest of the head's changes. A replica that gets another result, because it runs another version or its copy is
-//! damaged, applies nothing and asks for the values.
+//! A replicated command (*recipe*) carries a digest of the head's changes. A replica that gets another result, because it runs
+//! another version or its copy is damaged, applies nothing and asks for the values.
 
 use bytes::Bytes;
 use twox_hash::XxHash3_64;
@@ -48,7 +49,7 @@ impl RangeReplica {
             return None;
         }
         let now = Now { wall_ms: recipe.wall_ms, ..ctx.now };
-        // The head wrote plain strings, whichever feature level it knew of.
+        // The head replicates a command only if it wrote plain strings, so the replay uses the feature level that has nothing else.
         let options = Options { level: FeatureLevel::BASE, ..Options::default() };
         let changes = commands::execute_with(options, &mut self.keyspace, now, &recipe.words).changes;
         (digest(changes.iter().map(ChangeRef::from)) == recipe.digest)
@@ -65,7 +66,7 @@ fn size_of_arguments(words: &[impl AsRef<[u8]>]) -> usize {
     RECIPE_BYTES + words.iter().map(|word| ARGUMENT_BYTES + word.as_ref().len()).sum::<usize>()
 }
 
-/// XXH3 (Collet) of the changes, each hash seeding the next.
+/// A digest of the changes: XXH3, with each hash seeding the next.
 fn digest<'a>(changes: impl Iterator<Item = ChangeRef<'a>>) -> u64 {
     let hash = XxHash3_64::oneshot_with_seed;
     let expiry = |expires_ms: Option<u64>| expires_ms.unwrap_or(u64::MAX).to_le_bytes();

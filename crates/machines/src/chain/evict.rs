@@ -10,10 +10,11 @@ use crate::chain::{Context, FULL_LEVEL, RangeReplica, StoreContext, memory};
 use keyval_engine::keyspace::{CURSOR_BITS, Sample};
 use keyval_types::{Eviction, KeyspaceEvents};
 
-/// An excess below this level is too small to correct.
+/// The memory use (in thousandths of the limit) from which a head evicts even without new writes. A smaller excess is tolerated.
 const MIN_EXCESS_LEVEL: u16 = FULL_LEVEL + FULL_LEVEL / 100;
-/// Under a `volatile-*` policy, another full node counts as at least this far over its limit. Heads with evictable keys then keep evicting
-/// until that node has room, which a head without such keys could neither free nor accept writes for.
+/// Under a `volatile-*` policy, another full node counts as at least this many thousandths over its limit. Heads that have keys
+/// with a TTL then keep evicting until that node has room. A head without such keys depends on that: it cannot evict, and refuses
+/// writes meanwhile.
 const MIN_VOLATILE_EXCESS: u16 = FULL_LEVEL / 100;
 
 impl RangeReplica {
@@ -54,7 +55,7 @@ impl RangeReplica {
             .collect()
     }
 
-    /// About how many keys of this range must be evicted to pay the debt.
+    /// About how many keys of this range must be evicted to free the bytes that the store has to evict.
     pub fn keys_to_evict(&self, shared: &StoreContext) -> usize {
         shared.memory.debt().div_ceil((self.keyspace.bytes() / self.keyspace.len().max(1)).max(1))
     }

@@ -5,8 +5,8 @@
 //! anything but its own replication, and the session then sends it as a request.
 //!
 //! - A command that is blocked has had no effect.
-//! - A reply leaves only under valid leases, and only when every write that it reflects is clean (G11).
-//! - Only a head commits. Another replica answers keyed reads of clean keys, where the mesh allows that (G26).
+//! - A reply leaves only under valid leases, and only when every write that it reflects is clean (guard G11 in docs/protocol.md).
+//! - Only a head commits. Another replica answers keyed reads of clean keys, where the mesh allows that (guard G26).
 
 use std::time::Duration;
 
@@ -29,10 +29,10 @@ use crate::chain::queue::{PendingRequest, ReplyKind};
 use crate::chain::script::nothing_to_kill;
 use crate::chain::{Context, RangeReplica, memory};
 
-/// Where a reply goes if it has to wait.
+/// Identifies the command that a reply belongs to, for a reply that is sent later.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplyTo {
-    /// The batch of the command.
+    /// Identifies the batch that the command arrived in.
     pub ticket: u64,
     /// The command's index in that batch.
     pub place: u32,
@@ -53,38 +53,39 @@ pub(crate) struct Invocation<'a> {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Operation<'a> {
-    /// A data command, with the location of its first key if that was prefetched.
+    /// A data command, with a lookup hint for its first key if that was prefetched.
     Data(Call<'a>, Option<Hint>),
-    /// Any other request: one for the replication state or the watched keys, or an unknown command from a peer.
+    /// Any other request, such as `WATCH`, `MESH FOLLOW` or an unknown command from a peer.
     Other(&'a Request),
     /// A request from the coordinator of a cross-range transaction. Its handler checks locks itself.
     Participant,
 }
 
-/// What became of a command.
+/// The result of trying to execute a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
-    /// The reply is in the writer and may be sent.
+    /// The reply is in the `ReplyWriter` and may be sent.
     Replied,
-    /// As `Replied`, and the command set an expiry, left orphans or announcements, or changed a key with waiters, so the range must be settled.
+    /// Like `Replied`, but the caller must also call `settle`: the command set an expiry, deleted a large collection, queued
+    /// messages, or changed a key that clients are blocked on.
     RepliedWithExpiry,
-    /// The reply waits in the range's queue. The range must be settled.
+    /// The command has run, and its reply waits for replication or leases. The caller must call `settle`.
     Waiting,
-    /// Nothing happened.
+    /// The command cannot run now, and has had no effect.
     Blocked,
 }
 
-/// What admission allows a command to do.
+/// What `admit` found out about a command that may run.
 #[derive(Clone, Copy, Debug)]
 struct Admission {
     /// The leases allow a reply at this instant. A new head may execute commands without them, and reply later.
     may_reply: bool,
-    /// The range has no other replica and no archive, so a write is clean as soon as it is applied.
+    /// Whether the range has no other replica and no archive, so that a write is committed as soon as it is applied.
     is_unreplicated: bool,
 }
 
 impl<'a> Invocation<'a> {
-    /// The call, if it accesses only the keys among its arguments.
+    /// The data command, if it accesses only the keys among its arguments.
     #[inline(always)]
     fn keyed(&self) -> Option<Call<'a>> {
         match self.operation {
@@ -119,7 +120,7 @@ impl RangeReplica {
                 operation: call.map_or(Operation::Other(request), |call| Operation::Data(call, None)),
                 writes: request.write,
                 is_direct: false,
-                // The router sends a read to another replica only for a client that accepts that.
+                // The router sends a read to a replica other than the head only if the client accepts that.
                 replica_reads: true,
                 reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
             };
@@ -183,7 +184,7 @@ impl RangeReplica {
             return Status::Blocked;
         }
         if invocation.writes && !admission.is_unreplicated {
-            // The reply will probably wait for replication.
+            // The reply will probably wait for replication, so build it as a value instead of encoding it into the output buffer.
             reply.restart_as_value();
         }
         let tally = ctx.shared.change_log().tally.mark();
@@ -224,10 +225,11 @@ impl RangeReplica {
         if self.is_lent() {
             return None;
         }
-        // G11: the leases are checked for the instant of this step, which is also the instant at which the value is read.
+        // The leases are checked for the instant of this step, which is also the instant at which the value is read (guard G11).
         let may_reply = self.may_reply(ctx);
         if invocation.is_direct {
-            // Held commands must not be overtaken, and eviction runs only in a step.
+            // A command on the fast path must not overtake queued commands, and cannot trigger eviction, which only the store's
+            // `step` does.
             if !may_reply
                 || self.queue.held() > 0
                 || invocation.writes && !memory::allows_direct_write((self.range, &self.chain), ctx.shared)
@@ -251,7 +253,7 @@ impl RangeReplica {
         if let Some(finished) = ctx.shared.take_finished_script() {
             return reply.replace(finished);
         }
-        // G9: a command that looks at all keys sees them after as many expiries as fit into this step.
+        // A command that may look at any key, such as `DBSIZE`, first has a batch of expired keys deleted (guard G9).
         if invocation.keyed().is_none() && self.expires_now(ctx) {
             self.expire(ctx);
         }
@@ -307,7 +309,7 @@ impl RangeReplica {
         }
     }
 
-    /// The error for a command that its table entry rules out at present.
+    /// The error if a command is not allowed now: its feature level is too high, its database has moved, or memory is full.
     #[inline(always)]
     fn refusal(&self, call: Call<'_>, ctx: &Context) -> Option<Reply> {
         if call.command.work.level > FeatureLevel::BASE
@@ -327,7 +329,7 @@ impl RangeReplica {
         memory::refuse_growth((self.range, &self.chain), ctx.shared)
     }
 
-    /// Finishes a command that changed nothing. Its reply waits for the dirty keys that it saw.
+    /// Finishes a command that changed nothing. If it read a key whose last write is not on all replicas yet, its reply waits for that.
     #[inline(always)]
     fn finish_read(
         &mut self,
@@ -348,7 +350,7 @@ impl RangeReplica {
         Status::Waiting
     }
 
-    /// Finishes a command that has changes. That includes a read that found an expired key (G9).
+    /// Finishes a command that has changes. That includes a read that found an expired key (guard G9).
     #[inline(always)]
     fn finish_write(
         &mut self,
@@ -367,7 +369,7 @@ impl RangeReplica {
         }
         let expiry = ctx.shared.change_log().earliest_expiry();
         self.commit(invocation, admission, ctx);
-        // The reply to a direct write that is replicated or archived leaves with the step that settles the range.
+        // A write on the fast path replies here only if it is neither replicated nor archived. Otherwise `settle` sends its reply.
         if admission.is_unreplicated || !is_direct && admission.may_reply && self.clean == self.applied.sequence {
             let is_covered = expiry.is_none_or(|expiry| self.wakes_by(expiry, ctx)) && !self.is_sweep_behind();
             return if is_covered && !self.has_announcements() && !self.may_wake() {
@@ -381,7 +383,7 @@ impl RangeReplica {
         Status::Waiting
     }
 
-    /// Finishes a command that has published or notified, with or without changes.
+    /// Finishes a command that has published messages or caused keyspace notifications, with or without changes.
     #[inline(never)]
     fn finish_messages(
         &mut self,
@@ -393,7 +395,8 @@ impl RangeReplica {
         let log = ctx.shared.change_log();
         let (is_read, publishes, messages) = (log.is_empty(), log.outbox.publishes(), log.outbox.take());
         let status = match (is_read, publishes) {
-            // The reply must not leave before the messages do, in a step.
+            // On the fast path the reply would leave now, ahead of the messages, which only `settle` sends. So the command must be
+            // queued.
             (_, true) if invocation.is_direct && (is_read || admission.is_unreplicated) => Status::Blocked,
             (false, _) => self.finish_write(invocation, admission, reply, ctx),
             (true, false) => self.finish_read(invocation, admission, reply, ctx),
@@ -445,7 +448,7 @@ impl RangeReplica {
         }
     }
 
-    /// Whether the queue can take a reply, or will not have to.
+    /// Whether the reply can be queued, or can be sent at once and so needs no room.
     fn has_room_for_reply(&self, admission: Admission, ctx: &Context) -> bool {
         self.queue.has_room(ctx) || admission.may_reply && !self.waits_for_successor() && !self.is_clean_frozen(ctx)
     }
@@ -455,7 +458,7 @@ impl RangeReplica {
         invocation.keyed().is_none_or(|call| call.command.reads_unnamed_keys() || call.keys().any(is_dirty))
     }
 
-    /// Whether the range's timer fires by this wall-clock time anyway. It usually does where many keys expire, which saves a step.
+    /// Whether the range's timer already fires by this wall-clock time, so that a new expiry needs no `settle` to set it.
     fn wakes_by(&self, expires_ms: u64, ctx: &Context) -> bool {
         let deadline = ctx.instant() + Duration::from_millis(expires_ms.saturating_sub(ctx.now.wall_ms));
         self.alarm.is_some_and(|alarm| alarm <= deadline) && !self.is_expiry_behind()

@@ -1,5 +1,5 @@
-//! Active expiry: the head deletes expired keys with ordinary writes (G9). Clients never wait for that, because an expired key already reads
-//! as missing.
+//! Active expiry: the head deletes expired keys with ordinary writes (guard G9 in docs/protocol.md). Clients never wait for that,
+//! because an expired key already reads as missing.
 //!
 //! When many keys expire at once, as after a bulk load with one TTL, they are deleted in small batches. The ranges of a store take turns,
 //! and clients are served in between. Turns come faster the further behind expiry is. If clients add keys with a TTL to a range that is
@@ -12,13 +12,13 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_types::{Instant, KeyspaceEvents};
 
-/// The pause between two turns, unless expiry is behind.
+/// The pause between two batches of deleting expired keys. It is shorter when expiry is behind.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// The most batches that one step deletes, and also the most by which turns speed up when expiry is behind.
+/// The most batches of expired keys that one step deletes, and also the largest factor by which `PAUSE` shrinks.
 const MAX_BATCHES: u32 = 4;
 
-/// A range stops waiting for its turn once it has gained this many keys with a TTL.
+/// A range that waits for its turn to delete expired keys deletes some at once if it has gained this many keys with a TTL.
 const MAX_NEW_TTL_KEYS: usize = 16;
 
 /// Schedules the turns in which the ranges of a store delete expired keys.
@@ -26,9 +26,9 @@ const MAX_NEW_TTL_KEYS: usize = 16;
 pub(crate) struct ExpiryScheduler {
     /// The instant of the last step that deleted expired keys.
     step: Instant,
-    /// The number of keys deleted in that step.
+    /// The number of keys deleted in the step at `step`.
     deleted: usize,
-    /// The latest turn scheduled.
+    /// The time of the latest turn that was given to any range.
     last: Instant,
 }
 
@@ -66,7 +66,7 @@ impl RangeReplica {
         }
     }
 
-    /// Whether keys with a TTL are added faster than expired ones are deleted. The range must then be settled.
+    /// Whether keys with a TTL are added faster than expired ones are deleted. The caller must then call `settle`.
     #[inline]
     pub fn is_expiry_behind(&self) -> bool {
         self.expiry_turn.is_some() && self.keyspace.expiring() >= self.ttl_key_count + MAX_NEW_TTL_KEYS
@@ -76,7 +76,7 @@ impl RangeReplica {
     pub(super) fn expire(&mut self, ctx: &mut Context) {
         let most = ctx.shared.limits.keys_a_step;
         let room = ctx.shared.expiry.room(ctx.instant(), most);
-        // A large key counts as several.
+        // In a range with large keys, each counts as several, which bounds the memory freed in one step.
         let times = (self.bytes_per_key() * most / garbage::BYTES_PER_ROUND).max(1);
         let deleted = self.delete_expired(room.div_ceil(times), ctx);
         ctx.shared.expiry.deleted += deleted * times;
@@ -102,7 +102,8 @@ impl RangeReplica {
         count
     }
 
-    /// Keeps the changes of hashes whose key is not locked. Each hash's changes end with a change of its key.
+    /// Filters out the changes to hashes that a transaction has locked. In `changes`, the deleted fields of each hash are followed
+    /// by one change to the hash's key.
     fn unlocked(&self, changes: Vec<Change>) -> Vec<Change> {
         if !self.has_transactions() {
             return changes;
@@ -126,11 +127,12 @@ impl RangeReplica {
         self.first_expiry().is_some_and(|end| end <= ctx.now.wall_ms)
     }
 
-    /// When the next key has to be deleted.
+    /// When this head must next delete expired keys or hash fields.
     pub(super) fn next_expiry(&mut self, ctx: &mut Context) -> Option<Instant> {
         let end = self.first_expiry().filter(|_| self.is_head())?;
         let (now, left) = (ctx.instant(), Duration::from_millis(end.saturating_sub(ctx.now.wall_ms)));
-        // A scheduled turn is kept even if its keys are deleted sooner. So each range has at most one, which bounds the wait for the last.
+        // A scheduled turn is kept even if its keys are deleted sooner. So each range has at most one turn, which bounds the queue
+        // of turns.
         self.expiry_turn = self.expiry_turn.filter(|turn| *turn > now);
         if !left.is_zero() {
             return Some(now + left);

@@ -22,7 +22,7 @@ use keyval_messages::pool::Pool;
 use keyval_types::{Epoch, Sequence, Stamp};
 use keyval_wire::codec;
 
-/// How long after a follower's request the head keeps a backlog for it, even if the range has no other replica.
+/// How long after a backup's last `MESH FOLLOW` the head keeps recent writes for it, even if the range has no other replica.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl RangeReplica {
@@ -61,7 +61,7 @@ impl RangeReplica {
         if sends_keys { self.with_keys(reply, limit) } else { reply }
     }
 
-    /// Adds the next records.
+    /// Adds the next chunk of keys or collection elements to a reply, and advances its position.
     fn with_keys(&self, mut reply: FollowReply, limit: usize) -> FollowReply {
         let after = reply.place.after.take().map(|key| RecordKey { key, is_element: reply.place.in_elements });
         let records = self.keyspace.records(after.as_ref(), limit);
@@ -77,13 +77,13 @@ impl RangeReplica {
         self.chain.holders.len() == 1 && self.chain.former.is_empty() && self.followed_until.is_none()
     }
 
-    /// Keeps a backlog for the follower for a while, even if there is no other replica.
+    /// Keeps recent writes for a backup client for `FOLLOWER_TIMEOUT`, even if there is no other replica.
     fn remember_for_follower(&mut self, ctx: &Context) {
         self.followed_until = Some(ctx.instant() + FOLLOWER_TIMEOUT);
         self.sole = false;
     }
 
-    /// Stops keeping a backlog for a follower that has timed out.
+    /// Stops keeping recent writes for a backup client that has timed out.
     pub(super) fn forget_follower(&mut self, ctx: &Context) {
         if self.followed_until.is_some_and(|until| ctx.instant() >= until) {
             self.followed_until = None;
@@ -92,7 +92,7 @@ impl RangeReplica {
     }
 }
 
-/// Parses the arguments of `MESH FOLLOW` after the slot: the follower's position if its copy has started, and the last write it wants.
+/// Parses the arguments of `MESH FOLLOW` after the slot: the backup's position if its copy has started, and the last write it wants.
 fn parse_options(words: &[Bytes]) -> Result<(Option<FollowPosition>, Sequence), Reply> {
     let number = |word: &[u8]| integer(word).and_then(|number| u64::try_from(number).ok());
     let number = |word: &[u8]| number(word).ok_or_else(errors::not_an_integer);

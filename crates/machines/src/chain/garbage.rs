@@ -5,20 +5,20 @@ use std::time::Duration;
 use keyval_engine::keyspace::{Amount, DiscardedKeyspace, Keyspace};
 use keyval_types::Instant;
 
-/// The pause between two rounds of freeing.
+/// The pause between two batches of freeing memory.
 const ROUND_PAUSE: Duration = Duration::from_millis(1);
 
-/// The garbage is freed within about this many rounds, however large it is.
+/// Discarded keyspaces are freed within about this many batches, however large they are.
 const MAX_ROUNDS: usize = 8_192;
 
-/// The bytes freed in one round. Allocators return freed memory to the system in one go shortly afterwards, which stalls clients.
+/// The bytes freed in one batch. It is small because the allocator soon returns freed memory to the system at once, which stalls clients.
 pub(super) const BYTES_PER_ROUND: usize = 1 << 20;
 
 /// The dropped keyspaces that are still to be freed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Garbage {
     remains: Vec<DiscardedKeyspace>,
-    /// When the next round is due.
+    /// When the next batch is freed.
     due: Option<Instant>,
 }
 
@@ -34,7 +34,7 @@ impl Garbage {
         self.remains.iter().map(|remains| remains.remaining().bytes).sum()
     }
 
-    /// Frees `count` keys if a round is due, or more if there is much garbage, so that it cannot grow without bound.
+    /// Frees `count` keys if a batch is due, or more if there is much garbage, so that it cannot grow without bound.
     pub fn free_some(&mut self, now: Instant, count: usize) {
         if self.remains.is_empty() || self.due.is_some_and(|due| now < due) {
             return;
@@ -49,7 +49,7 @@ impl Garbage {
         self.due = (!self.remains.is_empty()).then(|| now + ROUND_PAUSE);
     }
 
-    /// When the next round is due.
+    /// When the next batch is freed. None if nothing is left.
     pub fn deadline(&self) -> Option<Instant> {
         self.due
     }

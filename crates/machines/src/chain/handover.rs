@@ -1,4 +1,4 @@
-//! Hands a range over to another replica without a gap in service (G20, G21).
+//! Hands a range over to another replica without a gap in service (guards G20 and G21 in docs/protocol.md).
 //!
 //! At the commander's request the head *parks*: it stops accepting writes for the rest of its epoch, and reports that once all its writes
 //! are clean. If it can, it also *releases* the range: it stops replying, and sends `Released` to the other replicas. The head of the next
@@ -13,7 +13,7 @@ use keyval_messages::chain::ChainMessage;
 use keyval_messages::ownership::Replica;
 use keyval_types::{Epoch, Incarnation, Instant, NodeId};
 
-/// How far a head has come in handing its range over. Within an epoch it only moves forward.
+/// How far a head has come in handing its range over to another replica. Within an epoch it only moves forward.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Handover(Stage);
 
@@ -21,12 +21,12 @@ pub(super) struct Handover(Stage);
 enum Stage {
     #[default]
     NotRequested,
-    /// The head accepts writes until all serving replicas have acknowledged in this epoch, because a next head that had skipped the
-    /// epoch would have to wait for a whole lease (G21).
+    /// The commander has asked for a handover. The head still accepts writes until all serving replicas have acknowledged in this
+    /// epoch, because a next head that had skipped the epoch would have to wait for a whole lease (guard G21).
     Requested,
     /// The head accepts no more writes in this epoch. `reported_at` is when it last reported that to the commander.
     Parked { reported_at: Option<Instant> },
-    /// The head also sends no more replies in this epoch.
+    /// The head accepts no more writes and sends no more replies in this epoch.
     Released { reported_at: Instant },
 }
 
@@ -39,7 +39,7 @@ impl Handover {
         matches!(self.0, Stage::Released { .. }) && !planted::is(Bug::ReleasedAnswers)
     }
 
-    /// When the report to the commander must be repeated. None before the first report.
+    /// When the head must tell the commander again that it has stopped accepting writes. None before the first report.
     pub fn next_report(self, period: Duration) -> Option<Instant> {
         match self.0 {
             Stage::Parked { reported_at: Some(at) } | Stage::Released { reported_at: at } => Some(at + period),
@@ -48,7 +48,7 @@ impl Handover {
     }
 
     fn request(&mut self) {
-        // G20: only a later epoch ends a handover, so repeated requests are harmless.
+        // Only a later epoch ends a handover, so repeated requests are harmless (guard G20).
         if self.0 == Stage::NotRequested {
             self.0 = Stage::Requested;
         }
@@ -72,17 +72,17 @@ impl Handover {
     }
 }
 
-/// The `Released` messages that a replica has received or still expects (G21).
+/// Tracks the `Released` message, with which a head promises to send no more replies, so that the next need not wait (guard G21).
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Releases {
     /// The head of this epoch has sent `Released`, and so never replies in this epoch again.
     is_received: bool,
-    /// The previous epoch and its head, whose `Released` may still arrive and end this head's lease wait.
+    /// The previous epoch and its head. If that head's `Released` still arrives, this head need not wait for its leases to expire.
     expected: Option<(Epoch, NodeId, Incarnation)>,
 }
 
 impl Releases {
-    /// Whether the head of the current epoch has released the range.
+    /// Whether the head of the current epoch has promised to send no more replies.
     pub fn is_received(&self) -> bool {
         self.is_received
     }
@@ -97,7 +97,7 @@ impl Releases {
         self.expected = Some((epoch, head.node, head.incarnation));
     }
 
-    /// Whether a `Released` message of another epoch is the expected one. The dictionary travels separately, and may arrive first.
+    /// Whether a `Released` message of another epoch is the expected one. It can be late because the new chain travels separately.
     pub fn receive_late(&mut self, epoch: Epoch, from: NodeId, incarnation: Incarnation) -> bool {
         self.expected.take_if(|expected| *expected == (epoch, from, incarnation)).is_some()
     }
@@ -111,19 +111,19 @@ impl RangeReplica {
         }
     }
 
-    /// Whether all serving replicas after this one have acknowledged the clean writes in this epoch.
+    /// Whether all serving replicas after this one have acknowledged, in this epoch, the writes up to the commit point.
     fn successors_have_acked(&self) -> bool {
         let successor = self.successor.as_ref().filter(|successor| successor.serves);
         successor.is_none_or(|successor| successor.has_acked && successor.acked >= self.clean)
     }
 
-    /// Whether all writes are clean and no reply is waiting, so that a head may report that it is parked.
+    /// Whether all writes are on all replicas and no reply is waiting, so that the head is ready for a handover.
     pub(super) fn is_drained(&self) -> bool {
         self.clean == self.applied.sequence && self.queue.waiting() == 0
     }
 
-    /// G20: reports that the head has stopped accepting writes and that all are clean. Repeats every heartbeat until the epoch changes.
-    /// Waiting replies are sent first.
+    /// Tells the commander that the head is ready for a handover: it accepts no more writes, all are replicated, and their replies
+    /// are sent (guard G20). Repeats every heartbeat until the epoch changes.
     pub(super) fn report_parked(&mut self, ctx: &mut Context) {
         let now = ctx.instant();
         if self.handover.is_requested() && self.successors_have_acked() {
@@ -132,7 +132,8 @@ impl RangeReplica {
         if !self.handover.is_report_due(ctx) || !self.is_drained() {
             return;
         }
-        // G21: after this head's lease wait no earlier head can reply. So if this one stops replying too, the next need not wait.
+        // Once this head has waited out the leases of earlier heads, none of them can reply. So if it stops replying too, the next
+        // head need not wait (guard G21).
         let releases = self.handover.is_released() || !self.leases.is_waiting(now) && self.chain.serving().count() > 1;
         self.handover.note_report(now, releases);
         if releases {

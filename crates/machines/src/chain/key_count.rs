@@ -6,7 +6,7 @@ use crate::chain::RangeReplica;
 
 const NAME: &[u8] = b"KEYCOUNT";
 
-/// The arguments of the request. Its reply is the number of keys, as for `DBSIZE`, and the number of those with an expiry.
+/// The arguments of the `KEYCOUNT` request. Its reply is the number of keys, as for `DBSIZE`, and the number of those with an expiry.
 pub fn key_count_request() -> CommandArgs {
     std::iter::once(bytes::Bytes::from_static(NAME)).collect()
 }

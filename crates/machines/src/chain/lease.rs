@@ -16,9 +16,9 @@ use keyval_types::Instant;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HeldLeases {
     leases: Arc<Leases>,
-    /// Incremented whenever the ranges' cached expiries become stale.
+    /// Incremented whenever the lease expiry that each range has cached becomes stale.
     round: u64,
-    /// The instant of the previous step, for a planted bug.
+    /// The instant of the store's previous step. Only a bug that the simulator injects uses it.
     #[cfg(feature = "planted")]
     previous_step: Instant,
 }
@@ -43,16 +43,17 @@ impl HeldLeases {
 /// The interval in which one replica's leases allow it to reply.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LeaseState {
-    /// The round of [`HeldLeases`] for which `valid_until` was computed. None after a change of epoch.
+    /// The value of `HeldLeases::round` for which `valid_until` was computed. None after a change of epoch.
     cached_round: Option<u64>,
     /// The earliest expiry among the required leases.
     valid_until: Instant,
-    /// The end of the wait for an earlier head's leases to expire (G13, G14).
+    /// The end of the wait for an earlier head's leases to expire (guards G13 and G14 in docs/protocol.md).
     wait_until: Instant,
 }
 
 impl LeaseState {
-    /// Whether the lease wait is over and there is a lease from every grantor. `chain` is dereferenced only if the cache is stale.
+    /// Whether earlier heads' leases have expired and this replica holds every lease that it needs. `chain` is dereferenced only if
+    /// the cache is stale.
     #[inline]
     pub fn is_valid(&mut self, chain: &Arc<Chain>, is_head: bool, ctx: &Context) -> bool {
         let round = Some(ctx.shared.leases.round);
@@ -92,15 +93,15 @@ impl LeaseState {
         self.wait_until = self.wait_until.max(until);
     }
 
-    /// Ends the lease wait early, because the previous head has released the range (G21).
+    /// Stops waiting for the previous head's leases to expire, because that head has promised to send no more replies (guard G21).
     pub fn end_wait(&mut self, now: Instant) {
         self.wait_until = now;
     }
 }
 
 impl RangeReplica {
-    /// G11: whether this replica may reply as the head now. It must not have released the range, must be past its lease wait, and must
-    /// hold a lease from every grantor. Call this after reading the value.
+    /// Whether this replica may reply as the head now (guard G11). It must not have given up the range in a handover, earlier
+    /// heads' leases must have expired, and it must hold a lease from every other member. Call this after reading the value.
     #[inline]
     pub(super) fn may_reply(&mut self, ctx: &Context) -> bool {
         self.is_head() && !self.handover.is_released() && self.leases.is_valid(&self.chain, true, ctx)
@@ -111,8 +112,8 @@ impl RangeReplica {
         self.is_head() && !self.handover.is_released() && self.leases.is_valid_at(now, &self.chain, true, shared)
     }
 
-    /// Whether a new head may execute commands during its lease wait, although it cannot reply yet. Their writes then replicate in the
-    /// meantime. A head without serving peers would gain nothing.
+    /// Whether a new head may execute commands while it waits for the old head's leases to expire, although it cannot reply yet.
+    /// The writes then replicate in the meantime. A head without other serving replicas would gain nothing.
     pub(super) fn may_execute_early(&self, ctx: &Context) -> bool {
         self.is_head() && self.leases.is_waiting(ctx.instant()) && self.chain.serving().count() > 1
     }
@@ -122,17 +123,17 @@ impl RangeReplica {
 #[inline(never)]
 fn lease_expiry(chain: &Chain, is_head: bool, shared: &StoreContext) -> Instant {
     let leases = &shared.leases.leases;
-    // G24: after this instant the node has been out of touch with the commander for so long that it may be presumed dead.
+    // After this instant the node has been out of touch with the commander for so long that it may be presumed dead (guard G24).
     let mut until = leases.silent_after.unwrap_or(Instant(u64::MAX));
-    // G12: all other members are grantors, including loading and leaving ones.
+    // A lease is needed from every other member of the chain, including loading and leaving ones (guard G12).
     let is_grantor = |state| state == ReplicaState::Serving || !planted::is(Bug::LoadingGivesNone);
     for holder in chain.holders.iter().filter(|holder| holder.node != shared.me && is_grantor(holder.state)) {
         let granted = leases.members.get(&holder.node).into_iter().flatten();
-        // G1: a lease from another incarnation of the grantor is void.
+        // A lease is void unless it comes from the incarnation of the node that the chain lists (guard G1).
         let granted = granted.filter(|lease| lease.giver == holder.incarnation);
         until = until.min(latest_valid(granted, chain, is_head, shared));
     }
-    // A head without serving peers also needs the commander's lease: nothing else would stop it when it is partitioned.
+    // The only serving replica also needs a lease from the commander: nothing else would stop it when it is partitioned.
     let alone = chain.serving().all(|holder| holder.node == shared.me);
     if alone && planted::is(Bug::SoleUnleased) {
         until = Instant(u64::MAX);
@@ -159,7 +160,7 @@ fn latest_valid<'a>(
         .unwrap_or_default()
 }
 
-/// The instant at which leases are checked: that of this step, which is no earlier than the read of the value (G11).
+/// The instant at which leases are checked: that of this step, which is no earlier than the read of the value (guard G11).
 fn lease_check_instant(ctx: &Context) -> Instant {
     #[cfg(feature = "planted")]
     if planted::is(Bug::LeaseSeenBefore) {

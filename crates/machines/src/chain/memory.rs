@@ -1,8 +1,9 @@
 //! Memory accounting: which nodes are full, when writes are refused, and how much must be evicted.
 //!
-//! A node holds replicas of ranges whose head is elsewhere, and a replica cannot refuse a write. So nodes report their memory use in their
-//! heartbeats, and a range has room only if all its serving replicas do. Otherwise its head refuses commands that may need memory, or evicts
-//! as much as is added (`memory.policy`). An eviction is an ordinary write of the head, like an expiry (G9), so all replicas stay identical.
+//! A node holds replicas of ranges whose head is elsewhere, and a replica cannot refuse a write. So nodes report their memory use
+//! in their heartbeats, and a range has room only if all its serving replicas do. Otherwise its head refuses commands that may need
+//! memory, or evicts as much as is added (`memory.policy`). An eviction is an ordinary write of the head, like an expiry (guard G9
+//! in docs/protocol.md), so all replicas stay identical.
 //!
 //! The bytes that a store's heads must evict are its *debt*: what was added to ranges since they ran out of room, minus what was removed. So
 //! no node empties its own ranges because of writes at other heads. If a node exceeds its limit, because that was lowered or a range has
@@ -24,31 +25,32 @@ use keyval_types::{NodeId, RangeId};
 
 /// The usage level of a node at its memory limit. Levels are in thousandths of the limit.
 pub const FULL_LEVEL: u16 = 1_000;
-/// A full node has room again once its level has dropped to this.
+/// A full node has room again once its memory use has dropped to this many thousandths of its limit.
 const ROOM_LEVEL: u16 = 980;
-/// A head refuses growth when its debt exceeds its memory use divided by this, because eviction is not keeping up.
+/// A head refuses commands that need memory once the bytes still to be evicted exceed the store's memory use divided by this.
 const MAX_DEBT_DIVISOR: usize = 4;
-/// A debt is tolerated up to this size, or that fraction of the limit if less. A nearly empty head would otherwise refuse after one write.
+/// This many bytes may always await eviction (at most the memory limit divided by `MAX_DEBT_DIVISOR`). A nearly empty head would
+/// otherwise refuse commands after one write.
 const TOLERATED_DEBT: usize = 8 << 20;
-/// A debt below this many bytes waits for the next step, so that direct writes need no step of their own.
+/// Evicting fewer bytes than this can wait for the store's next step, so that writes can stay on the fast path.
 const SMALL_DEBT: usize = 64 << 10;
 
-/// A store's memory use and eviction debt, and which other nodes are full.
+/// A store's memory use, the bytes that it must evict (its *debt*), and which other nodes are full.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memory {
     /// Bytes of keys and values, with the pages that hold them.
     held: usize,
-    /// The part of the node's memory that pinned ranges take.
+    /// The node's memory in pinned (single-range) databases, which is charged to all workers equally.
     pinned: PinnedMemory,
     /// Bytes that the heads of this store must evict.
     debt: usize,
-    /// The part of the debt for which the last search found no evictable keys.
+    /// The part of `debt` for which the last search found no evictable keys.
     unpayable: usize,
-    /// The other nodes that are full, with their usage levels.
+    /// The other nodes that are full, with their memory use in thousandths of their limit.
     full: Arc<FullNodes>,
-    /// The debt is significant and no key is evictable, so commands that need memory are refused.
+    /// Whether a significant amount must be evicted but no key is evictable, so that commands that need memory are refused.
     stuck: bool,
-    /// The usage level last reported to other nodes.
+    /// The memory use last reported to other nodes, in thousandths of the limit.
     reported: u16,
     /// The numbers of expired and evicted keys.
     gone: RemovedKeys,
@@ -64,7 +66,7 @@ pub struct RemovedKeys {
 }
 
 impl Memory {
-    /// The memory of one of a node's workers.
+    /// The memory accounting of an empty store on worker number `worker` of `workers`.
     pub fn of_worker(worker: usize, workers: usize) -> Self {
         Self { pinned: PinnedMemory::new(worker, workers), ..Self::default() }
     }
@@ -94,7 +96,7 @@ impl Memory {
         self.charged() < limits.memory && self.full.is_empty()
     }
 
-    /// The most debt that one write can add, however large it is.
+    /// The most that one write can add to the bytes to evict: this store's excess over its limit, or unbounded if another node is full.
     fn max_new_debt(&self, limits: &Limits) -> usize {
         if self.full.is_empty() { self.charged().saturating_sub(limits.memory) } else { usize::MAX }
     }
@@ -103,12 +105,12 @@ impl Memory {
         limits.eviction.evicts() && !self.stuck && self.has_small_debt()
     }
 
-    /// Whether the debt is too small to delay any command for.
+    /// Whether so few bytes must be evicted that no command should be delayed for it.
     fn has_small_debt(&self) -> bool {
         self.debt < SMALL_DEBT.min(self.held / 256)
     }
 
-    /// Whether there is debt for which evictable keys may exist.
+    /// Whether bytes must be evicted for which no search has failed yet.
     pub fn has_payable_debt(&self) -> bool {
         self.debt > self.unpayable
     }
@@ -125,10 +127,10 @@ impl Memory {
         u16::try_from(held / limits.memory.max(1) as u64).unwrap_or(u16::MAX)
     }
 
-    /// This store's usage level, if it has changed enough to be reported. A full store keeps reporting full until it has some headroom,
-    /// so that the report does not flap.
+    /// This store's memory use in thousandths of its limit, if it has changed enough to be reported. A full store keeps reporting
+    /// full until it has some headroom, so that the report does not flap.
     pub fn take_report(&mut self, limits: &Limits) -> Option<u16> {
-        // A store that was full must still report that its limit was lifted.
+        // Without a limit there is nothing to report, except once after a limit was lifted.
         if limits.memory == usize::MAX && self.reported == 0 {
             return None;
         }
@@ -141,12 +143,12 @@ impl Memory {
         })
     }
 
-    /// The bytes of this worker's pinned ranges, if they have changed enough to be reported to the other workers.
+    /// The bytes of this worker's pinned (single-range) databases, if they have changed enough to be reported to the other workers.
     pub fn take_pinned_report(&mut self, limits: &Limits) -> Option<usize> {
         self.pinned.take_report(limits.memory)
     }
 
-    /// Records the bytes of another worker's pinned ranges.
+    /// Records the bytes of another worker's pinned (single-range) databases.
     pub fn set_pinned_bytes(&mut self, worker: usize, bytes: usize) {
         self.pinned.set(worker, bytes);
     }
@@ -169,17 +171,17 @@ impl Memory {
         self.debt
     }
 
-    /// Whether the debt is significant and no key is evictable.
+    /// Whether a significant amount must be evicted but no key is evictable.
     pub fn is_stuck(&self) -> bool {
         self.stuck
     }
 
-    /// Cancels the debt, because no node is full any more.
+    /// Cancels all pending eviction, because no node is full any more.
     pub fn clear_debt(&mut self) {
         (self.debt, self.unpayable, self.stuck) = (0, 0, false);
     }
 
-    /// Raises the debt to at least `bytes`, and allows another search for evictable keys for all of it.
+    /// Raises the bytes to evict to at least `bytes`, and allows a new search for evictable keys.
     pub fn raise_debt(&mut self, bytes: usize) {
         (self.debt, self.unpayable) = (self.debt.max(bytes), 0);
     }
@@ -187,13 +189,14 @@ impl Memory {
     /// Records whether a search of all ranges has found evictable keys.
     pub fn finish_search(&mut self, has_evictable_keys: bool, limits: &Limits) {
         if !has_evictable_keys {
-            // If the policy may evict any key and none is left, nothing that this store added takes memory any more.
+            // Under an `allkeys-*` policy, finding no key means that nothing which this store's heads added to full ranges is left.
             if !limits.eviction.is_volatile() {
                 self.debt = 0;
             }
             self.unpayable = self.debt;
         }
-        // A small debt refuses no writes. Otherwise a head could never accept the keys with a TTL that it needs in order to evict.
+        // A small amount to evict refuses no writes. Otherwise, under a `volatile-*` policy, a head could never accept the keys
+        // with a TTL that it needs in order to evict.
         self.stuck = !has_evictable_keys && self.debt > 0 && !self.has_small_debt();
     }
 }
@@ -206,7 +209,7 @@ pub(super) struct MemoryCharge {
 }
 
 impl MemoryCharge {
-    /// Counts the replica with its current size. At a head, growth without room adds to the debt, and shrinking pays it off.
+    /// Records the replica's current size. At a head, growth while a replica is full adds to the bytes to evict, and shrinking subtracts.
     #[inline]
     pub fn update(&mut self, bytes: usize, is_head: bool, (range, chain): RangeRef<'_>, shared: &mut StoreContext) {
         let before = self.set(bytes, range, shared);
@@ -225,7 +228,7 @@ impl MemoryCharge {
         self.set(0, range, shared);
     }
 
-    /// Returns the previous size.
+    /// Updates the store's memory use with the replica's new size. Returns the previous size.
     #[inline]
     fn set(&mut self, bytes: usize, range: RangeId, shared: &mut StoreContext) -> usize {
         let before = std::mem::replace(&mut self.bytes, bytes);
@@ -240,7 +243,7 @@ impl MemoryCharge {
 /// A range and its chain. The chain is dereferenced only if some node is full.
 type RangeRef<'a> = (RangeId, &'a Arc<Chain>);
 
-/// The highest usage level among the serving replicas of a range, and the node that has it.
+/// The highest memory use among a range's serving replicas, in thousandths of the limit, and the node that has it.
 pub(super) fn fullest((range, chain): RangeRef<'_>, shared: &StoreContext) -> (u16, NodeId) {
     let others =
         chain.serving().filter_map(|holder| Some((shared.memory.full.get(&holder.node)?.of(range), holder.node)));
@@ -248,7 +251,7 @@ pub(super) fn fullest((range, chain): RangeRef<'_>, shared: &StoreContext) -> (u
     others.fold(own, Ord::max)
 }
 
-/// Whether a write to a range may run outside a step of the store, where nothing is evicted.
+/// Whether memory allows a write to take the fast path, on which nothing is evicted.
 #[inline]
 pub(super) fn allows_direct_write(range: RangeRef<'_>, shared: &StoreContext) -> bool {
     let StoreContext { memory, limits, .. } = shared;

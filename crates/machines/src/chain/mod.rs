@@ -100,13 +100,13 @@ pub(super) struct RangeReplica {
     // The fields that every command reads come first: with a thousand ranges, most of a replica's cache lines are cold.
     /// The interval in which the leases allow this replica to reply.
     leases: LeaseState,
-    /// This incarnation's position and state in the chain. None if it is not a member (G1).
+    /// This incarnation's position and state in the chain. None if it is not a member (guard G1).
     role: Option<(usize, ReplicaState)>,
     /// The progress of a handover, at the head.
     handover: Handover,
-    /// The stamp of the last write applied.
+    /// The stamp (epoch and sequence number) of the last write applied.
     applied: Stamp,
-    /// The commit point: every write up to here is on all serving replicas, and on a joiner behind the catch-up gate.
+    /// The commit point: every write up to here is on all serving replicas, and on a joining one once `gate` is closed.
     clean: Sequence,
     /// The number of serving replicas.
     serving: usize,
@@ -118,15 +118,15 @@ pub(super) struct RangeReplica {
     range: RangeId,
     /// This replica's part in the store's memory use.
     memory: MemoryCharge,
-    /// `clean` does not advance before this instant, because a removed replica may still serve reads until then (G26).
+    /// The commit point stands still until this instant, because a removed replica may serve reads until then (guard G26).
     clean_frozen_until: Instant,
-    /// Present while a long script has the keyspace.
+    /// Present while a long script has borrowed the keyspace to run on its own thread.
     loan: Option<Box<Loan>>,
     /// Present while clients are blocked on keys of this head.
     waiters: Option<Box<Waiters>>,
     /// The locks of cross-range transactions, at the head.
     locks: Locks,
-    /// Present while published messages, notifications or invalidations wait for their writes to become clean.
+    /// Present while published messages, notifications or invalidations wait for their writes to reach all replicas.
     unannounced: Option<Box<Unannounced>>,
     /// The keys and values.
     keyspace: Keyspace,
@@ -134,7 +134,7 @@ pub(super) struct RangeReplica {
     queue: Queue,
     /// The epoch of `chain`, cached because every write and frame needs it and the chain is another cache miss away.
     epoch: Epoch,
-    /// The keys written after `clean`.
+    /// The keys written after the commit point (`clean`).
     dirty: Dirty,
     /// The recent writes, which end with `applied`.
     backlog: Backlog,
@@ -142,23 +142,23 @@ pub(super) struct RangeReplica {
     successor: Option<Successor>,
     /// The previous replica toward the head.
     predecessor: Option<Predecessor>,
-    /// The newest chain adopted.
+    /// The range's list of replicas, from the newest dictionary that this replica has processed.
     chain: Arc<Chain>,
-    /// Closed once this replica waits for its joiner's acknowledgements (G15).
+    /// Closed once this replica acknowledges only writes that the joining replica after it has too (guard G15).
     gate: CatchUpGate,
-    /// Whether the head of this epoch or the previous one has released the range (G21).
+    /// Whether the head of this epoch or the previous one has promised to send no more replies, in a handover (guard G21).
     releases: Releases,
-    /// What the archive has and lacks of this copy.
+    /// This replica's changes that are not archived yet, and how far the archive has synced.
     archive: ArchiveState,
     /// The copy was loaded from an archive, and this incarnation has not been a member of the chain since.
     is_from_archive: bool,
-    /// The copy is retained during this epoch, because the commander may restart the range from it.
+    /// The copy is kept during this epoch even outside the chain, because the commander may restart the range from it.
     retained_in: Option<Epoch>,
     /// Until this instant a backup may ask for recent writes.
     followed_until: Option<Instant>,
     /// This range's next turn to delete expired keys, while it has some left over.
     expiry_turn: Option<Instant>,
-    /// The number of keys with a TTL when that turn was scheduled, or when expired keys were last deleted ahead of it.
+    /// The number of keys with a TTL when `expiry_turn` was scheduled, or when expired keys were last deleted ahead of it.
     ttl_key_count: usize,
     /// The progress of deleting the elements of deleted collections.
     sweep: Sweep,
@@ -171,9 +171,9 @@ pub(super) struct RangeReplica {
 /// A snapshot of a replica's state, for checkers, `explain` and tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaSnapshot {
-    /// The newest epoch adopted.
+    /// The newest epoch of the range that this replica has learnt from the dictionary.
     pub epoch: Epoch,
-    /// The generation of the copy.
+    /// The generation of the copy, which rises whenever the range restarts after losing all replicas.
     pub generation: Generation,
     /// This incarnation's state in the chain. None for a former member that keeps its copy.
     pub state: Option<ReplicaState>,
@@ -197,7 +197,7 @@ pub struct ReplicaSnapshot {
     pub parked: bool,
     /// Whether the head has also stopped replying, so that the next head may start at once.
     pub released: bool,
-    /// Whether the replica waits for a joiner's acknowledgements before it acknowledges a write (G15).
+    /// Whether the replica waits for a joining replica's acknowledgement before it acknowledges a write (guard G15).
     pub gate: bool,
     /// The number of commands that wait to run.
     pub held: usize,
@@ -208,9 +208,9 @@ pub struct ReplicaSnapshot {
 /// The replication progress of a replica: the cheap part of [`ReplicaSnapshot`], for checkers that poll often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// The newest epoch adopted.
+    /// The newest epoch of the range that this replica has learnt from the dictionary.
     pub epoch: Epoch,
-    /// The generation of the copy.
+    /// The generation of the copy, which rises whenever the range restarts after losing all replicas.
     pub generation: Generation,
     /// The last write applied.
     pub applied: Stamp,
@@ -271,7 +271,7 @@ impl RangeReplica {
         }
     }
 
-    /// The newest chain adopted.
+    /// The range's list of replicas, from the newest dictionary that this replica has processed.
     pub fn chain(&self) -> &Arc<Chain> {
         &self.chain
     }
@@ -295,7 +295,7 @@ impl RangeReplica {
         matches!(self.role, Some((0, state)) if state.serves())
     }
 
-    /// Whether this replica is serving, and so has every acknowledged write. Leaving counts as Serving in every guard (G19).
+    /// Whether this replica is serving, and so has every acknowledged write. A replica in the state `Leaving` still counts (guard G19).
     pub fn serves(&self) -> bool {
         self.role.is_some_and(|(_, state)| state.serves() || planted::is(Bug::LoadingServes))
     }
@@ -320,13 +320,14 @@ impl RangeReplica {
         self.keyspace.digest()
     }
 
-    /// Whether a command, a reply or an announcement waits here.
+    /// Whether a command, a reply, or a pub/sub message or invalidation is waiting in this range.
     pub fn has_waiting(&self) -> bool {
         !self.queue.is_empty() || self.has_announcements() || self.locks.has_waiters()
     }
 
-    /// Whether new leases or the end of the lease wait could unblock anything: a client is waiting, or this head lacks only leases to
-    /// mark its writes clean. No acknowledgement would trigger the latter, and dirty writes stay in memory until then.
+    /// Whether new leases, or the expiry of an earlier head's, could unblock anything: a client is waiting, or this head lacks only
+    /// leases to advance its commit point. No acknowledgement would trigger the latter, and the writes stay in the backlog until
+    /// then.
     pub fn waits_for_leases(&self) -> bool {
         self.has_waiting() || self.clean < self.applied.sequence && self.is_head() && !self.waits_for_successor()
     }
@@ -363,14 +364,14 @@ impl RangeReplica {
         }
     }
 
-    /// Executes or holds a request at the head. Returns whether the range must be settled.
+    /// Executes or queues a request at the head. Returns whether the caller must call `settle`.
     pub fn submit(&mut self, pending: PendingRequest, ctx: &mut Context) -> bool {
         if self.is_lent() && self.kill_script(&pending.request) {
             pending.answer(Reply::ok(), ctx);
             return false;
         }
         let before = self.applied;
-        // Held writes may be waiting for the transaction that this request finishes.
+        // A cross-range transaction's request skips the queue, because the queued writes may be waiting for that transaction to finish.
         let is_behind_held = self.queue.holds_back(&pending) && !cross_range::is_participant_request(&pending.request);
         let blocked = if is_behind_held { Err(pending) } else { self.execute_request(pending, ctx) };
         if let Err(pending) = blocked {
@@ -381,8 +382,9 @@ impl RangeReplica {
 
     /// Handles a replication message from another node.
     pub fn on_frame(&mut self, from: NodeId, incarnation: Incarnation, frame: ChainFrame, ctx: &mut Context) {
-        // Frames of other epochs are dropped: a higher epoch counts only once the dictionary has it (G3), and a lower one is stale
-        // (G4). The next Hello in a common epoch recovers whatever is lost here.
+        // Frames of other epochs are dropped: a higher epoch counts only once the dictionary has it (guard G3), and a lower one is
+        // stale (guard G4). The neighbours resynchronise with `Hello` once they share an epoch, which recovers whatever is lost
+        // here.
         if planted::is(Bug::OldEpoch) && frame.epoch < self.epoch {
             return self.on_stale_message(frame.message, ctx);
         }
@@ -394,7 +396,7 @@ impl RangeReplica {
             }
             return;
         }
-        // G1: this incarnation is not a member, so it has no neighbours.
+        // This incarnation is not a member, so it has no neighbours (guard G1).
         if self.role.is_none() {
             return;
         }
@@ -402,7 +404,7 @@ impl RangeReplica {
             self.releases.receive(&self.chain.holders[0], from, incarnation);
             return;
         }
-        // G4: only messages from a neighbour, in its listed incarnation, are accepted.
+        // Only messages from a neighbour, in its listed incarnation, are accepted (guard G4).
         if self.predecessor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
             self.on_predecessor_message(frame.message, ctx);
         } else if self.successor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
@@ -410,7 +412,7 @@ impl RangeReplica {
         }
     }
 
-    /// Handles a message of an old epoch. Only a planted bug gets here.
+    /// Handles a message of an old epoch. Only a bug that the simulator injects gets here.
     fn on_stale_message(&mut self, message: ChainMessage, ctx: &mut Context) {
         match message {
             ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {
@@ -441,7 +443,7 @@ impl RangeReplica {
                 self.on_streamed(streaming, part, (previous, writes), ctx);
             }
             ChainMessage::Mark { asker, id, from, to } => self.on_mark(asker, id, (from, to), ctx),
-            // These are only sent to a predecessor.
+            // These messages only travel toward the head, so they are ignored when they come from the predecessor.
             ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {}
             ChainMessage::Released => {}
         }
@@ -452,14 +454,14 @@ impl RangeReplica {
             ChainMessage::Hello { applied, refused } => self.on_hello(applied, refused, ctx),
             ChainMessage::Ack { sequence, unkept } => self.on_ack(sequence, unkept, ctx),
             ChainMessage::Received { streaming, part } => self.on_received(streaming, part, ctx),
-            // These are only sent to a successor.
+            // These messages only travel toward the tail, so they are ignored when they come from the successor.
             ChainMessage::Forward { .. } | ChainMessage::Chunk { .. } | ChainMessage::Streamed { .. } => {}
             ChainMessage::Records { .. } | ChainMessage::ElementPiece { .. } => {}
             ChainMessage::Piece { .. } | ChainMessage::Mark { .. } | ChainMessage::Released => {}
         }
     }
 
-    /// Does all work that this step has unblocked, and sends the step's messages in batches. Returns the range's next deadline.
+    /// Does all work that the store's latest input has unblocked, and sends the resulting messages in batches. Returns the next deadline.
     pub fn settle(&mut self, ctx: &mut Context) -> Option<Instant> {
         self.update_memory_use(ctx.shared);
         self.confirm_part(ctx);
@@ -477,12 +479,12 @@ impl RangeReplica {
         self.purge_receipts(ctx);
         self.wake_waiters(ctx);
         if self.applied != before {
-            // The new writes may exceed what is buffered for a joiner.
+            // The new writes must also go to a joining replica that is receiving a full copy, and may exceed the buffer for it.
             self.send_parts(ctx);
         }
         self.forward(ctx);
         self.announce(ctx);
-        // Timeouts come first: an overdue reply may be all that keeps a parked head from being drained.
+        // Timeouts come before `report_parked`: an overdue reply may be all that keeps the head from being ready for a handover.
         if self.deadlines_suspended_until(ctx).is_none() {
             self.queue.expire_overdue(ctx);
         }
@@ -500,7 +502,7 @@ impl RangeReplica {
         let unfreeze = self.is_clean_frozen(ctx).then_some(self.clean_frozen_until);
         let hello = self.predecessor.as_ref().and_then(|predecessor| predecessor.next_hello(ctx.shared.mesh.timing()));
         let caught_up = self.gate.reported_at().map(|reported_at| reported_at + beat);
-        // A read that waits for leases keeps a parked head from repeating its report. Whatever ends that wait settles the range again.
+        // A head repeats its ready-for-handover report only while no reply waits. Whatever ends such a wait calls `settle` again.
         let parked = self.handover.next_report(beat).filter(|_| self.is_drained());
         let (turn, expiry, sweep) = (self.next_keepalive(ctx), self.next_expiry(ctx), self.next_sweep(ctx));
         let timeout =
@@ -556,8 +558,8 @@ impl RangeReplica {
         self.chain.holders.get(place?)
     }
 
-    /// Updates the store's memory use and debt with this replica's current size. A copy loaded from the archive that is not in its chain
-    /// counts as empty: it will soon be dropped or used, and no key should be evicted for it.
+    /// Updates the store's memory accounting with this replica's current size. A copy loaded from the archive that is not in its
+    /// chain counts as empty: it will soon be dropped or used, and no key should be evicted for it.
     fn update_memory_use(&mut self, shared: &mut StoreContext) {
         if self.is_lent() {
             return;
@@ -571,7 +573,7 @@ impl RangeReplica {
     fn drop_copy(&mut self, ctx: &mut Context) {
         self.empty_keyspace(ctx);
         self.archive_change(ChangeRef::Clear, ctx);
-        // G7: acknowledgements of the old copy do not apply to the next one, even in the same epoch.
+        // Acknowledgements of the old copy do not apply to the next one, even in the same epoch (guard G7).
         if let Some(predecessor) = &mut self.predecessor {
             (predecessor.acknowledged, predecessor.durable) = (Sequence(0), Sequence(0));
         }
@@ -584,7 +586,7 @@ impl RangeReplica {
         self.dirty.clear();
     }
 
-    /// Discards a partly transferred copy (G6, G18).
+    /// Discards a partly transferred copy (guards G6 and G18).
     fn drop_partial_copy(&mut self, ctx: &mut Context) {
         if self.whole || !planted::is(Bug::HalfCopyKept) {
             self.drop_copy(ctx);

@@ -1,15 +1,15 @@
-//! Lets a pinned database use the memory of all workers.
+//! Lets a pinned database, which lives in a single range, use the memory of all workers.
 //!
 //! Each worker may hold an equal share of `memory.max`, which suits sharded ranges because they are spread evenly. A pinned range
 //! lives on one worker, so its bytes are charged to all workers in equal parts instead.
 
-/// The bytes of pinned ranges on this node, as one worker knows them.
+/// The bytes of the pinned (single-range) databases on this node, as one worker knows them.
 #[derive(Clone, Debug)]
 pub(crate) struct PinnedMemory {
-    /// By worker.
+    /// The bytes of each worker's pinned ranges, indexed by worker.
     bytes: Vec<usize>,
     worker: usize,
-    /// The bytes of this worker, and its part of the total. Cached, because every write checks the limit.
+    /// The bytes of this worker's pinned ranges, and its equal share of all workers' total. Cached, because every write checks the limit.
     own: usize,
     part: usize,
     /// The bytes last reported to the other workers.
@@ -27,25 +27,25 @@ impl PinnedMemory {
         Self { bytes: vec![0; workers], worker, own: 0, part: 0, reported: 0 }
     }
 
-    /// The bytes that count toward this worker's share, if its ranges hold `held`.
+    /// The bytes that count toward this worker's memory limit if its ranges hold `held`, with pinned ranges spread over all workers.
     #[inline]
     pub fn charged(&self, held: usize) -> usize {
         held - self.own + self.part
     }
 
-    /// A pinned range of this worker has changed its size.
+    /// Records that a pinned range of this worker has changed its size.
     pub fn resize(&mut self, before: usize, after: usize) {
         self.own = self.own + after - before;
         self.set(self.worker, self.own);
     }
 
-    /// Records the bytes of a worker.
+    /// Records the total bytes of one worker's pinned ranges.
     pub fn set(&mut self, worker: usize, bytes: usize) {
         self.bytes[worker] = bytes;
         self.part = self.bytes.iter().sum::<usize>() / self.bytes.len();
     }
 
-    /// This worker's bytes, if they differ from the last report by a hundredth of a worker's `share`.
+    /// The bytes of this worker's pinned ranges, if they have changed since the last report by over 1% of its memory limit, `share`.
     pub fn take_report(&mut self, share: usize) -> Option<usize> {
         (self.own.abs_diff(self.reported) > share / 100).then(|| {
             self.reported = self.own;

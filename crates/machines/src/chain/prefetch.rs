@@ -1,4 +1,4 @@
-//! Prefetches the parts of a range replica that a command or a frame is about to use.
+//! Prefetches into the CPU cache the parts of a range replica that a command or a replication message is about to use.
 
 use std::collections::VecDeque;
 use std::mem::offset_of;
@@ -18,7 +18,7 @@ pub(crate) enum AccessKind {
 }
 
 impl RangeReplica {
-    /// Prefetches the fields that this use needs, without reading any.
+    /// Prefetches the fields that this kind of access needs into the CPU cache, without reading any.
     #[inline(always)]
     pub fn prefetch(&self, touch: AccessKind) {
         match touch {
@@ -28,14 +28,14 @@ impl RangeReplica {
         }
     }
 
-    /// The second stage for a replicated or archived write: prefetches the backlog and the lists of dirty writes.
+    /// Prefetches the backlog and the lists of unacknowledged writes. For a replicated or archived write, call it after `prefetch`.
     #[inline]
     pub fn prefetch_lists(&self) {
         self.backlog.prefetch();
         self.prefetch_dirty();
     }
 
-    /// Prefetches the lists from which an acknowledgement removes a write.
+    /// Prefetches the dirty keys and waiting replies, which an acknowledgement updates.
     #[inline]
     pub fn prefetch_dirty(&self) {
         self.dirty.prefetch();
@@ -44,7 +44,7 @@ impl RangeReplica {
         }
     }
 
-    /// The third stage: prefetches the end of the backlog.
+    /// Prefetches the end of the backlog, where the next write goes. Call it after `prefetch_lists`.
     #[inline]
     pub fn prefetch_end(&self) {
         self.backlog.prefetch_end();

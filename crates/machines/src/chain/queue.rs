@@ -1,9 +1,9 @@
 //! A range's queue of *held* commands, which have not run yet, and of replies that may not be sent yet.
 //!
-//! Held commands run in the order of their arrival, and a session's commands never overtake each other (G25). One session's commands hold
-//! back another's only if both may write. So while writes wait for enough replicas or for the end of a pause, read-only sessions are still
-//! served. A router may split a session's batch, so each command carries its session. Ordering by keys alone would let a session's read of
-//! one key overtake its own write of another.
+//! Held commands run in the order of their arrival, and a session's commands never overtake each other (guard G25 in
+//! docs/protocol.md). One session's commands hold back another's only if both may write. So while writes wait for enough replicas
+//! or for the end of a pause, read-only sessions are still served. A router may split a session's batch, so each command carries
+//! its session. Ordering by keys alone would let a session's read of one key overtake its own write of another.
 //!
 //! A command that is held for `client.park` is refused as certainly not applied. So is a waiting reply to a command that wrote nothing. An
 //! executed write waits for its chain as long as the epoch lasts, but after [`StoreContext::write_timeout`] its client is told that the
@@ -18,10 +18,10 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
 use keyval_types::{Epoch, Instant, NodeId, Sequence, prefetch};
 
-/// A command of a batch.
+/// A command that has not run yet, with what is needed to route its reply.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingRequest {
-    /// Identifies the batch.
+    /// Identifies the batch that the command arrived in.
     pub ticket: u64,
     /// The command's index in the batch.
     pub place: u32,
@@ -35,7 +35,7 @@ pub(crate) struct PendingRequest {
 /// Identifies a client session in the mesh: the node that it is connected to, and its id there.
 pub(crate) type Session = (NodeId, u64);
 
-/// A reply that may be sent once the writes up to `sequence` are clean and the leases are valid.
+/// A reply that may be sent once the writes up to `sequence` are on all replicas and the leases are valid.
 #[derive(Clone, Debug)]
 struct WaitingReply {
     ticket: u64,
@@ -55,17 +55,17 @@ pub(crate) enum ReplyKind {
     Read,
 }
 
-/// The held commands and waiting replies of a range. `held` comes first in memory, because every command checks it.
+/// A range's commands that have not run yet (`held`) and unsent replies. `held` comes first in memory, because every command checks it.
 #[derive(Clone, Debug, Default)]
 #[repr(C)]
 pub(super) struct Queue {
     /// The commands that have not run yet, oldest first.
     held: VecDeque<PendingRequest>,
-    /// The number of held commands of each session.
+    /// The number of commands in `held` for each client session.
     sessions: BTreeMap<Session, usize>,
-    /// The number of held commands that only read.
+    /// The number of commands in `held` that only read.
     reads: usize,
-    /// Every held command is a write or follows one of its session, so none can run until writes resume.
+    /// Whether every command in `held` is a write or follows a write of its session, so that none can run until writes resume.
     behind_writes: bool,
     /// The waiting replies, in order of their sequence numbers.
     replies: VecDeque<WaitingReply>,
@@ -79,7 +79,7 @@ impl PendingRequest {
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::NotHead(epoch)));
     }
 
-    /// Whether the command must be refused as busy, because of what this step has read or refused before.
+    /// Whether the command must be refused as busy: this step of the store has read too many bytes, or has refused its session before.
     pub fn is_over_step_limit(&self, shared: &StoreContext) -> bool {
         shared.load.is_over_step_limit(self, shared.me, &shared.limits)
     }
@@ -123,7 +123,7 @@ impl WaitingReply {
 }
 
 impl StoreContext {
-    /// How long a client waits for an executed write to replicate: the hold timeout plus two failure timeouts.
+    /// How long a client waits for an executed write to replicate: `client.park` plus two failure timeouts.
     pub fn write_timeout(&self) -> Duration {
         self.park + 2 * self.mesh.timing().failure_timeout
     }
@@ -142,7 +142,7 @@ impl Queue {
         self.replies.len()
     }
 
-    /// Holds a command, or refuses it when the queues of the store are full.
+    /// Queues a command that cannot run yet, or refuses it if the store's queues are full.
     pub fn hold(&mut self, pending: PendingRequest, ctx: &mut Context) {
         if !ctx.shared.load.has_room_to_hold(&pending, self.held.len(), &ctx.shared.limits) {
             return pending.refuse_busy(ctx);
@@ -153,27 +153,27 @@ impl Queue {
         self.held.push_back(pending);
     }
 
-    /// Holds a command again that had been started, ahead of those that came after it.
+    /// Puts a command that had been started back at the front of the queue, ahead of those that came after it.
     pub fn hold_first(&mut self, pending: PendingRequest, ctx: &mut Context) {
         self.behind_writes = false;
         self.count(&pending, ctx);
         self.held.push_front(pending);
     }
 
-    /// Whether a held command must run before this one.
+    /// Whether a queued command must run before this one: it is of the same session, or both are writes.
     pub fn holds_back(&self, pending: &PendingRequest) -> bool {
         let (all, reads) = (self.held.len(), self.reads);
         all > 0 && (pending.request.write && all > reads || self.sessions.contains_key(&pending.session()))
     }
 
-    /// Adds a command to the counts of held commands.
+    /// Updates the per-session and store-wide counters for a command that enters `held`.
     fn count(&mut self, pending: &PendingRequest, ctx: &mut Context) {
         ctx.shared.load.add_command(pending);
         *self.sessions.entry(pending.session()).or_default() += 1;
         self.reads += usize::from(!pending.request.write);
     }
 
-    /// Removes a command from the counts of held commands.
+    /// Updates the per-session and store-wide counters for a command that leaves `held`.
     fn uncount(&mut self, pending: &PendingRequest, ctx: &mut Context) {
         ctx.shared.load.remove_command(pending);
         self.reads -= usize::from(!pending.request.write);
@@ -185,12 +185,12 @@ impl Queue {
         }
     }
 
-    /// Removes the oldest held command.
+    /// Removes the oldest of the commands that have not run yet.
     fn take(&mut self, ctx: &mut Context) -> Option<PendingRequest> {
         self.held.pop_front().inspect(|pending| self.uncount(pending, ctx))
     }
 
-    /// Prefetches the first waiting reply, or the slot for it.
+    /// Prefetches the front of the reply queue into the CPU cache.
     #[inline]
     pub fn prefetch(&self) {
         prefetch::queue_front(&self.replies);
@@ -201,7 +201,7 @@ impl Queue {
         self.replies.len() < ctx.shared.limits.waiting_a_range && ctx.shared.load.waiting() < ctx.shared.limits.waiting
     }
 
-    /// Queues a reply until the writes up to `sequence` are clean. Sequence numbers must not decrease between calls.
+    /// Queues a reply until the writes up to `sequence` are on all replicas. Sequence numbers must not decrease between calls.
     pub fn wait(&mut self, to: ReplyTo, reply: Reply, sequence: Sequence, kind: ReplyKind, ctx: &mut Context) {
         ctx.shared.load.count_reply(&reply, &ctx.shared.limits);
         let answer = WaitingReply { ticket: to.ticket, place: to.place, since: to.since, reply, sequence, kind };
@@ -211,8 +211,8 @@ impl Queue {
         self.replies.push_back(answer);
     }
 
-    /// Sends the replies up to `clean`. Without enough replicas, replies to writes stay and those to reads overtake them. The caller has
-    /// checked the leases.
+    /// Sends the replies up to the commit point `clean`. With fewer than the minimum of replicas, replies to writes stay and those
+    /// to reads overtake them. The caller has checked the leases.
     pub fn send_replies(&mut self, clean: Sequence, has_min_replicas: bool, ctx: &mut Context) {
         let mut stay = 0;
         while let Some(answer) = self.replies.get(stay).filter(|answer| answer.sequence <= clean) {
@@ -276,8 +276,8 @@ impl Queue {
 }
 
 impl RangeReplica {
-    /// Until when nothing times out here, because the range waits for a replica or an archive that is busy with a large value, or
-    /// for a long script.
+    /// Until when this range's timeouts are suspended, because it waits for a replica or an archive that is busy with a large
+    /// value, or for a long script.
     #[inline]
     pub(super) fn deadlines_suspended_until(&self, ctx: &Context) -> Option<Instant> {
         let (now, StoreContext { large_transfers, archive, limits, .. }) = (ctx.instant(), &*ctx.shared);
@@ -288,15 +288,15 @@ impl RangeReplica {
         Some(large_transfers.until_in(&self.chain)).filter(|until| is_waiting && now < *until)
     }
 
-    /// Sends the waiting replies whose writes are clean, if the leases are valid.
+    /// Sends the waiting replies whose writes are on all replicas, if the leases are valid.
     pub(super) fn send_replies(&mut self, ctx: &mut Context) {
-        // G11: the leases must be valid now, for writes as for reads.
+        // The leases must be valid now, for writes as for reads (guard G11).
         if self.queue.waiting() > 0 && (self.may_reply(ctx) || planted::is(Bug::WaitingUnleased)) {
             self.queue.send_replies(self.clean, self.has_min_replicas(ctx), ctx);
         }
     }
 
-    /// Runs the held commands that can run now. It keeps the order within each session, and the order of all writes.
+    /// Runs the queued commands that can run now. It keeps the order within each session, and the order of all writes.
     pub(super) fn run_held(&mut self, ctx: &mut Context) {
         if self.queue.held() == 0
             || self.is_lent()

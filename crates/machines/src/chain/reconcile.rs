@@ -1,4 +1,4 @@
-//! Synchronises neighbours after a new epoch or a reconnect, by comparing the stamps of their last writes.
+//! Synchronises neighbours after a new epoch or a reconnect, by comparing the stamps (epoch and sequence number) of their last writes.
 //!
 //! A replica sends `Hello` with its last stamp to its predecessor. The predecessor looks that stamp up in its backlog and sends the writes
 //! after it. A joiner whose stamp is not found gets a full copy. In the other direction, a predecessor *probes* with an empty `Forward`
@@ -18,17 +18,17 @@ use keyval_types::{Incarnation, Instant, NodeId, Sequence, Stamp, Timing};
 pub(super) struct Predecessor {
     pub node: NodeId,
     pub incarnation: Incarnation,
-    /// Whether stamps were compared in this epoch, and since the link last broke.
+    /// Whether this replica's last write was matched with the predecessor's log in this epoch, and since the link last broke.
     pub is_synced: bool,
-    /// When this replica last sent Hello, while that is unanswered.
+    /// When this replica last sent `Hello`, which reports its last write, if that is still unanswered.
     hello_sent_at: Option<Instant>,
     /// The last write acknowledged to the predecessor in this epoch.
     pub acknowledged: Sequence,
     /// The last write reported to the predecessor as durable.
     pub durable: Sequence,
-    /// The predecessor expects an acknowledgement even if nothing has advanced.
+    /// Whether the predecessor expects an acknowledgement even if there is no new write to acknowledge.
     pub ack_requested: bool,
-    /// The full copies received from the predecessor.
+    /// The state of receiving a full copy of the range from the predecessor.
     pub transfer: TransferReceiver,
 }
 
@@ -37,15 +37,15 @@ pub(super) struct Predecessor {
 pub(super) struct Successor {
     pub node: NodeId,
     pub incarnation: Incarnation,
-    /// Whether the successor is serving, rather than a joiner.
+    /// Whether the successor is serving, rather than still loading its copy.
     pub serves: bool,
-    /// Whether the successor's last write is known. Only then are new writes forwarded (G7).
+    /// Whether the successor's last write is known. Only then are new writes forwarded (guard G7 in docs/protocol.md).
     pub is_synced: bool,
-    /// The stamp of the unanswered probe.
+    /// This replica's last write when it asked the successor, with an empty `Forward`, whether it has the same. None once answered.
     pub probed: Option<Stamp>,
-    /// The stamp after which missed writes were last resent, and when.
+    /// The write after which missed writes were last resent, and when.
     repaired: Option<(Stamp, Instant)>,
-    /// The bytes of missed writes sent so far, while a joiner catches up under the bandwidth budget before the gate closes.
+    /// The bytes of missed writes sent so far, while a joining replica catches up under the bandwidth limit. None otherwise.
     pub throttled_bytes: Option<usize>,
     /// The last write sent to the successor.
     pub sent: Stamp,
@@ -57,9 +57,10 @@ pub(super) struct Successor {
     pub acked: Sequence,
     /// The last write that the successor has reported as durable, as far as its archive mode requires that.
     pub durable: Sequence,
-    /// The source closes the catch-up gate once the joiner has acknowledged this write.
+    /// Once a joining successor has acknowledged this write, it is nearly caught up, and this replica starts to wait for it on
+    /// every write.
     pub gate_at: Sequence,
-    /// The full copies sent to the successor.
+    /// The state of sending a full copy of the range to the successor.
     pub transfer: TransferSender,
 }
 
@@ -77,7 +78,7 @@ impl Predecessor {
         }
     }
 
-    /// When Hello must be sent again.
+    /// When this replica must report its last write (`Hello`) again, because there was no answer or a full copy has stalled.
     pub fn next_hello(&self, timing: &Timing) -> Option<Instant> {
         match self.transfer.is_incomplete() {
             true => self.transfer.stall_deadline(timing),
@@ -87,9 +88,9 @@ impl Predecessor {
         }
     }
 
-    /// Records the arrival of the expected part of a full copy.
+    /// Records the arrival of the expected message of a full copy.
     pub fn finish_part(&mut self, complete: bool, now: Instant) {
-        // With a complete copy, the replica waits for the first Forward, and repeats Hello if none comes.
+        // With a complete copy, the replica waits for forwarded writes, and reports its position (`Hello`) again if none come.
         if self.transfer.finish_part(complete, now) && complete {
             self.hello_sent_at = Some(now);
         }
@@ -118,7 +119,7 @@ impl Successor {
 }
 
 impl RangeReplica {
-    /// Sends this replica's last stamp to the predecessor, as on every new link and in every new epoch.
+    /// Reports this replica's last write to the predecessor (`Hello`), as on every new link and in every new epoch.
     pub(super) fn send_hello(&mut self, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
         predecessor.is_synced = false;
@@ -128,7 +129,7 @@ impl RangeReplica {
         self.send(to, ChainMessage::Hello { applied: self.applied, refused }, ctx);
     }
 
-    /// Repeats an unanswered Hello when it is due.
+    /// Reports this replica's last write (`Hello`) again if the predecessor has not answered in time, or a full copy has stalled.
     pub(super) fn repeat_hello(&mut self, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
         if predecessor.next_hello(ctx.shared.mesh.timing()).is_none_or(|next| ctx.instant() < next) {
@@ -156,19 +157,20 @@ impl RangeReplica {
     pub(super) fn on_hello(&mut self, applied: Stamp, refused: u32, ctx: &mut Context) {
         let Some(successor) = &mut self.successor else { return };
         successor.transfer.note_seen(refused);
-        // G7: the Hello describes a copy that the successor will drop when the first part of a newer transfer arrives.
+        // The `Hello` describes data that the successor will drop when a full copy that is already in flight arrives, so it cannot
+        // be trusted (guard G7).
         if successor.transfer.may_drop_copy() {
             return self.start_transfer(refused, ctx);
         }
         let Some(successor) = &self.successor else { return };
-        // A serving replica keeps all that it has acknowledged, so this Hello is a stale one from an earlier connection.
+        // A serving replica keeps all that it has acknowledged, so a `Hello` that reports less is from an earlier connection.
         if successor.serves && applied.sequence < successor.acked {
             return;
         }
-        // Fault injection: before the gate closes, it is always safe to send a joiner a full copy.
+        // Fault injection: it is always safe to send a joining replica a full copy, as long as writes do not wait for it yet.
         let is_forced = !successor.serves && !self.gate.is_closed() && sites::fires(Site::StreamAnew);
         if self.backlog.knows(applied) && !is_forced && !self.prefers_full_copy(applied, ctx) {
-            // Ignore a second Hello that crossed the response to the first. If that response was lost, Hello is repeated in a heartbeat.
+            // Ignore a duplicate `Hello` that was sent before the resent writes arrived. If those were lost, another follows soon.
             let is_duplicate =
                 |(from, then)| from == applied && ctx.instant() < then + ctx.shared.mesh.timing().heartbeat_interval();
             if !successor.is_synced || !successor.repaired.is_some_and(is_duplicate) {
@@ -176,7 +178,7 @@ impl RangeReplica {
             }
             return;
         }
-        // G5, G6: a serving replica never has a write that its predecessor lacks, and never lacks a clean one.
+        // A serving replica never has a write that its predecessor lacks, and never lacks a committed one (guards G5 and G6).
         assert!(
             !successor.serves,
             "range {}: node {} serves with {applied}, which its predecessor {} does not have: {}",
@@ -185,15 +187,15 @@ impl RangeReplica {
             ctx.shared.me,
             self.describe()
         );
-        // This joiner was reported as caught up, so it lacks nothing and may be promoted at any moment. The Hello is stale.
+        // This joining replica was reported as caught up, so it lacks nothing and may be promoted at any moment. The `Hello` is stale.
         if self.gate.reported_at().is_some() {
             return;
         }
         self.start_transfer(refused, ctx);
     }
 
-    /// Whether a joiner that lacks more than one batch of writes should get a full copy although the backlog would do. That is so if it has
-    /// no data, or if the range is smaller than the writes that it missed.
+    /// Whether a joining replica that lacks more than one batch of writes should get a full copy although the backlog would do.
+    /// That is so if it has no data, or if the range is smaller than the writes that it missed.
     fn prefers_full_copy(&self, applied: Stamp, ctx: &Context) -> bool {
         let Some(successor) = self.successor.as_ref().filter(|it| !it.serves && !self.gate.is_closed()) else {
             return false;
@@ -228,14 +230,16 @@ impl RangeReplica {
     /// Handles writes from the predecessor, which must directly follow `previous`.
     pub(super) fn on_forward(&mut self, previous: Stamp, writes: Writes, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
-        // G6: both epoch and sequence number must match. An incomplete copy has no last write yet.
+        // `previous` must be this replica's last write, in both epoch and sequence number (guard G6). An incomplete copy has no
+        // last write yet.
         let same = match () {
             () if planted::is(Bug::GapApplied) => true,
             () if planted::is(Bug::StampBySequence) => previous.sequence == self.applied.sequence,
             () => previous == self.applied,
         };
         if predecessor.transfer.blocks_forwards() || !same {
-            // A probe is answered at once. A gap is reported only if no Hello is already in flight.
+            // An empty `Forward` asks for this replica's position, and is answered at once. A gap is reported only if no `Hello` is
+            // in flight.
             if !predecessor.transfer.is_incomplete() && (writes.is_empty() || predecessor.is_synced) {
                 self.send_hello(ctx);
             }
@@ -276,7 +280,7 @@ impl RangeReplica {
         }
     }
 
-    /// Handles a broken link to a node. The catch-up gate stays closed (G16).
+    /// Handles a broken link to a node. If writes wait for a joining replica on that node, they go on waiting (guard G16).
     pub fn link_down(&mut self, node: NodeId, ctx: &mut Context) {
         if self.successor.as_ref().is_some_and(|successor| successor.node == node) {
             if planted::is(Bug::GateBreaks) {
@@ -290,7 +294,7 @@ impl RangeReplica {
         }
     }
 
-    /// G6: drops an incomplete copy. The next Hello, within a heartbeat, requests a new one.
+    /// Drops a partly received full copy (guard G6). The next `Hello`, within a heartbeat, requests a new one.
     pub(super) fn abandon_partial_copy(&mut self, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
         predecessor.is_synced = false;
@@ -300,7 +304,7 @@ impl RangeReplica {
         }
     }
 
-    /// Whether this node is a neighbour in the chain.
+    /// Whether `node` is this replica's predecessor or successor.
     pub fn is_neighbour(&self, node: NodeId) -> bool {
         self.predecessor.as_ref().is_some_and(|predecessor| predecessor.node == node)
             || self.successor.as_ref().is_some_and(|successor| successor.node == node)

@@ -4,8 +4,8 @@
 //! outcome of the write. So replicas never contradict each other, and a read is as fresh as at the head. This follows CRAQ (Terrace and
 //! Freedman, USENIX ATC 2009), which asks the tail instead.
 //!
-//! That holds only while the replica is in the chain, so it needs the same leases as a head. When it is removed, its grantors commit no
-//! further writes until its leases have expired (G26).
+//! That holds only while the replica is in the chain, so it needs the same leases as a head. When it is removed, its grantors
+//! commit no further writes until its leases have expired (guard G26 in docs/protocol.md).
 
 use std::collections::BTreeMap;
 
@@ -50,12 +50,13 @@ impl RangeReplica {
         self.allows_replica_reads(ctx.shared) && self.leases.is_valid(&self.chain, false, ctx)
     }
 
-    /// The same check without the lease cache.
+    /// Like `serves_replica_reads`, at `now` and without the cached lease expiry.
     pub fn serves_replica_reads_at(&self, now: Instant, shared: &StoreContext) -> bool {
         self.allows_replica_reads(shared) && self.leases.is_valid_at(now, &self.chain, false, shared)
     }
 
-    /// With a synchronous archive there are no replica reads: a replica knows that a write is durable after it in the chain, but not before.
+    /// Whether settings and role allow reads at this replica. A write-through archive rules them out: a replica knows that a write
+    /// is durable on the replicas after it, but not on those before it.
     fn allows_replica_reads(&self, shared: &StoreContext) -> bool {
         shared.replica_reads.enabled_since().is_some()
             && shared.limits.archiving != Archiving::Through
@@ -63,7 +64,7 @@ impl RangeReplica {
             && !self.is_head()
     }
 
-    /// G26: freezes the commit point while a replica that has stopped serving may still serve reads under its lease. With
+    /// Freezes the commit point while a replica that was removed may still serve reads under its lease (guard G26). With
     /// `has_unknown_grants`, this replica did not serve in every epoch, so others may have granted leases that it does not know of.
     pub(super) fn freeze_clean(
         &mut self,
@@ -72,8 +73,8 @@ impl RangeReplica {
         promises: &BTreeMap<NodeId, Instant>,
         ctx: &Context,
     ) {
-        // Other nodes' grants depend on their own clocks and dictionaries. So a replica that cannot know those grants waits
-        // if replica reads were ever on.
+        // The leases that other nodes grant depend on their own clocks and dictionaries. So a replica that cannot know those leases
+        // waits if replica reads were ever on.
         let may_be_read = ctx.shared.replica_reads.may_be_served(ctx.instant())
             || has_unknown_grants && ctx.shared.replica_reads.disabled_in.is_some();
         if !may_be_read || planted::is(Bug::ReaderForgotten) {
@@ -81,7 +82,8 @@ impl RangeReplica {
         }
         let serves =
             |node, incarnation| self.chain.replica(node, incarnation).is_some_and(|holder| holder.state.serves());
-        // G21: a head that has released the range sends no more replies in that epoch.
+        // A head that has sent `Released` in a handover sends no more replies in that epoch, so its lease need not be waited out
+        // (guard G21).
         let released = before.head().filter(|_| self.releases.is_received()).map(|head| head.node);
         let is_gone = |holder: &&Replica| !serves(holder.node, holder.incarnation) && released != Some(holder.node);
         let gone = before.serving().filter(is_gone);
@@ -92,7 +94,7 @@ impl RangeReplica {
             granted_until.into_iter().chain(unknown_until).fold(self.clean_frozen_until, Instant::max);
     }
 
-    /// Whether the commit point is frozen (G26).
+    /// Whether the commit point must not advance, because a removed replica may still serve reads (guard G26).
     pub(super) fn is_clean_frozen(&self, ctx: &Context) -> bool {
         ctx.instant() < self.clean_frozen_until
     }

@@ -44,36 +44,36 @@ pub(super) fn nothing_to_kill(request: &Request) -> Option<Reply> {
 pub struct ScriptState {
     /// Present if the store's actor can run scripts on other threads.
     pub(crate) clock: Option<Clock>,
-    /// The ranges whose keyspace is lent.
+    /// The ranges whose keyspace is lent to a script's thread.
     pub(crate) lent: Vec<RangeId>,
-    /// The jobs that the store's actor has not taken yet.
+    /// The long scripts that the store's actor has yet to start on a thread.
     pub(crate) jobs: Vec<ScriptJob>,
-    /// The store waits for the lent keyspaces, so no more are lent.
+    /// Whether a deferred input waits for all scripts to return their keyspaces, so that no new long script may start.
     pub(crate) is_reclaiming: bool,
-    /// Set by the command that is running, if it has to be blocked.
+    /// Set by the running command if its script must be rolled back and run again, for example on a thread of its own.
     pub(super) retry: Option<Retry>,
-    /// A script of the running request has accessed a key outside its range.
+    /// Whether a script of the running request has accessed a key outside its range.
     pub(super) has_escaped: bool,
-    /// The command that was just blocked needs a thread.
+    /// Whether the command that was just rolled back must run again on a thread of its own.
     pub(super) needs_thread: bool,
-    /// The changes and the reply of the job whose request is being executed again.
+    /// The changes and reply of a script that has finished on its thread, while its request is executed again to commit them.
     finished: Option<Box<(ChangeLog, Reply)>>,
 }
 
 impl ScriptState {
-    /// A direct command that needs a thread gets one when it comes back as a request.
+    /// Records whether a rolled-back command needs a thread. A command on the fast path gets one only when it is resent as a request.
     #[cold]
     pub(super) fn note_blocked(&mut self, is_direct: bool) {
         self.needs_thread = self.retry.take() == Some(Retry::OnOwnThread) && !is_direct && !self.is_reclaiming;
     }
 }
 
-/// The command that has borrowed the keyspace of a range.
+/// The command whose long script has borrowed the range's keyspace to run on another thread.
 #[derive(Clone, Debug)]
 pub(super) struct Loan {
     pending: PendingRequest,
     stop: Arc<AtomicBool>,
-    /// A client has asked for the stop. Otherwise a stopped command counts as not executed.
+    /// Whether a client has sent `SCRIPT KILL`. A script that was stopped for another reason counts as not executed, and runs again.
     is_killed: bool,
 }
 
@@ -95,7 +95,7 @@ pub struct ScriptJob {
     audience: Option<Arc<dyn Audience>>,
     clock: Clock,
     stop: Arc<AtomicBool>,
-    /// None until the job has run.
+    /// The command's reply. None until the job has run, or if the script must run again.
     reply: Option<Reply>,
     was_stopped: bool,
 }
@@ -141,12 +141,12 @@ impl StoreContext {
         self.mesh.dictionary().map(|dictionary| dictionary.users.clone())
     }
 
-    /// What the scripts of a command on this worker run with.
+    /// The environment (stored scripts, clock and users) for a script that runs on the worker's own thread.
     pub(super) fn scripting(&self, is_direct: bool) -> Scripting {
         Scripting::on_worker(self.stored_scripts(), self.scripts.clock, is_direct).with_users(self.users())
     }
 
-    /// If the request that is being executed has run as a job, makes the job's changes those of the command and returns its reply.
+    /// If the current request's script has just finished on its own thread, moves its changes into the change log and returns its reply.
     #[inline]
     pub(super) fn take_finished_script(&mut self) -> Option<Reply> {
         let (log, reply) = *self.scripts.finished.take()?;
@@ -157,13 +157,13 @@ impl StoreContext {
 }
 
 impl RangeReplica {
-    /// Whether a long script has the keyspace.
+    /// Whether a long script has borrowed the keyspace to run on another thread.
     #[inline]
     pub fn is_lent(&self) -> bool {
         self.loan.is_some()
     }
 
-    /// Lends the keyspace to a command that needs a thread.
+    /// Moves the keyspace into a job, so that a command with a long script can run on a thread of its own.
     pub(super) fn lend(&mut self, pending: PendingRequest, ctx: &mut Context) {
         let state = &ctx.shared.scripts;
         let Some(clock) = state.clock.filter(|_| state.lent.len() < MAX_LONG_SCRIPTS) else {
@@ -207,7 +207,7 @@ impl RangeReplica {
         self.loan.iter().for_each(|loan| loan.stop.store(true, Ordering::Relaxed));
     }
 
-    /// Takes the keyspace back. Commits the job, or rolls it back and holds its request ahead of all others.
+    /// Takes the keyspace back from a script's thread. Commits the script's changes, or rolls them back and queues its request first.
     pub fn finish_script(&mut self, job: ScriptJob, ctx: &mut Context) {
         let Loan { pending, is_killed, .. } = *self.loan.take().expect("a job returns to the range that made it");
         ctx.shared.scripts.lent.retain(|range| *range != self.range);
@@ -218,7 +218,8 @@ impl RangeReplica {
             return self.queue.hold_first(pending, ctx);
         };
         ctx.shared.scripts.finished = Some(Box::new((log, reply)));
-        // The time for replication counts from now. A request that is held again keeps its age, so that it times out.
+        // The replication timeout counts from now. A request that is queued again keeps its arrival time, so that it eventually
+        // times out.
         let since = pending.since;
         let result = self.execute_request(PendingRequest { since: ctx.instant(), ..pending }, ctx);
         if let Some(mut unadmitted) = ctx.shared.scripts.finished.take() {

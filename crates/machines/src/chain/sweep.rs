@@ -16,19 +16,19 @@ use keyval_types::Instant;
 
 use crate::chain::{Context, RangeReplica, garbage};
 
-/// Fewer owed deletions than this wait for the next step.
+/// The head deletes elements of deleted collections ahead of its turn only once `Sweep::debt` has reached this.
 const MIN_DEBT: usize = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sweep {
-    /// The range's next turn, while it has orphans.
+    /// When the range may next delete a batch of orphans (elements of deleted collections).
     turn: Option<Instant>,
-    /// The number of elements to delete out of turn.
+    /// The number of orphaned elements to delete ahead of the next turn: one for each element that clients have written meanwhile.
     debt: usize,
 }
 
 impl RangeReplica {
-    /// Notes a client's write that was just applied.
+    /// Counts the elements that a client's write has added, so that as many elements of deleted collections are removed soon.
     #[inline]
     pub(super) fn charge_sweep(&mut self, log: &ChangeLog) {
         if self.keyspace.orphan_count() > 0 {
@@ -36,13 +36,13 @@ impl RangeReplica {
         }
     }
 
-    /// Whether the range must be settled so that the sweep starts or keeps up.
+    /// Whether `settle` must be called to start deleting the elements of deleted collections, or to keep up with new writes.
     #[inline]
     pub(super) fn is_sweep_behind(&self) -> bool {
         self.keyspace.orphan_count() > 0 && (self.sweep.turn.is_none() || self.sweep.debt >= MIN_DEBT)
     }
 
-    /// Deletes the orphans that are due.
+    /// Deletes a batch of the elements that deleted collections have left behind, if one is due.
     pub(super) fn sweep(&mut self, ctx: &mut Context) {
         if self.keyspace.orphan_count() == 0 || !self.is_head() {
             return;
@@ -63,7 +63,7 @@ impl RangeReplica {
         }
     }
 
-    /// When the range has its next turn to sweep.
+    /// When the range next deletes a batch of the elements that deleted collections have left behind.
     pub(super) fn next_sweep(&mut self, ctx: &mut Context) -> Option<Instant> {
         if self.keyspace.orphan_count() == 0 || !self.is_head() {
             self.sweep = Sweep::default();

@@ -23,9 +23,9 @@ impl RangeReplica {
         }
     }
 
-    /// Handles the predecessor's mark: digests the same interval of this copy.
+    /// Handles the predecessor's `Mark`, which asks this replica for a digest of the same interval of the keyspace.
     pub(super) fn on_mark(&mut self, asker: NodeId, id: u64, interval: (u64, Option<u64>), ctx: &mut Context) {
-        // A joiner's copy is not compared, however complete it is.
+        // A replica that is still joining is not compared, even if its copy is complete.
         if self.serves() {
             let contents = self.keyspace.contents(interval.0, interval.1);
             self.report_digest(asker, id, interval, contents, ctx);
@@ -43,7 +43,7 @@ impl RangeReplica {
         let (range, epoch, applied) = (self.range, self.epoch, self.applied);
         ctx.effects.push(Effect::Counted { asker, id, counted: ReplicaDigest { range, epoch, applied, to, contents } });
         self.forward(ctx);
-        // A successor that has not been sent every write would digest at another stamp. The mark is dropped, and the requester retries.
+        // A successor that has not been sent every write would digest different data. No `Mark` is sent then, and the requester retries.
         let successor = self.successor.as_ref().filter(|successor| successor.serves && successor.is_synced);
         if let Some(successor) = successor.filter(|successor| successor.sent == applied) {
             self.send(successor.node, ChainMessage::Mark { asker, id, from, to }, ctx);

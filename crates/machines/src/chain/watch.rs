@@ -1,8 +1,9 @@
 //! `WATCH`: the head's table of keys that have not changed.
 //!
-//! `WATCH` gives a key an entry unless it has one, and replies with a [`WatchToken`]. The commit hook removes the entry of every key that
-//! changes. `EXEC` runs only if each of its watched keys has an entry that is no younger than its token. So whatever loses an entry aborts
-//! transactions and never admits one: a change of head, a restart, an overflow, old age, or a collision of hashes.
+//! `WATCH` gives a key an entry unless it has one, and replies with a [`WatchToken`]. Every write removes the entries of the keys
+//! that it changes. `EXEC` runs only if each of its watched keys has an entry that is no younger than its token. So losing an entry
+//! can abort a transaction but never wrongly admits one, whether by a change of head, a restart, an overflow, old age, or a
+//! collision of hashes.
 //!
 //! - The table knows no clients. An entry counts its watchers so that it can go early, and ages out if one of them vanishes.
 //! - An entry lives within one unbroken tenure of the head, which sees every write of that time.
@@ -21,7 +22,7 @@ use twox_hash::XxHash3_64;
 
 use crate::chain::{Context, RangeReplica};
 
-/// The limit on the entries of one store, about 15 MB. The oldest is dropped for a new one.
+/// The limit on the watched keys of one store, about 15 MB. The oldest is dropped for a new one, which aborts its transactions.
 pub(super) const MAX_ENTRIES: usize = 100_000;
 
 /// An entry is dropped this long after the last `WATCH` of its key.
@@ -48,7 +49,7 @@ struct Entry {
     created: WatchToken,
     renewed: Instant,
     watchers: u32,
-    /// A flush does not change a key that is missing.
+    /// Whether the key existed when it was watched. `FLUSHDB` aborts only the transactions that watch an existing key.
     exists: bool,
 }
 
@@ -64,12 +65,12 @@ impl Watches {
         self.entries.is_empty()
     }
 
-    /// When the oldest entry ages out.
+    /// When the oldest watched key reaches `MAX_AGE`.
     pub fn deadline(&self) -> Option<Instant> {
         self.by_age.first().map(|(renewed, _)| *renewed + MAX_AGE)
     }
 
-    /// Drops the entries that are too old or too many.
+    /// Forgets the watched keys that are older than `MAX_AGE`, and the oldest ones beyond `MAX_ENTRIES`.
     pub fn trim(&mut self, now: Instant) {
         while let Some(&(renewed, id)) = self.by_age.first()
             && (renewed + MAX_AGE <= now || self.entries.len() > MAX_ENTRIES)
@@ -78,7 +79,8 @@ impl Watches {
         }
     }
 
-    /// Drops the entries of the keys that a write changes. Elements are skipped, because their collection's key changes too.
+    /// Forgets the watched keys that a write changes, so that their `EXEC` aborts. Elements are skipped, because their collection's
+    /// key changes too.
     #[inline(never)]
     pub(super) fn note_write(&mut self, range: RangeId, write: WriteRef<'_>) {
         for change in write.changes().filter(|change| !ChangeRef::is_element(*change)) {
@@ -89,12 +91,13 @@ impl Watches {
         }
     }
 
-    /// Whether a key has not changed since the `WATCH` that got a token. A token of a later epoch than the head's may be another head's.
+    /// Whether a key is unchanged since the `WATCH` that got `token`. A token from a later epoch than this head's is refused,
+    /// because another head may have issued it.
     pub(super) fn is_unchanged(&self, range: RangeId, key: &[u8], token: WatchToken, epoch: Epoch) -> bool {
         token.epoch <= epoch && self.entries.get(&key_id(range, key)).is_some_and(|entry| entry.predates(token))
     }
 
-    /// Drops the entries of a range.
+    /// Forgets all watched keys of a range, so that their transactions abort.
     pub(super) fn forget(&mut self, range: RangeId) {
         self.remove_in(range, |_| true);
     }
@@ -150,7 +153,7 @@ impl RangeReplica {
         }
     }
 
-    /// Updates the table after a request has been executed and committed.
+    /// Adds the keys of a `WATCH`, or releases those of an `UNWATCH` or `EXEC`, once the request has been executed.
     pub(super) fn update_watches(&self, args: Args<'_>, ctx: &mut Context) {
         let (token, now) = (self.next_token(ctx), ctx.instant());
         let watches = &mut ctx.shared.watches;
@@ -181,7 +184,7 @@ impl RangeReplica {
             .all(|(key, token)| token.is_some_and(|token| watches.is_unchanged(self.range, key, token, self.epoch)))
     }
 
-    /// Puts the deletion of those keys and fields that have expired into the change log.
+    /// Adds deletions to the change log for those of these keys, and of their hash fields, that have expired.
     fn stage_expiries<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, ctx: &mut Context) {
         let (now, options) = (ctx.now, ctx.shared.options(self.range));
         let mut txn = Txn::new(&mut self.keyspace, ctx.shared.change_log(), now);

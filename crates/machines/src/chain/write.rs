@@ -14,7 +14,7 @@ const UNUSED_BACKLOG_BYTES: usize = 2 << 10;
 /// The smallest backlog in bytes, however small the range is. Resending this much is faster than starting and finishing a full copy.
 const MIN_BACKLOG_BYTES: usize = 16 << 10;
 
-/// A backlog that exceeds its limit is trimmed to the limit minus the limit divided by this.
+/// A backlog that exceeds its limit is trimmed to below the limit by this fraction of it (1/8), so that trimming happens in batches.
 const TRIM_DIVISOR: usize = 8;
 
 impl RangeReplica {
@@ -37,7 +37,8 @@ impl RangeReplica {
     /// Whether this head may assign a sequence number to a new write now.
     #[inline]
     pub(super) fn accepts_writes(&mut self, ctx: &Context) -> bool {
-        // G20: a parked head accepts no writes until a later epoch, however long that takes.
+        // A head that is handing its range over accepts no writes until a later epoch, however long that takes (guard G20 in
+        // docs/protocol.md).
         (self.handover.accepts_writes() || planted::is(Bug::ParkedNumbers))
             && (self.may_reply(ctx) || self.may_execute_early(ctx))
             && self.backlog.is_less_after(self.clean, ctx.shared.limits.dirty_bytes)
@@ -52,7 +53,7 @@ impl RangeReplica {
         self.advance_clean(ctx);
     }
 
-    /// The stamp of this head's next write.
+    /// The epoch and sequence number of this head's next write.
     #[inline]
     pub(super) fn next_stamp(&self) -> Stamp {
         assert!(
@@ -102,15 +103,15 @@ impl RangeReplica {
         if self.serves() {
             self.dirty.note(stamp.sequence, write);
         } else {
-            // A joiner learns the commit point only once it serves. Until then all keys count as dirty.
+            // A joining replica learns the commit point only once it serves. Until then all keys count as not yet replicated.
             self.dirty.clear();
             self.dirty.note_all(stamp.sequence);
         }
         self.backlog.push(stamp, write);
     }
 
-    /// Whether a write needs no record beyond the keyspace: no other node has or had a copy, everything is clean, and there is no
-    /// archive. A former replica may return with an older copy from its own archive.
+    /// Whether a write needs no record beyond the keyspace: no other node has or had a copy, all earlier writes are committed, and
+    /// there is no archive. Former replicas matter because one may return with an older copy from its own archive.
     #[inline]
     pub(super) fn is_unreplicated(&self, ctx: &Context) -> bool {
         self.sole
@@ -119,7 +120,7 @@ impl RangeReplica {
             && !self.is_clean_frozen(ctx)
     }
 
-    /// Finishes a write that has no other replica to reach. It needs no backlog entry, and is clean right after this.
+    /// Finishes a write that has no other replica to reach. It needs no backlog entry, and the caller commits it right after this.
     fn finish_unreplicated(&mut self) {
         self.backlog.begin_after(self.applied);
         self.dirty.note_all(self.applied.sequence);
@@ -146,8 +147,9 @@ impl RangeReplica {
             let throttled_bytes = throttled_bytes.filter(|_| behind > ctx.shared.limits.chunk_bytes);
             if let Some(sent_bytes) = throttled_bytes {
                 let limits = &ctx.shared.limits;
-                // A throttled catch-up never ends if clients write as fast as the budget allows. So after a full copy's worth of bytes, the
-                // rest is sent unthrottled. If too much is left, a full copy starts instead, which can slow clients down.
+                // A throttled catch-up never ends if clients write as fast as the bandwidth limit allows. So after a full copy's
+                // worth of bytes, the rest is sent unthrottled. If too much is left, a full copy starts instead, which can slow
+                // clients down.
                 let most = self.copy_bytes().max(limits.dirty_bytes).min(limits.streaming_bytes);
                 if behind > most || sent_bytes > most && behind > limits.dirty_bytes {
                     self.restart_transfer(ctx);
@@ -171,7 +173,7 @@ impl RangeReplica {
             let to = successor.node;
             successor.throttled_bytes = throttled_bytes.map(|sent_bytes| sent_bytes + run.bytes);
             if throttled_bytes.is_some() {
-                // The joiner is nearly caught up only once it has every write applied so far.
+                // The joining replica is nearly caught up only once it has every write applied so far.
                 successor.gate_at = applied;
             }
             self.send(to, ChainMessage::Forward { previous, writes: run.writes }, ctx);
@@ -181,12 +183,13 @@ impl RangeReplica {
         }
     }
 
-    /// Advances the commit point, which nothing else does (G10). In particular, becoming the head makes no write clean.
+    /// Advances the commit point, which nothing else does (guard G10). In particular, becoming the head commits no write.
     pub(super) fn advance_clean(&mut self, ctx: &mut Context) {
         if !self.serves() || self.clean == self.applied.sequence || self.is_clean_frozen(ctx) {
             return;
         }
-        // At the last serving replica, applied writes become clean once it may acknowledge them, to its predecessor or to a client.
+        // The last serving replica commits the writes that it has applied only once it may acknowledge them, to its predecessor or
+        // a client.
         if !self.waits_for_successor() && !self.may_acknowledge(ctx) {
             return;
         }
@@ -197,7 +200,7 @@ impl RangeReplica {
         }
     }
 
-    /// Whether the commit point depends on the successor: that replica is serving, or is a joiner behind the catch-up gate (G15).
+    /// Whether the commit point depends on the successor: that replica is serving, or is joining and nearly caught up (guard G15).
     pub(super) fn waits_for_successor(&self) -> bool {
         let bound = self.gate.is_closed() && !planted::is(Bug::GateUnbound);
         self.successor.as_ref().is_some_and(|successor| successor.serves || bound) && !planted::is(Bug::EarlyAck)
@@ -212,7 +215,7 @@ impl RangeReplica {
         behind.min(self.ack_limit(limits))
     }
 
-    /// Whether writes must wait for a joiner or an archive that is not keeping up.
+    /// Whether writes must wait for a joining replica or an archive that is not keeping up.
     fn has_backpressure(&self, ctx: &Context) -> bool {
         self.is_transfer_behind(&ctx.shared.limits) || ctx.shared.archive.is_full(&ctx.shared.limits)
     }
@@ -229,7 +232,7 @@ impl RangeReplica {
         let (sequence, has_backpressure) = (self.acked_downstream(&ctx.shared.limits), self.has_backpressure(ctx));
         let durable = self.promotion_limit(&ctx.shared.limits).min(sequence);
         let Some(predecessor) = &mut self.predecessor else { return };
-        // G7: a replica acknowledges nothing until stamps have been compared in this epoch.
+        // A replica acknowledges nothing until its last write has been matched with its predecessor's log in this epoch (guard G7).
         let has_advanced = sequence > predecessor.acknowledged || durable > predecessor.durable;
         if !predecessor.is_synced || has_backpressure || !has_advanced && !predecessor.ack_requested {
             return;
@@ -250,12 +253,13 @@ impl RangeReplica {
         if sequence > self.applied.sequence {
             return;
         }
-        // During a full copy, an acknowledgement refers to the old copy, which the joiner drops when the first part arrives.
+        // During a full copy, an acknowledgement refers to the old data, which the successor drops when the first chunk arrives.
         if successor.transfer.is_active() && !planted::is(Bug::DroppedCopyCounts) {
             return;
         }
         if !successor.is_synced {
-            // An acknowledgement in this epoch confirms that the successor's last write is exactly the probed stamp (G7).
+            // The acknowledgement answers this replica's probe (an empty `Forward`), so the successor's last write is exactly
+            // `probed` (guard G7).
             let Some(probed) = successor.probed.take() else { return };
             if !self.backlog.knows(probed) {
                 return self.probe_successor(ctx);
@@ -273,10 +277,11 @@ impl RangeReplica {
     pub(super) fn trim_backlog(&mut self, ctx: &mut Context) {
         self.forget_follower(ctx);
         let limits = &ctx.shared.limits;
-        // No replica asks a joiner for writes, and a joiner does not know the commit point.
+        // A joining replica may drop any write: no other replica asks it for writes, and it does not know the commit point.
         let mut clean = if self.serves() { self.clean } else { self.applied.sequence };
-        // G26: the commit point may be frozen for a lease while writes continue. Writes that all later replicas have are never requested,
-        // so they can be dropped. The record of their keys is dropped too, so all keys count as dirty.
+        // The commit point may stand still for a whole lease while writes continue (guard G26). To bound the backlog, writes that
+        // all later replicas have are dropped anyway, since they are never requested. The list of their keys goes too, so all keys
+        // count as dirty.
         let (bytes, writes) = ctx.shared.backlog_limits(self.range);
         let most = bytes.saturating_add(limits.dirty_bytes);
         if !self.is_head()
@@ -297,7 +302,7 @@ impl RangeReplica {
         let floor = self.transfer_floor().map_or(clean, |sent| sent.min(clean));
         let is_synced = self.successor.as_ref().filter(|successor| successor.is_synced);
         let floor = is_synced.map_or(floor, |successor| floor.min(successor.sent.sequence));
-        // The last write is kept for a backup, which would otherwise have to restart after each large value.
+        // The last write is kept for a running backup, which would otherwise have to restart after each value that overfills the backlog.
         let last = usize::from(self.followed_until.is_some());
         let unflushed = self.unflushed_after().filter(|after| *after < floor);
         self.backlog.trim(unflushed.unwrap_or(floor), bytes, writes, last);
@@ -307,14 +312,15 @@ impl RangeReplica {
         }
     }
 
-    /// The backlog size beyond which clean writes are of no use to any replica.
+    /// The backlog size beyond which committed writes are of no use to any replica.
     fn useful_backlog_bytes(&self, ctx: &Context) -> usize {
-        // A backup that has fixed its snapshot point cannot restart without losing it. A joiner may report its copy's last write long
-        // after receiving it, and another full copy would end the same way.
+        // Keep as much as allowed for a backup, which would lose its snapshot point by restarting. The same goes for a joining
+        // replica: it may report its position long after its copy arrived, and a second full copy would fall behind in the same
+        // way.
         if self.followed_until.is_some() || self.successor.as_ref().is_some_and(|successor| !successor.serves) {
             return usize::MAX;
         }
-        // A range with one replica can move on without this node only if another node can read its archive.
+        // With one replica, only a shared archive lets another node take over the range and later need this node's backlog.
         let is_never_needed = self.sole && ctx.shared.mesh.factor() == 1 && !ctx.shared.limits.shared;
         // A replica that has missed more than the size of the range is faster to catch up with a full copy.
         if is_never_needed { UNUSED_BACKLOG_BYTES } else { self.copy_bytes().max(MIN_BACKLOG_BYTES) }

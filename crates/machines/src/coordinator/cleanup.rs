@@ -1,4 +1,5 @@
-//! What follows a decision: applying or aborting the intents, and then deleting the decision.
+//! What follows a transaction's commit or abort: applying or dropping its prepared changes (*intents*), and then deleting its
+//! commit record (*decision*).
 //!
 //! A coordinator does this for its own transactions after it has replied, and for the overdue records that the heads of its node
 //! report. Every step is idempotent and is tried once. What is left over becomes overdue, and so is tried again.
@@ -13,24 +14,24 @@ use keyval_types::{Instant, RangeId};
 
 use super::links::{Links, Purpose};
 
-/// Decisions are collected for this long, so that one write deletes many.
+/// Commit records that are no longer needed are collected for this long, so that one write deletes many.
 const FORGET_DELAY: Duration = Duration::from_millis(100);
 
 /// The cleanup request that a reply belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Task {
-    /// The `Apply` of a committed attempt.
+    /// An `Apply`, which makes a range apply the prepared changes of this committed transaction.
     Apply(AttemptId),
-    /// The `Status` for the overdue intent in this range.
+    /// A `Status`, which asks whether a transaction has committed that left prepared changes behind in this range.
     Status(AttemptId, RangeId),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Cleanup {
     applying: BTreeMap<AttemptId, Applying>,
-    /// The overdue intents whose decision is being asked for.
+    /// The transactions with prepared changes left behind, each with that range, for which a `Status` request is in flight.
     asking: BTreeSet<(AttemptId, RangeId)>,
-    /// The decisions to delete, by their range.
+    /// The commit records to delete, by the range that holds them.
     forgettable: BTreeMap<RangeId, Vec<AttemptId>>,
     forget_at: Option<Instant>,
 }
@@ -47,7 +48,8 @@ impl Cleanup {
         self.forget_at
     }
 
-    /// Applies the intents of a committed attempt.
+    /// Tells the `others` ranges to apply a committed transaction's prepared changes. Its commit record in `primary` is deleted
+    /// afterwards.
     pub fn finish(&mut self, id: AttemptId, primary: RangeId, others: Vec<RangeId>, links: &mut Links) {
         if others.is_empty() || planted::is(Bug::DecisionForgotten) {
             self.forget(id, primary, links);
@@ -86,7 +88,8 @@ impl Cleanup {
         }
     }
 
-    /// T14: a decision goes only when every intent has been applied on all replicas.
+    /// Counts a reply to `Apply`. The commit record is deleted only when every range has applied its changes on all replicas
+    /// (guard T14 in docs/protocol.md).
     fn on_applied(&mut self, id: AttemptId, has_succeeded: bool, links: &Links) {
         let applying = self.applying.get_mut(&id).expect("it stays until its last reply");
         applying.outstanding -= 1;

@@ -18,17 +18,17 @@ use super::transaction::Round;
 use crate::dictionary::Dictionary;
 use crate::router::{Effect, Input};
 
-/// Marks the tickets of the coordinator's own submissions.
+/// The bit that is set in the tickets of the coordinator's own requests, to tell their replies from those for clients.
 const OWN_TICKET: u64 = 1 << 63;
 
-/// Marks the router sessions of the coordinator. The worker's number follows in the next bits.
+/// The bit that is set in the session ids of the coordinator's own requests. The worker's number follows in the next bits.
 const OWN_SESSION: u64 = 1 << 61;
 const WORKER_SHIFT: u32 = 48;
 
-/// Who gets the replies to a submission.
+/// Why the coordinator submitted a batch of requests to the router, which decides what handles the replies.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
-    /// Consecutive requests of a pipeline, from the position `first` on.
+    /// Consecutive ordinary commands of a client's pipeline, from the position `first` on.
     Segment {
         pipeline: u64,
         first: u32,
@@ -60,9 +60,9 @@ pub(super) struct Links {
     pub stacks: Stacks,
     /// The effects to return from the current step.
     pub effects: Vec<Effect>,
-    /// A transaction has been queued in this step.
+    /// Whether a new transaction was queued while handling the current input, and has yet to be started.
     pub has_queued_transaction: bool,
-    /// The highest priority value that this coordinator has issued or heard of.
+    /// A logical clock: the latest transaction start time (`priority`) that this coordinator has issued or learnt from a head.
     clock: u64,
     last_number: u64,
     unsubmitted: VecDeque<Input>,
@@ -85,7 +85,7 @@ impl Links {
         }
     }
 
-    /// Whether this step concerns the router alone.
+    /// Whether the coordinator has no work of its own, so that the router's effects can pass through unexamined.
     #[inline]
     pub fn is_idle(&self) -> bool {
         self.submissions.is_empty() && self.effects.is_empty() && !self.has_queued_transaction
@@ -103,7 +103,7 @@ impl Links {
         self.config.router.park
     }
 
-    /// A number that this coordinator has not used.
+    /// A new unique number, for a ticket, session, pipeline, transaction or attempt.
     pub fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -114,8 +114,9 @@ impl Links {
         AttemptId { node: router.me, incarnation: router.incarnation, worker, serial: self.next_number() }
     }
 
-    /// T2: the priority value of a new transaction. It follows the wall clock, and exceeds every value that heads have reported, so a
-    /// node whose clock is behind cannot outrank the others for ever.
+    /// The start time of a new transaction, by which the older one wins a lock conflict (guard T2 in docs/protocol.md). It follows
+    /// the wall clock, and exceeds every value that heads have reported, so a node whose clock is behind cannot outrank the others
+    /// for ever.
     pub fn next_priority(&mut self) -> u64 {
         self.clock = self.clock.saturating_add(1).max(self.now.wall_ms.saturating_mul(1000));
         self.clock
@@ -129,7 +130,7 @@ impl Links {
     pub fn send(&mut self, purpose: Purpose, messages: impl IntoIterator<Item = (RangeId, ParticipantRequest)>) {
         let request = |(range, message): (RangeId, ParticipantRequest)| {
             let words = [Bytes::from_static(REQUEST_NAME), codec::encode(&message).into()].into_iter().collect();
-            // The router may send any other message twice.
+            // Only `Prepare` and `Commit` count as writes, which the router never sends twice. The other messages are safe to resend.
             let write = matches!(message, ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. });
             Request { range, words, write, session: 0 }
         };
@@ -162,7 +163,7 @@ impl Links {
         self.unsubmitted.pop_front()
     }
 
-    /// The purpose and the range of the request at an index of a submission.
+    /// Counts request `place` of the batch `ticket` as answered. Returns why it was sent, and to which range.
     pub fn take_answer(&mut self, ticket: u64, place: u32) -> Option<(Purpose, RangeId)> {
         let submission = self.submissions.get_mut(&ticket)?;
         let found = (submission.purpose, *submission.ranges.get(place as usize)?);
@@ -174,7 +175,7 @@ impl Links {
     }
 }
 
-/// A head's reply, or the router's error.
+/// Decodes a head's reply to a transaction request. Returns the error reply if the router or the decoding failed.
 pub(super) fn decode(reply: Reply) -> Result<ParticipantReply, Reply> {
     match reply {
         Reply::Bulk(payload) => codec::decode(&payload).map_err(|error| Reply::error(format!("ERR {error}"))),

@@ -35,7 +35,7 @@ use self::waits::Wait;
 use crate::Machine;
 use crate::router::{self, Effect, Input, Router};
 
-/// How many transactions run at a time. Each has a stack, and the others queue.
+/// How many transactions without scripts run at a time. Each has a coroutine stack. Further ones are queued.
 const MAX_RUNNING: usize = 1024;
 
 /// How many transactions with scripts run at a time. Each also has a Lua interpreter.
@@ -48,13 +48,13 @@ pub struct Config {
     pub router: router::Config,
     /// The index of the coordinator's worker.
     pub worker: usize,
-    /// Limits the time of scripts. Without one, only their steps are limited.
+    /// Limits the running time of scripts. Without a clock, only the number of their instructions is limited.
     pub clock: Option<Clock>,
-    /// Shared with the node's sessions.
+    /// Remembers which scripts have stayed within one range. Shared with the node's sessions.
     pub confinement: Arc<Confinement>,
 }
 
-/// The coordinator. Each worker has one.
+/// Runs the cross-range transactions of one worker's clients, and passes all other requests to the router that it wraps.
 #[derive(Debug)]
 pub struct Coordinator {
     router: Router,
@@ -62,18 +62,18 @@ pub struct Coordinator {
     pipelines: BTreeMap<u64, Pipeline>,
     transactions: BTreeMap<u64, Entry>,
     timers: BTreeSet<(Instant, u64)>,
-    /// The transactions without scripts, and those with.
+    /// The running count and the queue of the transactions without scripts (index 0), and of those with scripts (index 1).
     lanes: [Lane; 2],
     waits: BTreeMap<WaiterId, Wait>,
     cleanup: Cleanup,
 }
 
-/// A transaction, and who gets its reply.
+/// A transaction, and the position in a client's pipeline that gets its reply.
 #[derive(Debug)]
 struct Entry {
     transaction: Transaction,
     origin: Origin,
-    /// Present for an attempt of a blocking command.
+    /// The blocked client, if this transaction is one try of a blocking command such as `BLPOP`.
     waiter: Option<WaiterId>,
     timer: Option<Instant>,
     is_queued: bool,
@@ -132,7 +132,7 @@ impl Coordinator {
         }
     }
 
-    /// The wrapped router.
+    /// The worker's router, through which the coordinator sends all requests.
     pub fn router(&self) -> &Router {
         &self.router
     }
@@ -160,7 +160,8 @@ impl Coordinator {
         self.cleanup.on_timer(&mut self.links);
     }
 
-    /// Submits the coordinator's requests and takes their answers out of the effects from `start` on, until nothing is left to do.
+    /// Submits the coordinator's requests to the router, and takes their answers out of the effects from `start` on, until nothing
+    /// is left to do.
     fn exchange(&mut self, mut start: usize, effects: &mut Vec<Effect>) {
         loop {
             let is_own = |effect: &mut Effect| matches!(effect, Effect::Answer { ticket, .. } if Links::owns(*ticket));
@@ -185,7 +186,8 @@ impl Coordinator {
                 if self.transactions.get(&transaction).is_some_and(|entry| entry.transaction.attempt() == Some(id)) {
                     self.with_transaction(transaction, |it, links| it.on_reply(phase, range, (reply, bytes), links));
                 } else if let Ok(ParticipantReply::Ran { .. }) = reply {
-                    // The attempt's abort has overtaken this request.
+                    // This `Run` took locks for an attempt that was already aborted, because the `Abort` arrived first. Abort again
+                    // to free them.
                     self.links.send(Purpose::Ignored, [(range, ParticipantRequest::Abort(id))]);
                 }
             }
@@ -196,7 +198,7 @@ impl Coordinator {
         }
     }
 
-    /// Queues a transaction for a spanning range.
+    /// Queues a new transaction for a request whose keys span several ranges.
     fn begin(&mut self, request: Request, origin: Origin, waiter: Option<WaiterId>) {
         let number = self.links.next_number();
         let transaction = Transaction::new(number, request, &mut self.links);
@@ -213,14 +215,14 @@ impl Coordinator {
                 return;
             };
             let number = lane.queued.pop_front().expect("it is not empty");
-            // It may have been cancelled meanwhile.
+            // The transaction may have been cancelled while it was queued.
             let Some(entry) = self.transactions.get_mut(&number) else { continue };
             (entry.is_queued, lane.running) = (false, lane.running + 1);
             self.with_transaction(number, Transaction::start);
         }
     }
 
-    /// Steps a transaction, and then sets its timer or passes its reply on.
+    /// Calls `step` on a transaction, and then updates its timer or, if it has finished, passes its reply on.
     fn with_transaction(&mut self, number: u64, step: impl FnOnce(&mut Transaction, &mut Links)) {
         let Some(entry) = self.transactions.get_mut(&number) else { return };
         step(&mut entry.transaction, &mut self.links);

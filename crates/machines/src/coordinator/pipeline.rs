@@ -1,4 +1,4 @@
-//! Keeps the commands of one submission in order around its cross-range transactions.
+//! Keeps the commands of a client's pipeline in order around its cross-range transactions.
 //!
 //! A transaction may touch any key. So it starts when all earlier commands are answered, and later ones wait for it. The commands
 //! between two transactions go to the router together, as a *segment*. A script may turn out to be a transaction, so it ends its
@@ -17,24 +17,25 @@ use super::Coordinator;
 use super::links::Purpose;
 use crate::router::Effect;
 
-/// A pipeline, and the position of a command in it.
+/// Where a reply belongs: the number of a pipeline, and the position of the command in it.
 pub(super) type Origin = (u64, u32);
 
 #[derive(Debug)]
 pub(super) struct Pipeline {
     ticket: u64,
     session: u64,
-    /// `passes_on` and `reads_here` of the submission.
+    /// The router options of these commands: whether to forward them to other nodes (`passes_on`), and to allow replica reads
+    /// (`reads_here`).
     routing: (bool, bool),
     /// The commands that have not started yet, each with its position.
     queued: VecDeque<(u32, Request)>,
-    /// How many commands are under way.
+    /// How many commands have started and are not answered yet.
     running: usize,
-    /// The scripts of the running segment.
+    /// The scripts among the running commands, by position. They are kept in case they must run again as transactions.
     scripts: BTreeMap<u32, Request>,
     /// The scripts that have turned out to need other ranges, and must rerun as transactions.
     escaped: BTreeMap<u32, Request>,
-    /// For each range, the last position in the segment that was answered without such an escape.
+    /// For each range, the position of the last running command that has been answered. An earlier script can no longer rerun in order.
     answered: BTreeMap<RangeId, u32>,
 }
 
@@ -57,7 +58,7 @@ impl Coordinator {
         self.advance(number);
     }
 
-    /// Starts the next transaction or segment, if nothing is under way.
+    /// Starts the pipeline's next transaction, or its next run of ordinary commands, once all earlier commands are answered.
     fn advance(&mut self, number: u64) {
         let Some(pipeline) = self.pipelines.get_mut(&number).filter(|pipeline| pipeline.running == 0) else { return };
         let answered = std::mem::take(&mut pipeline.answered);
@@ -131,7 +132,7 @@ impl Coordinator {
         self.advance(number);
     }
 
-    /// Answers the command for a spanning range that is under way.
+    /// Answers the pipeline's running cross-range command, and starts the next commands.
     pub(super) fn complete(&mut self, (number, place): Origin, reply: Reply) {
         let pipeline = self.pipelines.get_mut(&number).expect("a pipeline outlives its commands");
         self.links.effects.push(pipeline.answer(place, reply));

@@ -1,7 +1,7 @@
 //! Runs the commands of a transaction as a coroutine, which is suspended while it waits for the heads.
 //!
 //! The coroutine has a stack of its own, because Lua 5.1 cannot yield across `pcall`. It runs on the coordinator's thread and only
-//! within its steps, so the machine stays deterministic.
+//! while the coordinator handles an input, so the state machine stays deterministic.
 
 use std::fmt;
 
@@ -14,17 +14,17 @@ use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::cross_range::{Step, StepResult};
 use keyval_types::{Database, Now, RangeId};
 
-/// The stack of a transaction without scripts. Only the pages that are used take memory.
+/// The coroutine stack size of a transaction without scripts. Only the pages that are used take memory.
 const STACK_BYTES: usize = 1 << 20;
 
-/// How many stacks of each size are kept for later.
+/// How many unused coroutine stacks of each size are kept for reuse.
 const MAX_IDLE_STACKS: usize = 32;
 
-/// What a suspended program waits for.
+/// What a transaction's suspended coroutine waits for.
 pub(super) enum Suspension {
-    /// The results of these steps, range by range.
+    /// The results of these operations, which the head of each range must run.
     Steps(Vec<(RangeId, Vec<Step>)>),
-    /// Nothing: the program has yielded, and only needs to be resumed.
+    /// Nothing: a script has used up its time slice, and only needs to be resumed.
     Pause,
 }
 
@@ -33,10 +33,10 @@ pub(super) enum Progress {
     Finished(Result<Reply, Failure>),
 }
 
-/// None ends the program.
+/// What a coroutine is resumed with: the results from each range, or None to make it give up and return.
 type Resumption = Option<Vec<Vec<StepResult>>>;
 
-/// The stacks that no program uses: the small ones, and those for scripts.
+/// Unused coroutine stacks: the small ones (index 0), and the large ones for scripts (index 1).
 #[derive(Default)]
 pub(super) struct Stacks([Vec<DefaultStack>; 2]);
 
@@ -46,7 +46,7 @@ impl fmt::Debug for Stacks {
     }
 }
 
-/// What a program runs.
+/// A transaction's commands, and everything that its coroutine needs to run them.
 pub(super) struct Job {
     pub words: CommandArgs,
     pub database: Database,
@@ -57,7 +57,7 @@ pub(super) struct Job {
 }
 
 pub(super) struct Program {
-    /// None once its stack has been taken back.
+    /// The coroutine that runs the commands. None once it has ended and its stack was taken for reuse.
     coroutine: Option<Coroutine<Resumption, Suspension, Result<Reply, Failure>>>,
     has_script: bool,
 }
@@ -81,7 +81,8 @@ impl Ranges for Suspender<'_> {
 }
 
 impl Program {
-    /// A program that starts with the first [`Program::resume`]. None if the system has no memory for its stack.
+    /// Creates a transaction's coroutine, which starts with the first [`Program::resume`]. None if the system has no memory for its
+    /// stack.
     pub fn new(job: Job, stacks: &mut Stacks) -> Option<Self> {
         let has_script = job.has_script;
         let new_stack = || DefaultStack::new(if has_script { THREAD_STACK_BYTES } else { STACK_BYTES }).ok();
@@ -100,7 +101,7 @@ impl Program {
         Some(Self { coroutine: Some(coroutine), has_script })
     }
 
-    /// Runs the program until it waits or ends.
+    /// Runs the transaction's commands until they must wait or have finished.
     pub fn resume(&mut self, results: Vec<Vec<StepResult>>) -> Progress {
         match self.coroutine.as_mut().expect("it has not been retired").resume(Some(results)) {
             CoroutineResult::Yield(suspension) => Progress::Suspended(suspension),
@@ -108,13 +109,13 @@ impl Program {
         }
     }
 
-    /// Ends the program, and keeps its stack for another.
+    /// Ends the coroutine, and keeps its stack for another transaction.
     pub fn retire(mut self, stacks: &mut Stacks) {
         let idle = &mut stacks.0[usize::from(self.has_script)];
         idle.extend(self.end().filter(|_| idle.len() < MAX_IDLE_STACKS));
     }
 
-    /// Lets the program return, because a release build cannot unwind its stack.
+    /// Resumes the coroutine with None until it returns, because a release build aborts on panic and so cannot unwind its stack.
     fn end(&mut self) -> Option<DefaultStack> {
         let mut coroutine = self.coroutine.take()?;
         while !coroutine.done() {

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! - An attempt that has lost a lock or cannot reach a head is aborted, and the transaction restarts with its old priority.
-//! - Once `Commit` is sent, only the primary range can tell that the attempt has failed.
+//! - Once `Commit` is sent, only the *primary* range, which stores the commit record, can tell that the attempt has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,28 +35,29 @@ const MAX_RESTARTS: u32 = 100;
 /// A transaction goes on trying to reach its heads for this many times `client.park`.
 const PATIENCE_PARKS: u32 = 4;
 
-/// The pause before another attempt, unless the last one only lost a lock.
+/// The pause before a transaction is tried again, unless it only lost a lock, in which case it restarts at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long a script yields after it has used up its time slice.
 const SCRIPT_PAUSE: Duration = Duration::from_micros(100);
 
-/// The most that one round counts toward the time limit.
+/// The most that one round trip to the heads counts toward a transaction's time limit, so that a failover does not use it up.
 const MAX_CHARGE_PER_ROUND: Duration = Duration::from_millis(500);
 
 /// For this many restarts, a script's overlong time slice is blamed on the host's load rather than on the script.
 const SLOW_SLICE_RESTARTS: u32 = 3;
 
-/// T14: how long after `Commit` a missing decision proves an abort. A head keeps one longer, whatever the drift of the clocks.
+/// How long after `Commit` a missing commit record proves that the transaction aborted (guard T14 in docs/protocol.md). A head
+/// keeps such a record for longer, even with clock drift.
 const DOUBT_WINDOW: Duration = Duration::from_secs(30);
 const _: () = assert!(DOUBT_WINDOW.as_secs() * 3 / 2 <= DECISION_LIFETIME.as_secs());
 
-/// Identifies the request of an attempt that a reply belongs to.
+/// The kind of request, sent by a transaction to the heads, that a reply belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Round {
     Run,
     Renew,
-    /// `Validate` or `Prepare`.
+    /// `Validate` for a read-only transaction, or else `Prepare`. Both check that a range still holds the locks.
     Confirm,
     Commit,
     Status,
@@ -67,7 +68,8 @@ pub(super) enum Round {
 pub(super) struct Outcome {
     pub reply: Reply,
     pub report: Report,
-    /// The attempt that has committed, its primary range, and the ranges with an intent.
+    /// If the transaction has committed: its attempt, the range with its commit record, and the ranges that have yet to apply its
+    /// changes.
     pub committed: Option<(AttemptId, RangeId, Vec<RangeId>)>,
 }
 
@@ -78,12 +80,12 @@ pub(super) struct Transaction {
     has_script: bool,
     priority: u64,
     started: Instant,
-    /// Since when the transaction waits for a dictionary or for the end of a pause.
+    /// Since when the transaction has been waiting for the node's first dictionary, or for paused writes to resume.
     stalled_since: Option<Instant>,
     is_cancelled: bool,
     report: Report,
     attempt: Option<Attempt>,
-    /// When to start an attempt, resume the script, or ask for the decision.
+    /// When to try the transaction again, resume its script, or ask whether it has committed.
     wake_at: Option<Instant>,
     outcome: Option<Outcome>,
 }
@@ -91,29 +93,29 @@ pub(super) struct Transaction {
 #[derive(Debug)]
 struct Attempt {
     id: AttemptId,
-    /// When its commands must have run. Waits for locks and for failures postpone that.
+    /// The deadline for running the transaction's commands. Time spent waiting for locks or for a failover extends it.
     run_until: Instant,
-    /// When its commands last ran.
+    /// When the coroutine that runs the transaction's commands was last resumed.
     resumed_at: Instant,
     renew_at: Instant,
-    /// The ranges that have not answered their last `Renew`. They get no other, so that a slow head is not flooded.
+    /// The ranges that have not answered their last request to renew the locks. They get no other, so that a slow head is not flooded.
     renewing: BTreeSet<RangeId>,
     participants: BTreeMap<RangeId, Participant>,
-    /// The replies that the current round still needs.
+    /// How many replies to the last batch of requests to the heads are still missing.
     outstanding: usize,
-    /// The size of the replies that the current round has brought so far.
+    /// The total size of the replies to the last batch of requests so far.
     received_bytes: usize,
-    /// The range that holds the messages of `PUBLISH`.
+    /// The first range that ran a `PUBLISH` of this transaction, and so holds messages to send at the commit.
     publisher: Option<RangeId>,
     phase: Phase,
 }
 
 #[derive(Debug, Default)]
 struct Participant {
-    /// None before the first reply, and once the range has confirmed.
+    /// Proof of the locks held in this range. None before the range's first reply, and once it has validated or prepared.
     token: Option<LockToken>,
     writes: bool,
-    /// The range's results in the current round.
+    /// The results of the commands last sent to this range, until the coroutine takes them.
     results: Option<Vec<StepResult>>,
 }
 
@@ -122,7 +124,7 @@ enum Phase {
     Running(Program),
     Validating(Reply),
     Preparing(Reply, RangeId),
-    /// `Commit` was sent to this range at this time.
+    /// `Commit` was sent to this range at this time. The client gets this reply if it succeeds.
     Committing(Reply, RangeId, Instant),
 }
 
@@ -147,7 +149,7 @@ impl Transaction {
         self.has_script
     }
 
-    /// The router session of its client.
+    /// The session id of the client that sent the transaction.
     pub fn session(&self) -> u64 {
         self.request.session
     }
@@ -164,7 +166,7 @@ impl Transaction {
         self.outcome.take()
     }
 
-    /// Starts an attempt, or waits until one could succeed.
+    /// Starts a new attempt at the transaction, or waits if there is no dictionary yet or writes are paused.
     pub fn start(&mut self, links: &mut Links) {
         let now = links.now.instant;
         let dictionary = match links.dictionary.clone() {
@@ -209,7 +211,7 @@ impl Transaction {
         }
     }
 
-    /// Waits for up to `client.park`, and then fails with `error`.
+    /// Schedules another try to start the transaction, or fails it with `error` once it has waited for `client.park`.
     fn stall(&mut self, error: Reply, links: &mut Links) {
         let now = links.now.instant;
         if now >= *self.stalled_since.get_or_insert(now) + links.park() {
@@ -260,7 +262,7 @@ impl Transaction {
             (Round::Renew, Ok(ParticipantReply::Lost)) if is_running => self.restart_at_once(links),
             (Round::Renew, _) => _ = attempt.renewing.remove(&range),
             (Round::Commit | Round::Status, reply) => self.on_decision(round, reply, links),
-            // Each head limits only its own reply.
+            // Each head limits only the size of its own reply, so the total over all ranges is checked here.
             (Round::Run, _) if attempt.received_bytes > MAX_TRANSACTION_BYTES => {
                 self.on_failure(Ok(ParticipantReply::Refused(too_much_read())), links);
             }
@@ -281,7 +283,7 @@ impl Transaction {
         }
     }
 
-    /// Advances the transaction if the current round has all its replies.
+    /// Counts a head's reply, and advances the transaction once all heads that were asked have replied.
     fn count_reply(&mut self, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
         attempt.outstanding -= 1;
@@ -296,7 +298,7 @@ impl Transaction {
         }
     }
 
-    /// Runs the commands further, with the results of the last round.
+    /// Resumes the coroutine that runs the transaction's commands, with the results that the heads have returned.
     fn resume(&mut self, links: &mut Links) {
         let now = links.now.instant;
         let Some(Attempt { phase: Phase::Running(program), participants, run_until, resumed_at, .. }) =
@@ -304,7 +306,7 @@ impl Transaction {
         else {
             unreachable!("only a running attempt is resumed");
         };
-        // A longer round has waited for a failover or a frozen node, which says nothing about the transaction's size.
+        // A round trip beyond `MAX_CHARGE_PER_ROUND` has waited for a failover or a frozen node, so the excess extends the time limit.
         let delay = now.since(std::mem::replace(resumed_at, now));
         *run_until = *run_until + delay.saturating_sub(MAX_CHARGE_PER_ROUND);
         if now >= *run_until {
@@ -337,11 +339,13 @@ impl Transaction {
         links.send(Purpose::Attempt { transaction: self.number, id: attempt.id, phase }, requests);
     }
 
-    /// T4, T6: the commands have run. Every range but the primary one confirms that it still has its locks.
+    /// Starts the commit once all commands have run. A read-only transaction asks every range to validate its locks (guard T4).
+    /// Otherwise one written range is chosen to store the commit record, and all others are asked to prepare (guard T6).
     fn confirm(&mut self, reply: Reply, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
         let writers = attempt.participants.iter().filter(|(_, it)| it.writes && self.request.write);
-        // The primary range commits before the reply, so the transaction's messages leave before the client's later ones.
+        // Prefer the range with the published messages as the primary one: it commits before the client gets its reply, so those
+        // messages precede the client's later ones.
         let primary = writers.map(|(range, _)| *range).min_by_key(|range| Some(*range) != attempt.publisher);
         let id = attempt.id;
         let others = attempt.participants.iter().filter(|(range, _)| Some(**range) != primary);
@@ -366,7 +370,7 @@ impl Transaction {
         }
     }
 
-    /// T7: every other range has its intent.
+    /// Sends `Commit` to the primary range, which stores the commit record, once every other range has prepared (guard T7).
     fn commit(&mut self, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
         let Phase::Preparing(reply, primary) = &mut attempt.phase else {
@@ -379,7 +383,7 @@ impl Transaction {
         self.send_round(Round::Commit, vec![(primary, request)], links);
     }
 
-    /// T8: takes the reply to `Commit`, or to the `Status` that follows a `Commit` with an unknown outcome.
+    /// Handles the reply to `Commit`, or to the `Status` query that follows a `Commit` with an unknown outcome (guard T8).
     fn on_decision(&mut self, round: Round, answer: Result<ParticipantReply, Reply>, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
         let Phase::Committing(reply, primary, sent) = &mut attempt.phase else { unreachable!("a commit was sent") };
@@ -399,7 +403,7 @@ impl Transaction {
             (_, Err(_)) if age < (PATIENCE_PARKS * links.park()).min(DOUBT_WINDOW) => {
                 self.wake_at = Some(links.now.instant + RETRY_PAUSE);
             }
-            // The heads resolve the intents when the primary range is back.
+            // The outcome stays unknown. The other heads finish or abort the transaction once the range with its commit record is back.
             _ => self.finish(uncertain(), Ending::Uncertain, None),
         }
     }
@@ -409,7 +413,7 @@ impl Transaction {
         self.send_round(Round::Status, vec![(primary, ParticipantRequest::Status { id, is_final: true })], links);
     }
 
-    /// The attempt has certainly not committed.
+    /// Restarts or fails the transaction, after a reply which shows that this attempt has certainly not committed.
     fn on_failure(&mut self, answer: Result<ParticipantReply, Reply>, links: &mut Links) {
         match answer {
             Ok(ParticipantReply::Refused(error))
@@ -442,7 +446,7 @@ impl Transaction {
         }
     }
 
-    /// Aborts the attempt. Returns whether another may follow.
+    /// Aborts the current attempt. Returns false, and fails the transaction, if it was cancelled or has restarted too often.
     fn prepare_restart(&mut self, links: &mut Links) -> bool {
         if self.is_cancelled || self.report.restarts >= MAX_RESTARTS {
             self.fail(too_many_restarts(), links);

@@ -1,8 +1,8 @@
 //! Blocking commands whose keys lie in several ranges.
 //!
-//! The session sends the coordinator the requests that it would send a head. An attempt is a transaction. If that finds nothing
-//! to take, the waiter joins the wait queues of all its ranges, and the first to wake it starts the next attempt. A head checks
-//! the waiter's keys when it joins, so a write between the attempt and the join is not missed.
+//! The session sends the coordinator the requests that it would send a head. Each try of the command (`ATTEMPT`) is a transaction.
+//! If that finds nothing to take, the blocked client joins the wait queues of all its ranges, and the first to wake it starts the
+//! next try. A head checks the client's keys when it joins, so a write between the try and the join is not missed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,26 +18,26 @@ use super::Coordinator;
 use super::links::{Purpose, has_code};
 use super::pipeline::Origin;
 
-/// The arguments of an `ATTEMPT` before those of its command.
+/// How many arguments precede the blocking command in an `ATTEMPT` request: the name, a key, the client's id and the try's number.
 const ATTEMPT_HEADER: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Wait {
-    /// The command of the last attempt.
+    /// The blocking command that is being tried, kept for joining the wait queues if it finds nothing.
     request: Option<Request>,
-    /// Empty until the waiter first joins.
+    /// The command's keys, split by range. Empty until the client first joins the wait queues.
     parts: Vec<Part>,
-    /// The session has been told that it is queued, so it will send `LEAVE`.
+    /// Whether the session has been told that its client is queued, so that it will send `LEAVE` when it stops waiting.
     has_joined: bool,
     joining: Option<Joining>,
-    /// The ranges that hold an `AWAIT`.
+    /// The ranges whose head is holding an `AWAIT` (a long-poll request) for this client.
     awaited: BTreeSet<RangeId>,
-    /// The session's `AWAIT`.
+    /// Where to answer the session's own pending `AWAIT`, once any range wakes the client.
     listener: Option<Origin>,
     is_woken: bool,
 }
 
-/// An attempt that has found nothing, and waits for the replies to `JOIN`.
+/// A blocking command that has found nothing to take, while the heads of its ranges add the client to their wait queues (`JOIN`).
 #[derive(Debug)]
 struct Joining {
     origin: Origin,
@@ -70,13 +70,15 @@ impl Coordinator {
                 self.leave(waiter);
                 self.complete(origin, Reply::ok());
             }
-            // The transaction has already asked for its decision for as long as it could.
+            // The session asks for a lost result. None is stored here, and the transaction has already tried for as long as it
+            // could to learn its outcome.
             BlockingRequest::Recall(_) => self.complete(origin, BlockingReply::Forgotten.into()),
             BlockingRequest::Join(_) => self.complete(origin, errors::syntax()),
         }
     }
 
-    /// Takes the reply of an attempt's transaction.
+    /// Handles the result of trying a blocking command: queues the client in all its ranges if there was nothing to take, or else
+    /// replies.
     pub(super) fn on_attempted(&mut self, waiter: WaiterId, origin: Origin, reply: Reply) {
         let is_empty = matches!(reply, Reply::Null | Reply::NullArray);
         if !is_empty || !self.join(waiter, origin) {
@@ -84,7 +86,8 @@ impl Coordinator {
         }
     }
 
-    /// Answers an attempt that has not joined. The waiter stays queued only if the session will try again and leave by itself.
+    /// Replies to a try of a blocking command without queueing the client. A client that is queued already stays so only after a
+    /// temporary error, because its session will then retry and leave by itself.
     fn end_attempt(&mut self, waiter: WaiterId, origin: Origin, reply: Reply) {
         let is_transient =
             (has_code(&reply, "TRYAGAIN") || has_code(&reply, "CLUSTERDOWN")) && reply != errors::database_moved();
@@ -94,7 +97,7 @@ impl Coordinator {
         self.complete(origin, reply);
     }
 
-    /// Sends `JOIN` to every range of the command. Returns false if the waiter has left.
+    /// Adds the blocked client to the wait queue of every range of its command (`JOIN`). Returns false if the client has left.
     fn join(&mut self, waiter: WaiterId, origin: Origin) -> bool {
         let Some((wait, dictionary)) = self.waits.get_mut(&waiter).zip(self.links.dictionary.as_ref()) else {
             return false;

@@ -5,7 +5,7 @@ use keyval_messages::config::RuntimeConfig;
 use super::Store;
 
 impl Store {
-    /// `self.limits` keeps the node's own settings, which apply again when the mesh-wide value is removed.
+    /// Applies the mesh-wide memory limit and eviction policy. Where one is not set, the node's own setting in `self.limits` applies.
     pub(super) fn adopt_config(&mut self, config: &RuntimeConfig) {
         self.shared.limits.memory = match config.max_memory {
             None => self.limits.memory,

@@ -1,4 +1,4 @@
-//! What a store does for pinned databases: it maps keys to ranges, and shares the node's memory with the other workers.
+//! What a store does for pinned (single-range) databases: it maps keys to ranges, and shares the node's memory with the other workers.
 
 use keyval_engine::commands::KeyMap;
 use keyval_types::{Database, Now, RangeId};
@@ -19,7 +19,8 @@ impl Store {
         self.share_backlog(dictionary);
     }
 
-    /// Pinned ranges get half of the backlog, because each of them may take all the writes of the mesh.
+    /// Divides the backlog memory among the ranges. Those with a whole (pinned) database get half, because each may take all writes
+    /// of the mesh.
     fn share_backlog(&mut self, dictionary: &Dictionary) {
         let sharded = dictionary.sharded().filter(|(range, _)| self.owns(*range)).count();
         let pinned = dictionary.pinned().filter(|(_, range, _)| self.owns(*range)).count();
@@ -28,7 +29,8 @@ impl Store {
         self.shared.pinned_backlog_bytes = self.limits.backlog_bytes.min(bytes / pinned.max(1));
     }
 
-    /// Drops the ranges that `before` had and `dictionary` lacks. That happens only when a node that was behind takes over.
+    /// Drops the ranges that `before` had and `dictionary` lacks. That happens only after `MESH TAKEOVER` by a node with an older
+    /// dictionary.
     pub(super) fn drop_forgotten_ranges(
         &mut self,
         now: Now,
@@ -41,7 +43,7 @@ impl Store {
         }
     }
 
-    /// Reports the memory of this worker's pinned ranges to the other workers, if it has changed noticeably.
+    /// Reports the memory of this worker's pinned (single-range) databases to the other workers, if it has changed noticeably.
     pub(super) fn report_pinned_bytes(&mut self, effects: &mut Vec<Effect>) {
         if self.config.workers > 1 {
             effects.extend(self.shared.memory.take_pinned_report(&self.shared.limits).map(Effect::PinnedBytes));

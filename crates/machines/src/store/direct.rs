@@ -1,4 +1,5 @@
-//! Direct execution: a session runs commands on a store between two steps, straight from its input buffer.
+//! Direct execution, the fast path: a session runs commands on its worker's store straight from its input buffer, between two of
+//! the store's inputs.
 //!
 //! Any data command whose keys share a slot or a pinned database qualifies. It takes the same path as a request (`chain::execute`), but
 //! nothing is copied or queued, and the reply is encoded in place. The caller must not overtake an earlier request of its client for the
@@ -22,42 +23,43 @@ mod transactions;
 
 pub use transactions::{DirectTransaction, TransactionLookahead};
 
-/// A command with more arguments is sent as a request, so that other clients are served in between.
+/// A command with more arguments skips the fast path and is queued as a request, so that other clients are served in between.
 pub const MAX_ARGUMENTS: usize = 257;
 
-/// The client of a direct call.
+/// What a command on the fast path needs to know about its client.
 #[derive(Clone, Copy, Debug)]
 pub struct Client {
-    /// Whether it accepts a read from a replica that is not the head.
+    /// Whether the client accepts a read from a replica that is not the head.
     pub replica_reads: bool,
-    /// The ticket of the [`Effect::Outcomes`](super::Effect::Outcomes) that brings a reply that had to wait.
+    /// An id that the caller chooses. If the reply has to wait, it comes in an
+    /// [`Effect::Outcomes`](super::Effect::Outcomes) with this id.
     pub ticket: u64,
-    /// The command's index under that ticket.
+    /// The command's index among those with the same `ticket`.
     pub place: u32,
 }
 
-/// The result of a direct call.
+/// The result of running a command on the fast path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Execution {
-    /// The reply is in the writer.
+    /// The reply has been written to the `ReplyWriter`.
     Replied,
-    /// The write is committed, and its reply follows as an effect once every replica has it.
+    /// The head has applied the write, and its reply follows as an effect once every replica has it.
     Waiting,
-    /// Nothing happened. The command must be sent as a request.
+    /// The command cannot run on the fast path, and has had no effect. It must be sent as a request.
     Declined,
 }
 
 /// A data command for a range that a store holds.
 #[derive(Clone, Copy, Debug)]
 pub struct DirectCall<'a> {
-    /// The command. Its keys share a range.
+    /// The command. All its keys are in one range.
     pub call: Call<'a>,
-    /// The location of its first key.
+    /// The range of the command's first key, and a hint for looking that key up.
     pub way: KeyLocation,
 }
 
 impl DirectCall<'_> {
-    /// The range of its keys.
+    /// The range that holds the command's keys.
     #[inline]
     pub fn range(&self) -> RangeId {
         self.way.range
@@ -114,7 +116,7 @@ pub struct Lookahead<'a> {
 struct Parsed {
     command: &'static DataCommand,
     arguments: Range<usize>,
-    /// Its length in the input, in bytes.
+    /// The length of the command in the input buffer, in bytes.
     length: usize,
 }
 
@@ -163,14 +165,14 @@ impl<'a> Lookahead<'a> {
         ElementPrefetch::run(&mut elements);
     }
 
-    /// The commands, each with its length in the input.
+    /// The commands that were read ahead, each with its length in the input.
     #[inline]
     pub fn calls(&self) -> impl Iterator<Item = (DirectCall<'_>, usize)> {
         let calls = self.commands.iter().zip(&self.ways);
         calls.map(|(parsed, way)| (DirectCall { call: self.call(parsed), way: *way }, parsed.length))
     }
 
-    /// The data command after those, with its length, if it was read and does not qualify.
+    /// The data command that follows `calls`, with its length, if it was parsed but cannot take the fast path.
     pub fn rejected(&self) -> Option<(Call<'_>, usize)> {
         self.rejected.as_ref().map(|parsed| (self.call(parsed), parsed.length))
     }
@@ -182,26 +184,27 @@ impl<'a> Lookahead<'a> {
 }
 
 impl Store {
-    /// The adopted dictionary.
+    /// The newest dictionary that this store has processed. None before the first.
     #[doc(hidden)]
     #[inline]
     pub fn dictionary(&self) -> Option<&Arc<Dictionary>> {
         self.shared.mesh.dictionary()
     }
 
-    /// A counter that grows with each direct call by the size of its reply, if that has to wait. A step resets it.
+    /// A counter that grows by the size of each fast-path reply that has to wait for replication. The store's next step resets it.
     #[doc(hidden)]
     #[inline]
     pub fn waiting_reply_bytes(&self) -> usize {
         self.shared.load.reply_bytes()
     }
 
-    /// The longest time from the commit of a write to its outcome.
+    /// The longest time from executing a write to reporting its outcome.
     pub fn write_timeout(&self) -> Duration {
         self.shared.write_timeout()
     }
 
-    /// Whether direct calls left work for a step. The store must then get an input, at least [`Input::Timer`](super::Input::Timer).
+    /// Whether fast-path commands have left work, such as writes to forward. The store must then get an input, at least
+    /// [`Input::Timer`](super::Input::Timer).
     pub fn is_unsettled(&self) -> bool {
         !self.touched.is_empty()
     }

@@ -17,20 +17,20 @@ use keyval_types::{Instant, Now};
 
 /// The most keys evicted in one step.
 const MAX_KEYS_PER_STEP: usize = 512;
-/// The pause before the next step, if one was not enough.
+/// The pause before evicting more, if `MAX_KEYS_PER_STEP` keys were not enough.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
-/// Each heartbeat evicts the excess over a memory limit divided by this. Other heads evict at the same time, and it takes a heartbeat or
-/// two until the reports reflect that.
+/// In each heartbeat, a store evicts the excess over a memory limit divided by this. Evicting all of it would overshoot: other
+/// heads evict too, and the memory reports take a heartbeat or two to reflect that.
 const EXCESS_DIVISOR: usize = 4;
 /// One key is evicted for this many sampled, which approximates the exact policy closely.
 const SAMPLE_SIZE: usize = 16;
 /// The most keys evicted from one range in one write.
 const MAX_KEYS_PER_WRITE: usize = 8;
-/// The most ranges drawn to fill one sample.
+/// The most ranges that are picked at random to collect `SAMPLE_SIZE` candidate keys.
 const MAX_DRAWS: usize = 2 * SAMPLE_SIZE;
-/// The number of other ranges that are checked for a better victim.
+/// The number of other ranges that are checked for a better key to evict.
 const RIVALS: usize = 2;
-/// The number of keys sampled from each of those ranges.
+/// The number of keys sampled from each of the `RIVALS` other ranges.
 const RIVAL_SAMPLE: usize = 4;
 
 /// The keys to evict from one range, in eviction order, and the index of that range.
@@ -43,9 +43,9 @@ pub(super) struct Evictor {
     weights: Vec<(usize, usize)>,
     /// When the weights were first computed in the current heartbeat interval.
     surveyed: Option<Instant>,
-    /// Keys were evicted since the weights were computed.
+    /// Whether keys were evicted since `weights` was computed.
     has_evicted: bool,
-    /// A node was over its limit at that time, so eviction must continue even without new writes.
+    /// Whether a node was over its limit when `weights` was computed, so that eviction must continue even without new writes.
     excess: bool,
     /// When to evict again.
     due: Option<Instant>,
@@ -71,7 +71,7 @@ impl Evictor {
         self.range_at(at)
     }
 
-    /// Draws the index of any range but `than`, with the same weights.
+    /// Draws the index of any range other than `than`, weighted by its evictable bytes.
     fn draw_other(&mut self, than: usize) -> Option<usize> {
         let (all, _) = *self.weights.last()?;
         let own = self.weights.partition_point(|(_, index)| *index < than);
@@ -87,7 +87,7 @@ impl Evictor {
 }
 
 impl Store {
-    /// Reports this store's memory use if it has changed. Also schedules eviction for held writes that ran late in this step.
+    /// Reports this store's memory use if it has changed. Also schedules eviction for queued writes that ran after this step's eviction.
     pub(super) fn report_memory_use(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let StoreContext { memory, limits, .. } = &mut self.shared;
         effects.extend(memory.take_report(limits).map(Effect::Filled));
@@ -107,7 +107,7 @@ impl Store {
             return;
         }
         let beat = self.shared.mesh.timing().heartbeat_interval();
-        // The weights age, because a node that has become full since may hold other ranges.
+        // The ranges' weights are recomputed every heartbeat, because a node that has become full since may hold other ranges.
         let is_old = self.evictor.surveyed.is_none_or(|at| now.instant >= at + beat);
         let is_exhausted = self.evictor.weights.is_empty() && self.shared.memory.has_payable_debt();
         if is_old {
@@ -119,7 +119,7 @@ impl Store {
         let mut left = MAX_KEYS_PER_STEP;
         while self.shared.memory.has_payable_debt() && !self.shared.memory.has_room(&self.shared.limits) && left > 0 {
             match self.evict_some(now, left, effects) {
-                // The known ranges are exhausted, but others may have been written to since.
+                // The ranges in `weights` have nothing left to evict, but others may have been written to since.
                 0 if self.evictor.has_evicted => self.survey(false),
                 0 => break,
                 count => left -= count,
@@ -130,8 +130,8 @@ impl Store {
         self.evictor.due = has_more.then_some(next);
     }
 
-    /// Computes each range's evictable bytes, and the excess over the limits. The excess becomes debt only once per heartbeat, because other
-    /// nodes' reports do not reflect evictions until their next one.
+    /// Computes each range's evictable bytes, and the excess over the limits. The excess is scheduled for eviction only once per
+    /// heartbeat (`is_first`), because other nodes' reports do not reflect evictions until their next one.
     fn survey(&mut self, is_first: bool) {
         self.evictor.has_evicted = false;
         self.evictor.weights.clear();
@@ -164,7 +164,8 @@ impl Store {
         count
     }
 
-    /// Draws ranges until a full sample has been seen. Picks its best victim, or one victim per full sample if a range supplied several.
+    /// Samples random ranges until `SAMPLE_SIZE` keys have been seen, and picks the best key to evict. If one range supplied
+    /// several times that many, picks as many times more keys.
     fn choose(&mut self, now: Now, most: usize, effects: &mut Vec<Effect>) -> Option<Victims> {
         let ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
         let (mut best, mut seen): (Option<Victims>, _) = (None, 0);
@@ -186,7 +187,8 @@ impl Store {
         best
     }
 
-    /// Samples a few keys of another range, and spares the victims that rank after the best of those. If all are spared, evicts that key.
+    /// Samples a few keys of another range, and spares the chosen keys that the policy would evict later than the best of those. If
+    /// all are spared, returns that best key instead.
     fn challenge(&mut self, (mut keys, index): Victims, now: Now, effects: &mut Vec<Effect>) -> Victims {
         let Some(other) = self.evictor.draw_other(index) else { return (keys, index) };
         let Some(replica) = self.replicas[other].as_deref_mut() else { return (keys, index) };

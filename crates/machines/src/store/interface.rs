@@ -1,4 +1,4 @@
-//! The configuration, inputs and effects of the store machine.
+//! The configuration, inputs and effects of the store's state machine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,26 +24,26 @@ pub type Outcomes = SmallVec<[Outcome; 1]>;
 /// The identity and fixed settings of a store.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// This node.
+    /// The id of the node that this store runs on.
     pub me: NodeId,
-    /// This node's incarnation.
+    /// This node's incarnation, which rises with each restart.
     pub incarnation: Incarnation,
     /// The index of this store's worker, from 0.
     pub worker: usize,
     /// The number of workers. This store owns the ranges that are `worker` modulo `workers`.
     pub workers: usize,
-    /// How long a command is held before it is refused as not applied (`client.park`).
+    /// How long a command may wait in a queue before it is refused as not applied (`client.park`).
     pub park: Duration,
 }
 
-/// An input of the store machine.
+/// An input of the store's state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// The store's deadline has passed.
     Timer,
-    /// A newly committed dictionary, from the heartbeat machine.
+    /// A newly committed dictionary, from the heartbeat state machine.
     Adopt(Arc<Adoption>),
-    /// The leases that this node now holds, from the heartbeat machine.
+    /// The leases that this node now holds, from the heartbeat state machine.
     Leases(Arc<Leases>),
     /// Commands to execute in order. Those for other stores' ranges are refused. One or more `Effect::Outcomes` follow.
     Batch {
@@ -51,12 +51,12 @@ pub enum Input {
         ticket: u64,
         /// The node whose router sent the batch. Together with a request's session id, it identifies a session in the mesh.
         from: NodeId,
-        /// The commands.
+        /// The commands, each with its range.
         requests: Vec<Request>,
     },
     /// A replication message from another replica.
     Peer {
-        /// The sender.
+        /// The node that sent the message.
         from: NodeId,
         /// The sender's incarnation.
         incarnation: Incarnation,
@@ -67,18 +67,18 @@ pub enum Input {
     LinkUp(NodeId),
     /// The data or bulk connection to a peer broke. Unacknowledged messages may be lost.
     LinkDown(NodeId),
-    /// Asks the head to stop accepting writes, so that the range can be handed over (G20).
+    /// Asks the head to stop accepting writes, so that the range can be handed over (guard G20 in docs/protocol.md).
     Park {
         /// The range to hand over.
         range: RangeId,
         /// The epoch for which the request is valid.
         epoch: Epoch,
     },
-    /// The nodes at their memory limit, with their usage in thousandths of it, from the heartbeat machine.
+    /// The nodes at their memory limit, with their usage in thousandths of it, from the heartbeat state machine.
     Full(Arc<FullNodes>),
-    /// Asks this store to confirm that it serves these ranges (G19).
+    /// Asks this store to confirm that it serves these ranges, before the commander removes another replica of them (guard G19).
     Vouch {
-        /// Identifies the request.
+        /// Identifies the request. `Effect::Vouched` repeats it.
         id: u64,
         /// The ranges, each with the epoch in which it must be served.
         ranges: Vec<(RangeId, Epoch)>,
@@ -91,7 +91,7 @@ pub enum Input {
     KeepAnew(RangeId),
     /// Asks for the last write of this node's copies of ranges that have lost all their serving replicas.
     Recollect {
-        /// Identifies the request.
+        /// Identifies the request. `Effect::Recollected` repeats it.
         id: u64,
         /// The ranges, each with its current epoch.
         ranges: Vec<(RangeId, Epoch)>,
@@ -116,7 +116,7 @@ pub enum Input {
     Count {
         /// The node that compares the results.
         asker: NodeId,
-        /// Identifies the request.
+        /// Identifies the request. Each replica's `Effect::Counted` repeats it.
         id: u64,
         /// The range to compare.
         range: RangeId,
@@ -125,27 +125,27 @@ pub enum Input {
         /// The position in the keyspace at which the interval starts.
         from: u64,
     },
-    /// These nodes are busy with large values.
+    /// Which nodes are busy moving a large value. Commands that wait for them do not time out.
     LargeTransfers(Arc<LargeTransfers>),
-    /// The [`Effect::PinnedBytes`] of another worker of this node.
+    /// The memory of another worker's pinned (single-range) databases, from its [`Effect::PinnedBytes`].
     PinnedBytes {
-        /// The index of that worker.
+        /// The index of the worker that reports.
         worker: usize,
-        /// The bytes of its pinned ranges.
+        /// The bytes that the worker's pinned databases take.
         bytes: usize,
     },
-    /// A job from [`Store::take_script_job`](super::Store::take_script_job) has run.
+    /// A long script from [`Store::take_script_job`](super::Store::take_script_job) has finished on its thread.
     ScriptFinished(Box<ScriptJob>),
-    /// Hand the archive all changes now, without waiting for the window to end.
+    /// Hands all changes to the archive now, without waiting for the write-behind delay.
     FlushArchive,
 }
 
-/// An effect that the store machine asks its actor to perform.
+/// An effect that the store's state machine asks its actor to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// The outcomes of some commands of a batch. Every command gets exactly one outcome.
     Outcomes {
-        /// Identifies the batch.
+        /// The `ticket` of the `Input::Batch` that brought the commands.
         ticket: u64,
         /// The index in the batch of the first outcome here.
         from: u32,
@@ -154,43 +154,44 @@ pub enum Effect {
     },
     /// Sends a message to another replica. Messages on one link stay in order, and are lost only if the link breaks.
     Send {
-        /// The receiver.
+        /// The node to send the message to.
         to: NodeId,
         /// The message, with its range and epoch.
         frame: ChainFrame,
     },
-    /// A joiner has caught up, and this source now waits for its acknowledgements (G15). For the ownership machine and the commander.
+    /// Tells the commander that a joining replica has caught up, and that writes now wait for its acknowledgements (guard G15).
     CaughtUp {
-        /// The range that the joiner loads.
+        /// The range that the joining replica has loaded.
         range: RangeId,
         /// The epoch for which the report is valid.
         epoch: Epoch,
         /// The node that has caught up.
         joiner: NodeId,
-        /// The joiner's incarnation.
+        /// The incarnation of the node that has caught up.
         incarnation: Incarnation,
         /// The size of the range on this node.
         bytes: u64,
     },
-    /// This store's memory use in thousandths of its limit, for the heartbeat machine.
+    /// This store's memory use in thousandths of its limit, which heartbeats carry to the other nodes.
     Filled(u16),
-    /// The head has stopped accepting writes and all are replicated, so the range can be handed over (G20). For the ownership machine.
+    /// Tells the commander that the head has stopped accepting writes and all are replicated, so the range can be handed over
+    /// (guard G20).
     Parked {
         /// The range that can be handed over.
         range: RangeId,
         /// The epoch for which the report is valid.
         epoch: Epoch,
     },
-    /// The response to `Vouch`.
+    /// The response to `Input::Vouch`: which of the requested ranges this store serves.
     Vouched {
-        /// The id of the request.
+        /// The id of the `Input::Vouch` that this answers.
         id: u64,
         /// The requested ranges that this store serves.
         ranges: Vec<RangeId>,
     },
-    /// The response to `Recollect`, for the ranges whose epoch matches here.
+    /// The response to `Input::Recollect`: how recent this node's copies are, for the ranges whose epoch matches here.
     Recollected {
-        /// The id of the request.
+        /// The id of the `Input::Recollect` that this answers.
         id: u64,
         /// Each range with the last write of its copy, or None if there is no complete copy.
         copies: Vec<(RangeId, Option<Stamp>)>,
@@ -208,19 +209,19 @@ pub enum Effect {
     Recall(Vec<RangeId>),
     /// Searches the shared archive for these ranges. The actor responds with `Salvaged` for each.
     Salvage(Vec<Lookup>),
-    /// This replica's digest of an interval, for the ownership machine of the node that compares replicas.
+    /// This replica's digest of an interval of its keyspace, for the node that compares the replicas.
     Counted {
         /// The node that requested the comparison.
         asker: NodeId,
-        /// The id of the request.
+        /// The id of the `Input::Count` that started the comparison.
         id: u64,
-        /// The digest, with the stamp at which it was taken.
+        /// The digest, with the last write that it reflects.
         counted: ReplicaDigest,
     },
-    /// This store's pinned ranges take this many bytes (to the other stores of this node).
+    /// Tells the node's other stores how many bytes this store's pinned (single-range) databases take.
     PinnedBytes(usize),
-    /// These announcements of a range may reach their listeners (to the broker).
+    /// Hands the broker a range's pub/sub messages and cache invalidations, whose writes are now on all replicas.
     Announce(RangeId, Vec<Announcement>),
-    /// A transaction needs to be finished (to the worker's coordinator).
+    /// Asks the worker's coordinator to finish a cross-range transaction whose own coordinator has left records behind.
     Overdue(Overdue),
 }

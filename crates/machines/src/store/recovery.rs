@@ -10,8 +10,8 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_types::{Epoch, Instant, Now, RangeId, Stamp};
 
-/// Loaded copies are retained for this many times `replication.repair_after`, because ranges that were reassigned during the restart may
-/// soon come back.
+/// Copies loaded from the archive are kept for this many times `replication.repair_after`, because ranges that were reassigned
+/// during the restart may soon come back.
 const RETENTION_FACTOR: u32 = 4;
 
 /// A request for a range's newest copy in a shared archive.
@@ -36,7 +36,7 @@ pub(super) struct SharedLookup {
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingLoads {
     ranges: BTreeSet<RangeId>,
-    /// Whether the load has been requested.
+    /// Whether the archive has been asked to load these ranges.
     is_requested: bool,
 }
 
@@ -45,7 +45,7 @@ impl PendingLoads {
         self.ranges.contains(&range)
     }
 
-    /// Due immediately while the load has not been requested.
+    /// A deadline in the past until the archive has been asked to load the ranges, so that the store is stepped at once.
     pub fn deadline(&self) -> Option<Instant> {
         (!self.is_requested && !self.ranges.is_empty()).then_some(Instant(0))
     }
@@ -59,7 +59,8 @@ impl Store {
         self.pending_loads.ranges.extend(ranges);
     }
 
-    /// Requests the load. All nodes load in range order, so the replicas of a range become ready at about the same time.
+    /// Asks the archive to load its ranges. All nodes load in range order, so the replicas of a range become ready at about the
+    /// same time.
     pub(super) fn read_archive(&mut self, effects: &mut Vec<Effect>) {
         if self.pending_loads.deadline().is_some() {
             self.pending_loads.is_requested = true;
@@ -102,13 +103,13 @@ impl Store {
         self.replicas[place] = Some(Box::new(replica));
     }
 
-    /// Extends the time for which loaded copies are retained.
+    /// Extends the time for which copies loaded from the archive are kept even though no chain lists them.
     pub(super) fn extend_retention(&mut self, now: Now, dictionary: &Dictionary) {
         let until = now.instant + dictionary.settings.repair_after * RETENTION_FACTOR;
         self.shared.retain_until = self.shared.retain_until.max(Some(until));
     }
 
-    /// Drops the loaded copies that no chain needs, once their retention time has passed.
+    /// Drops the copies loaded from the archive that no chain needs, once their retention time has passed.
     pub(super) fn drop_obsolete_copies(&mut self, now: Now, effects: &mut Vec<Effect>) {
         if self.shared.retain_until.is_none_or(|until| now.instant < until) {
             return;
@@ -167,15 +168,15 @@ impl Store {
         lookup.is_done = true;
         let (Some((archived, keyspace)), Some(adoption)) = (copy, self.adoption.clone()) else { return };
         let dictionary = &adoption.published.dictionary;
-        // Ignore the copy if the range has moved to a later epoch, even one not known here, because its replicas then have newer data.
-        // Also ignore it if its writes were declared lost.
+        // Ignore the copy if the range has moved to a later epoch, even one not known here, because its replicas then have newer
+        // data. Also ignore it if the range has since restarted empty.
         let Some(chain) = chain_of(&adoption, range) else { return };
         if chain.epoch != epoch || archived.epoch > epoch || chain.predates_reset(archived.applied) {
             return;
         }
         self.extend_retention(now, dictionary);
         if self.replica(range).is_some() {
-            // This node was a joiner, and its source has failed.
+            // This node already has a replica, because it was joining the chain when the serving replicas failed.
             return self.with(now, range, effects, |replica, ctx| replica.install_shared_copy(archived, keyspace, ctx));
         }
         self.install_archived(range, archived, keyspace);

@@ -11,19 +11,19 @@ use crate::Machine;
 use crate::chain::{RangeReplica, ScriptJob};
 
 impl Store {
-    /// Lets long scripts run as jobs. The caller must run each job from [`Store::take_script_job`], and return it as
-    /// [`Input::ScriptFinished`]. Without this, a script that exceeds the limits of a worker is stopped.
+    /// Lets long scripts run on threads of their own. The caller must run each job from [`Store::take_script_job`], and return it
+    /// as [`Input::ScriptFinished`]. Without this, a script that exceeds the limits of a worker is stopped.
     pub fn allow_script_jobs(&mut self, clock: Clock) {
         self.shared.scripts.clock = Some(clock);
     }
 
-    /// A job that is ready to run.
+    /// The next long script that the caller must run on another thread.
     #[inline]
     pub fn take_script_job(&mut self) -> Option<ScriptJob> {
         self.shared.scripts.jobs.pop()
     }
 
-    /// The input to handle now in place of `input`, while some keyspace is lent.
+    /// Returns `input`, or defers it and returns `Input::Timer` if it must wait for a script to return a borrowed keyspace.
     #[cold]
     pub(super) fn unless_deferred(&mut self, input: Input) -> Input {
         let needs_keyspace = self.shared.scripts.lent.iter().any(|range| self.needs_keyspace(&input, *range));
@@ -34,7 +34,7 @@ impl Store {
         if !needs_keyspace && (self.deferred.is_empty() || !keeps_order) {
             return input;
         }
-        // All scripts stop, because the deferred inputs wait until no keyspace is lent.
+        // All long scripts are interrupted, because deferred inputs are handled only when every keyspace is back.
         self.shared
             .scripts
             .lent

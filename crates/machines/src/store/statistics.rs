@@ -1,11 +1,11 @@
-//! What a store counts about the commands that it runs. A command that is blocked, or replayed by a replica, is not counted.
+//! What a store counts about the commands that it runs. A command that is rolled back to wait, or replayed by a replica, is not counted.
 
 use keyval_engine::commands::tally::Tally;
 
 use crate::store::Store;
 
 impl Store {
-    /// The hits, misses and samples since the store's actor last collected them.
+    /// The keyspace hits, misses and sampled keys since the store's actor last collected them.
     #[inline]
     pub fn tally(&mut self) -> &mut Tally {
         &mut self.shared.change_log().tally

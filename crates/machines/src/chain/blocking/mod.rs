@@ -28,18 +28,18 @@ pub(super) use waiters::Waiters;
 
 use crate::chain::{Context, Invocation, Operation, RangeReplica, ReplyTo, Status};
 
-/// The limit on the memory of the waiters of one store. A waiter on one short key takes about 400 bytes.
+/// The limit on the memory of one store's blocked clients. A client that is blocked on one short key takes about 400 bytes.
 pub(super) const MAX_WAITER_BYTES: usize = 64 << 20;
 
-/// The longest time that an `AWAIT` is held.
+/// The longest that the head holds an `AWAIT`, the long-poll request with which a blocked client waits to be woken.
 const MAX_HOLD: Duration = Duration::from_secs(60);
 
-/// A waiter, with the node of its client.
+/// Identifies a blocked client: the node that it is connected to, and its id there.
 type Caller = (NodeId, WaiterId);
 
 type Conditions<'a> = Vec<(&'a [u8], Condition)>;
 
-/// What an attempt does to the waiters, unless the attempt is blocked.
+/// How a request changes its client's place in the wait queues. It is applied only if the request could be executed.
 enum Update<'a> {
     None,
     Join(Conditions<'a>),
@@ -47,7 +47,7 @@ enum Update<'a> {
 }
 
 impl RangeReplica {
-    /// Executes a session's request for a waiter. `reply` is as for [`RangeReplica::execute`].
+    /// Executes one step of a blocking command, such as trying it or waiting to be woken. `reply` is as for [`RangeReplica::execute`].
     pub(super) fn execute_blocking(
         &mut self,
         from: NodeId,
@@ -79,7 +79,7 @@ impl RangeReplica {
         }
     }
 
-    /// Gives a reply that reflects no data, so that it needs only the leases.
+    /// Sends a reply that depends on no key, so that it waits only for valid leases and not for replication.
     fn reply_with(
         &mut self,
         invocation: &Invocation<'_>,
@@ -115,7 +115,7 @@ impl RangeReplica {
         self.update_waiters(status, caller, update, ctx)
     }
 
-    /// Puts a waiter in line for its keys of this range. It is woken at once if one of them is ready.
+    /// Adds a blocked client to the wait queues of its keys in this range. It is woken at once if one of the keys is ready.
     fn join(
         &mut self,
         invocation: &Invocation<'_>,
@@ -129,7 +129,7 @@ impl RangeReplica {
             let result;
             (result, update) = match Call::new(command).map(|call| replica.conditions(call, ctx)) {
                 None => (errors::syntax(), Update::None),
-                // The command will fail. Its `AWAIT` finds no waiter, and so starts the attempt that reports the error.
+                // The command will fail, so the client is not queued. Its `AWAIT` then returns at once, and the retry reports the error.
                 Some(conditions) if conditions.is_empty() => (BlockingReply::Blocked(Vec::new()).into(), Update::Leave),
                 Some(conditions) => replica.enter_line(caller, conditions, ctx),
             };
@@ -138,7 +138,7 @@ impl RangeReplica {
         self.update_waiters(status, caller, update, ctx)
     }
 
-    /// Returns `status`.
+    /// Applies `update` to the wait queues, unless the request could not be executed. Returns `status` unchanged.
     fn update_waiters(&mut self, status: Status, caller: Caller, update: Update<'_>, ctx: &mut Context) -> Status {
         match update {
             _ if status == Status::Blocked => {}
@@ -156,7 +156,8 @@ impl RangeReplica {
         conditions(call, &mut txn)
     }
 
-    /// Runs the command unless it has to yield, and leaves its changes and its receipt in the change log.
+    /// Tries a blocking command, unless an earlier blocked client has priority. Leaves its changes, and the stored copy of its
+    /// result, in the change log.
     fn run_attempt<'a>(
         &mut self,
         invocation: &Invocation<'_>,
@@ -194,11 +195,11 @@ impl RangeReplica {
         self.answer_listeners(listener, BlockingReply::Woken, ctx);
     }
 
-    /// Wakes the waiters that are first in line for a ready key, and renews or drops those that have timed out.
+    /// Wakes the blocked clients that are first in line for a ready key, and handles those whose deadline has passed.
     pub(super) fn wake_waiters(&mut self, ctx: &mut Context) {
         let Some(mut waiters) = self.waiters.take() else { return };
         let idle = waiters.expire(ctx);
-        // Database 0 has moved to other ranges, which an attempt reports.
+        // If database 0 has moved to other ranges, the clients are woken, so that their retry gets the error that says so.
         let is_unused = ctx.shared.databases.is_unused(self.range);
         self.answer_listeners(idle, if is_unused { BlockingReply::Woken } else { BlockingReply::Idle }, ctx);
         if !self.is_lent() {
@@ -207,7 +208,8 @@ impl RangeReplica {
         self.waiters = Some(waiters).filter(|waiters| !waiters.is_empty());
     }
 
-    /// Ends `AWAIT` requests. A head without leases gives no reply (G11), so the router sends those again.
+    /// Answers the `AWAIT` requests of blocked clients. A head without leases may not reply (guard G11 in docs/protocol.md), so it
+    /// has the router resend them.
     fn answer_listeners(
         &mut self,
         listeners: impl IntoIterator<Item = ReplyTo>,
@@ -223,7 +225,7 @@ impl RangeReplica {
         }
     }
 
-    /// Drops all waiters, because this node's tenure as the head has ended.
+    /// Drops all blocked clients, because this node is no longer the head. They retry at the new head.
     pub(super) fn dismiss_waiters(&mut self, ctx: &mut Context) {
         self.purge = None;
         let Some(mut waiters) = self.waiters.take() else { return };
@@ -232,7 +234,8 @@ impl RangeReplica {
         }
     }
 
-    /// Drops the waiters of a node whose link broke, so that the others need not wait for them. Returns whether the range has waiters.
+    /// Drops the blocked clients of a node whose link broke, so that they hold up no others. Returns whether the range had any
+    /// blocked clients.
     pub fn drop_waiters_of(&mut self, node: NodeId, ctx: &mut Context) -> bool {
         let Some(waiters) = &mut self.waiters else { return false };
         let listeners = waiters.remove_all(|(from, _)| from == node, ctx);
@@ -240,20 +243,20 @@ impl RangeReplica {
         true
     }
 
-    /// Whether the range must be settled because a key with waiters has changed.
+    /// Whether a key that clients are blocked on has changed, so that `settle` must be called to wake them.
     #[inline]
     pub(super) fn may_wake(&self) -> bool {
         self.waiters.as_ref().is_some_and(|waiters| waiters.has_changed_keys())
     }
 
-    /// When the waiters or the receipts need attention next.
+    /// When a blocked client next times out, or old stored results (receipts) are next deleted.
     pub(super) fn next_blocking_deadline(&self) -> Option<Instant> {
         let waiters = self.waiters.as_ref().and_then(|waiters| waiters.deadline());
         waiters.into_iter().chain(self.purge.map(|purge| purge.at)).min()
     }
 }
 
-/// The IDs that `$` and `+` stood for in an attempt of `XREAD`, among its other IDs.
+/// The stream IDs that a blocked `XREAD` waits behind, with `$` and `+` resolved, so that its retries use the same IDs.
 fn resolved_ids(conditions: &Conditions<'_>) -> Vec<Bytes> {
     let id = |(_, condition): &(_, Condition)| match condition {
         Condition::EntryAfter(id) => Some(id.to_string().into()),

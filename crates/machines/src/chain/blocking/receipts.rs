@@ -22,23 +22,24 @@ use keyval_wire::codec;
 use super::Caller;
 use crate::chain::{Context, RangeReplica};
 
-/// A receipt is kept for at least this long, and for twice as long at most while the head is stable.
+/// How long a receipt (the stored result of a blocking pop) is kept at least. Without a change of head, it is twice that at most.
 pub const RECEIPT_LIFETIME: Duration = Duration::from_secs(45);
 
-/// The limits on the receipts of one range: their number, and the bytes beyond which they hold no more results.
+/// The limits on one range's receipts (stored results): their number, and the bytes beyond which new ones omit the result.
 pub(in crate::chain) const MAX_RECEIPTS: usize = 65_536;
 pub(in crate::chain) const MAX_RECEIPT_BYTES: usize = 16 << 20;
 
-/// The most receipts that one write deletes.
+/// The most expired receipts (stored results) that one write deletes.
 const MAX_PURGED: usize = 4_096;
 
 const OVERFLOW: &[u8] = b"";
 
-/// The next deletion of old receipts. Their age is measured by the head's monotonic clock, which a wrong wall clock cannot shorten.
+/// The next deletion of old receipts (stored results). Their age is measured by the head's monotonic clock, so that a wrong wall
+/// clock cannot delete them early.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::chain) struct Purge {
     pub at: Instant,
-    /// The receipts of the writes up to this one are old by then.
+    /// The receipts stored by the writes up to this one will be old enough to delete at `at`.
     through: Sequence,
 }
 
@@ -65,12 +66,12 @@ impl RangeReplica {
         Receipt::decode(self.keyspace.receipt(&name(caller))?)
     }
 
-    /// Whether an attempt is stale: its session has already asked for the result, or has made a later attempt.
+    /// Whether a delayed try of a blocking command must not run: its client has since asked for the result, or has tried again.
     pub(super) fn is_fenced(&self, caller: Caller, attempt: u64) -> bool {
         self.receipt_of(caller).is_some_and(|receipt| receipt.attempt >= attempt)
     }
 
-    /// Adds the receipt for an attempt's result to the change log. Returns the result.
+    /// Stores a blocking pop's result as part of its write, in case the reply is lost. Returns the result.
     pub(super) fn keep_result(&self, caller: Caller, attempt: u64, result: Reply, ctx: &mut Context) -> Reply {
         let replaced = self.receipt_of(caller).map_or(0, |receipt| receipt.reply.len());
         let room = (MAX_RECEIPT_BYTES + replaced).saturating_sub(self.keyspace.receipt_bytes());
@@ -84,7 +85,8 @@ impl RangeReplica {
         result
     }
 
-    /// The result of an attempt. If it has none, adds the receipt that fences it to the change log.
+    /// Looks up the stored result of a blocking pop whose reply was lost. If the pop has not run, stores a marker that keeps it
+    /// from running later.
     pub(super) fn recall(&self, caller: Caller, attempt: u64, ctx: &mut Context) -> BlockingReply {
         match self.receipt_of(caller) {
             Some(receipt) if receipt.attempt == attempt => {
@@ -110,7 +112,7 @@ impl RangeReplica {
         ctx.shared.change_log().put_receipt(name, &value);
     }
 
-    /// Deletes the receipts that are old enough, and schedules the next purge.
+    /// Deletes the receipts (stored results) that have outlived `RECEIPT_LIFETIME`, and schedules the next purge.
     pub(in crate::chain) fn purge_receipts(&mut self, ctx: &mut Context) {
         let now = ctx.instant();
         if let Some(purge) = self.purge.take_if(|purge| purge.at <= now) {
@@ -122,7 +124,7 @@ impl RangeReplica {
         }
     }
 
-    /// Returns false if more receipts are to be deleted.
+    /// Deletes one batch of the receipts stored by the writes up to `through`. Returns false if more may be left.
     fn delete_receipts(&mut self, through: Sequence, ctx: &mut Context) -> bool {
         let is_old = |value: &[u8]| Receipt::decode(value).is_none_or(|receipt| receipt.sequence <= through);
         let deletions: Vec<_> = self.keyspace.delete_receipts(is_old).take(MAX_PURGED).collect();

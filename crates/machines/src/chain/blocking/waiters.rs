@@ -1,4 +1,4 @@
-//! The waiters of one range, in lines by key and condition.
+//! The blocked clients (*waiters*) of one range, queued in one line for each key and wake-up condition.
 //!
 //! Only the first waiter of a line is woken, unless the condition is not exclusive. It stays first until its attempt succeeds, it leaves,
 //! or it times out. Every waiter has a deadline that its session must keep extending, so a client that vanishes blocks the line only briefly.
@@ -16,14 +16,14 @@ use keyval_types::{Instant, Now};
 use super::{Caller, Conditions};
 use crate::chain::{Context, ReplyTo};
 
-/// How long a waiter keeps its place between the reply to one request and the arrival of the next.
+/// How long a blocked client keeps its place in line between the reply to one of its requests and the arrival of the next.
 pub(in crate::chain) const GRACE: Duration = Duration::from_secs(1);
 
-/// The approximate memory of a waiter, and of each of its keys besides the name.
+/// The approximate memory of a blocked client, and of each of its keys besides the name.
 const WAITER_BYTES: usize = 200;
 const KEY_BYTES: usize = 200;
 
-/// Numbers the waiters in the order of their arrival.
+/// A sequence number that orders blocked clients by their arrival.
 type Arrival = u64;
 
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,7 @@ pub(in crate::chain) struct Waiters {
     arrivals: BTreeMap<Caller, Arrival>,
     lines: BTreeMap<Bytes, BTreeMap<Condition, BTreeSet<Arrival>>>,
     deadlines: BTreeSet<(Instant, Arrival)>,
-    /// The keys whose lines may have a waiter to wake.
+    /// The keys that may now have a blocked client to wake.
     changed: BTreeSet<Bytes>,
     next_arrival: Arrival,
 }
@@ -42,12 +42,12 @@ struct Waiter {
     caller: Caller,
     conditions: Vec<(Bytes, Condition)>,
     is_woken: bool,
-    /// The `AWAIT` request that is being held.
+    /// Where to answer the client's pending `AWAIT`, the long-poll request with which it waits to be woken.
     listener: Option<ReplyTo>,
     deadline: Instant,
 }
 
-/// The memory of a waiter with these conditions.
+/// The approximate memory of a client that is blocked on these keys.
 pub(super) fn footprint(conditions: &[(impl AsRef<[u8]>, Condition)]) -> usize {
     let name = |condition: &Condition| if let Condition::Undelivered(group) = condition { group.len() } else { 0 };
     WAITER_BYTES
@@ -71,7 +71,7 @@ impl Waiters {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Notes the keys with waiters that a write changes. Elements are skipped, because their collection's key changes too.
+    /// Notes which keys with blocked clients a write changes. Elements are skipped, because their collection's key changes too.
     #[inline(never)]
     pub fn note_write(&mut self, write: WriteRef<'_>) {
         for change in write.changes().filter(|change| !ChangeRef::is_element(*change)) {
@@ -82,7 +82,7 @@ impl Waiters {
         }
     }
 
-    /// Whether an earlier waiter is entitled to something that the caller would take.
+    /// Whether a client that blocked earlier is entitled to an element that the caller would take.
     pub(super) fn must_yield(
         &self,
         caller: Caller,
@@ -107,13 +107,13 @@ impl Waiters {
         })
     }
 
-    /// Puts a waiter at the end of its lines. One that is in line already keeps its place.
+    /// Puts a blocked client at the end of the line of each of its keys. A client that is in line already keeps its place.
     pub(super) fn join(&mut self, caller: Caller, conditions: Conditions<'_>, ctx: &mut Context) {
         let known = self.arrivals.get(&caller).copied();
         let arrival = known.unwrap_or_else(|| self.insert(caller, conditions, ctx));
         let waiter = self.waiters.get_mut(&arrival).expect("every arrival has its waiter");
         waiter.is_woken = false;
-        // A waiter that has yielded on one key may be first on another.
+        // A client that has to let another go first on one key may itself be first on another, so all its keys are checked again.
         self.changed.extend(waiter.conditions.iter().map(|(key, _)| key.clone()));
         if waiter.listener.is_none() {
             self.set_deadline(arrival, ctx.instant() + GRACE);
@@ -135,7 +135,8 @@ impl Waiters {
         arrival
     }
 
-    /// Holds an `AWAIT` until the waiter is woken, or until `until`. Returns false if the waiter must attempt again instead.
+    /// Holds a blocked client's `AWAIT` request until the client is woken, or until `until`. Returns false if the client must retry
+    /// its command at once instead.
     pub(super) fn listen(&mut self, caller: Caller, listener: ReplyTo, until: Instant) -> bool {
         let Some(&arrival) = self.arrivals.get(&caller) else { return false };
         let waiter = self.waiters.get_mut(&arrival).expect("every arrival has its waiter");
@@ -147,7 +148,7 @@ impl Waiters {
         true
     }
 
-    /// Removes a waiter. Returns its `AWAIT`, which the caller must answer.
+    /// Removes a blocked client. Returns its pending `AWAIT` request, which the caller must answer.
     pub(super) fn remove(&mut self, caller: Caller, ctx: &mut Context) -> Option<ReplyTo> {
         let arrival = self.arrivals.remove(&caller)?;
         let waiter = self.waiters.remove(&arrival).expect("every arrival has its waiter");
@@ -167,14 +168,14 @@ impl Waiters {
         waiter.listener
     }
 
-    /// Like [`Waiters::remove`], for the selected waiters in the order of their arrival.
+    /// Like [`Waiters::remove`], for the selected clients in the order of their arrival.
     pub(super) fn remove_all(&mut self, is_selected: impl Fn(Caller) -> bool, ctx: &mut Context) -> Vec<ReplyTo> {
         let callers = self.waiters.values().map(|waiter| waiter.caller);
         let callers: Vec<Caller> = callers.filter(|caller| is_selected(*caller)).collect();
         callers.into_iter().filter_map(|caller| self.remove(caller, ctx)).collect()
     }
 
-    /// Drops the waiters whose next request is overdue. Returns the `AWAIT` requests that have been held long enough.
+    /// Drops the blocked clients whose next request is overdue. Returns the `AWAIT` requests whose hold time is over.
     pub(super) fn expire(&mut self, ctx: &mut Context) -> Vec<ReplyTo> {
         let mut listeners = Vec::new();
         while let Some(&(deadline, arrival)) = self.deadlines.first()
@@ -193,7 +194,7 @@ impl Waiters {
         listeners
     }
 
-    /// Wakes the waiters that are first in line for a ready key. Returns their `AWAIT` requests.
+    /// Wakes the blocked clients that are first in line for a ready key. Returns their pending `AWAIT` requests.
     pub(super) fn wake(&mut self, keyspace: &Keyspace, now: Now) -> Vec<ReplyTo> {
         let (mut listeners, mut behind) = (Vec::new(), BTreeSet::new());
         for key in std::mem::take(&mut self.changed) {
@@ -201,7 +202,8 @@ impl Waiters {
                 if behind.contains(&arrival)
                     || self.is_behind(arrival, &self.waiters[&arrival].conditions, keyspace, now.wall_ms)
                 {
-                    // A change of another key may put this waiter first, so its key is checked again next time.
+                    // This client is behind another on one of its other keys. That can change without a write to `key`, so check
+                    // `key` again next time.
                     behind.insert(arrival);
                     self.changed.insert(key.clone());
                     continue;
@@ -215,7 +217,7 @@ impl Waiters {
         listeners
     }
 
-    /// The waiters of a key that are not woken yet, although their condition is met and nobody is ahead of them on this key.
+    /// The clients blocked on a key that are not woken yet, although their condition is met and no client is ahead of them on this key.
     fn candidates(&self, key: &[u8], keyspace: &Keyspace, wall_ms: u64) -> Vec<Arrival> {
         let met =
             self.lines.get(key).into_iter().flatten().filter(|(condition, _)| condition.is_met(keyspace, key, wall_ms));

@@ -1,4 +1,4 @@
-//! Which ranges are sharded, which hold a pinned database, and which are unused.
+//! Which ranges hold shards of database 0, which hold a whole (*pinned*) database, and which are unused.
 
 use std::ops::Range;
 
@@ -8,11 +8,11 @@ use keyval_types::{Database, RangeId};
 /// How the adopted dictionary maps databases to ranges. It is cached here because every command needs it.
 #[derive(Clone, Debug)]
 pub(crate) struct DatabaseLayout {
-    /// The ranges from this number on are pinned.
+    /// The number of sharded ranges. Each range from this number on holds one whole (pinned) database.
     sharded_ranges: usize,
-    /// Whether database 0 is pinned.
+    /// Whether database 0 is pinned to a single range instead of being sharded.
     pin_zero: bool,
-    /// The ranges that database 0 would use otherwise.
+    /// The ranges that database 0 would use if `pin_zero` had the opposite value.
     unused_ranges: Range<u16>,
 }
 
@@ -36,13 +36,13 @@ impl DatabaseLayout {
         self.pin_zero
     }
 
-    /// Whether a range holds a pinned database.
+    /// Whether a range holds one whole (pinned) database rather than a shard.
     #[inline]
     pub fn is_pinned(&self, range: RangeId) -> bool {
         usize::from(range.0) >= self.sharded_ranges
     }
 
-    /// The database of a pinned range.
+    /// The database that is pinned to this range. None for a sharded range.
     #[inline]
     pub fn pinned_database(&self, range: RangeId) -> Option<Database> {
         range.pinned_database(self.sharded_ranges)

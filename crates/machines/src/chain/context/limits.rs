@@ -11,18 +11,18 @@ pub struct Limits {
     pub backlog_bytes: usize,
     /// The number of recent writes that each range keeps.
     pub backlog_writes: usize,
-    /// Bytes of writes not yet on all replicas, beyond which a head holds back new writes.
+    /// Bytes of writes not yet on all replicas, beyond which a head delays new writes.
     pub dirty_bytes: usize,
-    /// Bytes of writes buffered for a joiner during a full copy. Beyond this, the copy restarts.
+    /// Bytes of writes buffered for a joining replica during a full copy. Beyond this, the copy restarts.
     pub streaming_bytes: usize,
     /// Bytes of one chunk of a full copy, and of the writes in one `Forward` message. A single value may be larger.
     pub chunk_bytes: usize,
-    /// Unacknowledged messages (*parts*) of one range's full copy.
+    /// The most unacknowledged messages (*parts*) of one range's full copy.
     pub parts_a_range: u32,
-    /// Unacknowledged parts of all ranges that move to one node. Under-replicated ranges get the same number again. Parts that clients
-    /// may be waiting for are exempt, and so is one part of each transfer that has started.
+    /// The most unacknowledged full-copy messages to one node. Under-replicated ranges get the same number again. Messages that
+    /// clients may be waiting for are exempt, and so is one message of each copy that has started.
     pub parts_a_joiner: u32,
-    /// Unacknowledged parts to all joiners of a store.
+    /// The most unacknowledged full-copy messages of one store, to all nodes together.
     pub parts_a_store: u32,
     /// Bytes per second for copying fully replicated ranges; under-replicated ones get more. None for no limit.
     pub moving: Option<u64>,
@@ -32,9 +32,9 @@ pub struct Limits {
     pub waiting: usize,
     /// Bytes of commands that may wait in the whole store.
     pub waiting_bytes: usize,
-    /// Bytes of values read in one step, beyond which commands that would copy more are refused as busy and must be resent.
+    /// Bytes of values that one step of the store may read for replies. Further commands that would copy values are refused as busy.
     pub read_a_step: usize,
-    /// The number of expired keys, expired fields or orphaned elements that a range deletes in one step.
+    /// How many expired keys, expired fields or elements of deleted collections a range deletes in one step of the store.
     pub keys_a_step: usize,
     /// A collection is packed into its key's record while its elements take at most this many bytes.
     pub packed_bytes: usize,
@@ -42,7 +42,7 @@ pub struct Limits {
     pub memory: usize,
     /// The eviction policy, which applies when this node or another replica of a range reaches its memory limit.
     pub eviction: Eviction,
-    /// Keys of dropped copies that are freed in one step.
+    /// How many keys of discarded keyspaces are freed in one step of the store.
     pub freed_a_step: usize,
     /// The keys, and bytes, that are hashed in one step when replicas are compared.
     pub counted_a_step: (usize, usize),

@@ -1,4 +1,4 @@
-//! Admission control: bounds what waits in the queues of a store, and how much one step reads.
+//! Admission control: bounds what waits in the queues of a store, and how many bytes it reads for replies in one step.
 
 use std::collections::BTreeSet;
 
@@ -18,14 +18,14 @@ pub(crate) struct Load {
     waiting_bytes: usize,
     /// Bytes of values read for replies in this step, whether those were sent or are waiting.
     read_bytes: usize,
-    /// Bytes of memory that those replies do not share with the keyspace.
+    /// Bytes that were copied for this step's replies, as opposed to shared with the keyspace.
     copied_bytes: usize,
     /// The sessions that had a command refused as busy in this step, each with the range. Their later commands must not overtake it.
     refused: BTreeSet<(Session, RangeId)>,
 }
 
 impl Load {
-    /// Resets the limits of one step.
+    /// Resets the per-step counters. The store calls this before it handles each input.
     #[inline]
     pub fn start_step(&mut self) {
         (self.read_bytes, self.copied_bytes) = (0, 0);
@@ -44,8 +44,8 @@ impl Load {
         self.read_bytes + self.copied_bytes
     }
 
-    /// Whether a command must be refused as busy: this step has read too many bytes, or has refused an earlier command of the session.
-    /// A local read shares long values with the keyspace, so only the bytes that it copies count.
+    /// Whether a command must be refused as busy: this step has read too many bytes, or has refused an earlier command of the
+    /// session. A read for a client of this node shares long values with the keyspace, so only the bytes that it copies count.
     #[inline]
     pub fn is_over_step_limit(&self, pending: &PendingRequest, me: NodeId, limits: &Limits) -> bool {
         let copies = pending.from != me || pending.request.write;
@@ -66,7 +66,7 @@ impl Load {
             Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::NestedMap(_) => {
                 reply.footprint()
             }
-            // A string that was assembled from blocks, or a DUMP payload.
+            // An unshared buffer was built for this reply: a long string assembled from its blocks, or a `DUMP` payload.
             Reply::Bulk(data) if data.len() > limits.packed_bytes && data.is_unique() => data.len(),
             _ => 0,
         };
@@ -76,7 +76,7 @@ impl Load {
     pub fn has_room_to_hold(&self, pending: &PendingRequest, length: usize, limits: &Limits) -> bool {
         let (bytes, total) = (pending.bytes(), self.waiting_bytes);
         let room = length < limits.waiting_a_range && self.waiting < limits.waiting;
-        // A large command that is alone may exceed the limit. Refusing it would make its router send it again.
+        // A large command may exceed the limit if no other is waiting. Refusing it would only make its router send it again.
         let fits = total + bytes <= limits.waiting_bytes || total == 0 && bytes >= LARGE_TRANSFER_BYTES;
         room && fits && !sites::fires(Site::NoRoom)
     }

@@ -35,7 +35,7 @@ use mesh::MeshView;
 /// The smallest buffer for outgoing writes. It is small enough to still be in the CPU cache when it is reused.
 const SEND_BUFFER_BYTES: usize = 8 << 10;
 
-/// A pinned range keeps this many times more recent writes than a sharded one, because it may take all writes of the mesh.
+/// A range that holds a whole (pinned) database keeps this many times more recent writes, because it may take all writes of the mesh.
 const PINNED_BACKLOG_FACTOR: usize = 16;
 
 /// Monotonic counters of what was sent to other replicas, for tests and metrics.
@@ -58,11 +58,11 @@ pub struct TransferCounters {
 /// The state that all ranges of a store share.
 #[derive(Clone, Debug)]
 pub struct StoreContext {
-    /// This node.
+    /// The id of the node that this store runs on.
     pub me: NodeId,
-    /// This node's incarnation.
+    /// This node's incarnation, which rises with each restart.
     pub incarnation: Incarnation,
-    /// How long a command is held before it is refused as not applied.
+    /// How long a command may wait in a queue before it is refused as not applied (`client.park`).
     pub park: Duration,
     /// The limits in force, including overrides by `CONFIG SET`.
     pub limits: Limits,
@@ -74,9 +74,9 @@ pub struct StoreContext {
     pub replica_reads: ReplicaReads,
     /// The leases that this node holds.
     pub leases: HeldLeases,
-    /// The nodes that are busy with a large value.
+    /// The nodes that are busy moving a large value. Commands that wait for them do not time out.
     pub large_transfers: Arc<LargeTransfers>,
-    /// Limits the unacknowledged parts of full copies.
+    /// Limits the unacknowledged messages of full copies to joining replicas.
     pub window: Window,
     /// Limits the bandwidth of full copies.
     pub budget: Budget,
@@ -86,15 +86,15 @@ pub struct StoreContext {
     pub load: Load,
     /// The store's memory use, and which other nodes are full.
     pub memory: Memory,
-    /// Whether the reads of the running command leave idle times and access frequencies alone.
+    /// Whether the running command's client has `CLIENT NO-TOUCH` on, so that its reads leave the LRU and LFU data alone.
     pub is_no_touch: bool,
-    /// Replaces [`Limits::backlog_bytes`] for a pinned range.
+    /// Replaces [`Limits::backlog_bytes`] for a range that holds a whole (pinned) database.
     pub pinned_backlog_bytes: usize,
-    /// Replication counters.
+    /// Counters of the keys and writes sent to other replicas.
     pub transfers: TransferCounters,
     /// Buffers for outgoing writes, which are reusable once the step's effects have been performed.
     pub sent: Pool,
-    /// Copies to be freed.
+    /// Discarded keyspaces, which are freed a little at a time.
     pub garbage: Garbage,
     /// The changes of the command that is running. Empty between commands, and taken out during a commit.
     pub change_log: Option<Box<ChangeLog>>,
@@ -106,9 +106,9 @@ pub struct StoreContext {
     pub waiter_bytes: usize,
     /// The logical clock and counters of cross-range transactions.
     pub(crate) transactions: TransactionCounters,
-    /// Set by a running coordinator request that finds it must wait.
+    /// Set by the handler of a cross-range transaction's request if the request must wait, for example for a lock.
     pub is_declined: bool,
-    /// The subscribers and tracking clients that writes are announced to.
+    /// The pub/sub subscribers and tracking clients that must be told of writes.
     pub(crate) listeners: Listeners,
     /// The state of running scripts.
     pub scripts: ScriptState,
@@ -185,7 +185,7 @@ impl StoreContext {
         }
     }
 
-    /// The options of a command's transaction in a range.
+    /// The engine options, such as the feature level and keyspace notifications, for a command that runs in `range`.
     #[inline]
     pub fn options(&self, range: RangeId) -> Options {
         let level = self.mesh.dictionary().map_or(FeatureLevel::BASE, |dictionary| dictionary.feature_level());
@@ -195,7 +195,7 @@ impl StoreContext {
     }
 }
 
-/// What a range gets for one step: the time, the store's shared state, and the list of effects to append to.
+/// What a range gets while the store handles one input: the time, the store's shared state, and the effects to append to.
 pub struct Context<'a> {
     pub now: Now,
     pub shared: &'a mut StoreContext,

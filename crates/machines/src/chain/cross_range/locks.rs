@@ -1,7 +1,8 @@
 //! The transaction locks of one range, and the rules for resolving conflicts.
 //!
-//! Conflicts are settled by *wound-wait* (Rosenkrantz, Stearns and Lewis, 1978). A request waits for intents and for older attempts, and
-//! takes the locks of younger ones away. A request that waits also reserves its keys against younger attempts.
+//! Conflicts are settled by *wound-wait* (Rosenkrantz, Stearns and Lewis, 1978). A request waits for *intents* (prepared
+//! transactions) and for older *attempts* (tries of a transaction), and takes the locks of younger ones away. A request that waits
+//! also reserves its keys against younger attempts.
 //!
 //! - Every wait is for something older, or for an intent, which waits for no lock. So there is no deadlock.
 //! - A restart keeps its age, so every transaction becomes the oldest in time.
@@ -26,15 +27,15 @@ use super::overdue::Audit;
 use super::waiting::{Waiter, Waiters};
 use crate::chain::{Context, Invocation, Operation, PendingRequest, RangeReplica};
 
-/// Uncontended locks are dropped this many failure timeouts after the end of their lease.
+/// Locks that no other request wants are dropped this many failure timeouts after their lease has expired.
 const KEPT_TIMEOUTS: u32 = 3;
 
-/// What the ranges of a store share for transactions.
+/// The logical clock and counters for cross-range transactions, which all ranges of a store share.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TransactionCounters {
-    /// The highest priority value seen.
+    /// A logical clock: the latest transaction start time (`priority`) that this store has seen.
     pub(super) clock: u64,
-    /// The last serial number of a token or a rank.
+    /// The last serial number issued for a `LockToken` or a `Rank`.
     serial: u64,
     /// How many commands outside cross-range transactions have waited for a lock.
     pub waits: u64,
@@ -46,28 +47,28 @@ pub(in crate::chain) struct Locks(Option<Box<LockTable>>);
 
 #[derive(Clone, Debug, Default)]
 struct LockTable {
-    /// The attempts that hold locks.
+    /// The transaction attempts that hold locks, each with its uncommitted changes.
     holders: BTreeMap<AttemptId, LockHolder>,
-    /// The requests that wait for locks or intents.
+    /// The requests that wait for keys which are locked by a running or prepared transaction.
     waiters: Waiters,
     /// The keys that each waiting request needs, oldest request first.
     claims: BTreeMap<Rank, Claim>,
-    /// The rank and claim of the running request, if a lock has blocked it.
+    /// The age and wanted keys of the running request, if a lock has just blocked it.
     refused: Option<(Rank, Claim)>,
-    /// The rank of the request that is running, if it has waited.
+    /// The original age of the running request, if it is being retried after waiting for a lock.
     retrying: Option<Rank>,
-    /// The search for abandoned intents and decisions.
+    /// Periodically looks for prepared transactions and commit records that their coordinator has abandoned.
     audit: Audit,
 }
 
-/// An attempt with locks in the range.
+/// A transaction attempt that holds locks in this range.
 #[derive(Clone, Debug)]
 pub(super) struct LockHolder {
     rank: Rank,
     pub token: LockToken,
     /// After this instant any request may take the locks away.
     pub lease_until: Instant,
-    /// The time at which the attempt's steps run.
+    /// The wall-clock time, in Unix milliseconds, that all of the attempt's commands see in this range.
     pub wall_ms: u64,
     pub draft: Draft,
 }
@@ -78,7 +79,7 @@ pub(super) struct Rank {
     priority: u64,
     node: NodeId,
     worker: u64,
-    /// A later attempt of a transaction outranks its earlier ones.
+    /// Reversed, so that a restarted transaction can take over the locks of its own earlier attempts.
     attempt: Reverse<u64>,
 }
 
@@ -93,7 +94,7 @@ pub(super) struct Claim {
 pub(super) enum Access {
     Read,
     Write,
-    /// The attempt wants to lock the keys.
+    /// This transaction attempt wants to lock the keys.
     Lock(AttemptId),
 }
 
@@ -102,7 +103,8 @@ impl Rank {
         Self { priority, node: id.node, worker: id.worker, attempt: Reverse(id.serial) }
     }
 
-    /// For any other command: younger than every attempt so far, and older than those that start after hearing from this store.
+    /// The rank of a command outside cross-range transactions: younger than every transaction seen so far, and older than those
+    /// that start after their coordinator has learnt this store's clock.
     fn of_command(counters: &mut TransactionCounters) -> Self {
         counters.serial += 1;
         Self { priority: counters.clock, node: NodeId(u64::MAX), worker: counters.serial, attempt: Reverse(0) }
@@ -114,8 +116,9 @@ impl LockHolder {
         Self { rank, token, lease_until: Instant(0), wall_ms, draft: Draft::default() }
     }
 
-    /// T11: the end of the lease for a request that arrived at `since`. One that has waited long gets only the time for a renewal, so
-    /// that the queued requests of a dead coordinator do not hold a key for a whole lease each.
+    /// When the locks taken by a request that arrived at `since` expire (guard T11 in docs/protocol.md). A request that has waited
+    /// long gets only enough time for a renewal, so that the queued requests of a dead coordinator do not each hold a key for a
+    /// whole lease.
     pub fn lease(since: Instant, ctx: &Context) -> Instant {
         let timing = ctx.shared.mesh.timing();
         (since + timing.failure_timeout).max(ctx.instant() + 3 * timing.heartbeat_interval())
@@ -134,7 +137,7 @@ impl Claim {
         Self { keys, access: if writes { Access::Write } else { Access::Read } }
     }
 
-    /// None for a request that does not depend on any key's value.
+    /// The keys that a request other than a plain data command needs. None if it does not depend on any key's value.
     fn of_request(request: &Request, ctx: &Context) -> Option<Self> {
         let args = arg_list(&request.words);
         let args = Args(&args);
@@ -145,7 +148,8 @@ impl Claim {
             (_, Some(WatchRequest::Watch(keys))) => {
                 Some(Self { keys: key_set(keys.iter().copied()), access: Access::Read })
             }
-            // T13: the stamps of a paused mesh are the cut of a backup, which must not divide a transaction.
+            // A backup takes `MESH STAMPS` of a paused mesh as its snapshot point. That must not split a transaction, so the
+            // request waits for all prepared ones (guard T13).
             _ if ctx.shared.mesh.paused().is_some() && args.is(0, "mesh") && args.is(1, "stamps") => {
                 Some(Self { keys: LockSet::All, access: Access::Read })
             }
@@ -166,14 +170,14 @@ fn key_set<'k>(keys: impl Iterator<Item = &'k [u8]>) -> LockSet {
     LockSet::Keys(keys.map(Bytes::copy_from_slice).collect())
 }
 
-/// The name of a whole range's record in [`Ledger::Locks`].
+/// The record name in [`Ledger::Locks`] for a lock on the whole range.
 const ALL_KEYS: &[u8] = b"";
 
 fn lock_name(key: &[u8]) -> Vec<u8> {
     [b"k", key].concat()
 }
 
-/// The names of an intent's records in [`Ledger::Locks`].
+/// The record names in [`Ledger::Locks`] under which a prepared transaction's locks are stored.
 pub(super) fn lock_names(locks: &LockSet) -> impl Iterator<Item = Vec<u8>> {
     let keys = if let LockSet::Keys(keys) = locks { Some(keys) } else { None };
     keys.into_iter().flatten().map(|key| lock_name(key)).chain(keys.is_none().then(|| ALL_KEYS.to_vec()))
@@ -192,18 +196,18 @@ impl TransactionCounters {
 }
 
 impl Locks {
-    /// Whether the range has locks, waiters or records to audit, and so must be settled.
+    /// Whether the range has locks, requests waiting for them, or transaction records to check, so that `settle` must be called.
     #[inline(always)]
     pub fn is_active(&self) -> bool {
         self.0.is_some()
     }
 
-    /// How many attempts hold locks.
+    /// How many transaction attempts hold locks in this range.
     pub fn holder_count(&self) -> usize {
         self.0.as_ref().map_or(0, |table| table.holders.len())
     }
 
-    /// T3: drops all locks, because this node's tenure as the head has ended.
+    /// Drops all in-memory locks, because this node is no longer the head (guard T3).
     pub fn release_all(&mut self) {
         if let Some(table) = &mut self.0 {
             table.holders.clear();
@@ -218,17 +222,17 @@ impl Locks {
         self.0.as_ref().is_some_and(|table| table.holders.values().any(|holder| holder.draft.has_locked(key)))
     }
 
-    /// The attempt's locks, if it has held them without interruption since it got `token`.
+    /// A transaction attempt's locks, if it has held them without interruption since it got `token`.
     pub(super) fn holder(&self, id: AttemptId, token: LockToken) -> Option<&LockHolder> {
         self.0.as_ref()?.holders.get(&id).filter(|holder| holder.token == token)
     }
 
-    /// Whether the attempt holds locks whose lease has not expired.
+    /// Whether a transaction attempt holds locks whose lease has not expired.
     pub(super) fn is_leased(&self, id: AttemptId, now: Instant) -> bool {
         self.0.as_ref().and_then(|table| table.holders.get(&id)).is_some_and(|holder| now < holder.lease_until)
     }
 
-    /// Removes an attempt's locks while its steps run. [`Locks::insert_holder`] puts them back.
+    /// Takes a transaction attempt's locks out of the table while its commands run. [`Locks::insert_holder`] puts them back.
     pub(super) fn take_holder(&mut self, id: AttemptId) -> Option<LockHolder> {
         self.table().holders.remove(&id)
     }
@@ -243,14 +247,15 @@ impl Locks {
         }
     }
 
-    /// Extends the lease of an attempt's locks. Returns false if the attempt has no locks here.
+    /// Extends the lease on a transaction attempt's locks. Returns false if the attempt has no locks here.
     pub(super) fn renew(&mut self, id: AttemptId, since: Instant, ctx: &Context) -> bool {
         let Some(holder) = self.0.as_mut().and_then(|table| table.holders.get_mut(&id)) else { return false };
         holder.lease_until = holder.lease_until.max(LockHolder::lease(since, ctx));
         true
     }
 
-    /// T1, T2: takes the claimed keys from younger attempts, and returns them. None if the request has to wait.
+    /// Frees the claimed keys by dropping the locks of younger or expired transactions, and returns the keys. None if the request
+    /// has to wait (guards T1 and T2).
     pub(super) fn acquire(&mut self, claim: Claim, rank: Rank, keyspace: &Keyspace, now: Instant) -> Option<LockSet> {
         let Some(victims) = self.victims(&claim, rank, keyspace, now) else {
             self.table().refused = Some((rank, claim));
@@ -260,7 +265,7 @@ impl Locks {
         Some(claim.keys)
     }
 
-    /// The attempts that must lose their locks for a claim. None if the claim has to wait.
+    /// The transaction attempts that must lose their locks so that a request gets its keys. None if the request has to wait.
     fn victims(&self, claim: &Claim, rank: Rank, keyspace: &Keyspace, now: Instant) -> Option<Vec<AttemptId>> {
         let meets_intent = keyspace.has_ledger(Ledger::Intents)
             && match &claim.keys {
@@ -300,13 +305,13 @@ impl Locks {
         self.0.as_ref().is_some_and(|table| table.waiters.has_session(pending.session()))
     }
 
-    /// Whether it was a lock or an intent that has just blocked the running request.
+    /// Whether the running request was just blocked by a transaction's lock, rather than for another reason.
     #[inline]
     pub fn has_blocked_request(&self) -> bool {
         self.0.as_ref().is_some_and(|table| table.refused.is_some())
     }
 
-    /// Queues a request that has met a lock or is behind one that has, or refuses it if the store's queues are full.
+    /// Queues a request that waits for a lock, or behind such a request of its session. Refuses it if the store's queues are full.
     pub fn wait(&mut self, pending: PendingRequest, ctx: &mut Context) {
         let table = self.table();
         let refused = table.refused.take();
@@ -324,14 +329,14 @@ impl Locks {
         self.drain_waiters(ctx).into_iter().for_each(|pending| pending.refuse_not_head(epoch, ctx));
     }
 
-    /// Removes all waiting requests, and their claims.
+    /// Removes all waiting requests, and their reservations of keys.
     pub(super) fn drain_waiters(&mut self, ctx: &mut Context) -> Vec<PendingRequest> {
         let Some(table) = &mut self.0 else { return Vec::new() };
         table.claims.clear();
         table.waiters.take(ctx).into_iter().map(|(pending, _)| pending).collect()
     }
 
-    /// Removes the waiting requests for a retry. Their claims stay in force.
+    /// Removes the waiting requests for a retry. Their reservations of keys stay in force.
     pub(super) fn take_waiters(&mut self, ctx: &mut Context) -> VecDeque<Waiter> {
         self.table().waiters.take(ctx)
     }
@@ -341,7 +346,7 @@ impl Locks {
         self.table().waiters.push(pending, rank, ctx);
     }
 
-    /// Whether the claim of a waiting request still conflicts, so that a retry would be in vain.
+    /// Whether the keys of a waiting request are still locked, so that a retry would be in vain.
     pub(super) fn is_still_blocked(&self, rank: Option<Rank>, keyspace: &Keyspace, now: Instant) -> bool {
         let claim = rank.and_then(|rank| self.0.as_ref()?.claims.get_key_value(&rank));
         claim.is_some_and(|(rank, claim)| self.victims(claim, *rank, keyspace, now).is_none())
@@ -353,18 +358,18 @@ impl Locks {
         }
     }
 
-    /// The rank of the running request, if it is a retry of one that has waited for a lock.
+    /// The original age of the running request, if it is being retried after waiting for a lock.
     pub(super) fn retrying(&self) -> Option<Rank> {
         self.0.as_ref()?.retrying
     }
 
-    /// Lets a waiting request run again with its original rank.
+    /// Prepares to run a waiting request again, with its original age.
     pub(super) fn begin_retry(&mut self, rank: Option<Rank>) {
         self.withdraw_claim(rank);
         self.table().retrying = rank;
     }
 
-    /// If a lock has blocked the retried request again, records its claim and returns its rank.
+    /// If a lock has blocked the retried request again, reserves its keys and returns its age.
     pub(super) fn finish_retry(&mut self) -> Option<Rank> {
         let table = self.table();
         table.retrying = None;
@@ -378,7 +383,7 @@ impl Locks {
         self.table().holders.retain(|_, holder| ctx.instant() < holder.dropped_at(ctx));
     }
 
-    /// Reports overdue records, and frees the table if nothing is left in it. Returns the next deadline.
+    /// Reports abandoned transaction records, and frees the lock table if it is empty. Returns the next deadline.
     fn finish_step(
         &mut self,
         range: RangeId,
@@ -401,23 +406,23 @@ impl Locks {
 }
 
 impl RangeReplica {
-    /// Whether a command may meet a lock or an intent.
+    /// Whether this range has locks or records of cross-range transactions, so that commands must check for conflicts.
     #[inline(always)]
     pub(in crate::chain) fn has_transactions(&self) -> bool {
         self.locks.is_active() || self.keyspace.ledger_count() > 0
     }
 
-    /// How many attempts hold locks here.
+    /// How many transaction attempts hold locks in this range.
     pub fn lock_holders(&self) -> usize {
         self.locks.holder_count()
     }
 
-    /// T12: whether expiry and eviction must leave a key alone.
+    /// Whether a cross-range transaction has locked a key, so that expiry and eviction must skip it (guard T12).
     pub(in crate::chain) fn is_locked(&self, key: &[u8]) -> bool {
         self.has_transactions() && (has_intent_on(&self.keyspace, key) || self.locks.holds_key(key))
     }
 
-    /// T5: whether a command that is no part of a cross-range transaction may run now.
+    /// Whether the locks let a command that is not part of a cross-range transaction run now (guard T5).
     #[inline(never)]
     pub(in crate::chain) fn passes_locks(&mut self, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
         if self.locks.holder_count() == 0 && !self.keyspace.has_ledger(Ledger::Intents) {
@@ -431,7 +436,7 @@ impl RangeReplica {
         claim.is_none_or(|claim| self.admits(claim, invocation, ctx))
     }
 
-    /// T12: whether a read that has run may commit the deletion of the expired keys that it found.
+    /// Whether the locks let a read delete the expired keys that it found (guard T12).
     #[inline(never)]
     pub(in crate::chain) fn may_expire(&mut self, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
         if invocation.writes || matches!(invocation.operation, Operation::Participant) {
@@ -451,7 +456,7 @@ impl RangeReplica {
         self.locks.acquire(claim, rank, &self.keyspace, ctx.instant()).is_some()
     }
 
-    /// Does the transaction work that is due or has become possible. Returns the next deadline for that.
+    /// Drops expired locks, retries the requests that wait for locks, and reports abandoned transactions. Returns the next deadline.
     pub(in crate::chain) fn settle_transactions(&mut self, ctx: &mut Context) -> Option<Instant> {
         self.locks.drop_abandoned(ctx);
         self.retry_waiters(ctx);

@@ -1,9 +1,10 @@
 //! The head's part in cross-range transactions. docs/protocol.md has the guards T1 to T14.
 //!
-//! An attempt first holds *locks*, which live in the head's memory together with its uncommitted changes (`locks`). The head may take
-//! them away at any time, and the attempt then restarts. `Prepare` turns them into an *intent*, which is replicated like any record and
-//! which only the decision removes. Commands that meet either wait in a queue of their own (`waiting`), so that they block no other commands.
-//! `overdue` finds the intents and decisions that their coordinator has left behind.
+//! An *attempt* (one try of a transaction) first holds *locks*, which live in the head's memory together with its uncommitted
+//! changes (`locks`). The head may take them away at any time, and the transaction then restarts. `Prepare` turns them into an
+//! *intent*, which is replicated like any record and stays until the transaction commits or aborts. The commit record is called the
+//! *decision*. Commands that meet a lock or an intent wait in a queue of their own (`waiting`), so that they block no other
+//! commands. `overdue` finds the intents and decisions that their coordinator has left behind.
 
 mod locks;
 mod overdue;
@@ -29,14 +30,14 @@ pub(crate) use overdue::DECISION_LIFETIME;
 
 use crate::chain::{Context, Invocation, Operation, RangeReplica, Status};
 
-/// Whether a request comes from a coordinator.
+/// Whether a request comes from the coordinator of a cross-range transaction.
 #[inline]
 pub(super) fn is_participant_request(request: &Request) -> bool {
     request.words.first().is_some_and(|name| name == REQUEST_NAME)
 }
 
 impl RangeReplica {
-    /// Executes a coordinator's request. `reply` is as for [`RangeReplica::execute`].
+    /// Executes a request of a cross-range transaction's coordinator. `reply` is as for [`RangeReplica::execute`].
     pub(super) fn execute_participant(
         &mut self,
         args: Args<'_>,
@@ -47,7 +48,8 @@ impl RangeReplica {
         let request = args.get(1).and_then(|payload| codec::decode::<ParticipantRequest>(payload).ok());
         let is_deciding =
             matches!(request, Some(ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. }));
-        // T13: a pause refuses new intents and decisions at once, and lets the existing ones finish.
+        // While writes are paused, `Prepare` and `Commit` are refused at once. Transactions that are already decided may finish
+        // (guard T13).
         let is_paused = is_deciding && ctx.shared.mesh.paused().is_some();
         let invocation =
             Invocation { operation: Operation::Participant, writes: is_deciding && !is_paused, ..*invocation };
@@ -64,7 +66,7 @@ impl RangeReplica {
             }
         });
         let released = match (request, answer) {
-            // The steps have run, but the coordinator will never receive their results.
+            // The commands have run but their results cannot be sent, so the locks and uncommitted changes are dropped.
             (Some(ParticipantRequest::Run { id, .. }), Some(_)) if status == Status::Blocked => Some(id),
             (
                 Some(
@@ -120,11 +122,12 @@ impl RangeReplica {
         }
         let missing = match token.map(|token| self.locks.holder(id, token)) {
             Some(None) if planted::is(Bug::LocksRegained) => wanted,
-            // T3: an attempt never regains locks that it has lost.
+            // The transaction attempt has lost its locks, and must never get them back (guard T3).
             Some(None) => return Some(ParticipantReply::Lost),
             Some(Some(holder)) => holder.draft.missing(wanted),
             None => {
-                // The router has sent the request again.
+                // This is the attempt's first request. Any locks that it has are from a duplicate that the router resent, and are
+                // dropped.
                 self.locks.release(id);
                 wanted
             }
@@ -150,7 +153,7 @@ impl RangeReplica {
         Some(ParticipantReply::Ran { token, results, writes, clock: ctx.shared.transactions.clock, waited })
     }
 
-    /// The error for keys that this range does not hold.
+    /// The error reply if some of the keys do not belong to this range.
     fn refuse_keys(&self, keys: &LockSet, ctx: &Context) -> Option<Reply> {
         let LockSet::Keys(keys) = keys else { return None };
         let scope = self.key_scope(ctx);
@@ -184,7 +187,8 @@ impl RangeReplica {
         holder.draft.run(steps, (&mut self.keyspace, log), environment)
     }
 
-    /// T6: stages the intent. Returns false if the locks were lost.
+    /// Adds the attempt's locks and pending changes to the change log as a prepared record (an *intent*), so that they survive a
+    /// failover (guard T6). Returns false if the locks were lost.
     fn prepare(&self, id: AttemptId, token: LockToken, primary: RangeId, ctx: &mut Context) -> bool {
         let Some(LockHolder { draft, .. }) = self.locks.holder(id, token) else { return false };
         let intent =
@@ -195,7 +199,8 @@ impl RangeReplica {
         true
     }
 
-    /// T7: stages the changes and the decision. Returns false if the locks were lost.
+    /// Commits the transaction: adds its changes and its commit record to the change log (guard T7). Returns false if the locks
+    /// were lost.
     fn decide(&mut self, id: AttemptId, token: LockToken, others: &[RangeId], ctx: &mut Context) -> bool {
         if !self.apply_draft(id, token, ctx) {
             return self.has_decision(id);
@@ -205,8 +210,8 @@ impl RangeReplica {
         true
     }
 
-    /// Stages the attempt's changes. Those of a transaction that only reads are the expiries that it saw (G9). Returns false if the
-    /// locks were lost.
+    /// Adds a transaction attempt's changes to the change log. For a read-only transaction, those are the deletions of expired keys
+    /// that it saw (guard G9). Returns false if the locks were lost.
     fn apply_draft(&mut self, id: AttemptId, token: LockToken, ctx: &mut Context) -> bool {
         let Some(LockHolder { draft, .. }) = self.locks.holder(id, token) else { return false };
         cross_range::apply(&draft.changes, &draft.messages, &mut self.keyspace, ctx.shared.change_log());
@@ -217,10 +222,10 @@ impl RangeReplica {
         self.keyspace.ledger_get(Ledger::Decisions, &id.to_name()).is_some()
     }
 
-    /// T9: reports the decision, or makes sure that there never will be one.
+    /// Reports whether a transaction attempt has committed. If it has not and may be given up, makes sure that it never will (guard T9).
     fn status(&mut self, id: AttemptId, is_final: bool, ctx: &mut Context) -> Option<ParticipantReply> {
         if self.has_decision(id) {
-            // The coordinator acknowledges the transaction on this reply.
+            // The coordinator tells its client of the commit on this reply, so like any write it needs the minimum number of replicas.
             return (!is_final || self.has_min_replicas(ctx)).then_some(ParticipantReply::Done);
         }
         if !is_final && self.locks.is_leased(id, ctx.instant()) {
@@ -229,12 +234,13 @@ impl RangeReplica {
         if !planted::is(Bug::CommitUnfenced) {
             self.locks.release(id);
         }
-        // This write changes nothing, but its stamp outranks a commit that an earlier head applied and never replicated.
+        // This write changes nothing. It makes this copy newer than that of an earlier head which applied the commit but never
+        // replicated it, so that such a copy cannot win a recovery.
         ctx.shared.change_log().delete_ledger(Ledger::Decisions, &id.to_name());
         Some(ParticipantReply::Lost)
     }
 
-    /// T10: stages the removal of an intent, with its changes if the attempt has committed.
+    /// Removes a prepared transaction's record and locks, and applies its changes if it has committed (guard T10).
     fn resolve(&mut self, id: AttemptId, has_committed: bool, ctx: &mut Context) -> ParticipantReply {
         self.locks.release(id);
         let name = id.to_name();

@@ -1,4 +1,5 @@
-//! Finds the intents and decisions that their coordinator has not removed in time (T11).
+//! Finds prepared transactions (*intents*) and commit records (*decisions*) that their coordinator has not removed in time
+//! (guard T11 in docs/protocol.md).
 //!
 //! The head looks at each table periodically. A record that it saw the last time too is overdue, and goes to a coordinator of this node
 //! repeatedly until it is removed. Ages are therefore measured by the head's monotonic clock, and restart with each new head.
@@ -14,7 +15,8 @@ use keyval_wire::codec;
 use crate::chain::Context;
 use crate::store::Effect;
 
-/// A decision is kept for at least this long unless its own coordinator deletes it, because that one may be in doubt.
+/// A commit record is kept for at least this long unless its coordinator deletes it, because the coordinator may have missed the
+/// reply to `Commit` and still ask for the outcome.
 pub(crate) const DECISION_LIFETIME: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Debug, Default)]
@@ -23,16 +25,16 @@ pub(super) struct Audit {
     decisions: Check,
 }
 
-/// The periodic check of one table.
+/// The periodic search for overdue records in one table: the prepared transactions or the commit records.
 #[derive(Clone, Debug, Default)]
 struct Check {
-    /// None while the table is empty.
+    /// When the next check is due. None while the table is empty.
     next: Option<Instant>,
     seen: BTreeSet<AttemptId>,
 }
 
 impl Check {
-    /// The overdue records with their values, if the check is due.
+    /// If a check is due, returns the records that were already there at the previous check, with their values.
     fn run<'k>(
         &mut self,
         (keyspace, table): (&'k Keyspace, Ledger),
@@ -55,7 +57,7 @@ impl Check {
 }
 
 impl Audit {
-    /// Reports the overdue records. Returns when to check again, unless there are no records.
+    /// Reports the transaction records that their coordinator has left behind. Returns when to check again, unless there are no records.
     pub fn run(&mut self, range: RangeId, keyspace: &Keyspace, is_head: bool, ctx: &mut Context) -> Option<Instant> {
         let now = ctx.instant();
         if !is_head {

@@ -1,7 +1,8 @@
-//! The requests that wait for locks or intents, and those behind them in their sessions.
+//! The requests that wait for keys locked by a cross-range transaction, and the later requests of the same sessions.
 //!
-//! They are kept apart from the range's other held commands, so that commands on other keys go on as usual. They count toward the same
-//! limits, and time out after the same time. They leave half of the store's room to others, among them the requests that free them.
+//! They are kept apart from the range's other queued commands, so that commands on other keys go on as usual. They count toward the
+//! same limits, and time out after the same time. They may fill only half of the store's queues, so that there is room for the
+//! requests that release the locks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,12 +13,12 @@ use super::locks::Rank;
 use crate::chain::queue::Session;
 use crate::chain::{Context, PendingRequest, RangeReplica, StoreContext};
 
-/// A waiting request, with its rank once it has met a lock.
+/// A waiting request, with its age for lock conflicts. That is None if it only waits behind an earlier request of its session.
 pub(super) type Waiter = (PendingRequest, Option<Rank>);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Waiters {
-    /// In the order of their arrival.
+    /// The waiting requests, oldest first.
     requests: VecDeque<Waiter>,
     /// How many requests each session has here.
     sessions: BTreeMap<Session, usize>,
@@ -64,15 +65,16 @@ impl Waiters {
 impl RangeReplica {
     /// Runs the requests whose keys have become free, and refuses those that have waited too long.
     pub(super) fn retry_waiters(&mut self, ctx: &mut Context) {
-        // A request that ends may free an earlier one, which its claim has held up.
+        // Repeat, because a request that ends also gives up its reserved keys, which may unblock a request earlier in the queue.
         while self.locks.has_waiters() && self.retry_each_waiter(ctx) {}
-        // A long script has borrowed the keyspace. The waiters move to the range's queue, so that the script can go first if it must rerun.
+        // A long script has borrowed the keyspace. The waiting requests move to the range's main queue, so that the script can go
+        // ahead of them if it must run again.
         if self.is_lent() {
             self.locks.drain_waiters(ctx).into_iter().rev().for_each(|pending| self.queue.hold_first(pending, ctx));
         }
     }
 
-    /// Returns whether any request has ended.
+    /// Retries each waiting request once. Returns whether any has finished or timed out.
     fn retry_each_waiter(&mut self, ctx: &mut Context) -> bool {
         let requests = self.locks.take_waiters(ctx);
         let (count, mut stalled) = (requests.len(), BTreeSet::new());
@@ -96,7 +98,7 @@ impl RangeReplica {
         self.locks.waiter_count() < count
     }
 
-    /// Returns the request with its rank if it is blocked again.
+    /// Runs a waiting request again. Returns it, with its age, if it is blocked again.
     fn retry(&mut self, pending: PendingRequest, rank: Option<Rank>, ctx: &mut Context) -> Option<Waiter> {
         self.locks.begin_retry(rank);
         let result = self.try_request(pending, ctx);

@@ -1,4 +1,4 @@
-//! Messages, notifications and invalidations wait for their writes.
+//! Tests that pub/sub messages, notifications and invalidations are sent only once their writes are replicated.
 
 use std::sync::atomic::AtomicBool;
 
@@ -18,7 +18,7 @@ impl Audience for Nobody {
     }
 }
 
-/// A chain of two, with notifications and tracking on.
+/// A chain of two replicas, with keyspace notifications and client tracking on.
 fn listening_mesh() -> TestMesh {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     let dictionary = Arc::make_mut(&mut mesh.dictionary);

@@ -1,4 +1,4 @@
-//! What is archived, who waits for the archive, and how a copy loaded from it is used.
+//! Tests of what is archived, which replies wait for the archive, and how a copy loaded from it is used.
 
 use super::*;
 use crate::store::{Archiving, Lookup};
@@ -22,7 +22,7 @@ impl TestMesh {
         self.deliver();
     }
 
-    /// Repeats that until these nodes have nothing left to archive.
+    /// Calls `sync_archives` until these nodes have nothing left to archive.
     fn sync_all_archives(&mut self, ids: &[NodeId]) {
         while ids.iter().any(|id| !self.nodes[id].unsynced.is_empty()) {
             self.sync_archives(ids);
@@ -47,7 +47,7 @@ fn mirror(records: &[Record]) -> Option<(ArchivedCopy, Keyspace)> {
     copy
 }
 
-/// A is the only replica of the range, and has some keys.
+/// A mesh in which A is the only replica of the range, holds its leases, and has a synced archive.
 fn founder(archiving: Archiving) -> TestMesh {
     let mut mesh = TestMesh::with_limits(3, 2, Limits { archiving, ..unthrottled() });
     mesh.adopt_all();
@@ -215,7 +215,7 @@ fn a_restarted_replica_receives_the_writes_it_missed() {
     assert_eq!((now.entries_streamed, now.writes_repaired), (sent.entries_streamed, sent.writes_repaired + 1));
 }
 
-/// The node takes part in the mesh while it loads, and the commander asks for its copies.
+/// A restarted node takes part in the mesh while it still loads its archive, and the commander asks which copies it has.
 #[test]
 fn a_copy_that_is_still_loading_is_reported_neither_as_present_nor_as_missing() {
     let mut mesh = founder(BEHIND);
@@ -256,7 +256,7 @@ fn a_copy_that_is_still_loading_is_reported_neither_as_present_nor_as_missing() 
     );
 }
 
-/// The range repeatedly restarts from this copy, and the node fails again before the archive has recorded that.
+/// The range repeatedly restarts from A's archived copy, and each time A fails again before its archive has recorded the restart.
 #[test]
 fn an_archived_copy_stays_valid_across_repeated_restarts() {
     let mut mesh = founder(BEHIND);
@@ -326,7 +326,8 @@ fn an_old_local_copy_does_not_hide_a_newer_one_in_the_shared_archive() {
     assert_eq!(recollected(Some(&later)), Some(old.0.applied), "the range is in a later epoch that B does not know");
 }
 
-/// A has failed, and the shared archive lacks its last writes. B has received part of a full copy from A, and the rest is in flight.
+/// A mesh in which A has failed, and the shared archive lacks its last writes. B has received part of a full copy from A, and the
+/// rest is in flight.
 fn half_loaded() -> (TestMesh, ArchivedCopy, Keyspace) {
     let (archiving, shared) = (Archiving::Through, true);
     let limits = Limits { archiving, shared, chunk_bytes: 1, parts_a_range: 1, ..unthrottled() };

@@ -1,4 +1,4 @@
-//! Waiters and receipts at the head.
+//! Tests of blocking commands at the head: the queues of blocked clients, and the stored results (receipts) for lost replies.
 
 mod resent;
 
@@ -12,7 +12,7 @@ use crate::chain::blocking::{GRACE, MAX_RECEIPT_BYTES, MAX_RECEIPTS, MAX_WAITER_
 const HOLD: Duration = Duration::from_millis(100);
 const BLOCKED: BlockingReply = BlockingReply::Blocked(Vec::new());
 
-/// The node of all clients.
+/// The node that all clients of these tests are connected to.
 const ORIGIN: NodeId = NodeId(9);
 
 fn waiter(client: u64) -> WaiterId {
@@ -55,7 +55,7 @@ impl TestMesh {
         self.blocking_reply(ticket).expect("a reply")
     }
 
-    /// Blocks a client at A. Returns the ticket of its `AWAIT`.
+    /// Blocks a client at A. Returns the ticket of its `AWAIT`, the request that is answered when the client is woken.
     fn block(&mut self, client: u64, line: &str) -> u64 {
         assert!(matches!(self.attempt(A, client, 0, line), BlockingReply::Blocked(_)), "{line}");
         self.send(A, waiter(client).wait(HOLD), false)
@@ -197,7 +197,7 @@ fn a_result_outlasts_a_move_and_a_failover_and_is_purged_later() {
     let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
     mesh.execute(A, "RPUSH k a");
     assert_eq!(mesh.attempt(A, 1, 4, "BLPOP k 0"), popped("k", "a"));
-    // So much is written that the joiner gets a copy, not the recent writes.
+    // Write more than the range's size, so that the joining replica gets a full copy instead of the recent writes.
     mesh.overwrite(1, 100);
     mesh.join(C);
     assert!(mesh.nodes[&B].store.transfers().streamings > 0);

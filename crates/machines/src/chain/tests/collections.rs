@@ -1,11 +1,11 @@
-//! Large collections in a chain: what a write costs, how they reach a joiner, and how the head cleans up after them.
+//! Tests of large collections in a chain: what a write costs, how they reach a joining replica, and how the head deletes their elements.
 
 use super::*;
 use crate::store::Archiving;
 use keyval_engine::keyspace::Keyspace;
 use keyval_wire::codec;
 
-/// For each type: the command that adds element `{}`, and some small writes.
+/// For each data type: the command that fills it, the arguments for element number `{}`, and some small writes.
 const TYPES: [(&str, &str, &[&str]); 5] = [
     ("HSET big", " f{} v", &["HSET big f7 w", "HDEL big f8", "HPEXPIRE big 99999 FIELDS 1 f9"]),
     ("SADD big", " m{}", &["SADD big new", "SREM big m7", "SPOP big"]),
@@ -76,14 +76,14 @@ fn the_cost_of_a_small_write_does_not_grow_with_the_collection() {
         let [small, large] = [1_000, 20_000].map(|count| {
             let mut mesh = archived_pair();
             mesh.fill(command, element, count);
-            // A string is split into blocks by the first write to a part of it.
+            // One more write, because a long string is split into blocks by the first write that changes only a part of it.
             mesh.fill(command, element, 1);
             let costs: Vec<_> = writes.iter().map(|write| mesh.cost(write)).collect();
             mesh.assert_equal(&[A, B]);
             costs
         });
         for ((write, small), large) in writes.iter().zip(small).zip(large) {
-            // A string's last block is as full as its length happens to make it.
+            // `APPEND` replicates the string's last block, whose size depends on the string's length, so the limit is a whole block.
             let limit = if command.starts_with("APPEND") { (1_100, 1_100) } else { (small.0 + 16, small.1 + 16) };
             assert!(
                 (1..=limit.0).contains(&large.0) && (1..=limit.1).contains(&large.1),

@@ -14,7 +14,7 @@ fn chain_of(members: &[NodeId]) -> TestMesh {
     mesh
 }
 
-/// Short enough to stay a plain string. A longer one is stored in blocks, and only the changed block is replicated.
+/// A value just short enough to stay a plain string. A longer one is stored in blocks, and only the changed block is replicated.
 fn long() -> String {
     "x".repeat(900)
 }
@@ -78,7 +78,7 @@ fn joiners_and_lagging_replicas_are_sent_values() {
     mesh.deliver();
     assert_eq!(counters(&mesh, A), (0, 0));
     mesh.assert_equal(&[A, B]);
-    // From here on the replica is sent commands again, but a joiner after it is not.
+    // From here on the serving replica is sent commands again, but a joining replica after it still gets values.
     mesh.lease(A);
     mesh.commit_join(C);
     mesh.adopt_all();

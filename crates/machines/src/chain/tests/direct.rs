@@ -1,4 +1,4 @@
-//! A direct call gets the same reply as a request, and leaves the same data behind.
+//! Tests that a command on the fast path gets the same reply as a queued request, and leaves the same data behind.
 
 use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter};
 use keyval_messages::ownership::Pause;
@@ -9,7 +9,7 @@ use rand_chacha::ChaCha8Rng;
 use super::*;
 use crate::direct::{Client, DirectCall, Execution};
 
-/// Runs a command directly on the store of node A. A reply that has to wait comes under `ticket`.
+/// Runs a command on the fast path of node A's store. A reply that has to wait comes under `ticket`.
 pub(super) fn call_directly(mesh: &mut TestMesh, command: &str, ticket: u64) -> (Execution, Option<Reply>) {
     let (now, args) = (mesh.now_of(A), command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
     let store = &mut mesh.nodes.get_mut(&A).expect("a node").store;
@@ -19,7 +19,7 @@ pub(super) fn call_directly(mesh: &mut TestMesh, command: &str, ticket: u64) -> 
     (DirectCall { call, way }.execute(store, now, client, &mut reply), reply.take_value())
 }
 
-/// Keys repeat, expire and are sometimes dirty. Some commands fail.
+/// The commands of the random runs. They reuse a few keys, which expire and are sometimes not yet replicated. Some commands fail.
 const COMMANDS: &[&str] = &[
     "GET a",
     "GET b",
@@ -76,7 +76,7 @@ fn inject_event(mesh: &mut TestMesh, what: u32, random: &mut ChaCha8Rng) {
         0..40 => mesh.deliver(),
         40..70 => mesh.advance(random.gen_range(1..60)),
         70..80 => mesh.lease_all(),
-        // The leases expire.
+        // Long enough for all leases to expire.
         80..84 => mesh.advance(3_000),
         84..88 => mesh.break_link(A, B),
         88..94 => mesh.restore_link(A, B),

@@ -19,13 +19,13 @@ use crate::chain::RangeReplica;
 struct Budget {
     writes: u8,
     reads: u8,
-    /// Restarts and broken links.
+    /// How many more restarts and broken links may happen.
     faults: u8,
-    /// Changes of the chain.
+    /// How many more changes of the chain may be committed.
     changes: u8,
-    /// Rounds of leases.
+    /// How many more times a node may be granted its leases.
     leases: u8,
-    /// Waits in which all leases expire.
+    /// How many more times the clock may jump far enough for all leases to expire.
     passes: u8,
 }
 
@@ -54,7 +54,7 @@ enum Event {
 #[derive(Clone, Copy, Debug)]
 struct Operation {
     ticket: u64,
-    /// The value of a write, or 0 for a read.
+    /// The value that a write stores, or 0 for a read.
     value: u64,
     requested: u64,
     /// The step of the reply, and the value that a read returned.
@@ -67,14 +67,14 @@ struct State {
     budget: Budget,
     operations: Vec<Operation>,
     steps: u64,
-    /// All serving replicas have died, so earlier writes are no longer guaranteed.
+    /// Whether all serving replicas have died, so that earlier writes are no longer guaranteed to survive.
     lost: bool,
     /// The hash of each dictionary version in this run.
     dictionaries: BTreeMap<Version, u64>,
 }
 
 impl State {
-    /// A and B hold the range, and C may join. `replica_reads` enables replica reads.
+    /// The initial state: A and B hold the range, and C may join. `replica_reads` lets replicas other than the head serve reads.
     fn first(budget: Budget, replica_reads: bool) -> Self {
         let mut mesh = TestMesh::with_workers(3, 2, unthrottled(), 16);
         let mut dictionary = Dictionary::clone(&mesh.dictionary);
@@ -136,7 +136,7 @@ impl State {
         events
     }
 
-    /// The chain changes that the commander's guards allow.
+    /// The chain changes that the commander's safety rules allow in this state.
     fn changes(&self) -> Vec<Event> {
         let (chain, nodes) = (self.mesh.chain(), &self.mesh.nodes);
         let mut events = Vec::new();
@@ -164,7 +164,8 @@ impl State {
         events
     }
 
-    /// G19: whether another replica would confirm that it serves, in its listed incarnation and this epoch.
+    /// Whether a replica other than `lost` would confirm that it serves, in its listed incarnation and this epoch (guard G19 in
+    /// docs/protocol.md).
     fn is_vouched_without(&self, lost: &Replica) -> bool {
         let chain = self.mesh.chain();
         chain.serving().filter(|other| other.node != lost.node).any(|other| {
@@ -334,7 +335,7 @@ impl State {
         print.0.finish()
     }
 
-    /// A deadline as the fingerprint sees it. None if it has passed.
+    /// A deadline as it enters the state's hash: None if it has passed, and the same value for all others once no more time can pass.
     fn ahead(&self, instant: Instant) -> Option<Instant> {
         let end = if self.budget.passes > 0 { instant } else { Instant(u64::MAX) };
         (instant > self.mesh.now.instant).then_some(end)
@@ -369,7 +370,8 @@ impl State {
         let RangeReplica {
             leases, clean_frozen_until, role, handover, applied, clean, whole, keyspace, queue, dirty, backlog, successor, predecessor, chain, gate,
             releases, is_from_archive, retained_in, followed_until, alarm,
-            // These are derived, are counters, or serve the archive. In this model no key expires, no script runs and no client blocks.
+            // These fields are ignored: they are derived, are counters, or serve the archive, and in this model no key expires, no
+            // script runs and no client blocks.
             serving: _, sole: _, range: _, epoch: _, memory: _, archive: _, expiry_turn: _, ttl_key_count: _, sweep: _, loan: _,
             waiters: _, purge: _, unannounced: _, locks: _,
         } = replica;
@@ -382,7 +384,7 @@ impl State {
     }
 }
 
-/// Hashes formatted text.
+/// A hasher that `write!` can format into.
 #[derive(Default)]
 struct Fingerprint(DefaultHasher);
 
@@ -477,7 +479,7 @@ fn budget([writes, reads, faults, changes, leases, passes]: [u8; 6]) -> Budget {
     Budget { writes, reads, faults, changes, leases, passes }
 }
 
-/// By default, searches one scope completely and the start of a larger one.
+/// By default, searches all runs within small bounds on the events, and the first states within larger ones (see `KEYVAL_SCOPE`).
 #[test]
 fn no_interleaving_violates_an_invariant() {
     search_scopes("111011 111211", false);

@@ -164,7 +164,7 @@ fn a_head_reports_its_stamp_and_whether_writes_are_paused() {
     mesh.apply(&Command::Pause(Some(Pause { by: B, since_ms: 7, for_ms: Some(9) })));
     mesh.adopt_all();
     assert_eq!(stamps(&mut mesh).paused, Some((7, B.0)));
-    // A write that is not clean is not reported, because it could still be lost.
+    // `MESH STAMPS` does not report a write that is not on all replicas yet, because it could still be lost.
     mesh.apply(&Command::Pause(None));
     mesh.adopt_all();
     mesh.break_link(A, B);

@@ -1,4 +1,5 @@
-//! The guards for membership, writes, replies and leases (G1 to G14). Each test plays the run that its guard prevents. `membership` has the rest.
+//! Tests of the safety rules for membership, writes, replies and leases (guards G1 to G14 in docs/protocol.md). Each test plays the
+//! run that its guard prevents. `membership` has the rest.
 
 use super::*;
 use keyval_messages::chain::ChainMessage;
@@ -47,7 +48,7 @@ fn g1_a_restarted_node_is_no_member() {
     let epoch = mesh.chain().epoch;
     mesh.step(B, Input::Vouch { id: 1, ranges: vec![(R, epoch)] });
     assert_eq!(mesh.nodes[&B].vouched, vec![(1, vec![])]);
-    // Leases and messages from the new incarnation are ignored.
+    // Leases and messages from the restarted B are ignored, because the chain lists its old incarnation.
     mesh.advance(600);
     mesh.lease(A);
     assert!(!mesh.answers(A));
@@ -98,7 +99,7 @@ fn g4_an_acknowledgement_from_an_earlier_incarnation_is_ignored() {
     assert!(mesh.nodes[&A].caught_up.iter().all(|(epoch, ..)| *epoch != mesh.chain().epoch));
 }
 
-/// Whether the source accepts a joiner's acknowledgement of everything, sent before the joiner saw the first part of a full copy.
+/// Whether A accepts an acknowledgement of all writes that the joining B sent before it saw the first message of a full copy.
 fn acknowledged_before_the_first_part(then: impl FnOnce(&mut TestMesh, Epoch)) -> bool {
     let mut mesh = TestMesh::chain_of(&[A], 2, 1);
     mesh.execute(A, "SET k v");
@@ -117,7 +118,7 @@ fn acknowledged_before_the_first_part(then: impl FnOnce(&mut TestMesh, Epoch)) -
 #[test]
 fn g7_a_joiners_acknowledgement_counts_only_once_it_has_seen_the_newest_transfer() {
     assert!(!acknowledged_before_the_first_part(|_, _| {}));
-    // A Hello that was in flight when the transfer started describes the copy that the joiner is about to drop.
+    // A `Hello` that was in flight when the full copy started describes the data that the joining replica is about to drop.
     let hello = |refused| {
         move |mesh: &mut TestMesh, epoch| {
             let applied = mesh.inspect(A).applied;
@@ -125,16 +126,16 @@ fn g7_a_joiners_acknowledgement_counts_only_once_it_has_seen_the_newest_transfer
         }
     };
     assert!(!acknowledged_before_the_first_part(hello(0)));
-    // A broken link ends the transfer, but its first part may still arrive on the bulk lane.
+    // A broken link ends the full copy, but its first message may still arrive on the bulk connection.
     assert!(!acknowledged_before_the_first_part(|mesh, _| {
         mesh.step(A, Input::LinkUp(B));
     }));
-    // Once the joiner has seen the transfer, its acknowledgements count.
+    // Once the joining replica has seen the start of the full copy, its acknowledgements count.
     assert!(acknowledged_before_the_first_part(hello(1)));
 }
 
-/// A joiner has acknowledged everything. Another transfer starts and fails, and the joiner is resent all writes from the first. It must
-/// then acknowledge only what it has now, which `acknowledge` asserts.
+/// A joining replica has acknowledged everything. Another full copy starts and fails, and the replica is resent all writes from the
+/// first. It must then acknowledge only what it has now, which `acknowledge` asserts.
 #[test]
 fn g7_a_joiner_that_drops_its_copy_acknowledges_from_the_start() {
     let mut mesh = TestMesh::chain_of(&[A], 2, 1);
@@ -264,7 +265,7 @@ fn g8_the_bulk_lane_and_the_data_lane_never_overtake_each_other() {
     mesh.lease(A);
     let mut written = 0;
     while !mesh.inspect(B).whole {
-        // Clients keep writing, both to keys that were copied and to others. The data lane is always delivered before the bulk lane.
+        // Clients keep writing, both to keys that were copied and to others. The data connection is always delivered before the bulk one.
         mesh.submit(A, &format!("SET k{} new{written}", written * 7 % 200));
         written += 1;
         while mesh.deliver_one(A, B, false) || mesh.deliver_one(B, A, false) {}
@@ -297,7 +298,7 @@ fn g8_a_failed_transfer_is_restarted() {
         assert!(mesh.deliver_one(B, A, false) || mesh.deliver_one(A, B, false));
     }
     assert!(!mesh.inspect(B).whole);
-    // Some parts are lost with the link, and some arrive late.
+    // Some messages of the full copy are lost with the link, and some arrive late.
     let late: Vec<_> = mesh.links.values().flatten().cloned().collect();
     mesh.break_link(A, B);
     assert_eq!(mesh.inspect(B).len, 0);
@@ -316,7 +317,7 @@ fn g9_only_the_head_lets_keys_expire() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     mesh.execute(A, "SET k v PX 100");
     mesh.advance(50);
-    // No frames are delivered, so the deletion is not clean yet.
+    // No frames are delivered, so the deletion of the expired key does not reach B, and the read must wait.
     mesh.lease(A);
     mesh.now.wall_ms += 200;
     let ticket = mesh.submit(A, "GET k");
@@ -348,7 +349,7 @@ fn g10_becoming_head_makes_nothing_clean() {
     mesh.adopt_all();
     mesh.advance(600);
     mesh.lease_all();
-    // B has the write and is the head, but does not return a value that it does not know to be clean.
+    // B has the write and is the head, but does not return the value until it knows that C has it too.
     assert!(mesh.answers(B));
     let ticket = mesh.submit(B, "GET k");
     assert_eq!(mesh.outcome(ticket), None);
@@ -365,7 +366,7 @@ fn g11_a_write_is_acknowledged_only_under_valid_leases() {
     mesh.deliver_one(A, B, false);
     mesh.pass_to(mesh.now.instant + Duration::from_millis(600));
     mesh.deliver();
-    // The write is clean, but the lease has expired.
+    // The write is on all replicas, but the head's lease has expired, so the client gets no reply.
     assert_eq!(mesh.inspect(A).clean, mesh.inspect(A).applied.sequence);
     assert_eq!(mesh.outcome(ticket), None);
     mesh.serving(&[B]);
@@ -392,14 +393,14 @@ fn g11_a_dirty_key_is_not_read_and_a_clean_one_is() {
 fn g12_all_other_members_are_grantors() {
     let mut mesh = TestMesh::chain_of(&[A, B], 3, 3);
     mesh.join(C);
-    // In the epoch with C as Loading, the leases of B and the commander are not enough.
+    // C is only loading, but A needs a lease from it too: those from B and the commander are not enough.
     mesh.nodes.get_mut(&A).expect("A").leases = Leases::default();
     mesh.grant_sole(A);
     mesh.grant(B, A);
     assert!(!mesh.answers(A));
     mesh.grant(C, A);
     assert!(mesh.answers(A));
-    // The commander's lease is needed by a head without Serving peers, beside the joiner's.
+    // The only serving replica needs a lease from the commander, besides the one from the joining replica.
     let mut mesh = TestMesh::chain_of(&[A], 2, 2);
     mesh.join(B);
     mesh.grant(B, A);
@@ -437,7 +438,7 @@ fn g13_the_next_head_waits_out_the_lease_it_granted_to_the_previous_one() {
     mesh.adopt(B);
     mesh.lease(B);
     assert!(!mesh.answers(B));
-    // The head sends no reply during its lease wait, although it has the commander's lease.
+    // The new head sends no reply until the old head's lease has expired, although the commander has granted it a lease.
     let ticket = mesh.submit(B, "GET k");
     while !mesh.answers(B) {
         assert!(mesh.outcome(ticket).is_none());

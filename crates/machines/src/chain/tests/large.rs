@@ -1,4 +1,4 @@
-//! Values larger than a chunk: how they reach a joiner, even if they change during the transfer.
+//! Tests of values larger than a chunk: how they reach a joining replica, even if they change during the transfer.
 
 use super::*;
 use keyval_wire::codec;
@@ -22,7 +22,7 @@ fn mesh() -> TestMesh {
     mesh
 }
 
-/// Delivers one frame on each lane. Returns whether there was any.
+/// Delivers one frame on each connection (data and bulk) between A and B. Returns whether there was any.
 fn exchange(mesh: &mut TestMesh) -> bool {
     mesh.deliver_one(B, A, false) | mesh.deliver_one(A, B, true) | mesh.deliver_one(A, B, false)
 }
@@ -50,7 +50,7 @@ fn a_long_key_is_sent_once() {
         sent += waiting.map(|(_, frame)| codec::encode(frame).len()).sum::<usize>();
     }
     mesh.assert_equal(&[A, B]);
-    // Up to three parts are in flight at once, so each is counted up to three times.
+    // Up to three messages are in flight at once, so the loop above counts each up to three times.
     assert!(sent < 4 * 60_000, "{sent} bytes");
 }
 

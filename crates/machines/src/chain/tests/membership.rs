@@ -1,4 +1,5 @@
-//! The guards for joins, failures and handovers (G15 to G26). Each test plays the run that its guard prevents.
+//! Tests of the safety rules for joins, failures and handovers (guards G15 to G26 in docs/protocol.md). Each test plays the run
+//! that its guard prevents.
 
 use super::guards::{forge, not_head};
 use super::*;
@@ -28,7 +29,7 @@ fn g15_a_joiner_is_reported_once_it_has_all_writes_from_before_the_gate() {
     mesh.adopt(A);
     mesh.adopt(B);
     mesh.lease(A);
-    // These writes are acknowledged while the joiner's last acknowledgement is in flight.
+    // These writes are acknowledged to clients while the joining replica's last acknowledgement is in flight.
     let mut reported = 0;
     for n in 0..20 {
         let ticket = mesh.submit(A, &format!("SET k{n} v"));
@@ -82,11 +83,11 @@ fn g16_the_gate_outlives_the_link() {
     mesh.grant_sole(A);
     assert!(mesh.inspect(A).gate);
     assert_eq!(mesh.outcome(ticket), None);
-    // The commander decides to go on with B...
+    // The waiting write completes when the link to the joining B is restored.
     mesh.restore_link(A, B);
     mesh.deliver();
     assert!(mesh.ok(ticket));
-    // ... or, in a later epoch, without B.
+    // A waiting write also completes when a later epoch removes B.
     mesh.break_link(A, B);
     let ticket = mesh.submit(A, "SET a 3");
     mesh.serving(&[A]);
@@ -104,7 +105,7 @@ fn g17_caught_up_is_reported_again_in_each_epoch_and_each_heartbeat() {
     assert_eq!(mesh.nodes[&B].caught_up, vec![(first, C, Incarnation(1))]);
     mesh.advance(250);
     assert_eq!(mesh.nodes[&B].caught_up.len(), 3);
-    // A is the source now, and cannot reuse another source's report from the previous epoch.
+    // A now feeds the joining C itself, and cannot reuse B's report from the previous epoch that C had caught up.
     mesh.commit(&[(A, ReplicaState::Serving), (C, ReplicaState::Loading)], Cause::Dropped(B));
     mesh.adopt(A);
     mesh.lease(A);
@@ -177,12 +178,12 @@ fn g20_parked_lasts_until_a_later_epoch() {
     mesh.step(A, Input::Park { range: R, epoch: Epoch(epoch.0 - 1) });
     assert!(!mesh.inspect(A).parked);
     mesh.step(A, Input::Park { range: R, epoch });
-    // The head does not report that it is parked until all writes are clean.
+    // The head does not report that it is ready for the handover until all its writes are replicated.
     assert!(mesh.nodes[&A].parked.is_empty());
     mesh.deliver();
     assert!(mesh.ok(before));
     assert_eq!(mesh.nodes[&A].parked, vec![epoch]);
-    // A parked head accepts no write, even if the client times out meanwhile.
+    // A head that is handing over accepts no write, even if the client times out meanwhile.
     let ticket = mesh.submit(A, "SET k 2");
     for _ in 0..20 {
         mesh.advance(100);
@@ -210,7 +211,7 @@ fn g20_a_parked_head_that_cannot_release_still_accepts_no_writes() {
     assert_eq!(mesh.nodes[&A].parked, vec![epoch]);
     let ticket = mesh.submit(A, "SET k 2");
     assert_eq!((mesh.outcome(ticket), mesh.inspect(A).held), (None, 1));
-    // A parked head deletes no expired keys either, because that is a write too.
+    // A head that is handing over deletes no expired keys either, because that is a write too.
     assert_eq!(mesh.inspect(A).applied.sequence, Sequence(1));
 }
 
@@ -226,7 +227,7 @@ fn g20_held_commands_are_redirected_to_the_next_head() {
     mesh.adopt_all();
     assert!(not_head(&mesh, held));
     mesh.lease(B);
-    // G21: A had released the range, so B does not wait.
+    // A had promised to send no more replies (`Released`), so B does not wait for A's leases to expire (guard G21).
     assert!(mesh.answers(B));
     assert!(matches!(mesh.execute(B, "SET k 3"), Some(Outcome::Replied(_))));
     mesh.assert_equal(&[A, B]);
@@ -245,7 +246,7 @@ fn g21_a_head_that_has_released_never_replies_again_in_that_epoch() {
     mesh.advance(1400);
     mesh.lease(A);
     assert_eq!(mesh.outcome(ticket), None);
-    // A head in its lease wait cannot release the range yet, because an earlier head may still reply.
+    // A head that still waits for an earlier head's leases to expire cannot send `Released`, because that head may still reply.
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     mesh.lease(A);
     mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Serving)], Cause::HandedOver { from: A, to: B });
@@ -282,7 +283,7 @@ fn g21_a_head_parks_once_the_next_has_been_in_its_epoch() {
     let epoch = mesh.chain().epoch;
     mesh.step(A, Input::Park { range: R, epoch });
     mesh.deliver();
-    // B still believes that it is a joiner. If it became the head now, clients would wait for a whole lease.
+    // B still believes that it is joining, so the handover waits. If B became the head now, clients would wait for a whole lease.
     assert!(!mesh.inspect(A).parked);
     mesh.adopt(B);
     mesh.deliver();
@@ -305,7 +306,7 @@ fn g21_a_release_may_come_later_than_the_dictionary() {
         mesh.adopt(B);
         assert!(mesh.inspect(B).quiet_until > mesh.now.instant);
         if !hears {
-            // A release is void once a further epoch has begun, because the head in between may still reply.
+            // A's `Released` is void once a further epoch has begun, because the head in between may still reply.
             mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Serving)], Cause::CalledOff);
             mesh.adopt(B);
         }
@@ -453,7 +454,7 @@ fn g17_a_stale_hello_from_a_caught_up_joiner_starts_no_new_copy() {
     mesh.deliver();
     let reported = mesh.nodes[&A].caught_up.len();
     assert!(reported > 0);
-    // The joiner's first Hello arrives, after being delayed on an older connection.
+    // The joining replica's first `Hello`, which reports no data, arrives after being delayed on an older connection.
     let epoch = mesh.chain().epoch;
     forge(&mut mesh, B, A, epoch, ChainMessage::Hello { applied: Stamp::default(), refused: 0 });
     assert!(!mesh.deliver_one(A, B, true), "the joiner would drop its copy");

@@ -130,7 +130,7 @@ fn a_head_without_evictable_keys_still_accepts_keys_with_a_ttl() {
     let mut mesh = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::EndingIdlest) });
     (0..500).for_each(|number| set_anywhere(&mut mesh, &format!("lasting{number}")));
     mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
-    // From here on the head has a small eviction debt.
+    // This write leaves the head with a few bytes to evict, but it has no key with a TTL yet.
     assert_eq!(refusal(mesh.execute(A, &format!("SET one {}", "v".repeat(700)))), None);
     for number in 0..50 {
         mesh.lease_all();
@@ -267,7 +267,7 @@ impl Exact {
     }
 }
 
-/// Tries a `SET` of `length` bytes as a direct call, and returns whether it ran.
+/// Tries a `SET` of `length` bytes on the fast path, and returns whether it ran.
 fn set_directly(mesh: &mut TestMesh, key: &str, length: usize, ticket: u64) -> bool {
     call_directly(mesh, &format!("SET {key} {}", "v".repeat(length)), ticket).0 != Execution::Declined
 }
@@ -290,7 +290,7 @@ fn play(policy: Eviction) -> (f64, f64) {
         let name = format!("key:{key:08}");
         let is_there = call_directly(&mut mesh, &format!("GET {name}"), 0).1.expect("it may answer") != Reply::Null;
         while !is_there && !set_directly(&mut mesh, &name, 64, 0) {
-            // A declined command becomes a request, and its step evicts.
+            // The fast path declines a write when eviction is due, and a step of the store evicts.
             mesh.step(A, Input::Timer);
         }
         if read == READS / 3 {

@@ -58,7 +58,7 @@ pub(super) struct Node {
     pub store: Store,
     /// The dictionary this node has adopted.
     pub dictionary: Option<Arc<Dictionary>>,
-    /// Until when this node is bound by the leases that it has granted, by grantee.
+    /// For each node that this one has granted a lease to: when that lease has certainly expired.
     pub promises: BTreeMap<NodeId, Instant>,
     pub leases: Leases,
     pub caught_up: Vec<(Epoch, NodeId, Incarnation)>,
@@ -76,9 +76,9 @@ pub(super) struct TestMesh {
     pub now: Now,
     pub dictionary: Arc<Dictionary>,
     pub nodes: BTreeMap<NodeId, Node>,
-    /// The frames in flight, by sender, receiver, and whether they are on the bulk lane.
+    /// The frames in flight, by sender, receiver, and whether they use the bulk connection rather than the data connection.
     pub links: BTreeMap<(NodeId, NodeId, bool), VecDeque<(Incarnation, ChainFrame)>>,
-    /// Links that lose everything, in both directions.
+    /// The pairs of nodes whose link is down, so that all frames between them are lost.
     pub cut: BTreeSet<(NodeId, NodeId)>,
     pub outcomes: BTreeMap<u64, Outcome>,
     pub tickets: u64,
@@ -129,12 +129,12 @@ impl TestMesh {
         mesh
     }
 
-    /// A mesh whose chain has these members, all serving, with valid leases and past their lease wait.
+    /// A mesh whose chain has these members, all serving, and whose head has valid leases and may reply.
     pub fn chain_of(members: &[NodeId], nodes: u64, factor: u8) -> Self {
         Self::new(nodes, factor).chained(members)
     }
 
-    /// Builds such a chain in a new mesh.
+    /// Makes `members` the serving chain of this new mesh, like `chain_of`.
     pub fn chained(mut self, members: &[NodeId]) -> Self {
         let mesh = &mut self;
         mesh.adopt_all();
@@ -229,7 +229,7 @@ impl TestMesh {
         }
     }
 
-    /// Delivers the next frame of one lane. Returns whether there was one.
+    /// Delivers the next frame on the bulk or data connection from one node to another. Returns whether there was one.
     pub fn deliver_one(&mut self, from: NodeId, to: NodeId, bulk: bool) -> bool {
         let Some(queue) = self.links.get_mut(&(from, to, bulk)) else { return false };
         let Some((incarnation, frame)) = queue.pop_front() else { return false };
@@ -345,7 +345,7 @@ impl TestMesh {
         self.commit(&members, Cause::Placement);
     }
 
-    /// Commits the joiner as Serving. Its source must have reported it as caught up in this epoch.
+    /// Commits a joining replica as `Serving`. Its predecessor must have reported it as caught up in this epoch.
     pub fn promote(&mut self, joiner: NodeId) {
         let (epoch, incarnation) = (self.chain().epoch, self.nodes[&joiner].incarnation);
         let reported = self.nodes.values().any(|node| node.caught_up.contains(&(epoch, joiner, incarnation)));
@@ -372,7 +372,7 @@ impl TestMesh {
         ids.into_iter().for_each(|id| self.lease(id));
     }
 
-    /// Grants one member's lease to another.
+    /// Has `giver` grant `to` a lease, and delivers it at once.
     pub fn grant(&mut self, giver: NodeId, to: NodeId) {
         let timing = self.timing();
         let Some(version) = self.nodes[&giver].dictionary.as_ref().map(|dictionary| dictionary.version) else { return };
@@ -383,7 +383,7 @@ impl TestMesh {
         self.give(to, giver, lease);
     }
 
-    /// Delivers a granted lease. The last few of each grantor are kept, as in the heartbeat machine.
+    /// Delivers a granted lease. The last few from each node are kept, as the heartbeat state machine does.
     pub fn give(&mut self, to: NodeId, giver: NodeId, lease: Lease) {
         let node = self.nodes.get_mut(&to).expect("a node");
         let given = node.leases.members.entry(giver).or_default();
@@ -395,7 +395,7 @@ impl TestMesh {
         self.step(to, Input::Leases(leases));
     }
 
-    /// The commander's lease, confirmed at the newest version.
+    /// Gives a node the lease that the commander grants to an only replica, at the newest dictionary version.
     pub fn grant_sole(&mut self, to: NodeId) {
         let timing = self.timing();
         let until = self.now.instant + timing.for_lease_holder(timing.sole_lease());

@@ -1,5 +1,5 @@
-//! Randomised runs with a toy commander that obeys its guards, slow and broken links, clock drift, pauses and restarts. They check that no
-//! acknowledged write is lost, and that at most one node may reply at any instant.
+//! Randomised runs with a toy commander that obeys the protocol's safety rules, slow and broken links, clock drift, pauses and
+//! restarts. They check that no acknowledged write is lost, and that at most one node may reply at any instant.
 
 use super::*;
 use rand::{Rng, SeedableRng, seq::IteratorRandom, seq::SliceRandom};
@@ -31,12 +31,12 @@ struct Run {
     paused: BTreeSet<NodeId>,
     caught_up: BTreeSet<(Epoch, NodeId, Incarnation)>,
     parked: BTreeSet<Epoch>,
-    /// What the commander has decided and not yet committed.
+    /// The chain changes that the commander has decided on and not yet committed.
     proposals: Vec<SetChain>,
     pending: BTreeMap<u64, PendingCommand>,
     keys: Vec<Possible>,
     values: u64,
-    /// How many of a thousand events are actions of the commander.
+    /// How many of every thousand random events are actions of the commander.
     busy: u32,
     /// The most milliseconds that pass in one event.
     max_step_ms: u64,
@@ -182,7 +182,8 @@ impl Run {
                     self.send(id, other, LeaseMessage::Ask { at: now });
                 }
                 if !self.cut_off.contains(&id) {
-                    // The commander's lease is requested, granted and delivered at once, at the newest version.
+                    // The lease that the commander grants to this node is requested and delivered at once, at the newest dictionary
+                    // version.
                     let timing = self.mesh.timing();
                     let until = now + timing.for_lease_holder(timing.sole_lease());
                     let version = self.mesh.dictionary.version;
@@ -284,7 +285,7 @@ impl Run {
         self.collect_outputs();
     }
 
-    /// Ends some faults. They end a little faster than they start.
+    /// Heals some partitions and resumes some paused nodes. Faults end a little faster than they start.
     fn end_faults(&mut self) {
         let id = self.any_node();
         self.cut_off.remove(&id);
@@ -318,7 +319,7 @@ impl Run {
         self.paused.remove(&id);
     }
 
-    /// The commander does something that its guards allow, or nothing.
+    /// Lets the commander take one random action that the protocol allows, or none.
     fn command(&mut self) {
         if !self.proposals.is_empty() && self.random.gen_bool(0.7) {
             let place = self.random.gen_range(0..self.proposals.len());
@@ -388,7 +389,8 @@ impl Run {
         Some((holders, Cause::CaughtUp(report.1)))
     }
 
-    /// G19: whether a remaining replica confirms now that it serves, in its listed incarnation and this epoch.
+    /// Whether a replica other than `lost` confirms now that it serves, in its listed incarnation and this epoch (guard G19 in
+    /// docs/protocol.md).
     fn is_vouched_without(&mut self, lost: NodeId) -> bool {
         let epoch = self.mesh.chain().epoch;
         let others: Vec<NodeId> = self.mesh.chain().serving().map(|h| h.node).filter(|id| *id != lost).collect();
@@ -443,7 +445,7 @@ impl Run {
         Some((holders, Cause::HandedOver { from, to }))
     }
 
-    /// G22: restarts the range if all its serving replicas are known to be dead.
+    /// Restarts the range if all its serving replicas are known to be dead (guard G22).
     fn restart_range(&mut self) -> Option<(Vec<Replica>, Cause)> {
         let dictionary = &self.mesh.dictionary;
         let chain = self.mesh.chain();

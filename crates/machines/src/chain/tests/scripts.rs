@@ -3,7 +3,7 @@
 use super::*;
 use crate::store::{ScriptJob, kill_request};
 
-/// Increments `k`, and then needs more memory than a worker allows.
+/// A script that increments the key in `ARGV[1]`, and then needs more memory than is allowed on a worker's thread.
 const LONG: &str = "local n = redis.call('incr', ARGV[1]) string.rep('x', 2e7) for i = 1, 1e3 do end return n";
 
 fn key() -> String {
@@ -83,7 +83,7 @@ fn a_script_whose_head_is_replaced_is_not_applied() {
 #[test]
 fn a_joiner_gets_no_copy_while_the_keyspace_is_lent() {
     let mut mesh = TestMesh::with_limits(2, 2, unthrottled()).chained(&[A]);
-    // More than a chunk, so that the joiner needs a copy and not just the backlog.
+    // More than a chunk of data, so that the joining replica needs a full copy and not just the backlog.
     mesh.overwrite(100, 100);
     mesh.commit_join(B);
     mesh.adopt(A);

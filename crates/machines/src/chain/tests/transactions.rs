@@ -35,7 +35,7 @@ impl TestMesh {
         [(Bytes::from(key.to_owned()), WatchToken::parse(&token).expect("a token"))]
     }
 
-    /// Whether an empty transaction runs.
+    /// Whether an empty transaction that watches these keys runs, rather than being aborted.
     fn commits(&mut self, at: NodeId, watched: &[(Bytes, WatchToken)]) -> bool {
         let ticket = self.start_exec(at, watched, &[]);
         let reply = self.reply_to(ticket);

@@ -1,4 +1,4 @@
-//! Full copies: their bandwidth, how many parts are in flight, and who waits for them.
+//! Tests of full copies to a joining replica: their bandwidth, how many messages are in flight, and which writes wait for them.
 
 use super::*;
 use keyval_messages::chain::{ChainMessage, Value};
@@ -114,7 +114,7 @@ fn two_with_a_hundred_keys() -> TestMesh {
     mesh
 }
 
-/// How many milliseconds a joiner takes to catch up, and how many keys and writes it is sent.
+/// How many milliseconds a joining replica takes to catch up, and how many keys and writes it is sent.
 fn catch_up(mesh: &mut TestMesh, joiner: NodeId, source: NodeId) -> (u128, u64, u64) {
     let node = mesh.nodes.get_mut(&source).expect("the source");
     node.caught_up.clear();
@@ -161,13 +161,14 @@ fn missed_writes_are_throttled_too_or_replaced_by_a_smaller_full_copy() {
     assert!((100..300).contains(&took), "{took} ms");
     let (_, keys, writes) = away(300, 3);
     assert_eq!((keys, writes), (100, 0));
-    // So few writes are sent without waiting for the budget.
+    // Two missed writes fit into one message, so they are sent without waiting for the bandwidth limit.
     let (took, keys, writes) = away(2, 2);
     assert_eq!((keys, writes), (0, 2));
     assert!(took <= 10, "{took} ms");
 }
 
-/// Lets a joiner catch up while a client writes every 10 ms. Returns the number of full copies, and how many writes it lacks in the end.
+/// Lets a joining replica catch up while a client writes every 10 ms. Returns the number of full copies, and how many writes it
+/// lacks in the end.
 fn catch_up_under_load(mesh: &mut TestMesh, joiner: NodeId, source: NodeId, write: &str) -> (u64, u64) {
     mesh.nodes.get_mut(&source).expect("the source").caught_up.clear();
     let before = mesh.nodes[&source].store.transfers().streamings;
@@ -193,7 +194,7 @@ fn catch_up_under_load(mesh: &mut TestMesh, joiner: NodeId, source: NodeId, writ
 
 #[test]
 fn writes_during_a_transfer_are_not_throttled() {
-    // One such write is larger than a batch, and almost as large as all keys together.
+    // Each of these writes is larger than a chunk, and large compared with all keys together.
     let mut mesh = two_with_a_hundred_keys();
     let write = format!("SET k1 {}", "z".repeat(2_000));
     let (streamings, lacks) = catch_up_under_load(&mut mesh, C, B, &write);
@@ -260,7 +261,7 @@ fn a_joiner_that_drops_a_partial_copy_sends_hello_before_it_accepts_writes() {
     inject(&mut mesh, ChainMessage::Chunk { streaming: 1, part: 0, entries, complete: None });
     mesh.step(B, Input::LinkDown(A));
     take_sent(&mut mesh);
-    // A Forward from before the transfer. If the joiner applied it, it would count as complete while its source still waits for it.
+    // A `Forward` from before the full copy. If B applied it, B would count as complete while A still waits to finish the copy.
     let writes = encoded_write(1, "key", "value");
     inject(&mut mesh, ChainMessage::Forward { previous: Stamp::default(), writes });
     assert_eq!(take_sent(&mut mesh), []);
@@ -271,7 +272,7 @@ fn a_joiner_that_drops_a_partial_copy_sends_hello_before_it_accepts_writes() {
 
 #[test]
 fn the_backlog_is_no_larger_than_a_full_copy() {
-    // An eighth of the backlog is trimmed at a time, and up to one more write.
+    // The lower bounds allow for trimming, which removes an eighth of the backlog at a time and up to one more write.
     for (keys, kept) in [(1, 13 << 10..=16 << 10), (100, 97_000..=114_000)] {
         let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
         mesh.overwrite(keys, 400);
@@ -290,7 +291,7 @@ fn a_joiner_that_gets_the_writes_after_its_copy_late_needs_no_second_copy() {
     mesh.adopt(A);
     mesh.adopt(B);
     mesh.lease_all();
-    // The copy arrives and is confirmed to the source, but the writes after it are not delivered.
+    // The copy arrives and is confirmed to A, but the writes after it are not delivered.
     while !mesh.inspect(B).whole || mesh.links.get(&(B, A, false)).is_some_and(|link| !link.is_empty()) {
         assert!(mesh.deliver_one(B, A, false) || mesh.deliver_one(A, B, true) || mesh.deliver_one(A, B, false));
     }

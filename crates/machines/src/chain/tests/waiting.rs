@@ -96,11 +96,11 @@ fn remote_commands_beyond_the_read_limit_of_a_step_are_refused_as_busy() {
         mesh.deliver();
         [0, 1, 2, 3, 4].map(|place| mesh.outcome(ticket + place) == Some(&Outcome::NotApplied(NotApplied::Busy)))
     };
-    // Replies that wait for replication count toward the limit like those that are sent.
+    // Replies that wait for replication count toward the limit on bytes read per step, like those that are sent.
     assert_eq!(submit(B, ["SET k blue", "GET k", "GET k", "GET k", "SET k red"]), [false, false, false, true, true]);
     assert_eq!(submit(B, ["GET k"; 5]), [false, false, true, true, true]);
     assert_eq!(submit(A, ["GET k"; 5]), [false; 5]);
-    // A local command counts too if it writes, because the old value would be kept only for its reply. No read overtakes that write.
+    // A write from a local client is subject to the limit too, because its reply could keep an old value alive. No read overtakes it.
     assert_eq!(submit(A, ["GET k", "GET k", "GET k", "APPEND k !", "GET k"]), [false, false, false, true, true]);
     assert_eq!(mesh.read(A, "k").as_deref(), Some("blue"));
 }
@@ -204,12 +204,12 @@ fn a_parked_head_with_a_read_that_waits_does_not_spin() {
     mesh.adopt_all();
     mesh.deliver();
     let epoch = mesh.chain().epoch;
-    // B is in its lease wait, so it parks without releasing the range, and reads wait.
+    // B still waits for the old head's leases to expire, so it stops accepting writes without sending `Released`, and reads wait.
     mesh.step(B, Input::Park { range: R, epoch });
     assert_eq!(mesh.nodes[&B].parked, vec![epoch]);
     let ticket = mesh.submit(B, "GET k");
     assert_eq!(mesh.outcome(ticket), None);
-    // Run past the read's timeout, which drains the head.
+    // Run past the read's timeout, after which no reply is waiting at the head.
     for _ in 0..40 {
         mesh.pass_to(mesh.now.instant + Duration::from_millis(60));
         mesh.step(B, Input::Timer);
@@ -295,7 +295,7 @@ fn ranges_take_turns_to_delete_expired_keys() {
         assert!(before - now <= 40, "{} were deleted in one step", before - now);
         before = now;
     }
-    // Each range has two turns.
+    // Each of the 16 ranges needs two batches to delete its expired keys, and batches are 1 ms apart.
     let took = mesh.now.instant.since(begun);
     assert!(took <= Duration::from_millis(100 + 2 * 16 + 1), "{took:?}");
 }
@@ -322,7 +322,7 @@ fn a_range_with_one_replica_moves_to_another_node() {
     mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Leaving)], Cause::HandedOver { from: A, to: B });
     mesh.adopt_all();
     mesh.lease(B);
-    // The previous head has released the range, so the new one replies at once.
+    // The previous head has promised to send no more replies (`Released`), so the new one replies at once.
     assert!(matches!(mesh.execute(B, "SET k3 moved"), Some(Outcome::Replied(_))));
     mesh.serving(&[B]);
     mesh.adopt_all();
@@ -389,7 +389,7 @@ fn every_replica_digests_at_the_stamp_of_the_head() {
     mesh.execute(A, "SET first v");
     let epoch = mesh.chain().epoch;
     let count = |id| Input::Count { asker: A, id, range: R, epoch, from: 0 };
-    // Writes from before and after the request are in flight when the mark arrives.
+    // Writes from before and after the comparison request are in flight, yet all replicas digest the same state.
     mesh.submit(A, "SET second v");
     mesh.step(A, count(1));
     mesh.submit(A, "SET third v");
@@ -398,7 +398,7 @@ fn every_replica_digests_at_the_stamp_of_the_head() {
     let head = counted(&mesh, A)[0];
     assert_eq!((head.applied.sequence, head.contents.keys, head.to), (Sequence(2), 2, None));
     assert_eq!((counted(&mesh, B), counted(&mesh, C)), (vec![head], vec![head]));
-    // A joiner gets no mark, and a node that is not the head of that epoch ignores the request.
+    // A joining replica is not asked for a digest, and a node that is not the head of that epoch ignores the request.
     mesh.join(NodeId(4));
     mesh.step(A, count(2));
     mesh.step(B, Input::Count { asker: A, id: 3, range: R, epoch: mesh.chain().epoch, from: 0 });
@@ -497,7 +497,7 @@ fn reads_pass_writes_that_wait_for_copies() {
     mesh.serving(&[A]);
     mesh.adopt_all();
     mesh.lease(A);
-    // The head is now the only replica, so the write is clean but has too few copies to be acknowledged.
+    // The head is now the only replica, so the write is committed but has too few copies to be acknowledged.
     let held = submit_as(&mut mesh, 3, "SET k w");
     assert_eq!((mesh.outcome(numbered), mesh.outcome(held)), (None, None));
     assert_eq!(replied(&mesh, dirty), Some(Reply::text("v")));

@@ -1,18 +1,18 @@
-//! Concurrent full copies of many ranges: how many parts are in flight, and which transfers wait for which.
+//! Tests of concurrent full copies of many ranges: how many messages (*parts*) are in flight, and which copies wait for which.
 
 use std::ops::Range;
 
 use super::*;
 use keyval_messages::chain::ChainMessage;
 
-/// The number of keys in each range. Each key fills one part.
+/// The number of keys in each range. Each key fills one message of a full copy.
 const KEYS: usize = 10;
 
 fn narrow(parts_a_joiner: u32, parts_a_store: u32) -> Limits {
     Limits { chunk_bytes: 10, parts_a_range: 4, parts_a_joiner, parts_a_store, ..unthrottled() }
 }
 
-/// A is the only replica of all ranges, which are filled with keys.
+/// A mesh in which A is the only replica of all ranges, each with `KEYS` keys.
 fn filled(factor: u8, limits: Limits) -> TestMesh {
     let mut mesh = TestMesh::with_limits(3, factor, limits);
     mesh.adopt_all();
@@ -31,7 +31,7 @@ impl TestMesh {
         self.step(A, Input::Batch { ticket: self.tickets, from: A, requests });
     }
 
-    /// Adds a joiner to these ranges. It sends its Hellos, and is sent as many parts as the windows allow.
+    /// Adds a joining replica to these ranges, and lets A send it as many messages of the copies as flow control allows.
     fn load(&mut self, ranges: Range<u16>, serving: &[NodeId], joiner: NodeId) {
         let states = serving.iter().map(|node| (*node, ReplicaState::Serving)).chain([(joiner, ReplicaState::Loading)]);
         self.set_chains(ranges, states);
@@ -49,12 +49,12 @@ impl TestMesh {
         [A, B, C].into_iter().for_each(|node| self.adopt(node));
     }
 
-    /// The ranges of the parts in flight to a node.
+    /// The range of each full-copy message that is in flight from A to a node.
     fn under_way(&self, to: NodeId) -> Vec<u16> {
         self.links.get(&(A, to, true)).into_iter().flatten().map(|(_, frame)| frame.range.0).collect()
     }
 
-    /// Delivers all parts to a joiner. Returns the most that were in flight at once.
+    /// Delivers all full-copy messages to a joining replica. Returns the most that were in flight at once.
     fn take_in(&mut self, joiner: NodeId) -> usize {
         let mut most = self.under_way(joiner).len();
         while self.deliver_one(joiner, A, false)
@@ -97,7 +97,7 @@ fn an_under_replicated_range_does_not_wait_for_ranges_that_move() {
     let mut mesh = filled(2, narrow(6, 64));
     mesh.load(0..8, &[A], C);
     mesh.take_in(C);
-    // The last serving replica is the source.
+    // Make A the last serving replica, because that one sends the copies.
     for serving in [[A, C], [C, A]] {
         mesh.set_chains(0..8, serving.map(|node| (node, ReplicaState::Serving)));
         mesh.deliver();
@@ -151,7 +151,7 @@ fn a_transfer_that_clients_wait_for_bypasses_the_joiners_window() {
     while mesh.deliver_one(A, B, true) {
         mesh.deliver_one(B, A, false);
     }
-    // The source closes the gate on the first acknowledgement, while the joiner still lacks one write.
+    // From B's first acknowledgement on, A makes writes wait for B (the gate closes), although B still lacks one write.
     mesh.lease(A);
     mesh.write(R, 0);
     while !mesh.inspect(A).gate {

@@ -1,40 +1,41 @@
-//! Limits the bandwidth that a store spends on copies for joiners (`placement.budget`). Under-replicated ranges get more, and go first.
+//! Limits the bandwidth that a store spends on copying ranges to joining replicas (`placement.budget`). Under-replicated ranges get
+//! more, and go first.
 //!
-//! Ranges take turns to send one part each, so that clients hardly notice. A part is charged by the memory of its keys, because many small
-//! keys are more work than their bytes suggest. A late turn shows that the machine is overloaded, so the rate is reduced until turns are on
-//! time again.
+//! Ranges take turns to send one message (*part*) each, so that clients hardly notice. A part is charged by the memory of its keys,
+//! because many small keys are more work than their bytes suggest. A late turn shows that the host is overloaded, so the rate is
+//! reduced until turns are on time again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use keyval_types::{Instant, RangeId};
 
-/// A turn that is later than this indicates overload. Timers alone are late by a millisecond or two.
+/// If a range gets its turn to send later than scheduled by more than this, the host is overloaded. Timers alone are 1 or 2 ms late.
 const MAX_TIMER_DELAY: Duration = Duration::from_millis(3);
 
-/// After this many punctual turns, one halving of the rate is undone.
+/// After this many sends in a row that were on schedule, one halving of the copy rate is undone.
 const RECOVERY_TURNS: u32 = 8;
 
-/// The rate is halved at most this many times.
+/// On an overloaded host, the copy rate is halved at most this many times.
 const MAX_HALVINGS: u32 = 3;
 
-/// A rate limiter that decides which range sends the next part of a copy, and when.
+/// A rate limiter for full copies, which decides which range sends its next message, and when.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget {
-    /// When the next part may be sent.
+    /// When the next message of a full copy may be sent.
     next: Instant,
-    /// The waiting ranges, each with whether it is under-replicated. Those that are come first.
+    /// The ranges that wait to send, each with whether it is under-replicated. Under-replicated ranges come first.
     waiting: VecDeque<(RangeId, bool)>,
-    /// The range whose turn it is.
+    /// The range whose turn it is to send.
     current: Option<RangeId>,
-    /// How many times the rate is currently halved.
+    /// How many times the copy rate is currently halved because the host is overloaded.
     halvings: u32,
-    /// The number of punctual turns since the rate last changed.
+    /// The number of sends in a row that were on schedule, since the rate last changed.
     punctual_turns: u32,
 }
 
 impl Budget {
-    /// Whether a range may send a part now. If not, the range is queued for a turn.
+    /// Whether a range may send the next message of its full copy now. If not, the range is queued for a turn.
     pub(super) fn may_send(&mut self, now: Instant, range: RangeId, is_under_replicated: bool) -> bool {
         let has_turn = self.current == Some(range);
         let is_next = has_turn || self.current.is_none() && self.waiting.is_empty();
@@ -53,7 +54,7 @@ impl Budget {
         may
     }
 
-    /// Charges sent bytes at the given rate. Bytes sent out of turn do not delay a turn that is already scheduled.
+    /// Delays the next send by the time that `bytes` take at the given rate. If a delay is already running, it is not extended.
     pub(super) fn spend(&mut self, now: Instant, bytes: usize, bytes_per_second: u64) {
         if self.next <= now {
             let nanos = ((bytes as u128) << self.halvings) * 1_000_000_000 / u128::from(bytes_per_second.max(1));
@@ -71,7 +72,7 @@ impl Budget {
         self.current
     }
 
-    /// Adapts the rate to how late a turn came.
+    /// Halves the copy rate if a range's turn to send came late, and raises it again after enough punctual turns.
     fn adapt_rate(&mut self, late: Duration) {
         self.punctual_turns = if late > MAX_TIMER_DELAY { 0 } else { self.punctual_turns + 1 };
         if late > MAX_TIMER_DELAY {
@@ -102,7 +103,7 @@ mod tests {
         budget.spend(at(0), 10, RATE);
         assert!(!may(&mut budget, 0, 1) && !may(&mut budget, 0, 2));
         assert_eq!((budget.deadline(), budget.next_range(at(9))), (Some(at(10)), None));
-        // A range that happens to be settled meanwhile does not jump the queue.
+        // Range 3 asks just when a turn is due, but does not jump the queue.
         assert!(!may(&mut budget, 10, 3));
         assert_eq!(budget.next_range(at(10)), Some(RangeId(1)));
         assert!(may(&mut budget, 10, 1));

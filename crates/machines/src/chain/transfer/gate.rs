@@ -1,21 +1,22 @@
-//! The catch-up gate: a source's commitment to acknowledge only writes that its joiner has (G15).
+//! The catch-up gate: a replica's commitment to acknowledge only writes that the joining replica after it has too (guard G15 in
+//! docs/protocol.md).
 //!
-//! The gate closes when the joiner is nearly caught up, and stays closed until the epoch ends (G16). The joiner is reported to the commander
-//! only after that, so it cannot be promoted while it lacks an acknowledged write.
+//! The gate closes when the joining replica is nearly caught up, and stays closed until the epoch ends (guard G16). That replica is
+//! reported to the commander only afterwards, so it cannot be promoted while it lacks an acknowledged write.
 
 use std::time::Duration;
 
 use keyval_types::{Instant, Sequence};
 
-/// The gate of one epoch. It starts open.
+/// Whether acknowledgements wait for the joining replica (closed) or not (open). Each epoch starts with an open gate.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chain) struct CatchUpGate(Option<Closed>);
 
 #[derive(Clone, Debug)]
 struct Closed {
-    /// The last write that may have been acknowledged before the gate closed. The joiner has caught up once it has this one.
+    /// The last write that may have been acknowledged without the joining replica, which has caught up once it has this one.
     bound: Sequence,
-    /// When the joiner was last reported to the commander as caught up.
+    /// When the joining replica was last reported to the commander as caught up.
     reported_at: Option<Instant>,
 }
 
@@ -25,17 +26,17 @@ impl CatchUpGate {
         self.0.is_some()
     }
 
-    /// When the joiner was last reported as caught up.
+    /// When the joining replica was last reported to the commander as caught up.
     pub fn reported_at(&self) -> Option<Instant> {
         self.0.as_ref()?.reported_at
     }
 
-    /// Closes the gate after the write `applied`, unless it is closed already.
+    /// Makes the writes after `applied` wait for the joining replica, unless writes do so already.
     pub(super) fn close(&mut self, applied: Sequence) {
         self.0.get_or_insert(Closed { bound: applied, reported_at: None });
     }
 
-    /// Whether a joiner that has acknowledged `acked` must be reported as caught up now. That repeats every `period` (G17).
+    /// Whether to report a joining replica that has acknowledged `acked` as caught up now. The report repeats every `period` (guard G17).
     pub(super) fn take_report(&mut self, acked: Sequence, now: Instant, period: Duration) -> bool {
         let Some(closed) = &mut self.0 else { return false };
         let is_due = closed.reported_at.is_none_or(|at| now >= at + period) && acked >= closed.bound;

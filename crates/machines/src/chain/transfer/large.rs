@@ -1,15 +1,17 @@
-//! Sends a value that is larger than a chunk to a joiner in pieces, which bounds the size of each frame and the length of each step.
+//! Sends a value that is larger than a chunk to a joining replica in pieces, which bounds the size of each frame and the time spent
+//! on it.
 //!
-//! All pieces come from the value as it was when the first was sent. Before each piece, all writes so far have been sent on the same lane.
-//! So if the key has been overwritten or deleted, the remaining pieces are skipped: the joiner has received that as a write. A change of the
-//! TTL alone has no effect at the joiner, which lacks the key until then. So the last piece carries the current expiry.
+//! All pieces come from the value as it was when the first was sent. Before each piece, all writes so far have been sent on the
+//! same connection. So if the key has been overwritten or deleted, the remaining pieces are skipped: the joining replica has
+//! received that as a write. A change of the TTL alone has no effect there, because the key does not exist until its last piece. So
+//! the last piece carries the current expiry.
 
 use bytes::Bytes;
 
 use keyval_engine::keyspace::{Keyspace, RecordKey};
 use keyval_messages::chain::{ChainMessage, Change};
 
-/// A long string or element on its way to a joiner.
+/// A long string or collection element that is being sent to a joining replica in pieces.
 #[derive(Clone, Debug)]
 pub(super) struct LargeValue {
     record: RecordKey,
@@ -20,7 +22,7 @@ pub(super) struct LargeValue {
 /// A piece of a large value.
 #[derive(Clone, Debug)]
 pub(in crate::chain) struct Piece {
-    /// Empty except in the first piece, because a key may be long too.
+    /// The value's key. It is sent with the first piece only and is empty in the others, because a key may be long too.
     pub key: Bytes,
     /// The offset of `data` in the value.
     pub offset: u64,
@@ -44,7 +46,7 @@ impl LargeValue {
         &self.record
     }
 
-    /// The next piece, and what is left after it. None if the record has another value by now.
+    /// The next piece, and what is left to send after it. None if the value has since been overwritten or deleted.
     pub fn next(mut self, keyspace: &Keyspace, limit: usize) -> Option<(Piece, Option<Self>)> {
         let expires_ms = self.current_expiry(keyspace)?;
         let (from, until) = (self.sent, self.data.len().min(self.sent + limit));
@@ -55,7 +57,7 @@ impl LargeValue {
         Some((Piece { key, offset: from as u64, data, end, size, is_element }, end.is_none().then_some(self)))
     }
 
-    /// The expiry of the record, if it still has this value.
+    /// The current expiry of the key or element. The outer None means that the value has been overwritten or deleted.
     fn current_expiry(&self, keyspace: &Keyspace) -> Option<Option<u64>> {
         let RecordKey { key, is_element } = &self.record;
         match is_element {

@@ -1,9 +1,10 @@
-//! Full copies for joiners. The source streams its keyspace in chunks while clients keep writing. It then closes the *catch-up gate*: from
-//! there on it acknowledges only writes that the joiner has.
+//! Full copies for joining replicas (*joiners*). The joiner's predecessor (the *source*) streams its keyspace in chunks while
+//! clients keep writing. It then closes the *catch-up gate*: from there on it acknowledges only writes that the joiner has.
 //!
-//! Chunks and concurrent writes (both called *parts*) travel on the bulk lane, in the order in which the source read and applied them (G8).
-//! After the last chunk, the source waits until the joiner has received every part. Writes from that interval stay in the backlog and follow
-//! as ordinary `Forward` messages on the data lane. So the two lanes never overtake each other.
+//! Chunks and concurrent writes (both called *parts*) travel on the bulk connection, in the order in which the source read and
+//! applied them (guard G8 in docs/protocol.md). After the last chunk, the source waits until the joiner has received every part.
+//! Writes from that interval stay in the backlog and follow as ordinary `Forward` messages on the data connection. So the two
+//! connections never overtake each other.
 //!
 //! Flow control limits the unacknowledged parts of each range, and of many ranges together (`window`). If clients write faster than the
 //! joiner receives, their writes are delayed at times: a head does not execute them, and another source does not acknowledge them.
@@ -39,13 +40,13 @@ pub(super) use sender::TransferSender;
 use window::Share;
 pub(crate) use window::Window;
 
-/// The per-entry overhead charged to a transfer, on top of the key and value.
+/// The bytes that each key of a full copy counts toward the bandwidth limit, on top of its key and value.
 const ENTRY_BYTES: usize = 128;
 
-/// How many times faster an under-replicated range is copied than one that only moves.
+/// How many times faster an under-replicated range is copied than one that only moves to another node.
 const REPAIR_SPEEDUP: u64 = 2;
 
-/// The bandwidth budget is split into about this many parts per second. Clients wait for at most one part, and timers are no finer.
+/// A throttled full copy is sent as about this many messages per second. Clients wait for at most one of them, and timers are no finer.
 const PARTS_PER_SECOND: u64 = 512;
 
 /// A transfer that is silent for this long counts as lost. This is a fallback for link failures that go unnoticed, so it is longer than
@@ -54,7 +55,7 @@ fn stall_timeout(timing: &Timing) -> Duration {
     timing.voter_timeout() * 6
 }
 
-/// A range's bandwidth in bytes per second. It is higher if the range is under-replicated, or has a replica on a leaving node.
+/// The limit in bytes per second for copying a range. It is higher if the range is under-replicated, or has a replica on a leaving node.
 fn bandwidth(chain: &Chain, shared: &StoreContext) -> Option<u64> {
     let moving = shared.limits.moving?;
     let is_urgent = shared.mesh.is_under_replicated(chain) || shared.mesh.has_leaving_replica(chain);
@@ -62,7 +63,7 @@ fn bandwidth(chain: &Chain, shared: &StoreContext) -> Option<u64> {
 }
 
 impl RangeReplica {
-    /// Starts a full copy, unless one is in progress that has neither stalled nor been refused by the joiner.
+    /// Starts a full copy to the joining replica, unless one is in progress that has neither stalled nor been refused.
     pub(super) fn start_transfer(&mut self, refused: u32, ctx: &mut Context) {
         if self.sender().is_some_and(|sender| !sender.is_healthy(refused, ctx)) {
             self.restart_transfer(ctx);
@@ -79,7 +80,7 @@ impl RangeReplica {
         let share = if ctx.shared.mesh.is_under_replicated(&self.chain) { Share::Repairs } else { Share::Moves };
         let Some(successor) = &mut self.successor else { return };
         successor.is_synced = false;
-        // The joiner's acknowledgements were for the copy that it is about to drop.
+        // The joining replica's acknowledgements were for the data that it is about to drop.
         if !planted::is(Bug::DroppedCopyCounts) {
             (successor.probed, successor.has_acked) = (None, false);
             (successor.acked, successor.durable) = (Sequence(0), Sequence(0));
@@ -103,12 +104,12 @@ impl RangeReplica {
         self.sender()?.backlog_floor()
     }
 
-    /// Whether new writes must wait, because clients write faster than the joiner receives.
+    /// Whether new writes must wait, because clients write faster than the joining replica receives its copy.
     pub(super) fn is_transfer_behind(&self, limits: &Limits) -> bool {
         self.sender().is_some_and(|sender| sender.is_behind(limits))
     }
 
-    /// Sends as many parts as flow control and the bandwidth budget allow.
+    /// Sends as many messages of the full copy as flow control and the bandwidth limit allow.
     pub(super) fn send_parts(&mut self, ctx: &mut Context) {
         if self.is_lent() {
             return;
@@ -119,7 +120,8 @@ impl RangeReplica {
                 NextStep::Restart => self.restart_transfer(ctx),
                 NextStep::Finish => return self.finish_transfer(ctx),
                 NextStep::Send { writes, share } => {
-                    // Once the gate is closed, clients wait for the transfer, so the per-joiner window does not apply.
+                    // Once writes wait for the joining replica (the gate is closed), clients wait for this copy, so the per-node
+                    // limit does not apply.
                     let share = share.filter(|_| !self.gate.is_closed());
                     if !ctx.shared.window.may_send(share, self.range, &limits) || !writes && !self.budget_allows(ctx) {
                         return;
@@ -130,8 +132,8 @@ impl RangeReplica {
         }
     }
 
-    /// Whether the bandwidth budget allows a part now. The budget is bypassed if clients wait for the transfer, or if the joiner would
-    /// otherwise time out.
+    /// Whether the bandwidth limit allows the next message to a joining replica now. The limit is bypassed if clients wait for the
+    /// copy, or if that replica would otherwise time out.
     pub(super) fn budget_allows(&self, ctx: &mut Context) -> bool {
         !self.is_throttled(ctx)
             || self.sender().and_then(|sender| sender.keepalive_at(ctx)).is_some_and(|at| at <= ctx.instant())
@@ -147,7 +149,8 @@ impl RangeReplica {
             && !self.gate.is_closed()
     }
 
-    /// Bytes of keys and values for the next part. A throttled transfer uses smaller parts, down to a quarter of a chunk.
+    /// Bytes of keys and values for the next message of a full copy. A throttled copy uses smaller messages, down to a quarter of a
+    /// chunk.
     fn part_bytes(&self, ctx: &Context) -> usize {
         let most = ctx.shared.limits.chunk_bytes;
         let Some(bytes_per_second) = bandwidth(&self.chain, ctx.shared).filter(|_| self.is_throttled(ctx)) else {
@@ -156,12 +159,12 @@ impl RangeReplica {
         usize::try_from(bytes_per_second / PARTS_PER_SECOND).unwrap_or(most).clamp(most.div_ceil(4), most)
     }
 
-    /// The deadline of a transfer that is waiting for the bandwidth budget.
+    /// When a throttled copy must send a message despite the bandwidth limit, so that the joining replica does not time out.
     pub(super) fn next_keepalive(&self, ctx: &Context) -> Option<Instant> {
         self.sender()?.keepalive_at(ctx).filter(|at| *at > ctx.instant())
     }
 
-    /// Charges sent bytes to the bandwidth budget, which delays the next part.
+    /// Counts sent bytes toward the bandwidth limit, which delays the next message of any full copy.
     pub(super) fn charge_budget(&self, bytes: usize, ctx: &mut Context) {
         if let Some(bytes_per_second) = bandwidth(&self.chain, ctx.shared) {
             ctx.shared.budget.spend(ctx.now.instant, bytes, bytes_per_second);
@@ -183,7 +186,8 @@ impl RangeReplica {
         }
     }
 
-    /// Switches to forwarding on the data lane, once the joiner has received everything sent on the bulk lane (G8).
+    /// Ends a full copy once the joining replica has received all of it on the bulk connection. Later writes use the data
+    /// connection (guard G8).
     fn finish_transfer(&mut self, ctx: &mut Context) {
         let gate_at = self.applied.sequence;
         let Some(successor) = &mut self.successor else { return };
@@ -198,14 +202,14 @@ impl RangeReplica {
         }
     }
 
-    /// Handles the joiner's confirmation of all parts up to `part`.
+    /// Handles the joining replica's confirmation of the messages up to number `part` of full copy number `streaming`.
     pub(super) fn on_received(&mut self, streaming: u32, part: u32, ctx: &mut Context) {
         if let Some(successor) = &mut self.successor {
             successor.transfer.on_received(streaming, part, ctx);
         }
     }
 
-    /// Handles a chunk of plain strings from the source.
+    /// Handles a chunk of a full copy that holds only plain strings.
     pub(super) fn on_chunk(
         &mut self,
         streaming: u32,
@@ -224,7 +228,7 @@ impl RangeReplica {
         self.finish_records(complete, ctx);
     }
 
-    /// Handles a chunk of records of any type from the source.
+    /// Handles a chunk of a full copy that holds records of any data type.
     pub(super) fn on_records(
         &mut self,
         streaming: u32,
@@ -239,9 +243,9 @@ impl RangeReplica {
         }
     }
 
-    /// Prepares for a part with records. Returns false if the part is to be ignored.
+    /// Prepares to apply a chunk of a full copy. Returns false if the chunk must be ignored.
     fn accept_records(&mut self, streaming: u32, part: u32, ctx: &mut Context) -> bool {
-        // A serving replica never discards a write, so it never accepts a full copy (G5).
+        // A serving replica never discards a write, so it never accepts a full copy (guard G5).
         if self.serves() || !self.is_next_part(streaming, part, ctx) {
             return false;
         }
@@ -257,7 +261,7 @@ impl RangeReplica {
             self.applied = stamp;
             self.copy_unflushed();
             self.backlog.begin_after(stamp);
-            // All keys count as dirty until the next acknowledgement shows which writes are clean.
+            // The commit point of the new copy is unknown, so all keys count as not yet replicated until an acknowledgement shows it.
             self.dirty.note_all(stamp.sequence);
             self.whole = true;
             self.schedule_flush(ctx);
@@ -265,13 +269,13 @@ impl RangeReplica {
         self.finish_part(complete.is_some(), ctx);
     }
 
-    /// Handles a piece of a large value from the source.
+    /// Handles a piece of a large value in a full copy.
     pub(super) fn on_piece(&mut self, streaming: u32, part: u32, piece: Piece, ctx: &mut Context) {
         if self.serves() || !self.is_next_part(streaming, part, ctx) {
             return;
         }
         let Some(predecessor) = &mut self.predecessor else { return };
-        // A piece out of order is ignored and not confirmed, so the source eventually restarts the transfer.
+        // A piece out of order is ignored and not confirmed, so the sender eventually restarts the copy.
         if !predecessor.transfer.add_piece(&piece) {
             return;
         }
@@ -285,7 +289,7 @@ impl RangeReplica {
         self.finish_part(false, ctx);
     }
 
-    /// Handles writes that the source applied during the transfer.
+    /// Handles writes that the predecessor applied while it was sending the full copy.
     pub(super) fn on_streamed(
         &mut self,
         streaming: u32,
@@ -307,7 +311,8 @@ impl RangeReplica {
         self.finish_part(false, ctx);
     }
 
-    /// Whether a part is the expected one. Part 0 of a newer transfer starts that transfer and drops the existing copy (G6).
+    /// Whether this is the next expected message of a full copy. Message 0 of a newer copy starts that copy and drops the existing
+    /// data (guard G6).
     fn is_next_part(&mut self, streaming: u32, part: u32, ctx: &mut Context) -> bool {
         let Some(predecessor) = &mut self.predecessor else { return false };
         if streaming > predecessor.transfer.number() && part == 0 {
@@ -317,7 +322,7 @@ impl RangeReplica {
             return true;
         }
         let is_next = predecessor.transfer.expects(streaming, part);
-        // This fault is injected at only one part of a transfer, so that large copies still finish eventually.
+        // This fault is injected at only one message of each copy, so that large copies still finish eventually.
         if is_next && part == 1 && sites::fires(Site::CopyRefused) {
             self.abandon_partial_copy(ctx);
             return false;
@@ -332,7 +337,7 @@ impl RangeReplica {
         self.confirm_part(ctx);
     }
 
-    /// Confirms the last part, so that the source sends more. The confirmation is withheld while the archive is too far behind.
+    /// Confirms the last message of a full copy, so that the sender continues. Withheld while this node's archive is too far behind.
     pub(super) fn confirm_part(&mut self, ctx: &mut Context) {
         if ctx.shared.archive.is_full(&ctx.shared.limits) {
             return;
@@ -344,14 +349,16 @@ impl RangeReplica {
         self.send(to, ChainMessage::Received { streaming, part }, ctx);
     }
 
-    /// Closes the gate once the joiner is nearly caught up (G15). Once it has caught up, reports that every heartbeat (G17).
+    /// Makes writes wait for a joining replica once it is nearly caught up (guard G15). Once it has caught up, reports that to the
+    /// commander every heartbeat (guard G17).
     pub(super) fn close_gate(&mut self, ctx: &mut Context) {
         let Some(joiner) = self.successor.as_ref().filter(|successor| !successor.serves && self.serves()) else {
             return;
         };
         let acked = joiner.acked.min(joiner.durable);
         if joiner.is_synced && joiner.has_acked && acked >= joiner.gate_at {
-            // The gate closes before the report. Everything acknowledged without the joiner is at or before the last write applied.
+            // Writes must wait for the joining replica before it is reported as caught up. Those acknowledged without it end at
+            // `applied`.
             self.gate.close(self.applied.sequence);
         }
         if self.gate.take_report(acked, ctx.instant(), ctx.shared.mesh.timing().heartbeat_interval()) {

@@ -1,4 +1,4 @@
-//! The joiner's end of a full copy: tracks which part is expected, reassembles large values, and detects a stalled source.
+//! The receiving end of a full copy: tracks which message (*part*) is expected, reassembles large values, and detects a stalled sender.
 
 use bytes::Bytes;
 
@@ -12,21 +12,21 @@ const MAX_RESERVED_BYTES: u64 = 512 << 20;
 /// The full copies that are received from one predecessor in one epoch.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chain) struct TransferReceiver {
-    /// The number of the current or last transfer. Zero if there was none.
+    /// The number of the current or last full copy. Zero if there was none.
     number: u32,
-    /// The next part expected of that transfer. None if it was abandoned.
+    /// The number of the next message expected of the current copy. None if the copy was abandoned.
     next_part: Option<u32>,
-    /// While the copy is incomplete: since when this replica has been waiting for the next part.
+    /// While the copy is incomplete: since when this replica has been waiting for its next message.
     waiting_since: Option<Instant>,
-    /// This replica has abandoned a transfer and has not told the source yet, which would otherwise wait for ever.
+    /// Whether this replica has abandoned a copy and has not told the sender yet, which would otherwise wait for ever.
     is_abandoned: bool,
     /// A large value that is arriving in pieces.
     partial_value: Option<Box<PartialValue>>,
-    /// The transfer and part number last received, until that is confirmed to the source.
+    /// The copy number and message number last received, until they are confirmed to the sender.
     unconfirmed: Option<(u32, u32)>,
 }
 
-/// A large value that a joiner is reassembling from its pieces.
+/// A large value that a joining replica is reassembling from its pieces.
 #[derive(Clone, Debug)]
 struct PartialValue {
     key: Bytes,
@@ -34,24 +34,24 @@ struct PartialValue {
 }
 
 impl TransferReceiver {
-    /// The number of the current or last transfer. Zero if there was none.
+    /// The number of the current or last full copy. Zero if there was none.
     pub fn number(&self) -> u32 {
         self.number
     }
 
-    /// Whether the replica has only a part of a copy.
+    /// Whether a full copy has started to arrive but is not complete yet.
     #[inline]
     pub fn is_incomplete(&self) -> bool {
         self.waiting_since.is_some()
     }
 
-    /// Whether forwarded writes must be refused: the copy is incomplete, or the source does not know that it was abandoned.
+    /// Whether forwarded writes must be refused: the copy is incomplete, or its sender does not know that it was abandoned.
     #[inline]
     pub fn blocks_forwards(&self) -> bool {
         self.is_incomplete() || self.is_abandoned
     }
 
-    /// When an incomplete copy counts as stalled. None while it is this replica that withholds its confirmation.
+    /// When an incomplete copy counts as stalled. None while the sender is waiting for this replica's confirmation.
     pub fn stall_deadline(&self, timing: &Timing) -> Option<Instant> {
         self.waiting_since.filter(|_| self.unconfirmed.is_none()).map(|since| since + stall_timeout(timing))
     }
@@ -63,12 +63,12 @@ impl TransferReceiver {
         self.waiting_since.take().is_some()
     }
 
-    /// Records that a Hello was sent, which tells the source about an abandoned transfer.
+    /// Records that a `Hello` was sent, which tells the predecessor that its copy was abandoned.
     pub fn note_hello_sent(&mut self) {
         self.is_abandoned = false;
     }
 
-    /// Records the arrival of the expected part, which then needs a confirmation. Returns false if no part was expected.
+    /// Records the arrival of the copy's next message, which then needs a confirmation. Returns false if none was expected.
     pub fn finish_part(&mut self, complete: bool, now: Instant) -> bool {
         self.unconfirmed = self.next_part.map(|part| (self.number, part));
         let Some(part) = self.next_part else { return false };
@@ -89,7 +89,7 @@ impl TransferReceiver {
         number == self.number && self.next_part == Some(part)
     }
 
-    /// The transfer and part number to confirm, if any. The timeout for the next part restarts.
+    /// The copy number and message number to confirm to the sender, if any. Restarts the timeout for the next message.
     pub(super) fn take_confirmation(&mut self, now: Instant) -> Option<(u32, u32)> {
         let confirmation = self.unconfirmed.take()?;
         self.waiting_since = self.waiting_since.map(|_| now);
@@ -116,7 +116,7 @@ impl TransferReceiver {
         Some((key, data.into()))
     }
 
-    /// Discards a partly received value, because the source has moved on to other keys.
+    /// Discards a partly received value, because the sender has moved on to other keys.
     pub(super) fn discard_pieces(&mut self) {
         self.partial_value = None;
     }

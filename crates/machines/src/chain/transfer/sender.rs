@@ -1,4 +1,4 @@
-//! The source's end of a full copy: decides which part comes next, builds it, and tracks the joiner's confirmations.
+//! The sending end of a full copy: decides which message (*part*) comes next, builds it, and tracks the joining replica's confirmations.
 
 use super::large::LargeValue;
 use super::window::Share;
@@ -11,51 +11,51 @@ use keyval_faults::sites::{self, Site};
 use keyval_messages::chain::{ChainMessage, Change, ChangeRef};
 use keyval_types::{Instant, Sequence, Stamp};
 
-/// After this many chunks' worth of writes without a chunk of keys, new writes wait for one.
+/// Once a full copy has sent this many chunks' worth of client writes in a row, new writes wait until a chunk of keys has been sent.
 const MAX_WRITE_CHUNKS: usize = 4;
 
 /// The full copies that are sent to one successor in one epoch. They are numbered from 1.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chain) struct TransferSender {
     current: Option<Box<OutgoingTransfer>>,
-    /// The number of transfers started.
+    /// The number of full copies started in this epoch.
     started: u32,
-    /// The newest transfer whose first part the successor has certainly received. That part makes it drop its old copy.
+    /// The number of the newest copy whose first message the successor has certainly received. That message makes it drop its old data.
     newest_seen: u32,
 }
 
-/// The source's state of a full copy in progress.
+/// The sender's state of a full copy in progress.
 #[derive(Clone, Debug)]
 struct OutgoingTransfer {
     /// Identifies the transfer within this epoch.
     number: u32,
-    /// The flow-control window that its parts count toward.
+    /// The flow-control window that this copy's unconfirmed messages count toward.
     share: Share,
-    /// The number of parts sent.
+    /// The number of messages sent so far, which is also the number of the next one.
     next_part: u32,
-    /// The number of parts that the joiner has confirmed.
+    /// The number of messages that the joining replica has confirmed.
     received: u32,
-    /// The last record read.
+    /// The last key or element read from the keyspace. The next chunk starts after it.
     after: Option<RecordKey>,
     /// The large value that is being sent in pieces.
     large: Option<LargeValue>,
-    /// All keys were read and sent.
+    /// Whether all keys have been read and sent.
     read: bool,
     /// Bytes of writes sent since the last chunk of keys.
     writes: usize,
-    /// The last write that the parts sent so far reflect.
+    /// The last write that the messages sent so far reflect.
     sent: Stamp,
-    /// When the joiner last confirmed a part.
+    /// When the joining replica last confirmed a message, or else when the copy started.
     confirmed_at: Instant,
 }
 
 /// What a transfer in progress needs next.
 pub(super) enum NextStep {
-    /// The joiner cannot keep up, and the writes that it lacks cannot be buffered for ever.
+    /// Start over: the joining replica cannot keep up, and the writes that it lacks cannot be buffered for ever.
     Restart,
-    /// The joiner has confirmed every part.
+    /// End the copy: the joining replica has confirmed every message.
     Finish,
-    /// A part with writes or with keys, which needs room in the window `share`.
+    /// Send client writes, or else a chunk of keys. The message needs room in the flow-control window `share`, if there is one.
     Send { writes: bool, share: Option<Share> },
 }
 
@@ -69,17 +69,17 @@ impl TransferSender {
         self.started > 0
     }
 
-    /// Records that the successor has received the first part of transfer `number`.
+    /// Records that the successor has received the first message of copy `number`.
     pub fn note_seen(&mut self, number: u32) {
         self.newest_seen = self.newest_seen.max(number.min(self.started));
     }
 
-    /// Whether the successor may still drop its copy, because the first part of a transfer may be in flight.
+    /// Whether the successor may still drop its data, because the first message of a full copy may be in flight.
     pub fn may_drop_copy(&self) -> bool {
         self.newest_seen < self.started
     }
 
-    /// Whether a transfer is in progress that is newer than the `refused` one and has not stalled.
+    /// Whether a copy is in progress that has not stalled, and is newer than copy number `refused`, which the successor has given up.
     pub(super) fn is_healthy(&self, refused: u32, ctx: &Context) -> bool {
         self.current.as_ref().is_some_and(|transfer| {
             refused < transfer.number && ctx.instant() < transfer.confirmed_at + stall_timeout(ctx.shared.mesh.timing())
@@ -104,13 +104,13 @@ impl TransferSender {
         ctx.shared.transfers.streamings += 1;
     }
 
-    /// Ends the transfer in progress, and frees the room of its unconfirmed parts.
+    /// Ends the copy in progress, and frees the flow-control room of its unconfirmed messages.
     pub(super) fn cancel(&mut self, ctx: &mut Context) {
         let Some(transfer) = self.current.take() else { return };
         ctx.shared.window.release(transfer.share, transfer.next_part - transfer.received);
     }
 
-    /// Ends a transfer whose parts are all confirmed. Returns the last write that the joiner has.
+    /// Ends a copy whose messages are all confirmed. Returns the last write that the joining replica has.
     pub(super) fn finish(&mut self) -> Option<Stamp> {
         self.current.take().map(|transfer| transfer.sent)
     }
@@ -121,25 +121,25 @@ impl TransferSender {
         (transfer.next_part > 0).then_some(transfer.sent.sequence)
     }
 
-    /// Whether clients write faster than the joiner receives. New writes then wait for the next chunk of keys, or the transfer would
-    /// never finish.
+    /// Whether clients write faster than the joining replica receives. New writes then wait for the next chunk of keys, or the copy
+    /// would never finish.
     #[inline]
     pub(super) fn is_behind(&self, limits: &Limits) -> bool {
         self.current.as_ref().is_some_and(|transfer| transfer.writes >= MAX_WRITE_CHUNKS * limits.chunk_bytes)
     }
 
-    /// When a part must be sent regardless of the bandwidth budget, so that the joiner does not time out.
+    /// When a message must be sent regardless of the bandwidth limit, so that the joining replica does not time out.
     pub(super) fn keepalive_at(&self, ctx: &Context) -> Option<Instant> {
         let transfer = self.current.as_ref()?;
         (!transfer.read && ctx.shared.limits.moving.is_some())
             .then(|| transfer.confirmed_at + stall_timeout(ctx.shared.mesh.timing()) / 2)
     }
 
-    /// None if no transfer is in progress, or if it must wait for a confirmation.
+    /// What the copy in progress should do next. None if there is no copy, or if it must wait for a confirmation.
     #[inline]
     pub(super) fn next_step(&self, backlog: &Backlog, limits: &Limits) -> Option<NextStep> {
         let transfer = self.current.as_ref()?;
-        // Before the first part the joiner misses no writes, because that part will reflect everything applied by then.
+        // Before the first chunk the joining replica misses no writes, because that chunk will reflect everything applied by then.
         let behind = self.backlog_floor().map_or(0, |sent| backlog.bytes_after(sent));
         if behind > limits.streaming_bytes {
             return Some(NextStep::Restart);
@@ -155,7 +155,7 @@ impl TransferSender {
         Some(NextStep::Send { writes, share: transfer.share_needed(writes) })
     }
 
-    /// Builds the next part from the writes that the joiner lacks.
+    /// Builds the copy's next message from the client writes that the joining replica lacks.
     pub(super) fn next_writes(&mut self, backlog: &Backlog, limit: usize, ctx: &mut Context) -> Option<ChainMessage> {
         let transfer = self.current.as_mut()?;
         let part = transfer.begin_part(ctx);
@@ -169,7 +169,7 @@ impl TransferSender {
         Some(ChainMessage::Streamed { streaming: transfer.number, part, previous, writes: batch.writes })
     }
 
-    /// Builds the next part from the keyspace, whose last write is `applied`. Also returns its cost for the bandwidth budget.
+    /// Builds the copy's next message from the keyspace, whose last write is `applied`. Also returns its cost for the bandwidth limit.
     pub(super) fn next_chunk(
         &mut self,
         keyspace: &Keyspace,
@@ -189,7 +189,7 @@ impl TransferSender {
         Some((message, (after.bytes_streamed - before.bytes_streamed) as usize + count * ENTRY_BYTES))
     }
 
-    /// Handles the joiner's confirmation of all parts of transfer `number` up to `part`.
+    /// Handles the joining replica's confirmation of all messages of copy `number` up to `part`.
     pub(super) fn on_received(&mut self, number: u32, part: u32, ctx: &mut Context) {
         self.note_seen(number);
         let Some(transfer) = &mut self.current else { return };
@@ -203,7 +203,7 @@ impl TransferSender {
 }
 
 impl OutgoingTransfer {
-    /// Counts the next part as in flight, and returns its number.
+    /// Counts the copy's next message as in flight, and returns its number.
     fn begin_part(&mut self, ctx: &mut Context) -> u32 {
         let part = self.next_part;
         self.next_part += 1;
@@ -211,14 +211,14 @@ impl OutgoingTransfer {
         part
     }
 
-    /// The window in which the next part needs room, if any. A started transfer may always send one part, or its joiner would time out.
-    /// Writes and the chunk after them are exempt too, because clients would wait.
+    /// The flow-control window in which the next message needs room, if any. A started copy may always have one message in flight,
+    /// or its receiver would time out. Client writes and the chunk after them are exempt too, because clients would wait.
     fn share_needed(&self, writes: bool) -> Option<Share> {
         let stands_still = self.next_part > 0 && self.received == self.next_part;
         (!stands_still && !writes && self.writes == 0).then_some(self.share)
     }
 
-    /// The next records, or the next piece of a value that is larger than a chunk.
+    /// Builds a message with the next keys or elements, or with the next piece of a value that is larger than a chunk.
     fn next_records(
         &mut self,
         keyspace: &Keyspace,

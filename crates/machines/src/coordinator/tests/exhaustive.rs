@@ -1,4 +1,4 @@
-//! Visits every state of the model, with all guards and without each.
+//! Visits every state of the transaction model: once with all safety rules (guards), and once without each of them.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! An exhaustive search of an abstract model of the guards T1 to T14. The simulator tests the code that implements them.
+//! An exhaustive search of an abstract model of cross-range transactions (guards T1 to T14 in docs/protocol.md). The simulator
+//! tests the code that implements them.
 
 mod exhaustive;
 mod model;

@@ -1,6 +1,7 @@
 //! An abstract model of cross-range transactions: two transactions and a plain client, over ranges with one key each.
 //!
-//! - A request that was sent may arrive at any later time, or never. All but `Commit` may arrive repeatedly (G25). Any reply may
+//! - A request that was sent may arrive at any later time, or never. All but `Commit` may arrive repeatedly (guard G25 in
+//!   docs/protocol.md). Any reply may
 //!   be lost.
 //! - A head may lose its locks at any time. That stands for a lease that ends, and for a change of head.
 //! - A head may die with a write that it has not replicated. Its copy may come back until the range is written again.
@@ -12,12 +13,12 @@
 
 const RANGES: usize = 3;
 
-/// The set of the writers that a value reflects: one bit for each transaction, and [`PLAIN_WRITER`].
+/// A key's value, modelled as the set of writers that it reflects: one bit for each transaction, and [`PLAIN_WRITER`].
 type Value = u8;
 
 const PLAIN_WRITER: Value = 1 << 2;
 
-/// A step of a transaction, on the key of a range.
+/// One command of a transaction. The number is the range whose single key it accesses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Read(usize),
@@ -25,7 +26,7 @@ pub enum Step {
     Write(usize),
 }
 
-/// A guard that a search can take out.
+/// A safety rule of docs/protocol.md that a search can disable, to show that the rule is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guard {
     T1StepWaitsForIntent,
@@ -48,7 +49,7 @@ pub enum Guard {
     G25CommitIsSentOnce,
 }
 
-/// What a search explores. The first transaction is the older one.
+/// What a search explores: the commands of two transactions, of which the first is older, and the safety rule to disable.
 #[derive(Clone, Copy, Debug)]
 pub struct Model {
     pub programs: [&'static [Step]; 2],
@@ -59,7 +60,7 @@ pub struct Model {
 pub struct State {
     ranges: [Range; RANGES],
     attempts: [Attempt; 2],
-    /// The values of the serial execution.
+    /// The value that each range's key would have if the transactions ran one after the other.
     serial: [Value; RANGES],
     /// The range and the copy of a head that has died with an unreplicated write.
     stray_copy: Option<(u8, Stored)>,
@@ -73,11 +74,11 @@ struct Range {
     lock: Option<Lock>,
 }
 
-/// What all replicas of a range have.
+/// The replicated state of a range, which survives a change of head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Stored {
     value: Value,
-    /// An attempt, and the value that its commit leaves.
+    /// The transaction that has prepared in this range, and the value that the key gets if it commits.
     intent: Option<(u8, Value)>,
     decisions: [bool; 2],
 }
@@ -86,26 +87,26 @@ struct Stored {
 struct Lock {
     attempt: u8,
     draft: Value,
-    /// Whether the coordinator has its token.
+    /// Whether the coordinator has received the reply that granted this lock, and so can present its token.
     is_known: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Attempt {
     phase: Phase,
-    /// How many steps have replied, and what they have read.
+    /// How many of the transaction's commands have been answered, and the value read from each range.
     steps: u8,
     reads: [Value; RANGES],
     confirmed: [bool; RANGES],
     is_commit_in_flight: bool,
     is_abort_sent: bool,
-    /// Whether it is part of the serial execution.
+    /// Whether the transaction has been applied to `State::serial`, the reference execution.
     has_taken_effect: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
-    /// Runs its steps, and then collects the confirmations.
+    /// The coordinator runs the commands, and then collects the replies to `Validate` or `Prepare`.
     #[default]
     Running,
     Committing,
@@ -115,10 +116,10 @@ enum Phase {
     Gone,
 }
 
-/// What can happen. The numbers are an attempt and a range, in this order.
+/// What can happen in the model. The numbers are a transaction and a range, in this order.
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
-    /// A request of an attempt arrives at a range.
+    /// A transaction's request arrives at the head of a range.
     Arrives(usize, usize, Request, Fate),
     SendsCommit(usize),
     /// The coordinator gives up after a timeout or a refusal.
@@ -132,7 +133,7 @@ pub enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
     Run,
-    /// `Validate` or `Prepare`.
+    /// `Validate` for a read-only transaction, or else `Prepare`.
     Confirm,
     Commit,
     Status,
@@ -141,7 +142,7 @@ pub enum Request {
     Forget,
 }
 
-/// What becomes of a request that has arrived.
+/// What happens after a head has handled a request: it replies, the reply is lost, or it dies before replicating the write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     Answered,
@@ -149,11 +150,12 @@ pub enum Fate {
     HeadDies,
 }
 
-/// A broken rule.
+/// The description of an invariant that a state violates.
 pub type Violation = &'static str;
 
 impl Request {
-    /// The fates that differ in their effect: `Run` writes nothing, and no sender needs the replies to the last three requests.
+    /// The outcomes worth exploring for a request. `Run` writes nothing that a dying head could lose, and no sender needs the reply
+    /// to `Apply`, `Abort` or `Forget`.
     fn fates(self) -> &'static [Fate] {
         match self {
             Self::Run => &[Fate::Answered, Fate::ReplyLost],
@@ -205,7 +207,8 @@ impl Model {
                 state.attempts[id].abort();
             }
             Event::CoordinatorDies(id) => {
-                // An earlier death is a run in which the coordinator takes no further step.
+                // Only a death during the commit needs an event. An earlier one equals a run in which the coordinator takes no
+                // further step.
                 require(state.attempts[id].phase == Phase::Committing)?;
                 state.attempts[id].phase = Phase::Gone;
             }
@@ -242,7 +245,7 @@ impl Model {
         }
     }
 
-    /// Whether the heads alone can remove everything that the transactions have left.
+    /// Whether the heads can remove all locks and records that the transactions have left, without any help from a coordinator.
     fn recovers(&self, mut state: State) -> bool {
         let mut happen = |event| state = self.after(state, event).unwrap_or(state);
         (0..2).for_each(|id| happen(Event::CoordinatorDies(id)));
@@ -302,7 +305,8 @@ impl Model {
             && next.is_some_and(|step| self.must_wait(id, state.ranges[step.range()].lock))
     }
 
-    /// For a transaction that only reads, this is the reply.
+    /// The coordinator sends `Commit` once the other ranges have confirmed. For a read-only transaction, it replies to the client
+    /// instead.
     fn send_commit(&self, attempt: &mut Attempt, id: usize) -> Option<()> {
         let writes = self.primary(id).is_some();
         let guard = if writes { Guard::T7CommitAwaitsPrepares } else { Guard::T4ReaderValidates };
@@ -323,7 +327,8 @@ impl Model {
         Some(())
     }
 
-    /// A replicated write. A new decision is its transaction's place in the serial execution, provided that its reads fit there.
+    /// Applies a replicated write. If it adds a commit record, that transaction joins the serial execution here, provided that its
+    /// reads match.
     fn write(&self, state: &mut State, range: usize, stored: Stored) {
         for id in (0..2).filter(|id| stored.decisions[*id]) {
             if !state.ranges[range].stored.decisions[id] && self.has_read_serially(state, id) {
@@ -356,10 +361,10 @@ impl Model {
     }
 }
 
-/// None if a request cannot arrive or has to wait. Otherwise what the head writes, if anything.
+/// The result of a request at a head: None if it cannot arrive or has to wait, and otherwise what the head writes, if anything.
 type Handled = Option<Option<Stored>>;
 
-/// The requests, each with what its sender does with the reply.
+/// The head's handler for each request, together with what the sender does with the reply.
 impl Model {
     fn run(&self, state: &mut State, (id, range): (usize, usize), is_answered: bool) -> Handled {
         let (step, attempt) = (self.ranges(id).position(|it| it == range)? as u8, &mut state.attempts[id]);
@@ -377,14 +382,14 @@ impl Model {
         Some(None)
     }
 
-    /// Releases the lock whose token the coordinator presents, and returns its draft.
+    /// Releases the lock whose token the coordinator presents, and returns the uncommitted value held under it.
     fn take_lock(&self, range: &mut Range, id: usize) -> Option<Value> {
         let is_valid =
             |lock: &mut Lock| usize::from(lock.attempt) == id && (lock.is_known || !self.has(Guard::T3TokenIsChecked));
         range.lock.take_if(is_valid).map(|lock| lock.draft)
     }
 
-    /// A refusal is like a lost request, because the coordinator may give up at any time.
+    /// Handles `Validate` or `Prepare`. A refusal is modelled as a lost request, because the coordinator may give up at any time anyway.
     fn confirm(&self, state: &mut State, (id, range): (usize, usize), is_answered: bool) -> Handled {
         require(self.has_run(&state.attempts[id], id))?;
         let draft = self.take_lock(&mut state.ranges[range], id)?;
@@ -404,7 +409,8 @@ impl Model {
         Some(written)
     }
 
-    /// The coordinator asks while it is in doubt. A head with an intent may ask at any time, and its request may be late.
+    /// Handles a query whether a transaction has committed. Its coordinator asks after an unanswered `Commit`. A head with its
+    /// prepared changes may ask at any time, and that request may arrive late.
     fn status(&self, state: &mut State, (id, range): (usize, usize), is_answered: bool) -> Handled {
         let (attempt, range) = (&mut state.attempts[id], &mut state.ranges[range]);
         let (is_in_doubt, is_decided) = (attempt.phase == Phase::Committing, range.stored.decisions[id]);
@@ -420,7 +426,8 @@ impl Model {
         Some(self.has(Guard::T9StatusWrites).then_some(range.stored))
     }
 
-    /// Anybody may have learnt of a decision, so `Apply` is possible from then on.
+    /// Handles `Apply` or `Abort`. Any head or coordinator may learn of a commit and send `Apply`, so the model allows `Apply` as
+    /// soon as the transaction has committed.
     fn resolve(&self, state: &mut State, (id, range): (usize, usize), applies: bool) -> Handled {
         let (attempt, Range { stored, lock }) = (&state.attempts[id], &mut state.ranges[range]);
         require(match applies {
@@ -436,7 +443,8 @@ impl Model {
         }))
     }
 
-    /// The lifetimes of T14 appear as their consequence: no coordinator still trusts a missing decision.
+    /// Deletes a commit record. The model has no clock, so it requires what the real timeouts ensure: that the coordinator is no
+    /// longer waiting to learn the outcome (guard T14).
     fn forget(&self, state: &State, (id, range): (usize, usize)) -> Handled {
         let has_intent = |range: &Range| range.stored.intent.is_some_and(|(owner, _)| usize::from(owner) == id);
         let mut stored = state.ranges[range].stored;
@@ -448,7 +456,7 @@ impl Model {
 }
 
 impl Attempt {
-    /// Clears what can no longer matter, so that equivalent states are equal.
+    /// Clears the fields of a finished transaction that can no longer matter, so that equivalent states are equal.
     fn drop_history(&mut self, has_stray_copy: bool) {
         self.confirmed = Default::default();
         if !self.is_commit_in_flight && !has_stray_copy {
@@ -461,7 +469,7 @@ impl Attempt {
     }
 
     fn abort(&mut self) {
-        // A transaction that only reads has no effect to contradict.
+        // Before `Commit` only a read-only transaction can have taken effect. It changed nothing, so aborting it violates no invariant.
         self.has_taken_effect &= self.phase == Phase::Committing;
         (self.phase, self.is_abort_sent) = (Phase::Aborted, true);
     }

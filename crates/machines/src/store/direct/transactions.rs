@@ -1,4 +1,4 @@
-//! Reads whole transactions from an input buffer, for direct execution.
+//! Reads whole `MULTI`/`EXEC` transactions from an input buffer, for direct execution (the fast path).
 //!
 //! A transaction qualifies if all of it has arrived, from `MULTI` to `EXEC`, and each queued command would qualify for direct execution
 //! with the same slot or pinned database. It becomes the call that the session's `EXEC` request would make, with borrowed arguments.
@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use super::{Client, DirectCall, Execution, MAX_ARGUMENTS, Parsed, ReplyWriter};
 use crate::store::{KeyLocation, PREFETCH_GROUP, Store};
 
-/// The most arguments of a queued command. Their number is written with two digits at most.
+/// The most arguments of a command inside `MULTI` on the fast path, so that `decimal` needs at most two digits for their count.
 const MAX_QUEUED_ARGUMENTS: usize = 99;
 
 /// The next few transactions of an input buffer, read ahead so that their keys are prefetched together.
@@ -37,13 +37,13 @@ struct ParsedTransaction {
 /// A transaction for a range that a store holds.
 #[derive(Clone, Copy)]
 pub struct DirectTransaction<'a> {
-    /// Its `EXEC` request.
+    /// The whole transaction, as one `EXEC` call that carries the queued commands.
     pub exec: DirectCall<'a>,
-    /// Its length in the input, in bytes.
+    /// The length of the transaction in the input buffer, in bytes.
     pub length: usize,
     writes: bool,
     queued: &'a [Parsed],
-    /// What the ranges of `queued` refer to.
+    /// The argument list that the index ranges in `queued` point into.
     arguments: &'a [&'a [u8]],
 }
 
@@ -54,7 +54,7 @@ impl<'a> DirectTransaction<'a> {
         self.queued.iter().map(move |parsed| (Call { command: parsed.command, args: args(parsed) }, parsed.length))
     }
 
-    /// See [`DirectCall::execute`]. The reply is that to `EXEC`.
+    /// Executes the transaction like [`DirectCall::execute`], and writes the reply to its `EXEC`.
     pub fn execute(&self, store: &mut Store, now: Now, client: Client, reply: &mut ReplyWriter<'_>) -> Execution {
         self.exec.execute_as(self.writes, store, now, client, reply)
     }
@@ -80,7 +80,7 @@ impl<'a> TransactionLookahead<'a> {
         store.prefetch(&mut self.ways);
     }
 
-    /// The transactions, in order.
+    /// The transactions that `fill` has read, in the order of the input.
     pub fn transactions(&self) -> impl Iterator<Item = DirectTransaction<'_>> {
         self.transactions.iter().zip(&self.ways).map(|(parsed, way)| {
             let call = exec_call(Args(&self.arguments[parsed.arguments.clone()])).expect("an EXEC request");
@@ -118,7 +118,8 @@ impl<'a> TransactionLookahead<'a> {
         Some((transaction, store.locate_with(map, routing_key?, writes)?))
     }
 
-    /// Appends the number of a command's arguments and those arguments. Returns the command and its first key.
+    /// Parses one command inside `MULTI`, and appends its argument count and arguments to `arguments`. Returns the command and its
+    /// first key.
     fn read_queued(&mut self, input: &'a [u8], map: KeyMap) -> Option<(Parsed, &'a [u8])> {
         self.arguments.push(b"");
         let first = self.arguments.len();
@@ -140,7 +141,7 @@ fn after_multi(input: &[u8]) -> Option<&[u8]> {
     after(input, b"*1\r\n$5\r\nMULTI\r\n")
 }
 
-/// The input after an encoded command, if it begins with that command in any case.
+/// The rest of the input, if it begins with the RESP-encoded `command`, ignoring ASCII case.
 #[inline]
 fn after<'a>(input: &'a [u8], command: &[u8]) -> Option<&'a [u8]> {
     let (front, rest) = input.split_at_checked(command.len())?;

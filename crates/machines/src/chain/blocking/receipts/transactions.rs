@@ -1,7 +1,7 @@
-//! Receipts of transactions, with which a head applies a resent transaction at most once.
+//! Stores the reply of a transaction as a *receipt*, so that a head applies a resent transaction at most once.
 //!
-//! The name is that of the connection's receipt for pops, followed by `t`. The value has the transaction's number, and its reply
-//! unless that is too large. The receipt named `t` alone records that a transaction got none because the range had too many.
+//! A receipt's name is the connection's id, as for blocking pops, followed by `t`. The value has the transaction's number, and its
+//! reply unless that is too large. The receipt named `t` alone records that a transaction got none because the range had too many.
 
 use keyval_engine::commands::ReplyWriter;
 use keyval_engine::commands::transaction_id::TransactionId;
@@ -15,7 +15,7 @@ use crate::chain::{Context, Invocation, RangeReplica, Status};
 const SUFFIX: &[u8] = b"t";
 const OVERFLOW: &[u8] = SUFFIX;
 
-/// A larger reply is not kept, because it would be replicated with every such transaction.
+/// A larger reply is not stored for resends, because it would be replicated with every such transaction.
 const MAX_REPLY_BYTES: usize = 16 << 10;
 
 impl RangeReplica {
@@ -33,7 +33,7 @@ impl RangeReplica {
                 return reply.replace(earlier);
             }
             replica.run(invocation, reply, ctx);
-            // A transaction whose script has to run again is rolled back.
+            // If a script of the transaction must run again, everything is rolled back, so there is no reply to store.
             if ctx.shared.scripts.retry.is_none() {
                 let result = reply.take_value().expect("a queued command's reply is built as a value");
                 replica.keep_reply(&name, id, &result, ctx);
@@ -50,13 +50,13 @@ impl RangeReplica {
                 Some(codec::decode(receipt.reply).unwrap_or_else(|_| unknown()))
             }
             Some(receipt) if receipt.attempt > id.number => Some(unknown()),
-            // Without room, nothing would keep the first request from running after this one.
+            // A resend must not run if receipts have run out: the original may have run without one, or may still run afterwards.
             _ => (id.is_resent && (self.keyspace.receipt(OVERFLOW).is_some() || !self.has_room_for_transaction()))
                 .then(unknown),
         }
     }
 
-    /// Adds the receipt to the change log.
+    /// Stores the transaction's number and reply as part of its write, so that a resend can be answered without running it again.
     fn keep_reply(&self, name: &[u8], id: TransactionId, result: &Reply, ctx: &mut Context) {
         if !self.has_room_for_transaction() && self.keyspace.receipt(name).is_none() {
             return self.put_receipt(OVERFLOW, 0, &[], ctx);
@@ -67,7 +67,7 @@ impl RangeReplica {
         self.put_receipt(name, id.number, encoded.as_deref().unwrap_or_default(), ctx);
     }
 
-    /// Half of the receipts are reserved for pops, whose results cannot be read again.
+    /// Whether a transaction may store its reply. Half of the room is reserved for blocking pops, whose results cannot be read again.
     fn has_room_for_transaction(&self) -> bool {
         self.keyspace.receipt_count() < MAX_RECEIPTS / 2
     }

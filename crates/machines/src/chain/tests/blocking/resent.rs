@@ -1,4 +1,4 @@
-//! Receipts of transactions. The key `3560` is in slot 0, and so in the range under test.
+//! Tests that a resent transaction is applied at most once. The key `3560` is in slot 0, and so in the range under test.
 
 use keyval_engine::commands::transaction::exec_request;
 use keyval_engine::commands::transaction_id::TransactionId;
