@@ -6,22 +6,24 @@ use crate::heartbeat::Leases;
 use keyval_messages::ownership::{Chain, MemberState, Replica};
 use keyval_types::{Instant, NodeId};
 
-/// One node's knowledge of the mesh.
+/// One node's view of the mesh, from which it derives which ranges are served and fully replicated.
 #[derive(Clone, Copy, Debug)]
 pub struct Availability<'a> {
     dictionary: &'a Dictionary,
     has_commander: bool,
-    /// All nodes lose a commander at about the same time, so this node's lease from it stands for theirs.
+    /// Whether the lease that the commander granted to this node has expired. All nodes lose a commander at about the same time, so
+    /// the other nodes' leases are assumed to have expired too.
     commander_lease_expired: bool,
 }
 
-/// Whether a node with these leases holds none from a commander at `now`.
+/// Whether `leases` lacks a lease granted by a commander that is still valid at `now`.
 pub fn commander_lease_expired(leases: &Leases, now: Instant) -> bool {
     leases.commander.is_none_or(|lease| lease.until <= now)
 }
 
 impl<'a> Availability<'a> {
-    /// `observed` is the result of [`Heartbeat::observed`](crate::heartbeat::Heartbeat::observed).
+    /// Creates the view from `observed`, the committed state corrected by this node's own failure detection
+    /// ([`Heartbeat::observed`](crate::heartbeat::Heartbeat::observed)).
     pub fn new(observed: &'a Published, commander_lease_expired: bool) -> Self {
         let dictionary = &*observed.dictionary;
         let commander = observed.commander.and_then(|node| dictionary.member(node));
@@ -31,8 +33,9 @@ impl<'a> Availability<'a> {
 
     /// Whether the range's head is reachable and has the leases that it needs.
     ///
-    /// A commander removes a failed replica from a chain at once. Without one, the head needs a lease from every other replica. It
-    /// also needs the commander's lease if it is the only replica, or if `replication.give_up` lets silent nodes be declared dead.
+    /// A commander removes a failed replica from a chain at once. Without a commander, the head needs a lease from every other
+    /// replica. It also needs an unexpired lease from the last commander if it is the only replica, or if `replication.give_up`
+    /// lets silent nodes be declared dead.
     pub fn is_served(&self, chain: &Chain) -> bool {
         if !chain.head().is_some_and(|head| self.is_reachable(head)) {
             return false;

@@ -1,4 +1,4 @@
-//! The events that a node shows to operators in `explain` and `watch`. No decision depends on them.
+//! The events that a node shows to operators in `keyval ctl explain` and `watch`. No decision depends on them.
 //!
 //! From feature level 7 they are the shared [`History`], followed by this node's observations that no commander has recorded yet.
 //! Below that level they are what this process has seen, numbered from 1.
@@ -13,22 +13,23 @@ use crate::history::{History, Topic};
 use keyval_messages::events::Event;
 use keyval_types::{Instant, NodeId, Now};
 
-/// How many events a node keeps below feature level 7.
+/// How many events a node keeps locally below feature level 7, where the mesh has no replicated event history.
 pub const DEFAULT_CAPACITY: usize = 2048;
 
-/// A healthy mesh records an observation well within this time, so that it is shown only once.
+/// A local event that has not reached the replicated history is shown after this delay. A healthy mesh records it much sooner, so
+/// operators do not see it twice.
 const SHOW_UNRECORDED_AFTER: Duration = Duration::from_secs(1);
 
 /// An event with its number and time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordedEvent {
-    /// Counts from 1. It is 0 in an [`UnrecordedEvent`] observation.
+    /// The event's position in the log, counted from 1. It is 0 inside an [`UnrecordedEvent`], which has no position yet.
     pub number: u64,
-    /// When it happened, in milliseconds since the Unix epoch.
+    /// When the event happened, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// Decides how long the history keeps it.
+    /// The event's category. The history limits the size of each category separately.
     pub topic: Topic,
-    /// What happened.
+    /// The event itself: its kind, its text, and the node and ranges that it concerns.
     pub event: Event,
 }
 
@@ -38,14 +39,14 @@ impl RecordedEvent {
     }
 }
 
-/// An observation of this process that is not in the history yet.
+/// An event that this process has observed and that is not in the replicated history yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnrecordedEvent {
-    /// Counts this process's observations from 1.
+    /// The event's number among those that this process has observed, counted from 1.
     pub sequence: u64,
-    /// When it was made.
+    /// When this process observed the event, by its monotonic clock.
     pub at: Instant,
-    /// The event, with this node's time.
+    /// The event, stamped with this node's wall-clock time.
     pub entry: RecordedEvent,
 }
 
@@ -55,7 +56,7 @@ pub struct EventLog {
     capacity: usize,
     last: u64,
     events: VecDeque<Arc<RecordedEvent>>,
-    /// Replaces `last` and `events` once it is known.
+    /// The mesh's replicated event history. Once it is set, it is shown instead of the local `last` and `events`.
     history: Option<Arc<History>>,
     unrecorded: Vec<UnrecordedEvent>,
 }
@@ -73,7 +74,7 @@ impl EventLog {
         Self { capacity, last: 0, events: VecDeque::new(), history: None, unrecorded: Vec::new() }
     }
 
-    /// Keeps an event, unless the history is in use. Returns the number of the newest event.
+    /// Appends an event to the local log, unless the replicated history is shown instead. Returns the number of the newest event.
     pub fn record(&mut self, now: Now, event: Event) -> u64 {
         if self.history.is_none() {
             if self.events.len() == self.capacity {
@@ -85,7 +86,7 @@ impl EventLog {
         self.last()
     }
 
-    /// Shows this state of the history from now on.
+    /// From now on, shows this replicated history and these not yet recorded events instead of the local log.
     pub fn follow(&mut self, history: Arc<History>, unrecorded: Vec<UnrecordedEvent>) {
         (self.history, self.unrecorded, self.events) = (Some(history), unrecorded, VecDeque::new());
     }
@@ -100,12 +101,12 @@ impl EventLog {
         self.history.as_ref().map_or(&self.events, |history| history.events()).iter().map(Arc::as_ref)
     }
 
-    /// The events after a number, oldest first.
+    /// The events with a number greater than `number`, oldest first.
     pub fn after(&self, number: u64) -> impl Iterator<Item = &RecordedEvent> {
         self.events().skip_while(move |recorded| recorded.number <= number)
     }
 
-    /// How many events after a number are not kept any more.
+    /// How many events with a number greater than `number` have already been discarded.
     pub fn missed_after(&self, number: u64) -> u64 {
         self.last().saturating_sub(number).saturating_sub(self.after(number).count() as u64)
     }
@@ -115,7 +116,7 @@ impl EventLog {
         self.events().filter(move |recorded| recorded.event.node == Some(node))
     }
 
-    /// This node's observations that should be in the history by now, oldest first.
+    /// This node's events that should have reached the replicated history by now but have not, oldest first.
     pub fn unrecorded(&self, now: Instant) -> impl Iterator<Item = &UnrecordedEvent> {
         self.unrecorded.iter().filter(move |observation| now.since(observation.at) >= SHOW_UNRECORDED_AFTER)
     }

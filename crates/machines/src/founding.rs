@@ -1,4 +1,4 @@
-//! Decides when a founder gives up its mesh for an older one.
+//! Decides when a founder, the node that created a mesh, abandons that mesh to join an older one.
 //!
 //! A founder with an empty data directory cannot tell a first installation from a mesh whose members are all down, so it may found a second
 //! mesh. Its mesh is *unconfirmed* until its join addresses have answered as members of that mesh.
@@ -19,7 +19,7 @@ const TIME_MASK: u128 = (1 << TIME_BITS) - 1;
 const TAG: u128 = 0x6b76_6d31 << TIME_BITS;
 const TAG_MASK: u128 = 0xffff_ffff << TIME_BITS;
 
-/// The id of a mesh that is founded at `wall_ms`.
+/// Builds the id of a mesh that is founded at `wall_ms`. The id embeds that time, so that two meshes can be compared by age.
 pub fn new_mesh_id(wall_ms: u64, random: u128) -> MeshId {
     MeshId((random & !(TAG_MASK | TIME_MASK)) | TAG | (u128::from(wall_ms) & TIME_MASK))
 }
@@ -33,20 +33,20 @@ pub fn is_older(mesh: MeshId, other: MeshId) -> bool {
 /// What a probe found at one of the socket addresses that a join address resolves to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Probed {
-    /// The founder itself.
+    /// The probe reached the probing node itself.
     ThisNode,
-    /// Another node, which has authenticated itself as a member of this mesh.
+    /// The probe reached another node, which has authenticated itself as a member of the mesh with this id.
     MemberOf(MeshId),
     /// No reply, or a node without a mesh.
     Nothing,
 }
 
-/// What the founder does after a probe.
+/// What the node that founded a mesh does after probing one of its join addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Keep probing.
+    /// The probes so far neither confirm the mesh nor show an older one, so keep probing.
     Undecided,
-    /// The mesh is established, and its founder never yields.
+    /// The join addresses lead to members of this mesh, so its founder will never abandon it for another.
     Confirmed,
     /// Abandon the mesh and join this older one.
     YieldTo(MeshId),
@@ -55,13 +55,15 @@ pub enum Verdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AddressStatus {
     Unknown,
-    /// The address confirms nothing, and does not hold up a confirmation: founders usually list their own name.
+    /// The address leads only to this node. It neither confirms the mesh nor blocks its confirmation, since founders usually list
+    /// their own name.
     OnlyThisNode,
-    /// Another member has answered there at least once.
+    /// Another member of this mesh has answered at the address at least once.
     Member,
 }
 
-/// A founder's knowledge of its join addresses.
+/// A newly founded mesh that may duplicate an existing one. Tracks which of the founder's join addresses have answered as its
+/// members.
 #[derive(Debug)]
 pub struct UnconfirmedMesh {
     mesh: MeshId,
@@ -69,7 +71,7 @@ pub struct UnconfirmedMesh {
 }
 
 impl UnconfirmedMesh {
-    /// Starts with no address confirmed.
+    /// Starts tracking the `join` addresses, none of which has answered yet.
     pub fn new(mesh: MeshId, join: &[String]) -> Self {
         Self { mesh, addresses: join.iter().map(|address| (address.clone(), AddressStatus::Unknown)).collect() }
     }

@@ -25,7 +25,8 @@ const MAX_TEXT_BYTES: usize = 1024;
 /// The size charged for an event in addition to its text and ranges.
 const EVENT_OVERHEAD_BYTES: usize = 128;
 
-/// What an event is about. An event displaces only older ones of its own topic.
+/// The category of an event. Each has its own size limit in the history, so an event displaces only older ones of the same
+/// category.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Topic {
     /// Elections, nodes that come and go, and failovers.
@@ -51,14 +52,16 @@ impl Topic {
         }
     }
 
-    /// A change of chains is a move unless a failure caused it. All ranges of one event have the same cause.
+    /// The topic of an event that applying `command` produced. A chain change is a `Move` unless a failure caused it. All ranges of
+    /// one event have the same cause, so the first one decides.
     fn of_applied(event: &Event, command: &Command) -> Self {
         let Some(Command::SetChains(changes)) = command.untimed() else { return Self::of(event.kind) };
         let change = changes.iter().find(|change| event.ranges.first() == Some(&change.range));
         if change.is_some_and(|change| is_failure(&change.cause)) { Self::Failure } else { Self::of(event.kind) }
     }
 
-    /// Nodes with different limits would keep different events, so a change needs a new feature level.
+    /// The most bytes of events that the history keeps for this topic. Changing a limit needs a new feature level, because nodes
+    /// with different limits would keep different events.
     fn max_bytes(self) -> usize {
         match self {
             Self::Failure => 256 << 10,
@@ -78,10 +81,10 @@ fn is_failure(cause: &Cause) -> bool {
     }
 }
 
-/// A change of one range that the metrics count.
+/// A kind of change to a range's chain, as counted in the metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChainChange {
-    /// The head failed, and the range has another.
+    /// The head failed, and another replica has become the head.
     Failover,
     /// A new replica has finished loading, or the head has handed over.
     Move,
@@ -101,16 +104,16 @@ impl ChainChange {
     }
 }
 
-/// The newest events of each topic.
+/// The mesh's replicated event history, which keeps the newest events of each topic up to a size limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     /// The number of the newest event.
     last: u64,
-    /// Oldest first.
+    /// The retained events of all topics, oldest first.
     events: VecDeque<Arc<RecordedEvent>>,
-    /// The size of each topic's events.
+    /// The total size of each topic's retained events, in bytes.
     bytes: BTreeMap<Topic, usize>,
-    /// The newest observation that was taken from each node.
+    /// For each node, the incarnation and sequence number of the newest event recorded from it. Used to ignore resent events.
     observed: BTreeMap<NodeId, (Incarnation, u64)>,
 }
 
@@ -125,7 +128,8 @@ impl History {
         &self.events
     }
 
-    /// Whether the history has taken this observation, or a later one of the same node.
+    /// Whether the history has already recorded the event that `observer` sent with this sequence number, or a later one from that
+    /// node.
     pub fn has_observation(&self, observer: NodeId, incarnation: Incarnation, sequence: u64) -> bool {
         self.observed.get(&observer).is_some_and(|newest| *newest >= (incarnation, sequence))
     }
@@ -137,7 +141,8 @@ impl History {
         }
     }
 
-    /// Records the observations that are new, oldest first. Their ages count back from `wall_ms`.
+    /// Records the events that nodes have observed, oldest first and skipping duplicates. An event's time is `wall_ms` minus its
+    /// age.
     pub fn record_observed(&mut self, wall_ms: u64, batches: &[Observations], dictionary: &Dictionary) {
         let mut new = Vec::new();
         for Observations { observer, incarnation, events } in batches {
@@ -158,7 +163,8 @@ impl History {
         }
     }
 
-    /// Every follower reports the loss of a commander, and one such report per term is enough. The commander's own report has its reason.
+    /// Whether an event repeats a recorded loss of the commander. Every follower reports that loss, and one report per term is
+    /// enough. The lost commander's own report is kept anyway, because it gives the reason.
     fn is_repeated(&self, observer: NodeId, event: &Event) -> bool {
         let is_same = |old: &Event| (old.kind, old.term, old.node) == (event.kind, event.term, event.node);
         event.kind == EventKind::CommanderLost
@@ -187,7 +193,7 @@ pub(crate) fn truncate_text(event: &mut Event) {
     event.text.truncate(end.unwrap_or(0));
 }
 
-/// Names the observer in events that are one node's view. Their texts may say "this node".
+/// Appends the reporting node's name to events that are only that node's view, since their texts may say "this node".
 fn attributed(mut event: Event, observer: &str) -> Event {
     if matches!(event.kind, EventKind::CommanderLost | EventKind::Noticed) {
         event.text = format!("{} (reported by {observer})", event.text);

@@ -20,31 +20,33 @@ use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
 use keyval_types::{Instant, MeshId, Now, Term};
 
-/// How long a founder looks for an existing mesh before it creates one.
+/// How long a node with `mesh.found` looks for an existing mesh before it creates one.
 const FOUNDING_DELAY: Duration = Duration::from_secs(5);
 
-/// The duration of the first round of join requests. Each later round takes 1.5 times as long, up to [`MAX_ROUND`].
+/// The duration of the first pass of join requests over all addresses. Each later pass takes 1.5 times as long, up to
+/// [`MAX_ROUND`].
 const FIRST_ROUND: Duration = Duration::from_millis(300);
 
-/// The longest duration of a round of join requests.
+/// The longest duration of one pass of join requests over all configured addresses.
 const MAX_ROUND: Duration = Duration::from_secs(1);
 
-/// How long a reply outranks worse ones from the same host name. All nodes behind the name are asked again within this time.
+/// A host name may resolve to many nodes. The most promising reply from any of them is kept for this long, within which all are
+/// asked again.
 const BEST_REPLY_TTL: Duration = Duration::from_secs(2);
 
-/// The minimum interval between two requests of a round, however many addresses there are.
+/// The minimum interval between join requests to consecutive addresses, however many addresses there are.
 const MIN_REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How many redirects are followed before the node returns to its configured addresses.
 const MAX_REDIRECTS: u32 = 3;
 
-/// An unchanged status is logged again after this long, and then at intervals that grow tenfold.
+/// An unchanged status of the join attempts is logged again after this long, and then at intervals that grow tenfold.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The inputs of the joining machine.
+/// The inputs of the `Joining` state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline has passed.
+    /// The instant that `Machine::deadline` returned has passed.
     Timer,
     /// The result of a join request.
     Answered {
@@ -55,12 +57,12 @@ pub enum Input {
     },
 }
 
-/// The effects of the joining machine.
+/// What the `Joining` state machine asks its actor to do.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Send a join request to this address. If a host name resolves to many nodes, the actor asks each and reports every reply.
     Ask(String),
-    /// Found a mesh.
+    /// Create a new mesh with this node as its first member.
     Found,
     /// The node is admitted. It must store the mesh id and wait for the Raft log.
     Joined {
@@ -75,18 +77,18 @@ pub enum Effect {
     End(String),
 }
 
-/// The joining machine of one node.
+/// The state machine with which a node that has no mesh yet joins one or creates one.
 #[derive(Debug)]
 pub struct Joining {
     /// The configured addresses to ask.
     join: Vec<String>,
-    /// Whether `mesh.found` is set.
+    /// Whether `mesh.found` is set, which lets this node create a mesh if it finds none.
     found: bool,
-    /// Whether `mesh.found_needs_all` is set.
+    /// Whether `mesh.found_needs_all` is set: this node creates a mesh only if every join address answers that it has none.
     found_needs_all: bool,
-    /// This node, as it applies for admission.
+    /// The details of this node that it sends in join requests.
     me: NodeDescriptor,
-    /// The duration of the current round.
+    /// The duration of the current pass of join requests over all addresses.
     round: Duration,
     /// The index in `join` of the next address to ask.
     next: usize,
@@ -96,7 +98,7 @@ pub struct Joining {
     redirect: Option<Redirect>,
     /// Whether any peer has reported a mesh. After that, this node never founds one.
     mesh: MeshSeen,
-    /// The start of a founder's wait of [`FOUNDING_DELAY`].
+    /// When this node began to look for an existing mesh. With `mesh.found`, it creates one [`FOUNDING_DELAY`] later.
     looking_since: Instant,
     /// The latest status of each address, and when it was received.
     answers: BTreeMap<String, (AddressStatus, Instant)>,
@@ -140,7 +142,8 @@ impl AddressStatus {
 }
 
 impl Joining {
-    /// Creates a machine that asks the addresses in `join`. It founds a mesh if there are none, or if `found` is set and it finds no mesh.
+    /// Creates a state machine that asks the addresses in `join` for admission. It founds a mesh if there are no addresses, or if
+    /// `found` is set and it finds no mesh.
     pub fn new(join: Vec<String>, found: bool, me: NodeDescriptor, now: Now) -> Self {
         Self {
             join,
@@ -159,7 +162,8 @@ impl Joining {
         }
     }
 
-    /// Sets whether a founder waits until every address answers that it has no mesh. One node behind a host name answers for that name.
+    /// Sets whether this node creates a mesh only after every join address has answered that it has none. If a host name resolves
+    /// to several nodes, an answer from one is enough.
     #[must_use]
     pub fn with_found_needs_all(mut self, found_needs_all: bool) -> Self {
         self.found_needs_all = found_needs_all;
@@ -251,7 +255,7 @@ impl Joining {
             }
             Ok(JoinAnswer::Later { mesh }) => {
                 self.mesh = MeshSeen::Mesh(Some(mesh));
-                // If the supposed commander reports that there is none, go back to the configured addresses.
+                // If the node that a redirect named as commander cannot admit this node yet, go back to the configured addresses.
                 self.forget_redirect(&address);
                 AddressStatus::Busy
             }
@@ -408,7 +412,7 @@ mod tests {
         step(machine, ms, Input::Answered { address: address.into(), answer: Ok(answer) })
     }
 
-    /// Runs the machine from `from` to `to` milliseconds, replying to each join request with `answer`.
+    /// Runs the state machine from `from` to `to` milliseconds, replying to each join request with `answer`.
     fn run(
         machine: &mut Joining,
         from: u64,

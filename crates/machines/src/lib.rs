@@ -29,7 +29,7 @@ pub mod preview;
 pub mod router;
 pub mod store;
 
-/// Lets a session execute commands on a store between its steps.
+/// The fast path, on which a client session executes commands directly on its worker's store, bypassing the router.
 pub mod direct {
     pub use crate::store::direct::{
         Client, DirectCall, DirectTransaction, Execution, Lookahead, MAX_ARGUMENTS, TransactionLookahead,
@@ -42,16 +42,17 @@ pub mod forwarding {
     pub use crate::router::refusals::{head_lost, link_broke, overtaken, unanswered};
 }
 
-/// A pure state machine.
+/// A state machine without I/O, clock or threads: it turns each input into effects, which its actor performs.
 pub trait Machine {
-    /// The machine's inputs. They include a `Timer` variant, which the actor delivers at [`Machine::deadline`].
+    /// The state machine's inputs. They include a `Timer` variant, which the actor delivers at [`Machine::deadline`].
     type Input;
-    /// What the machine asks its actor to do. Effects are performed in order, so a write to disk precedes the reply that relies on it.
+    /// What the state machine asks its actor to do. Effects are performed in order, so a write to disk precedes the reply that
+    /// relies on it.
     type Effect;
 
     /// Handles `input` at time `now` and appends the resulting effects.
     fn step(&mut self, now: Now, input: Self::Input, effects: &mut Vec<Self::Effect>);
 
-    /// When the machine next needs a `Timer` input. Any step may change it.
+    /// When the state machine next needs a `Timer` input. Any step may change it.
     fn deadline(&self) -> Option<Instant>;
 }

@@ -1,4 +1,5 @@
-//! The health problem with which a node reports a broken link to a peer. It travels as text, which every release relays.
+//! Formats and parses the health problem with which a node reports a broken link to a peer. It is plain text, so that nodes of
+//! every release can relay it.
 
 use keyval_types::Instant;
 
@@ -6,7 +7,7 @@ use crate::heartbeat::Heartbeat;
 
 const PREFIX: &str = "LinkBroken: no messages arrive from ";
 
-/// The health problem of a node that receives nothing from the named peer.
+/// The text of the health problem that a node reports when it receives nothing from the named peer.
 pub fn describe(peer: &str) -> String {
     format!("{PREFIX}{peer}")
 }
@@ -16,7 +17,7 @@ pub fn peer_of(problem: &str) -> Option<&str> {
     problem.strip_prefix(PREFIX)
 }
 
-/// The health problems that name the broken links of this machine's own node.
+/// The local node's broken links to peers, each as the text of a health problem.
 pub fn own_problems(heartbeat: &Heartbeat, now: Instant) -> Vec<String> {
     heartbeat.link_problems(now)
 }

@@ -1,4 +1,4 @@
-//! Marks the machines' inputs as actix messages. Rust's orphan rule requires this to be in the crate that defines them.
+//! Marks the state machines' inputs as actix messages. Rust's orphan rule requires this to be in the crate that defines them.
 
 macro_rules! messages {
     ($($input:ty),*) => {

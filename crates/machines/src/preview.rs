@@ -1,7 +1,7 @@
-//! Previews of the orders that have no dry run at the commander, computed from a node's own dictionary.
+//! Previews of the operator requests that have no dry run at the commander, computed from a node's own dictionary.
 //!
-//! They use the commander's placement, so on a settled mesh they list exactly the moves that follow. During a repair the commander also
-//! knows which failed drones may return, and may choose other ranges.
+//! They use the same placement algorithm as the commander, so on a settled mesh they list exactly the moves that follow. During a
+//! repair the commander also knows which failed drones may return, and may choose other ranges.
 
 use keyval_messages::ownership::{Member, PlacementOverrides};
 use keyval_types::NodeId;
@@ -11,7 +11,8 @@ use crate::election::Published;
 use crate::ownership::{current_replicas, describe_moves, may_step_down, place};
 use crate::placement::Drone;
 
-/// The moves that follow if a node gets this weight. None is the node's own setting.
+/// Describes the range moves that would follow if a node got this placement weight. None stands for the weight in the node's own
+/// settings.
 ///
 /// # Errors
 /// Why the commander would refuse the weight.
@@ -22,7 +23,7 @@ pub fn weight(dictionary: &Dictionary, node: NodeId, weight: Option<u32>) -> Res
     Ok(moves_with(dictionary, &Member { part, ..member.clone() }))
 }
 
-/// The moves that follow if a node's drain is cancelled.
+/// Describes the range moves that would follow if a node's drain were cancelled.
 ///
 /// # Errors
 /// If the node is not on the roster.
@@ -49,7 +50,7 @@ fn member(dictionary: &Dictionary, node: NodeId) -> Result<&Member, String> {
     dictionary.member(node).ok_or_else(|| format!("no node {node} is on the roster"))
 }
 
-/// The moves if `changed` replaces its entry in the roster.
+/// Describes the range moves that would follow if `changed` replaced that node's entry in the roster.
 fn moves_with(dictionary: &Dictionary, changed: &Member) -> Vec<String> {
     let drones: Vec<Drone> = dictionary
         .drones()

@@ -2,13 +2,13 @@
 //!
 //! The legal steps are those of docs/protocol.md:
 //!
-//! - A node joins behind the tail as `Loading` (G18), or the loading replica is promoted.
-//! - A replica is dropped. The others keep their order (G5), and one that is not known to be dead still serves (G19).
-//! - The head hands over (G20), or a hand-over is cancelled.
-//! - The range starts a new generation (G23), once all its serving replicas are known to be dead (G22).
+//! - A node joins behind the tail as `Loading` (guard G18), or the loading replica is promoted.
+//! - A replica is dropped. The others keep their order (guard G5), and one that is not known to be dead still serves (guard G19).
+//! - The head hands over (guard G20), or a hand-over is cancelled.
+//! - The range starts a new generation (guard G23), once all its serving replicas are known to be dead (guard G22).
 //!
-//! The `ownership` machine checks what only the commander can know: that the joiner has caught up, that the head has parked, and that
-//! a remaining replica has confirmed that it serves the range.
+//! The `ownership` state machine checks what only the commander can know: that the joiner has caught up, that the head has paused
+//! for its hand-over, and that a remaining replica has confirmed that it serves the range.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +68,7 @@ impl Dictionary {
     /// Classifies a change as a legal step, or explains why it is not one.
     fn classify(&self, change: &SetChain) -> Result<Step, String> {
         let chain = self.chains.get(change.range.0 as usize).ok_or("there is no such range")?;
-        // G2: a change that was computed for another epoch has no effect.
+        // The change names the epoch that it was computed from, and has no effect on any other epoch (guard G2).
         if chain.epoch != change.expected {
             return Err(format!("computed from epoch {}, but it is {} now", change.expected, chain.epoch));
         }
@@ -121,7 +121,7 @@ impl Dictionary {
             return Ok(Step::Relabel);
         }
         if same_order(old, new) {
-            // Both are well formed, so only the last can differ in whether it serves.
+            // In a valid chain only the last replica may be loading, so only the last one can have started or stopped serving.
             return match (old.last(), new.last()) {
                 (Some(was), Some(is)) if !was.state.serves() && is.state.serves() => {
                     if self.is_dead(is.node, is.incarnation) {
@@ -145,7 +145,8 @@ impl Dictionary {
 
     fn recreate(&self, chain: &Chain, change: &SetChain) -> Result<Step, String> {
         let alive = chain.serving().find(|h| !self.is_dead(h.node, h.incarnation));
-        // G27. Only the commander can know that it has waited long enough for the silent replicas.
+        // A range may recover from a restarted replica's archive while its other replicas are only silent. The commander checks
+        // that it has waited long enough for them, since the dictionary cannot know that.
         let may_abandon =
             matches!(change.cause, Cause::Recalled { .. }) && self.recovery_sources(chain).next().is_some();
         if let Some(alive) = alive.filter(|_| !may_abandon && !planted::is(Bug::SilentDeath)) {
@@ -160,7 +161,7 @@ impl Dictionary {
         self.can_hold(replica)?;
         let from = match &change.cause {
             Cause::BegunAnew { from, .. } => from,
-            // Only the commander can know which archive is the newest.
+            // Accept the commander's choice of archive: the dictionary cannot know which archive is the newest.
             Cause::Recalled { from, .. } if *from == replica.node => return Ok(Step::Recreate),
             Cause::Recalled { .. } => return Err("the archive belongs to another node".into()),
             _ => return Err("a new generation must be recorded in the cause of the change".into()),
@@ -178,7 +179,7 @@ impl Dictionary {
         Ok(Step::Recreate)
     }
 
-    /// The serving replicas that have restarted with an archive, from which a range may recover while the others stay silent (G27).
+    /// The serving replicas that have restarted with an archive, from which a range may recover while the others stay silent.
     pub(crate) fn recovery_sources<'a>(&'a self, chain: &'a Chain) -> impl Iterator<Item = &'a Member> {
         let is_allowed = self.feature_level() >= FeatureLevel::UNATTENDED_RECOVERY
             && self.settings.on_total_loss == OnTotalLoss::Recover;
@@ -188,8 +189,8 @@ impl Dictionary {
         })
     }
 
-    /// The newest former replica that is not known to be dead (G22). A lost range must be recreated from its copy, so recovery waits
-    /// while that node is unreachable.
+    /// The newest former replica that is not known to be dead (guard G22). A lost range must be recreated from its copy, so
+    /// recovery waits while that node is unreachable.
     pub fn newest_copy(&self, chain: &Chain) -> Option<FormerReplica> {
         chain.former.iter().find(|former| !self.is_dead(former.node, former.incarnation)).copied()
     }
@@ -249,7 +250,7 @@ impl Dictionary {
         }
     }
 
-    /// Builds one event per cause, listing the affected ranges.
+    /// Builds the events for applied chain changes: one per distinct cause, listing the affected ranges.
     fn events_for(&self, done: &[(RangeId, &Cause)]) -> Vec<Event> {
         let mut by_cause: BTreeMap<String, (EventKind, Option<NodeId>, Vec<RangeId>)> = BTreeMap::new();
         for (range, cause) in done {
@@ -271,7 +272,7 @@ impl Dictionary {
         by_cause.into_iter().map(event).collect()
     }
 
-    /// Describes a cause for operators, using node names from the roster.
+    /// Describes the cause of a chain change for operators, using node names from the roster.
     pub fn describe_cause(&self, cause: &Cause) -> String {
         let name = |node: &NodeId| self.name_of(*node);
         match cause {
@@ -314,7 +315,7 @@ impl Dictionary {
     }
 }
 
-/// The node that a cause's event is attributed to.
+/// The node whose failure, removal or progress caused a chain change, if any. The change's event is attributed to it.
 fn subject_of(cause: &Cause) -> Option<NodeId> {
     match cause {
         Cause::Lost { node, .. }
@@ -331,7 +332,7 @@ fn subject_of(cause: &Cause) -> Option<NodeId> {
     }
 }
 
-/// Checks the invariants of every chain: the head serves, no node appears twice, and only the last replica may be loading (G18).
+/// Checks the invariants of every chain: the head serves, no node appears twice, and only the last replica may be loading (guard G18).
 pub(super) fn well_formed(holders: &[Replica]) -> Result<(), String> {
     let Some(before_last) = holders.len().checked_sub(1) else { return Err("a chain must have a member".into()) };
     if holders.len() > MAX_REPLICAS {
@@ -359,8 +360,8 @@ fn same_order(one: &[Replica], other: &[Replica]) -> bool {
     one.len() == other.len() && one.iter().zip(other).all(|(a, b)| a.node == b.node && a.incarnation == b.incarnation)
 }
 
-/// Whether two chains have the same replicas in the same order, with the same ones serving. Every guard treats `Leaving` as
-/// `Serving` (G19), so any step may set or clear that mark.
+/// Whether two chains have the same replicas in the same order, with the same ones serving. A `Leaving` replica counts as serving
+/// for all safety rules (guard G19), so any chain change may set or clear that mark.
 fn same_roles(one: &[Replica], other: &[Replica]) -> bool {
     same_order(one, other) && one.iter().zip(other).all(|(a, b)| a.state.serves() == b.state.serves())
 }

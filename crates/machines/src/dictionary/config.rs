@@ -1,4 +1,4 @@
-//! The rules for the parameters of `CONFIG SET`.
+//! Validates and applies `CONFIG SET` changes to the runtime parameters that the dictionary stores.
 
 use keyval_messages::config::{ConfigChange, RuntimeConfig};
 use keyval_messages::events::{Event, EventKind};

@@ -1,4 +1,5 @@
-//! Maps databases to ranges, and creates the ranges of pinned databases.
+//! Maps databases to ranges, and creates the ranges of pinned databases. A pinned database keeps all its keys in one range of its
+//! own.
 //!
 //! - The id of a pinned range follows from its database's number, so a request can name a range that does not exist yet.
 //! - [`Dictionary::chains`] has no gaps. Creating a range also creates the missing ones before it, which stay empty.
@@ -21,30 +22,30 @@ impl Dictionary {
         self.settings.ranges.into()
     }
 
-    /// The sharded ranges with their chains.
+    /// The ranges that divide the hash slots among them, with their chains. Excludes the ranges of pinned (single-range) databases.
     pub fn sharded(&self) -> impl Iterator<Item = (RangeId, &Arc<Chain>)> {
         self.ranges().take(self.sharded_ranges())
     }
 
-    /// The pinned ranges that exist, with their databases and chains.
+    /// The existing ranges that each hold one whole (pinned) database, with their databases and chains.
     pub fn pinned(&self) -> impl Iterator<Item = (Database, RangeId, &Arc<Chain>)> {
         let ranges = self.ranges().skip(self.sharded_ranges());
         ranges.filter_map(|(range, chain)| Some((self.pinned_database(range)?, range, chain)))
     }
 
-    /// The database that is pinned to a range. None for a sharded range.
+    /// The database that is stored entirely in this range (pinned to it). None for a range of hash slots.
     #[inline]
     pub fn pinned_database(&self, range: RangeId) -> Option<Database> {
         range.pinned_database(self.sharded_ranges())
     }
 
-    /// How the keys of a database map to ranges. A pinned range has no chain before its first use.
+    /// How the keys of a database map to ranges. The range of a pinned (single-range) database has no chain before its first use.
     #[inline]
     pub fn key_map(&self, database: Database) -> KeyMap {
         KeyMap::of_database(database, self.sharded_ranges(), self.settings.pin_zero)
     }
 
-    /// The map of the database that a range belongs to.
+    /// The key-to-range mapping of the database that `range` belongs to.
     #[inline]
     pub fn key_map_of(&self, range: RangeId) -> KeyMap {
         KeyMap::of_range(range, self.sharded_ranges())
@@ -55,7 +56,8 @@ impl Dictionary {
         KeyMap::of_database(Database::ZERO, self.sharded_ranges(), !self.settings.pin_zero)
     }
 
-    /// Whether a range is a pinned one that does not exist yet, and the feature level allows it to.
+    /// Whether `range` belongs to a pinned (single-range) database, does not exist yet, and may be created at the mesh's feature
+    /// level.
     pub fn can_create(&self, range: RangeId) -> bool {
         usize::from(range.0) >= self.chains.len()
             && self.pinned_database(range).is_some()
@@ -91,7 +93,8 @@ impl Dictionary {
         Ok(events)
     }
 
-    /// A take-over may have forgotten an earlier range with this id. Starting above the take-over's epoch jump outranks its copies.
+    /// Builds the first chain of a new range. A forced recovery (`MESH TAKEOVER`) may have forgotten an earlier range with this id,
+    /// so the epoch and generation start above the recovery's jump, and outrank any leftover copies of that range.
     fn new_chain(&self, holders: Vec<Replica>) -> Chain {
         let leaps = self.version.0 / TAKE_OVER_JUMP * TAKE_OVER_JUMP;
         Chain {

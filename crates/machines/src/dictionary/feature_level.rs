@@ -1,4 +1,4 @@
-//! The mesh's feature level, and which nodes hold it back.
+//! The mesh's feature level, which gates new formats and commands until all nodes are upgraded, and which nodes hold it back.
 //!
 //! Each handshake tells a node the highest level that its peer supports. Once the commander knows that every node on the
 //! roster supports a higher level and is up, it proposes `Command::RaiseFeatureLevel`.
@@ -19,12 +19,12 @@ use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Member, MemberState};
 use keyval_types::{FeatureLevel, Incarnation, NodeId};
 
-/// The highest level that each node supports, as its newest known incarnation reported it.
+/// The highest feature level that each node supports, as reported by its newest known incarnation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReportedLevels(BTreeMap<NodeId, (Incarnation, FeatureLevel)>);
 
 impl ReportedLevels {
-    /// Records a report, unless a later incarnation of the node has reported.
+    /// Records the feature level that a node supports, unless a later incarnation of the node has already reported one.
     pub(crate) fn insert(&mut self, node: NodeId, incarnation: Incarnation, level: FeatureLevel) {
         let known = self.0.entry(node).or_insert((incarnation, level));
         if known.0 <= incarnation {
@@ -40,14 +40,15 @@ impl ReportedLevels {
         self.0 == other.0
     }
 
-    /// A report of an earlier incarnation does not count: the node may have been downgraded since.
+    /// The feature level that a member supports. A report from an earlier incarnation is ignored: the node may have been downgraded
+    /// since.
     fn of(&self, member: &Member) -> Option<FeatureLevel> {
         let (incarnation, level) = self.0.get(&member.node.id)?;
         (*incarnation >= member.node.incarnation).then_some(*level)
     }
 }
 
-/// Reports are not replicated, so they never make two dictionaries unequal.
+/// Always equal: the reported levels are local to each node, so they must not affect the comparison of two dictionaries.
 impl PartialEq for ReportedLevels {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -59,9 +60,9 @@ impl Eq for ReportedLevels {}
 /// The mesh has not committed a feature level that a command needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeatureLevelTooLow {
-    /// The level that is needed.
+    /// The feature level that the command needs.
     pub required: FeatureLevel,
-    /// The level of the mesh.
+    /// The feature level that the mesh has committed.
     pub committed: FeatureLevel,
     /// Sorted names of the nodes to upgrade or to start. Empty while the commander is about to commit the level.
     pub nodes: Vec<String>,
@@ -90,7 +91,7 @@ pub(crate) fn check_supported(committed: FeatureLevel, supported: FeatureLevel) 
 }
 
 impl Dictionary {
-    /// The committed feature level.
+    /// The feature level that the mesh has committed through Raft. Nodes may use only features up to this level.
     pub fn feature_level(&self) -> FeatureLevel {
         self.feature_level
     }
@@ -104,7 +105,7 @@ impl Dictionary {
         if required <= self.feature_level { Ok(()) } else { Err(self.too_low(required)) }
     }
 
-    /// Checks that the mesh may run a data command.
+    /// Checks that the mesh has committed the feature level that a data command needs.
     ///
     /// # Errors
     /// The error reply, when the command's level is not committed.
@@ -121,18 +122,19 @@ impl Dictionary {
         FeatureLevelTooLow { required, committed: self.feature_level, nodes }
     }
 
-    /// The nodes that keep the mesh from reaching a level.
+    /// The nodes that keep the mesh from reaching a feature level, because they are down or have not reported support for it.
     pub fn holding_back(&self, level: FeatureLevel) -> impl Iterator<Item = &Member> {
         self.roster.values().filter(move |member| self.ready_level(member) < level)
     }
 
-    /// The highest level that every node is ready for, if that is above the committed one.
+    /// The highest feature level that every node is ready for, if that is above the committed level.
     pub(crate) fn next_feature_level(&self) -> Option<FeatureLevel> {
         let lowest = self.roster.values().map(|member| self.ready_level(member)).min()?;
         (lowest > self.feature_level).then_some(lowest)
     }
 
-    /// A node that is down is ready for nothing new, because an operator may be rolling it back.
+    /// The highest feature level that a member is ready for. A node that is down stays at the committed level, because an operator
+    /// may be downgrading it.
     fn ready_level(&self, member: &Member) -> FeatureLevel {
         let is_up = matches!(member.standing, MemberState::Up | MemberState::Draining) && !member.is_dead();
         self.reported.of(member).filter(|_| is_up).map_or(self.feature_level, |level| level.max(self.feature_level))
@@ -164,7 +166,7 @@ mod tests {
     const BASE: FeatureLevel = FeatureLevel::BASE;
     const TWO: FeatureLevel = FeatureLevel(2);
 
-    /// Three nodes that are up in a mesh at the base level, with the levels that they reported.
+    /// Builds a mesh of three running nodes at the base feature level. `levels` has the highest level that each node reports.
     fn base_mesh(levels: [u16; 3]) -> Dictionary {
         let settings = MeshSettings { ranges: 16, ..MeshSettings::default() };
         let mut dictionary = Dictionary::bootstrap_at(BASE, MeshId(7), settings, candidate(1, 1));

@@ -5,9 +5,9 @@
 //! ([`Applied::Nothing`]). A proposal from a deposed commander, or one computed from an outdated chain, is therefore harmless. The
 //! design follows the configuration manager of PacificA (Microsoft, 2008).
 //!
-//! `roster` has the rules for nodes, `chains` those for chain changes (guards G1, G2, G5, G18, G19, G22 and G23, as far as
-//! replicated state can check them), `settings` those for mesh-wide settings, and `snapshot` the encoding. The `ownership`
-//! machine decides what to change and when, and `placement` decides where ranges belong.
+//! `roster` has the rules for nodes, `chains` those for chain changes (guards G1, G2, G5, G18, G19, G22 and G23 in
+//! docs/protocol.md, as far as replicated state can check them), `settings` those for mesh-wide settings, and `snapshot` the
+//! encoding. The `ownership` state machine decides what to change and when, and `placement` decides where ranges belong.
 
 mod chains;
 mod config;
@@ -64,30 +64,31 @@ pub struct Dictionary {
     pub paused: Option<Pause>,
     /// The last thousand nodes that were removed. Their ids are not admitted again.
     pub gone: BTreeMap<NodeId, RemovedNode>,
-    /// The scripts and function libraries. Versions that do not change them share them.
+    /// The Lua scripts and function libraries. The `Arc` is shared between dictionary versions until they change.
     pub scripts: Arc<Scripts>,
-    /// What `CONFIG SET` has set.
+    /// The runtime parameters that were set with `CONFIG SET`.
     pub config: RuntimeConfig,
     /// The random key with which members authenticate each other. It never changes once it is set.
     pub peer_key: Option<PeerKey>,
-    /// The users. Versions that do not change them share them.
+    /// The ACL users. The `Arc` is shared between dictionary versions until they change.
     pub users: Arc<Users>,
-    /// See [`Dictionary::expired`]. No command depends on it, because release 0.1.0 does not keep it.
+    /// The nodes that were removed automatically and may rejoin as new nodes ([`Dictionary::expired`]). Applying a command must not
+    /// depend on this set, because nodes of release 0.1.0 do not keep it.
     expired: BTreeSet<NodeId>,
     /// Derived from `chains` and updated with each change, so that queries need no scan.
     counts: Counts,
     /// The committed feature level. It never falls.
     feature_level: FeatureLevel,
-    /// What this node has learnt from handshakes. Neither replicated nor stored.
+    /// The feature level that each node supports, as this node has learnt from handshakes. Neither replicated nor stored.
     pub(crate) reported: ReportedLevels,
 }
 
-/// How far versions and epochs jump when a node takes over after the loss of a majority. The lost nodes may have been ahead of that
-/// node, but not by this much.
+/// How far versions and epochs jump when a surviving node makes itself the only voter after the loss of a majority (`MESH
+/// TAKEOVER`). The lost nodes may have been ahead of the survivor, but not by this much.
 pub const TAKE_OVER_JUMP: u64 = 1 << 32;
 
-/// Whether a take-over happened between two epochs. If so, changes that only the lost nodes knew of are void, including new
-/// generations.
+/// Whether a forced recovery from a lost majority (`MESH TAKEOVER`) happened between two epochs. If so, chain changes that only the
+/// lost nodes knew of are void, including new generations of a range.
 pub fn spans_take_over(from: Epoch, to: Epoch) -> bool {
     to.0 / TAKE_OVER_JUMP > from.0 / TAKE_OVER_JUMP
 }
@@ -97,11 +98,11 @@ pub fn spans_take_over(from: Epoch, to: Epoch) -> bool {
 pub struct RemovedNode {
     /// The node's last known incarnation.
     pub incarnation: Incarnation,
-    /// The version that removed it.
+    /// The dictionary version in which the node was removed.
     pub version: Version,
 }
 
-/// The number of ranges that one incarnation of a node has.
+/// How many ranges one incarnation of a node heads, serves and is loading.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaCounts {
     /// The ranges of which the node is the head.
@@ -112,10 +113,10 @@ pub struct ReplicaCounts {
     pub loading: usize,
 }
 
-/// Aggregates over all chains.
+/// Replica counts over all chains, kept up to date so that queries need not scan the chains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Counts {
-    /// The range counts of each incarnation. No entry is all zeros.
+    /// How many ranges each node incarnation heads, serves and is loading. An incarnation without ranges has no entry.
     tallies: BTreeMap<(NodeId, Incarnation), ReplicaCounts>,
     /// Maps a number of serving replicas to the number of ranges that have that many. No entry is zero.
     copies: BTreeMap<usize, usize>,
@@ -158,7 +159,7 @@ impl Dictionary {
             begun: Epoch(0),
             cause: Cause::Founded,
         };
-        // All ranges begin alike, so they may share one record until they change.
+        // All ranges start with the same chain, so they share one allocation until they change.
         let chain = Arc::new(chain);
         let chains = vec![chain; settings.ranges as usize];
         let member = Member::new(0, founder, MemberState::Up);
@@ -181,7 +182,7 @@ impl Dictionary {
         }
     }
 
-    /// A dictionary of any roster and chains, for the tests of other machines.
+    /// Builds a dictionary from an arbitrary roster and chains, for the tests of other state machines.
     #[cfg(any(test, feature = "test-util"))]
     pub fn from_parts(
         mesh: MeshId,
@@ -213,7 +214,7 @@ impl Dictionary {
     }
 
     /// Applies a committed command, and raises the version by one if anything changed. The returned events describe the change for
-    /// operators. The election machine fills in their term.
+    /// operators. The `election` state machine fills in their Raft term.
     pub fn apply(&mut self, command: &Command) -> (Applied, Vec<Event>) {
         let version = self.version;
         let outcome = match command {
@@ -248,7 +249,7 @@ impl Dictionary {
         }
     }
 
-    /// The chain of a range.
+    /// The current chain of replicas of a range, which must exist.
     pub fn chain(&self, range: RangeId) -> &Arc<Chain> {
         &self.chains[range.0 as usize]
     }
@@ -268,7 +269,7 @@ impl Dictionary {
         self.ranges().filter(move |one| !is_known(one))
     }
 
-    /// A node of the roster.
+    /// The roster entry of a node, or None if the node is not on the roster.
     pub fn member(&self, node: NodeId) -> Option<&Member> {
         self.roster.get(&node)
     }
@@ -294,16 +295,16 @@ impl Dictionary {
         self.roster.get(&node).map_or_else(|| node.to_string(), |member| member.node.name.clone())
     }
 
-    /// Whether an incarnation is known to be dead: superseded by a later one, declared dead, or off the roster (G22). Every replica
-    /// in a chain is either dead in this sense or its node's current incarnation.
+    /// Whether an incarnation is known to be dead: superseded by a later one, declared dead, or off the roster (guard G22 in
+    /// docs/protocol.md). Every replica in a chain is either dead in this sense or its node's current incarnation.
     pub fn is_dead(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.roster.get(&node).is_none_or(|member| {
             incarnation < member.node.incarnation || member.dead.is_some_and(|dead| incarnation <= dead)
         })
     }
 
-    /// Raises the version and all epochs by [`TAKE_OVER_JUMP`] for a take-over, so that this dictionary outranks anything that the lost nodes
-    /// may have committed.
+    /// Raises the version and all epochs by [`TAKE_OVER_JUMP`] in a forced recovery from a lost majority, so that this dictionary
+    /// outranks anything that the lost nodes may have committed.
     pub fn jump_for_take_over(&mut self) {
         self.version = Version(self.version.0 + TAKE_OVER_JUMP);
         for chain in &mut self.chains {
@@ -312,12 +313,12 @@ impl Dictionary {
         }
     }
 
-    /// The nodes that are draining.
+    /// The nodes that are draining: moving their ranges away in order to leave the mesh.
     pub fn draining_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.roster.values().filter(|member| member.drains).map(|member| member.node.id)
     }
 
-    /// Whether a node is draining.
+    /// Whether a node is moving its ranges away in order to leave the mesh.
     pub fn is_draining(&self, node: NodeId) -> bool {
         self.member(node).is_some_and(|member| member.drains)
     }
@@ -337,7 +338,7 @@ impl Dictionary {
         chain.serving().count() < usize::from(self.settings.factor)
     }
 
-    /// The range counts of a node's current incarnation.
+    /// How many ranges a node's current incarnation heads, serves and is loading.
     pub fn replica_counts(&self, node: NodeId) -> ReplicaCounts {
         let incarnation = self.roster.get(&node).map(|member| member.node.incarnation);
         incarnation.and_then(|incarnation| self.counts.tallies.get(&(node, incarnation))).copied().unwrap_or_default()
@@ -361,7 +362,7 @@ impl Dictionary {
         self.chains.len() - served.map(|member| self.replica_counts(member.node.id).headed).sum::<usize>()
     }
 
-    /// The ranges that [`Dictionary::unserved_count`] counts.
+    /// The ranges whose head is dead or suspected. [`Dictionary::unserved_count`] counts them without a scan.
     pub fn unserved_ranges(&self) -> impl Iterator<Item = RangeId> {
         let served = |chain: &Chain| {
             chain.head().is_some_and(|head| {
@@ -429,7 +430,7 @@ impl Counts {
     }
 }
 
-/// What one chain adds to the tallies of its members.
+/// What one chain adds to the `ReplicaCounts` of each of its replicas.
 fn contributions(chain: &Chain) -> impl Iterator<Item = ((NodeId, Incarnation), ReplicaCounts)> {
     chain.holders.iter().enumerate().map(|(index, replica)| {
         let serves = replica.state.serves();

@@ -1,4 +1,5 @@
-//! The stored peer key. A founder puts it in the first dictionary; in an upgraded mesh the commander proposes it.
+//! Stores the peer key, the secret with which nodes authenticate each other. The node that founds a mesh puts it in the first
+//! dictionary; in an upgraded mesh the commander proposes it.
 
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::peer::PeerKey;
@@ -7,7 +8,7 @@ use keyval_types::FeatureLevel;
 use crate::dictionary::Dictionary;
 
 impl Dictionary {
-    /// Whether the mesh may store a peer key and has none yet.
+    /// Whether the mesh has no key for authenticating peers yet, although its feature level allows storing one.
     pub(crate) fn lacks_peer_key(&self) -> bool {
         self.peer_key.is_none() && self.feature_level >= FeatureLevel::SECURITY
     }

@@ -1,7 +1,7 @@
 //! Applies roster commands: admissions, status changes, deaths, drains and removals.
 //!
-//! A node that returns with a higher incarnation proves that the previous one is dead (G22), so its admission records that death. A
-//! dead incarnation is never admitted again (G24), and neither is a removed node.
+//! A node that returns with a higher incarnation proves that the previous one is dead (guard G22 in docs/protocol.md), so its
+//! admission records that death. A dead incarnation is never admitted again (guard G24), and neither is a removed node.
 
 use std::collections::BTreeSet;
 
@@ -16,13 +16,13 @@ use keyval_types::{Incarnation, NodeId};
 /// The most nodes on a roster. This is far above any expected mesh, and keeps a flood of join requests from growing the log.
 pub const MAX_NODES: usize = 1_000;
 
-/// How many removed nodes are remembered.
+/// How many removed nodes the dictionary remembers, in order to refuse their ids if they try to rejoin.
 pub const MAX_GONE: usize = 1_000;
 
 /// The longest name, zone or address of a node, in bytes.
 const MAX_TEXT: usize = 255;
 
-/// The largest weight of a node.
+/// The largest placement weight, which sets a node's share of the ranges.
 const MAX_WEIGHT: u32 = 10_000;
 
 type Outcome = Result<Vec<Event>, String>;
@@ -62,7 +62,8 @@ impl Dictionary {
         Ok(())
     }
 
-    /// The nodes that the mesh removed automatically, after `node_expiry` or for a successor. They may join again as new nodes.
+    /// The nodes that the mesh removed automatically, after `node_expiry` or because a new node took over their name and address.
+    /// They may join again as new nodes.
     pub fn expired(&self) -> &BTreeSet<NodeId> {
         &self.expired
     }
@@ -252,12 +253,13 @@ impl Dictionary {
         let longer = name_suffixes(candidate.id).map(|suffix| format!("{}{suffix}", candidate.name));
         let given = self.roster.get(&candidate.id).map(|member| &member.node.name);
         if let Some(kept) = longer.iter().find(|name| given == Some(name)) {
-            // A node keeps its suffix, even if the node that it clashed with has left.
+            // A node whose name got a suffix to make it unique keeps that suffix, even if the node that it clashed with has left.
             node.name.clone_from(kept);
         } else if taken(&node.name) {
             node.name = longer.iter().find(|name| !taken(name)).expect("ids differ").clone();
         }
-        // Older builds ignore `shares`, and all nodes must agree on whether an entry changed. So it changes only with a restart.
+        // `shares` (the node uses a shared archive) may change only with a restart. Older builds ignore the field, and all nodes
+        // must agree on whether this command changed the roster entry.
         if let Some(known) = self.roster.get(&node.id).filter(|known| known.node.incarnation == node.incarnation) {
             node.shares = known.node.shares;
         }

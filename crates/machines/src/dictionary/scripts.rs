@@ -12,33 +12,33 @@ use keyval_types::FeatureLevel;
 
 use crate::dictionary::Dictionary;
 
-/// A limit on stored sources.
+/// A limit on the number and total size of the Lua scripts or function libraries that the dictionary stores.
 #[derive(Clone, Copy, Debug)]
 pub struct Quota {
-    /// How many there may be.
+    /// The maximum number of scripts or libraries.
     pub count: usize,
-    /// Their size together.
+    /// The maximum total size of their source code, in bytes.
     pub bytes: usize,
     what: &'static str,
     remedy: &'static str,
 }
 
-/// The scripts of `SCRIPT LOAD`.
+/// The quota for scripts stored by `SCRIPT LOAD`.
 pub const LOADED: Quota = Quota { count: 10_000, bytes: 4 << 20, what: "loaded scripts", remedy: "SCRIPT FLUSH" };
 
-/// The scripts of `EVAL`. The oldest are evicted to make room.
+/// The quota for scripts cached by `EVAL`. The oldest are evicted to make room.
 pub const CACHED: Quota = Quota { count: 500, bytes: 2 << 20, what: "cached scripts", remedy: "SCRIPT FLUSH" };
 
-/// The function libraries.
+/// The quota for function libraries.
 pub const LIBRARIES: Quota = Quota { count: 1_000, bytes: 4 << 20, what: "libraries", remedy: "FUNCTION DELETE" };
 
 impl Quota {
-    /// Whether this many sources of this size fit.
+    /// Whether `count` scripts or libraries with a total size of `bytes` fit within this quota.
     pub fn allows(&self, count: usize, bytes: usize) -> bool {
         count <= self.count && bytes <= self.bytes
     }
 
-    /// The text of the error for exceeding it.
+    /// The text of the error reply for exceeding this quota.
     pub fn refusal(&self) -> String {
         let Self { count, bytes, what, remedy } = self;
         format!("ERR a mesh stores at most {count} {what} of {} MiB together; make room with {remedy}", bytes >> 20)

@@ -1,7 +1,7 @@
 //! The compact encoding of the dictionary in Raft snapshots.
 //!
-//! Incarnations and causes repeat across chains, so they are listed once and referenced by index. A chain then takes about twenty
-//! bytes. The counts are derived from the chains and are not stored.
+//! Node incarnations and the causes of chain changes repeat across chains, so they are listed once and referenced by index. A chain
+//! then takes about twenty bytes. The replica counts are derived from the chains and are not stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,35 +37,37 @@ pub(super) struct Snapshot {
     /// length.
     #[serde(default)]
     begun: Vec<(u16, Epoch)>,
-    /// Present above the base feature level.
+    /// The committed feature level and the mesh id. Present only above the base level, where `header` does not hold the id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     raised: Option<(FeatureLevel, MeshId)>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     expired: BTreeSet<NodeId>,
-    /// Present once a script was stored, which needs feature level 5.
+    /// The scripts and function libraries. Present once one was stored, which needs feature level 5.
     #[serde(default, skip_serializing_if = "Scripts::is_unused")]
     scripts: Arc<Scripts>,
-    /// Present after a `CONFIG SET`, which needs feature level 5.
+    /// The runtime parameters. Present after a `CONFIG SET`, which needs feature level 5.
     #[serde(default, skip_serializing_if = "RuntimeConfig::is_default")]
     config: RuntimeConfig,
-    /// Present from feature level 6.
+    /// The key with which nodes authenticate each other. Present from feature level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     peer_key: Option<PeerKey>,
-    /// Present once a user was stored, which needs feature level 6.
+    /// The ACL users. Present once one was stored, which needs feature level 6.
     #[serde(default, skip_serializing_if = "Users::is_unused")]
     users: Arc<Users>,
-    /// Present once an event was recorded, which needs feature level 7. Not part of the dictionary: see [`decode_snapshot`].
+    /// The event history. Present once an event was recorded, which needs feature level 7. [`decode_snapshot`] returns it
+    /// separately from the dictionary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     history: Option<Arc<History>>,
 }
 
-/// The data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the history.
+/// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
+/// history.
 pub fn encode_snapshot(dictionary: &Dictionary, history: &Arc<History>) -> Vec<u8> {
     let history = (history.last() > 0).then(|| Arc::clone(history));
     codec::encode(&Snapshot { history, ..dictionary.clone().into() })
 }
 
-/// Reads the data of a Raft snapshot. The history is empty below feature level 7.
+/// Decodes the data of a Raft snapshot into the dictionary and the event history, which is empty below feature level 7.
 ///
 /// # Errors
 /// When the data is malformed, or of a feature level that this build does not support.
@@ -75,7 +77,7 @@ pub fn decode_snapshot(data: &[u8]) -> Result<(Dictionary, Arc<History>), String
     Ok((snapshot.try_into()?, history))
 }
 
-/// The first field of a snapshot.
+/// The first field of a snapshot: the mesh id at the base feature level, and an error message for old builds above it.
 ///
 /// Release 0.1.0 skips fields that it does not know, so it would accept a snapshot of a higher level and misread it. Such
 /// a snapshot has a text where that release expects the mesh id. The release fails there and quotes the text.

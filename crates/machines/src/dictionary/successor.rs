@@ -8,7 +8,8 @@ use keyval_messages::ownership::{Member, NodeDescriptor};
 use keyval_types::{FeatureLevel, NodeId};
 
 impl Dictionary {
-    /// Another node that has the name and peer address of `member`, and is not suspected.
+    /// The node that replaces `member` after a restart with an empty disk: another node with the same name and peer address that is
+    /// not suspected.
     pub fn successor(&self, member: &Member) -> Option<&Member> {
         self.roster.values().find(|other| {
             other.node.id != member.node.id
@@ -18,7 +19,8 @@ impl Dictionary {
         })
     }
 
-    /// Gives the name of a node that is being removed to its successor. Older builds do not, and all nodes must apply a command alike.
+    /// Gives the name of a node that is being removed to the node that replaced it at the same address. This is gated by the
+    /// feature level, because older builds do not rename, and all nodes must apply a command alike.
     pub(super) fn pass_name_to_successor(&mut self, removed: NodeId) {
         let member = &self.roster[&removed];
         if self.feature_level < FeatureLevel::REJOINING || member.node.name != configured_name(&member.node) {
@@ -30,13 +32,14 @@ impl Dictionary {
     }
 }
 
-/// What is appended to a name that is taken: the end of the id, or else all of it.
+/// The suffixes that can make a duplicate node name unique, in order of preference: the last four digits of the id, then the whole
+/// id.
 pub(super) fn name_suffixes(id: NodeId) -> [String; 2] {
     let hex = id.to_string();
     [format!("-{}", &hex[hex.len() - 4..]), format!("-{hex}")]
 }
 
-/// The name that the node asked for.
+/// The node's configured name, without any suffix that was added to make it unique.
 fn configured_name(node: &NodeDescriptor) -> &str {
     name_suffixes(node.id).iter().find_map(|suffix| node.name.strip_suffix(suffix)).unwrap_or(&node.name)
 }
@@ -53,7 +56,7 @@ mod tests {
         NodeDescriptor { id: NodeId(0x22), ..candidate(2, 1) }
     }
 
-    /// Node 2 was removed after `newcomer` had been admitted.
+    /// Builds the dictionary that results from admitting node 2, admitting `newcomer`, and then removing node 2.
     fn after_removal(level: FeatureLevel, newcomer: NodeDescriptor, cause: fn(NodeId) -> Cause) -> Dictionary {
         let mut dictionary = Dictionary::bootstrap_at(level, MeshId(7), MeshSettings::default(), candidate(1, 1));
         changed(&mut dictionary, Command::Admit(candidate(2, 1)));

@@ -1,4 +1,4 @@
-//! Applies changes of the users.
+//! Applies changes to the ACL users that the dictionary stores.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use keyval_types::FeatureLevel;
 use crate::dictionary::Dictionary;
 
 impl Dictionary {
-    /// The users after a change.
+    /// Computes the ACL users that would result from a change, without applying it.
     ///
     /// # Errors
     /// The text of the error reply, when the change is refused.
@@ -20,7 +20,7 @@ impl Dictionary {
 
     pub(super) fn change_users(&mut self, change: &UserChange) -> Result<Vec<Event>, String> {
         self.users = Arc::new(self.changed_users(change)?);
-        // Events are readable without permission for `ACL USERS`, so they name no user.
+        // Clients may read events without the permission for `ACL USERS`, so the event text must not name a user.
         let text = match &change.edit {
             UserEdit::Put(..) => "ACL SETUSER changed a user",
             UserEdit::Delete(_) => "ACL DELUSER deleted users",

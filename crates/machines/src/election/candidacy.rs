@@ -11,7 +11,7 @@ use keyval_messages::events::EventKind;
 use keyval_messages::ownership::Role;
 use keyval_types::{Instant, NodeId};
 
-/// A witness campaigns itself after it has refused this many vote requests for an outdated log.
+/// A witness starts an election of its own after refusing this many vote requests from candidates with a log older than its own.
 const WITNESS_MAX_REFUSALS: u32 = 3;
 
 /// A learner forgets its commander after this many failure timeouts without contact.
@@ -21,13 +21,13 @@ const LEARNER_TIMEOUTS: u64 = 2;
 /// be too old to list it as a voter.
 const WITNESS_TIMEOUTS: u64 = 20;
 
-/// How many ticks of the failure timeout remain once the commander's port is found closed. A live commander sends a heartbeat every
-/// `TICKS / 5`.
+/// Once the commander's peer port is found closed, the election timer jumps to this many ticks before the failure timeout. That
+/// leaves time for a live commander's next heartbeat, which comes every `TICKS / 5`.
 const CLOSED_PORT_GRACE: u64 = TICKS / 4;
 
 impl Election {
-    /// Shortens the wait for a commander that seems to have exited. Its next message restores the full timeout, and the pre-vote
-    /// fails unless a majority misses it too.
+    /// Shortens the election timeout when the commander's port is closed, since its process has probably exited. If the commander
+    /// is alive, its next message restores the full timeout, and a pre-vote fails unless a majority has lost contact with it too.
     pub(super) fn on_port_closed(&mut self, node: NodeId) {
         if self.leader() == Some(node) {
             let elapsed = &mut self.node.raft.election_elapsed;
@@ -47,7 +47,8 @@ impl Election {
         if self.is_leader() {
             self.clock = now;
             if was_suspended && passed >= timing.failure_timeout && !self.is_sole_voter() {
-                // The others have probably elected a new commander by now, so this node must stop acting as one.
+                // This process was suspended for so long that the others have probably elected a new commander, so it must step
+                // down.
                 let reason =
                     format!("this process was suspended for {} ms while it was the commander", passed.as_millis());
                 self.step_down(reason, effects);
@@ -58,7 +59,8 @@ impl Election {
         self.clock = self.clock + timer::span(ticks, &timing);
         let mut elapsed = self.node.raft.election_elapsed as u64 + ticks;
         if was_suspended {
-            // Messages that arrived during the suspension are still unread. Allow one heartbeat interval for them.
+            // Messages that arrived while this process was suspended are still unread. Allow one heartbeat interval for them before
+            // campaigning.
             elapsed = elapsed.min(self.timeout_ticks().saturating_sub(TICKS / 5));
         }
         self.node.raft.election_elapsed = elapsed as usize;
@@ -70,7 +72,8 @@ impl Election {
             return;
         }
         if !self.writes.is_drained() {
-            // The node cannot vote for itself while writes are pending. Keep the timeout expired, so that it campaigns once they finish.
+            // The node cannot vote for itself while disk writes are pending. Keep the timeout expired, so that it campaigns once
+            // they finish.
             self.node.raft.election_elapsed = self.node.raft.election_elapsed.max(self.timeout_ticks() as usize);
             return;
         }
@@ -97,7 +100,8 @@ impl Election {
         }
     }
 
-    /// Clears the commander on a learner, which never campaigns and would otherwise keep referring others to a dead node.
+    /// Makes a learner forget a silent commander. A learner never campaigns, so it would otherwise keep referring others to a dead
+    /// node.
     pub(super) fn forget_commander(&mut self, effects: &mut Vec<Effect>) {
         let Some(lost) = self.leader() else { return };
         let text = format!("no contact with {} for too long", self.name(lost));
@@ -162,13 +166,15 @@ impl Election {
         self.config.role == Role::Witness
     }
 
-    /// Sets the Raft priority to this node's current connectivity, undoing any override for a single vote request.
+    /// Sets the Raft election priority to the number of nodes that this node reaches, undoing any override for a single vote
+    /// request.
     pub(super) fn reset_priority(&mut self) {
         let priority = if self.may_campaign() { self.timer.priority(self.last_leader) } else { 0 };
         self.node.raft.set_priority(priority);
     }
 
-    /// Whether this node may campaign: it must be a voter, and a witness qualifies only after refusing several outdated candidates.
+    /// Whether this node may campaign: it must be a voter, and a witness qualifies only after refusing several candidates with
+    /// outdated logs.
     pub(super) fn may_campaign(&self) -> bool {
         (self.config.role != Role::Witness || self.outdated_candidates >= WITNESS_MAX_REFUSALS)
             && self.node.raft.promotable()

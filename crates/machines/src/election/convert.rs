@@ -222,7 +222,7 @@ mod tests {
         proposed_by_the_library.set_entry_type(lib::EntryType::EntryConfChangeV2);
         let ours = entry_out(&proposed_by_the_library);
         assert_eq!(ours.payload, Payload::Seats(MembershipChange::default()));
-        // The entry also survives encoding and the conversion back.
+        // The empty entry also survives encoding, decoding and the conversion back to the raft-rs type.
         let decoded: Entry = codec::decode(&codec::encode(&ours)).unwrap();
         let back = entry_in(decoded);
         assert_eq!(back.get_entry_type(), lib::EntryType::EntryConfChangeV2);

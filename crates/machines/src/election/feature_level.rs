@@ -1,11 +1,12 @@
-//! The election machine's part in feature levels: it publishes what peers support, and stops a node that is too old.
+//! Publishes the feature level that each peer supports, and stops this node if its build is too old for the mesh's level.
 
 use super::Election;
 use crate::dictionary::check_supported;
 use keyval_types::{FeatureLevel, Incarnation, NodeId};
 
 impl Election {
-    /// Makes this node behave like a build that supports no higher level, so that the simulator can run mixed versions.
+    /// Makes this node behave like a build whose highest feature level is `supported`, so that the simulator can run mixed
+    /// versions.
     #[must_use]
     pub fn with_feature_level(mut self, supported: FeatureLevel) -> Self {
         self.supported_level = supported;
@@ -19,12 +20,13 @@ impl Election {
         }
     }
 
-    /// Copies the reports into the dictionary, which is then published again. They only matter during an upgrade.
+    /// Copies the feature levels that peers support into the local dictionary, which is then published again. Skipped unless an
+    /// upgrade is under way, that is, this build supports more than the committed level.
     pub(super) fn attach_reported_levels(&mut self) {
         if self.dictionary().is_none_or(|dictionary| dictionary.feature_level() >= self.supported_level) {
             return;
         }
-        // This process is the newest incarnation of its node.
+        // Record this node's own level under the highest incarnation, so that no other report can override it.
         self.reported_levels.insert(self.config.me, Incarnation(u64::MAX), self.supported_level);
         if self.dictionary().is_some_and(|dictionary| !dictionary.reported.is_same(&self.reported_levels))
             && let Some(dictionary) = self.node.mut_store().dictionary_mut()
@@ -33,7 +35,7 @@ impl Election {
         }
     }
 
-    /// Ends the process if the level is too high for this build.
+    /// Ends the process if this build does not support the given feature level.
     pub(super) fn end_unless_supported(&mut self, level: FeatureLevel) {
         if let Err(reason) = check_supported(level, self.supported_level) {
             self.exit(reason);

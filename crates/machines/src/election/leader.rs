@@ -18,7 +18,7 @@ use keyval_messages::ownership::{Command, MemberState, Role, VoterPreference};
 use keyval_types::{Instant, NodeId, Term, Timing};
 use keyval_wire::codec;
 
-/// A node that is at most this many entries behind counts as caught up.
+/// A follower whose log is at most this many entries behind the leader's counts as caught up.
 const MAX_CAUGHT_UP_LAG: u64 = 16;
 
 /// The state that this node keeps while it is the leader of one term.
@@ -29,11 +29,11 @@ pub(super) struct LeaderState {
     pub last_response: BTreeMap<NodeId, Instant>,
     /// When each snapshot in flight was sent. raft-rs does not detect a lost snapshot, so these time out here.
     pub snapshots: BTreeMap<NodeId, Instant>,
-    /// The pending requests to confirm leadership.
+    /// The pending requests to confirm leadership with a quorum (ReadIndex).
     pub rounds: ReadIndexRounds,
     /// The request id of each pending proposal, by log index. An entry of this term at that index is that proposal.
     pub proposals: BTreeMap<u64, u64>,
-    /// Set when the membership plan may have a new step: after entries were applied, and at each heartbeat.
+    /// Whether to check again if voters or learners must change. Set after entries were applied, and at each heartbeat.
     pub replan: bool,
     /// Removals from the roster that wait until the node is no longer a voter.
     removals: Vec<Removal>,
@@ -41,7 +41,7 @@ pub(super) struct LeaderState {
     removed_members: BTreeMap<NodeId, (u64, Instant)>,
     /// The target and the deadline of the leadership transfer in progress.
     transfer: Option<(NodeId, Instant)>,
-    /// When the periodic duties run next.
+    /// When the leader's periodic work (heartbeats, quorum check, snapshot retries) runs next.
     next_heartbeat: Instant,
     /// When the last heartbeat was broadcast.
     last_broadcast: Instant,
@@ -159,7 +159,7 @@ impl Election {
         }
     }
 
-    /// Tracks response times for exactly the current members. A new member counts as having just responded.
+    /// Updates `last_response` to list exactly the current voters and learners. A new member counts as having just responded.
     fn track_members(&mut self, now: Instant) {
         let seats = self.node.store().seats();
         let members: Vec<NodeId> = [&seats.voters, &seats.outgoing, &seats.learners, &seats.learners_next]
@@ -364,7 +364,8 @@ impl Election {
         }
     }
 
-    /// Tracks the members that are off the roster, so that they keep receiving the log until they learn of their removal.
+    /// Tracks the Raft members that were removed from the roster, so that they keep receiving the log until they learn of their
+    /// removal.
     fn track_removed_members(&mut self, now: Instant) {
         let Some(dictionary) = self.node.store().dictionary().cloned() else { return };
         let (seats, index) = (self.node.store().seats().clone(), self.node.store().applied().index);
@@ -402,7 +403,8 @@ impl Election {
             }
             Some(node) => {
                 if let Some(leader_state) = &mut self.leader_state {
-                    // An earlier removal of the same node has been abandoned by its caller.
+                    // Replace any pending removal of the same node: the caller has retried, so it no longer waits for the earlier
+                    // request.
                     leader_state.removals.retain(|removal| removal.node != node);
                     leader_state.removals.push(Removal { request, node, command });
                     leader_state.replan = true;

@@ -29,7 +29,7 @@ pub(super) struct NodeStatus {
     pub on_roster: bool,
     /// The node is about to be removed, or an operator has made it a learner. It must give up its vote.
     pub leaving: bool,
-    /// The node is still moving its ranges away. It gives up its vote only if a learner can take it.
+    /// The node is moving its ranges away in order to leave. It gives up its vote only if a learner can replace it as voter.
     pub draining: bool,
     /// An operator wants the node to vote.
     pub wanted: bool,
@@ -45,20 +45,21 @@ pub(super) struct NodeStatus {
     pub caught_up: bool,
     /// The node is a witness, so it cannot act as commander.
     pub witness: bool,
-    /// The node is off the roster and has learned that, or cannot be informed.
+    /// The node was removed from the roster, and either has learned of its removal or cannot be informed of it.
     pub knows_removal: bool,
 }
 
 /// The commander's next step towards the planned membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Propose this change.
+    /// Propose this change of voters and learners.
     Change(MembershipChange),
     /// The commander itself is leaving, so it must transfer leadership first.
     HandOver,
 }
 
-/// The input of the plan. `nodes` has every roster member and every Raft member, including this node.
+/// What the commander knows when it plans the Raft membership. `nodes` has every roster member and every Raft member, including
+/// this node.
 pub(super) struct View<'a> {
     pub me: NodeId,
     pub seats: &'a Membership,
@@ -66,7 +67,7 @@ pub(super) struct View<'a> {
     pub nodes: &'a BTreeMap<NodeId, NodeStatus>,
 }
 
-/// Returns the next step, or `None` if the membership needs no change.
+/// Returns the commander's next change to the Raft membership, or `None` if it needs none.
 pub(super) fn plan(view: &View<'_>) -> Option<Step> {
     if !view.seats.outgoing.is_empty() {
         return Some(Step::Change(MembershipChange::default()));
@@ -118,7 +119,8 @@ impl View<'_> {
     fn promotable(&self) -> Vec<NodeId> {
         let ready = |node: &NodeId| {
             let status = self.status(*node);
-            // A promotion can only be undone by a majority, so a node that may have just failed must not get one.
+            // Require a recent response. Promoting a node that has just failed could cost the majority that is needed to demote it
+            // again.
             status.on_roster && status.live && status.responsive && status.caught_up
         };
         let mut promotable: Vec<NodeId> = self.seats.learners.iter().copied().filter(ready).collect();
@@ -168,8 +170,8 @@ impl View<'_> {
         } else {
             change.gone.push(leaver);
         }
-        // The node keeps its vote if the remaining voters would have no reachable majority. This holds even if it is silent itself: the
-        // change could commit later, when this node is back and another voter is not.
+        // The leaving node keeps its vote if the remaining voters would have no reachable majority. This holds even if it is silent
+        // itself: the change could commit later, when the leaving node is back and another voter is not.
         self.has_reachable_majority(&self.voters_after(&change)).then_some(change)
     }
 
@@ -241,7 +243,7 @@ impl View<'_> {
         let wanted = match count % 2 {
             0 => 1,
             _ if promotable.len() >= 2 && room >= 2 => 2,
-            // Two nodes both vote, and so do the only two reachable nodes.
+            // Voters are normally added in pairs, but a single voter gets a second one if only two nodes exist or are reachable.
             _ if count == 1 && (roster_size == 2 || expected == 2) => 1,
             _ => 0,
         };
@@ -263,11 +265,11 @@ impl View<'_> {
         (!last.is_empty()).then(|| MembershipChange { learners: last, why, ..Default::default() })
     }
 
-    /// Demotes dead voters if the rest then tolerate more failures.
+    /// Demotes dead voters if the smaller set of voters can then tolerate more failures.
     fn shrink(&self) -> Option<MembershipChange> {
         let is_alive = |node: &NodeId| *node == self.me || !self.status(*node).dead;
         let (mut alive, dead): (Vec<NodeId>, Vec<NodeId>) = self.voters().partition(is_alive);
-        // The commander has the first claim to stay a voter, then the other drones.
+        // Sort by who should stay a voter: the commander first, then the other drones, then witnesses.
         alive.sort_by_key(|node| (*node != self.me, self.status(*node).witness, *node));
         let left = if alive.len() % 2 == 1 { alive.len() } else { alive.len().saturating_sub(1) };
         let now = (alive.len() + 1).saturating_sub(majority(self.seats.voters.len()));
@@ -405,7 +407,7 @@ mod tests {
                 let spare = |voters: &[NodeId]| living(voters) as i64 - majority(voters.len()) as i64;
                 let context = format!("{nodes} {voters:?} {step:?}");
                 assert!(voters_after.contains(&NodeId(1)), "{context}");
-                // Only a leaving node may reduce the margin of live voters.
+                // A change must not make a majority of live voters harder to reach, unless a node is leaving or was removed.
                 let leaves = nodes.chars().any(|letter| matches!(letter, 'g' | 'x'));
                 assert!(leaves || spare(&voters_after) >= spare(&ids(voters)).min(0), "{context}");
                 assert!(
@@ -427,7 +429,7 @@ mod tests {
         assert_eq!(changed(next(&[1, 2, 3], &[], "lql", 5)), change(&[], &[2], &[]));
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lgdl", 5)), change(&[4], &[2], &[]));
         assert_eq!(next(&[1, 2, 3], &[], "lgs", 5), None);
-        // A leaving voter that cannot be demoted yet does not block the next one.
+        // Voter 2 is leaving but cannot be demoted yet. That does not block the removal of voter 3, which is off the roster.
         assert_eq!(changed(next(&[1, 2, 3], &[], "lgx", 5)), change(&[], &[], &[3]));
     }
 

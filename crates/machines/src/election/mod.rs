@@ -1,4 +1,4 @@
-//! The consensus machine of a node: elects the commander and replicates the log that builds the dictionary.
+//! The Raft state machine of a node: elects the commander and replicates the log that builds the dictionary.
 //!
 //! The protocol is Raft (Ongaro and Ousterhout, 2014) as implemented by raft-rs, with pre-vote, check-quorum, joint consensus and
 //! ReadIndex. The Raft leader is the mesh's *commander*. Every node applies the committed log to its dictionary and publishes the result
@@ -22,7 +22,7 @@
 //! The types of raft-rs stay inside this module (`convert`). It reads an in-memory copy of the log (`storage`), and its log lines go to
 //! `tracing` (`logging`). It panics when one of its invariants is broken, and that is meant to end the process.
 //!
-//! Other machines decide what commands do (`dictionary`), which are proposed (`ownership`), and which peers are reachable (`heartbeat`).
+//! Other modules decide what commands do (`dictionary`), which are proposed (`ownership`), and which peers are reachable (`heartbeat`).
 
 mod candidacy;
 mod convert;
@@ -66,34 +66,34 @@ use validate::{LocalState, Rejection};
 
 pub use crate::deprecated::election::*;
 
-/// The consensus state of this node. It is published whole on every change, so the data plane reads it without asking this machine.
+/// The consensus state of this node. It is published whole on every change, so that the data plane can read it without a request.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Published {
-    /// The dictionary as applied here.
+    /// The dictionary, as of the last log entry that this node has applied.
     pub dictionary: Arc<Dictionary>,
     /// The newest term that is durable on this node.
     pub term: Term,
-    /// The commander of that term, if known.
+    /// The commander of `term`, if known.
     pub commander: Option<NodeId>,
     /// Whether this node is the commander and has committed an entry in its own term. Only then may it act as commander.
     pub commanding: bool,
-    /// The voters and learners, as applied here.
+    /// The Raft voters and learners, as of the last log entry that this node has applied.
     pub seats: Membership,
 }
 
-/// The inputs of the election machine.
+/// The inputs of the `Election` state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline has passed.
+    /// The instant that `Machine::deadline` returned has passed.
     Timer,
     /// A Raft message has arrived from another roster member.
     Peer {
-        /// The sender.
+        /// The node that sent the Raft message.
         from: NodeId,
-        /// The message.
+        /// The Raft message that was received.
         message: ElectionMessage,
     },
-    /// The write with this number and all earlier ones are durable.
+    /// The Raft journal write with this number, and all earlier ones, are durable.
     Persisted(u64),
     /// A journal write failed with this error.
     DiskFailed(String),
@@ -104,9 +104,10 @@ pub enum Input {
         /// The command to replicate.
         command: Command,
     },
-    /// Confirm with a quorum, in a round that starts after this request, that this node is the commander. Answered by `Confirmed` or `Again`.
+    /// Confirm that this node is still the commander, with a quorum heartbeat (ReadIndex) sent after this request. Answered by
+    /// `Confirmed` or `Again`.
     Confirm {
-        /// The caller's request id.
+        /// The caller's id for this request, which the reply repeats.
         ask: u64,
     },
     /// Transfer leadership to another voter.
@@ -117,7 +118,7 @@ pub enum Input {
     /// The operator asserts that a majority of the voters is permanently lost. This node becomes the only voter, if its dictionary has
     /// exactly this version.
     TakeOver(Version),
-    /// The roster members that the heartbeat machine currently finds reachable, including this node.
+    /// The roster members that the failure detector (`heartbeat`) currently finds reachable, including this node.
     Hears(BTreeSet<NodeId>),
     /// A peer's host refused a connection, so its process has probably exited.
     PortClosed(NodeId),
@@ -125,73 +126,73 @@ pub enum Input {
     TimeOut,
     /// A handshake showed the highest feature level that a peer supports.
     PeerLevel {
-        /// The peer.
+        /// The peer that completed the handshake.
         node: NodeId,
         /// The incarnation that took part in the handshake.
         incarnation: Incarnation,
-        /// Its highest level, or this node's if that is lower.
+        /// The highest feature level that the peer supports, capped at the highest that this node supports.
         level: FeatureLevel,
     },
-    /// Another machine of this node has an event for the history.
+    /// Another state machine of this node has an event for the mesh's replicated event history.
     Observe(Event),
-    /// A node, possibly this one, has events for the history.
+    /// A node, possibly this one, has sent the commander events to add to the replicated event history.
     Observed {
-        /// The sender.
+        /// The node that observed and sent the events.
         from: NodeId,
-        /// Its events.
+        /// The events to add to the history.
         observations: Observations,
     },
 }
 
-/// The effects of the election machine.
+/// What the `Election` state machine asks its actor to do.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Write and sync this, then reply with `Persisted`.
+    /// Write this to the Raft journal and sync it, then reply with `Input::Persisted`.
     Persist(JournalWrite),
     /// Send a Raft message to a roster member. It may be lost.
     Send {
-        /// The recipient.
+        /// The node to send the Raft message to.
         to: NodeId,
-        /// The message.
+        /// The Raft message to send.
         message: ElectionMessage,
     },
-    /// The consensus state has changed.
+    /// Pass the changed consensus state (dictionary, term, commander, voters) to the rest of this node.
     Publish(Arc<Published>),
     /// The reply to `Input::Propose`.
     Proposed {
-        /// The id of the request.
+        /// The request id from `Input::Propose`.
         request: u64,
         /// The result of the proposal.
         outcome: Proposed,
     },
-    /// A quorum has confirmed that this node is the commander, in a round that started after the `Input::Confirm`.
+    /// A quorum has confirmed that this node is the commander, in a ReadIndex round that started after the `Input::Confirm`.
     Confirmed {
-        /// The id of the request.
+        /// The request id from `Input::Confirm`.
         ask: u64,
         /// The term in which this node is the commander.
         term: Term,
-        /// The dictionary version applied here. It includes everything that was committed when the round started.
+        /// This node's dictionary version. It includes everything that was committed when the leadership check started.
         version: Version,
     },
     /// Leadership could not be confirmed. The caller may retry later.
     Again {
-        /// The id of the request.
+        /// The request id from `Input::Confirm`.
         ask: u64,
     },
     /// Log an event for operators.
     Note(Event),
-    /// Send observations to the commander; they may be lost.
+    /// Send events that this node has observed to the commander, for the replicated event history. The message may be lost.
     SendObservations {
         /// The commander, which may be this node.
         to: NodeId,
-        /// The oldest observations that are not in the history yet.
+        /// The oldest events that this node has observed and that are not in the replicated history yet.
         observations: Observations,
     },
-    /// The event history has changed, or what this node is waiting to add to it.
+    /// The replicated event history has changed, or the list of events that this node is waiting to add to it has.
     History {
-        /// The history as applied here.
+        /// The event history, as of the last log entry that this node has applied.
         history: Arc<History>,
-        /// This node's observations that are not in the history yet, oldest first.
+        /// The events that this node has observed and that are not in the history yet, oldest first.
         unrecorded: Vec<UnrecordedEvent>,
     },
     /// The process must exit now, for this reason: a broken invariant or a failing disk.
@@ -211,10 +212,10 @@ pub enum Proposed {
     NotCommander,
 }
 
-/// The configuration of an election machine.
+/// The configuration of the `Election` state machine.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node.
+    /// The id of the local node.
     pub me: NodeId,
     /// This node's role. A witness votes, and campaigns only as a last resort.
     pub role: Role,
@@ -259,7 +260,7 @@ fn new_raft_node(config: &Config, storage: RaftStorage) -> RawNode<RaftStorage> 
     RawNode::new(&config, storage, &logging::logger()).expect("the Raft configuration is valid")
 }
 
-/// The consensus machine of one node.
+/// The state machine that runs Raft on one node: it elects the commander and applies the log to the dictionary.
 pub struct Election {
     config: Config,
     /// The raft-rs state machine, which owns the in-memory log.
@@ -274,7 +275,7 @@ pub struct Election {
     last_round: u64,
     /// The instant up to which elapsed time has been converted into ticks for raft-rs.
     clock: Instant,
-    /// The deadline after the last step. A step that comes much later shows that the process was suspended.
+    /// The timer deadline as of the last step. A step that comes much later than this shows that the process was suspended.
     due: Option<Instant>,
     /// The last commander that this node knew.
     last_leader: Option<NodeId>,
@@ -282,7 +283,7 @@ pub struct Election {
     last_leader_term: u64,
     /// Since when this node has known no commander.
     leaderless_since: Option<Instant>,
-    /// On a witness: how many vote requests it has refused for an outdated log since it last had a commander.
+    /// On a witness: how many candidates it has refused, since it last had a commander, because their logs were older than its own.
     outdated_candidates: u32,
     /// For each candidate that has requested a pre-vote since the commander last changed: the term that it campaigns for, and this node's
     /// priority at the time.
@@ -299,7 +300,7 @@ pub struct Election {
     supported_level: FeatureLevel,
     /// The highest feature level of each peer, as learned from handshakes.
     reported_levels: ReportedLevels,
-    /// The events that wait to enter the history.
+    /// The locally observed events that are waiting to enter the replicated event history.
     observer: Observer,
 }
 
@@ -337,7 +338,7 @@ impl Machine for Election {
 }
 
 impl Election {
-    /// Creates the machine from the contents of its journal. A new node has an empty journal and waits for the commander's snapshot.
+    /// Creates the state machine from its Raft journal. A new node has an empty journal and waits for the commander's snapshot.
     ///
     /// # Panics
     /// If `config.me` is 0, which raft-rs reserves for "no node".
@@ -430,7 +431,7 @@ impl Election {
         Event { kind, term: Term(self.node.raft.term), version: self.version(), node, ranges: Vec::new(), text }
     }
 
-    /// Logs something that only this node knows, and queues it for the history.
+    /// Logs an event that only this node has observed, and queues it for the replicated event history.
     fn note(&mut self, kind: EventKind, node: Option<NodeId>, text: String, effects: &mut Vec<Effect>) {
         let event = self.event(kind, node, text);
         self.observe(&event);

@@ -16,23 +16,24 @@ use keyval_messages::ownership::Command;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now};
 use keyval_wire::codec;
 
-/// A node keeps this many observations while no commander records them. Beyond that the newest is replaced, since the first ones explain an outage.
+/// The most events that a node queues while no commander adds them to the history. Beyond that, a new event replaces the newest,
+/// since the first ones explain an outage.
 const MAX_UNRECORDED: usize = 32;
 
-/// One Raft entry carries the observations of at most this many nodes.
+/// One Raft entry carries the observed events of at most this many nodes.
 const MAX_OBSERVERS_PER_ENTRY: usize = 16;
 
-/// The observations on their way through this node.
+/// Queues observed events until they are in the replicated history: this node's own and, on the commander, those of other nodes.
 #[derive(Default)]
 pub(super) struct Observer {
-    /// The time of the current step.
+    /// The current time, as passed to the state machine's latest `step`.
     pub now: Now,
     incarnation: Incarnation,
     last_sequence: u64,
     unrecorded: VecDeque<UnrecordedEvent>,
-    /// The newest observation that was sent, to which commander, and when.
+    /// The sequence number of the newest event that was sent for recording, the commander that it went to, and when.
     sent: Option<(u64, NodeId, Instant)>,
-    /// On the commander: each node's newest batch that is not proposed yet, and when it arrived.
+    /// On the commander: each node's newest batch of observed events that is not proposed to Raft yet, and when it arrived.
     inbox: BTreeMap<NodeId, (Instant, Observations)>,
     /// The history and `last_sequence` as they were last published.
     published: Option<(Arc<History>, u64)>,
@@ -56,7 +57,7 @@ impl Observer {
         }
     }
 
-    /// Takes a batch from the inbox, with its ages as of now.
+    /// Takes one node's batch of events from the commander's inbox, and adds the time that it waited there to each event's age.
     fn take_batch(&mut self) -> Option<Observations> {
         let (_, (arrived, mut batch)) = self.inbox.pop_first()?;
         let waited_ms = self.age_ms(arrived);
@@ -66,14 +67,14 @@ impl Observer {
 }
 
 impl Election {
-    /// Sets the incarnation of this process, by which the history tells its observations from those of earlier ones.
+    /// Sets the incarnation of this process, so that the event history can tell its events from those of the node's earlier runs.
     #[must_use]
     pub fn with_incarnation(mut self, incarnation: Incarnation) -> Self {
         self.observer.incarnation = incarnation;
         self
     }
 
-    /// The event history as applied here.
+    /// The replicated event history, as of the last log entry that this node has applied.
     pub fn history(&self) -> &Arc<History> {
         self.storage().history()
     }
@@ -82,7 +83,7 @@ impl Election {
         self.dictionary().is_some_and(|dictionary| dictionary.feature_level() >= FeatureLevel::OBSERVABILITY)
     }
 
-    /// Queues an event for the history.
+    /// Queues an event that this node has observed, to be sent to the commander for the replicated history.
     pub(super) fn observe(&mut self, event: &Event) {
         if !self.has_history() {
             return;
@@ -98,7 +99,7 @@ impl Election {
         });
     }
 
-    /// Logs an event that every node sees. Only the commander of `term` queues it for the history.
+    /// Logs an event that every node sees. To avoid duplicates, only the commander of `term` queues it for the replicated history.
     pub(super) fn note_for_all(&mut self, term: u64, event: Event, effects: &mut Vec<Effect>) {
         if self.leads_in(term) {
             self.observe(&event);
@@ -119,7 +120,8 @@ impl Election {
         }
     }
 
-    /// Sends the unrecorded observations if one is new, the commander is, or the last attempt has timed out.
+    /// Sends the commander this node's events that are not in the history yet, if there is a new event, the commander has changed,
+    /// or the last send has timed out.
     pub(super) fn send_observations(&mut self, effects: &mut Vec<Effect>) {
         if !self.is_leader() {
             self.observer.inbox.clear();
@@ -141,24 +143,25 @@ impl Election {
         self.observer.unrecorded.retain(|observation| !history.has_observation(me, incarnation, observation.sequence));
     }
 
-    /// Wraps a command for the log, with the observations that wait.
+    /// Wraps a command for the Raft log, adding the wall-clock time and the observed events that wait to enter the history.
     pub(super) fn timed(&mut self, command: Option<&Command>) -> Command {
         let observations = std::iter::from_fn(|| self.observer.take_batch()).take(MAX_OBSERVERS_PER_ENTRY).collect();
         Command::Timed { wall_ms: self.observer.now.wall_ms, observations, command: command.cloned().map(Box::new) }
     }
 
-    /// Runs at each heartbeat of the commander. It waits until the whole log is applied, so a stalled commander does not pile up entries.
+    /// Proposes the queued events in a log entry of their own. Runs at each heartbeat of the commander, but only once the whole log
+    /// is applied, so that a stalled commander does not pile up entries.
     pub(super) fn propose_observations(&mut self) {
         let is_idle = self.storage().applied().index == self.node.raft.raft_log.last_index();
         if self.observer.inbox.is_empty() || !is_idle || !self.is_commanding() || self.is_witness() {
             return;
         }
         let data = codec::encode(&self.timed(None));
-        // The observers send them again.
+        // A failed proposal loses nothing: nodes resend their events until they appear in the history.
         let _ = self.node.propose(Vec::new(), data);
     }
 
-    /// Records the observations of a committed entry.
+    /// Adds to the history the events that nodes observed and that a committed log entry carries.
     pub(super) fn record_observations(&mut self, command: &Command) {
         if let Command::Timed { wall_ms, observations, .. } = command
             && !observations.is_empty()
@@ -168,7 +171,8 @@ impl Election {
         }
     }
 
-    /// Records the events of a committed entry. One that was proposed before the feature level rose has no time, so its commander observes them.
+    /// Adds to the history the events that applying a committed entry produced. An entry proposed before feature level 7 has no
+    /// timestamp, so the commander that proposed it queues those events as its own observations instead.
     pub(super) fn record_applied(&mut self, term: u64, command: &Command, events: &[Event]) {
         match command {
             _ if events.is_empty() => {}

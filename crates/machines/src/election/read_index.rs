@@ -12,28 +12,29 @@ use std::time::Duration;
 use super::Effect;
 use keyval_types::{Instant, Timing};
 
-/// Added to the minimum interval between rounds for each node. It is many times the cost of one heartbeat and its response.
+/// Each node in the mesh adds this much to the minimum interval between ReadIndex rounds. It is many times the cost of one
+/// heartbeat and its response.
 const INTERVAL_PER_NODE: Duration = Duration::from_micros(50);
 
-/// The confirmation requests of one term as leader.
+/// The requests to confirm leadership during one term, batched into ReadIndex rounds (one heartbeat exchange with a quorum each).
 #[derive(Default)]
 pub(super) struct ReadIndexRounds {
-    /// The id of the round in flight, or of the last one.
+    /// The id of the ReadIndex round in flight, or of the last one.
     number: u64,
-    /// The requests of the round in flight. Empty if there is no such round.
+    /// The request ids that the ReadIndex round in flight will answer. Empty if no round is in flight.
     current: Vec<u64>,
-    /// The requests that wait for the next round.
+    /// The request ids that wait for the next ReadIndex round.
     waiting: Vec<u64>,
-    /// When the latest round started.
+    /// When the latest ReadIndex round started.
     started_at: Option<Instant>,
-    /// How many nodes a round sends a heartbeat to.
+    /// How many nodes a ReadIndex round sends a heartbeat to.
     nodes: u32,
-    /// The read index, once a majority has responded. The round completes when the log is applied up to it.
+    /// The read index, once a majority has responded. The requests are answered when the log is applied up to this index.
     read_index: Option<u64>,
 }
 
 impl ReadIndexRounds {
-    /// Continues numbering after round `number`, so that no id is used twice in one incarnation.
+    /// Continues numbering ReadIndex rounds after `number`, so that this process never uses an id twice.
     pub(super) fn after(number: u64) -> Self {
         Self { number, ..Self::default() }
     }
@@ -46,7 +47,7 @@ impl ReadIndexRounds {
         self.waiting.push(ask);
     }
 
-    /// Starts a round if one is due, and returns its id as the ReadIndex context for raft-rs.
+    /// Starts a ReadIndex round for the waiting requests if one is due, and returns its id as the context for raft-rs.
     pub(super) fn begin(&mut self, now: Instant, timing: &Timing, nodes: usize) -> Option<Vec<u8>> {
         self.nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
         if !self.current.is_empty() || self.waiting.is_empty() || self.next_start(timing).is_some_and(|due| now < due) {
@@ -59,14 +60,14 @@ impl ReadIndexRounds {
         Some(self.number.to_be_bytes().to_vec())
     }
 
-    /// Records that a majority has confirmed the round `context`. `index` was the commit index when that round started.
+    /// Records that a majority has confirmed the ReadIndex round `context`. `index` was the commit index when that round started.
     pub(super) fn on_majority(&mut self, context: &[u8], index: u64) {
         if context == self.number.to_be_bytes() && !self.current.is_empty() {
             self.read_index = Some(index);
         }
     }
 
-    /// Completes the confirmed round if `applied` has reached its read index, and returns its requests.
+    /// Completes the confirmed ReadIndex round if the log is `applied` up to its read index, and returns the ids of its requests.
     pub(super) fn finish(&mut self, applied: u64) -> Vec<u64> {
         match self.read_index {
             Some(index) if index <= applied => {
@@ -77,7 +78,7 @@ impl ReadIndexRounds {
         }
     }
 
-    /// Fails the round in flight if it has taken a failure timeout.
+    /// Fails the requests of the ReadIndex round in flight if it has taken a whole failure timeout.
     pub(super) fn expire(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
         if self.expires(timing).is_some_and(|due| now >= due) {
             self.read_index = None;
@@ -90,7 +91,7 @@ impl ReadIndexRounds {
         effects.extend(self.current.into_iter().chain(self.waiting).map(|ask| Effect::Again { ask }));
     }
 
-    /// When the round in flight expires or the next one may start.
+    /// When the ReadIndex round in flight times out, or else when the next one may start.
     pub(super) fn deadline(&self, timing: &Timing) -> Option<Instant> {
         if !self.current.is_empty() {
             return self.expires(timing);

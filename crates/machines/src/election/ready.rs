@@ -8,7 +8,7 @@
 //! The commit index is persisted with the next write, or after one failure timeout. A node that loses it learns it again from the leader,
 //! and a separate write per commit would double the disk work while ranges move.
 //!
-//! While a received snapshot is being persisted, the machine ignores peers and timers. raft-rs holds two conflicting logs during that
+//! While a received snapshot is being persisted, this node ignores peers and timers. raft-rs holds two conflicting logs during that
 //! time, and would fail its own assertions.
 
 use std::mem;
@@ -24,15 +24,15 @@ use keyval_messages::ownership::Command;
 use keyval_types::{Instant, NodeId, Term, Timing};
 use keyval_wire::codec;
 
-/// Once this many messages wait for one write, the heartbeat responses among them are dropped.
+/// Once this many messages wait for one disk write, the heartbeat responses among them are dropped.
 const MAX_HELD_MESSAGES: usize = 64;
 
 /// The journal writes in flight, and everything that waits for them.
 #[derive(Default)]
 pub(super) struct PendingWrites {
-    /// The number of the newest write that was requested.
+    /// The number of the newest journal write that was requested.
     requested: u64,
-    /// The number of the newest write that is durable.
+    /// The number of the newest journal write that is durable.
     durable: u64,
     /// The number and the request time of each unfinished write, oldest first.
     in_flight: Vec<(u64, Instant)>,
@@ -107,7 +107,7 @@ impl PendingWrites {
         }
     }
 
-    /// Registers a write that replaces the whole log, and drops the messages that were held for the old one.
+    /// Registers a journal write that replaces the whole Raft log, and drops the unsent messages that refer to the old log.
     pub(super) fn write_replacement(&mut self, now: Instant, hard: lib::HardState) -> JournalWrite {
         self.held.clear();
         self.write(now, hard)
@@ -266,12 +266,13 @@ impl Election {
         if let Some(Command::RaiseFeatureLevel(level)) = command.untimed() {
             self.end_unless_supported(*level);
         }
-        // The entries after one that this build cannot apply would be misread.
+        // Stop if the node is exiting, as after a feature level that this build lacks: it would misread this entry and later ones.
         if self.exit_reason.is_some() {
             return;
         }
         self.record_observations(&command);
-        // Leaving the dictionary alone spares the stores a new copy of it.
+        // The entry carries only events. Return before `dictionary_mut`, which would copy the dictionary and send the copy to all
+        // stores.
         if command.untimed().is_none() {
             return;
         }
@@ -348,7 +349,8 @@ impl Election {
         }
     }
 
-    /// Requests the writes that nothing waits for: a snapshot of a long log, or the commit index.
+    /// Requests the journal writes that no message waits for: a snapshot if the log has grown long, or else an overdue commit
+    /// index.
     fn persist_deferred(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let hard = self.node.raft.hard_state();
         if let Some(snapshot) = self.node.mut_store().compact() {
@@ -364,7 +366,7 @@ impl Election {
     }
 }
 
-/// Splits messages that must wait for the disk into those that a planted bug sends early, and the rest.
+/// Splits the messages that must wait for the disk into those that a bug injected by the simulator sends too early, and the rest.
 fn split_planted_early(held: Vec<lib::Message>) -> (Vec<lib::Message>, Vec<lib::Message>) {
     let wrong = match () {
         () if planted::is(Bug::VoteUnsynced) => lib::MessageType::MsgRequestVoteResponse,

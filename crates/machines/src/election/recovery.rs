@@ -36,7 +36,7 @@ impl Election {
         self.note(EventKind::Noticed, Some(self.me()), text, effects);
     }
 
-    /// Why a takeover must be refused, or `None` if it may proceed.
+    /// Why this node must not make itself the only voter (`MESH TAKEOVER`), or `None` if it may.
     fn takeover_refusal(&self, now: Instant, version: Version) -> Option<String> {
         let min_wait = self.timing().failure_timeout * 2;
         let is_leaderless = self.leaderless_since.is_some_and(|since| now.since(since) >= min_wait);

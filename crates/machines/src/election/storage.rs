@@ -43,13 +43,13 @@ pub(super) struct RaftStorage {
     applied: LogPosition,
     /// The voters and learners.
     seats: Membership,
-    /// `None` until a new node has received its first snapshot.
+    /// The dictionary that results from the applied entries. `None` until a new node has received its first snapshot.
     dictionary: Option<Arc<Dictionary>>,
     /// The mesh's event history.
     history: Arc<History>,
     /// The index of the newest snapshot.
     snapshot_index: u64,
-    /// The size of the entries applied since that snapshot.
+    /// The size of the entries applied since the newest snapshot.
     bytes_since_snapshot: usize,
 }
 
@@ -188,7 +188,7 @@ impl RaftStorage {
         Some(snapshot)
     }
 
-    /// Drops the entries so far before the snapshot that sending the snapshot is cheaper than sending them.
+    /// Drops the log entries that lie so far before the snapshot that a lagging follower is better served by the snapshot.
     fn trim_tail(&mut self, snapshot_index: u64) {
         let behind = &self.entries[..(snapshot_index - self.truncated.index) as usize];
         let mut bytes = 0;

@@ -22,20 +22,21 @@ pub(super) const TICKS: u64 = 1_000;
 
 /// After this many failed elections a node's priority drops to zero, so that it votes for any candidate with an up-to-date log.
 const MAX_PRIORITY_ATTEMPTS: u32 = 3;
-/// The random window of the first retry, in ticks. It doubles with each further retry, up to `LAST_WINDOW`.
+/// The width, in ticks, of the random delay before a failed election is first retried. It doubles with each retry, up to
+/// `LAST_WINDOW`.
 const FIRST_WINDOW: u64 = TICKS / 2;
 const LAST_WINDOW: u64 = TICKS * 4;
-/// A failed candidate waits at least this long, in ticks.
+/// A candidate that failed to win waits at least this many ticks before it campaigns again.
 const MIN_RETRY_DELAY: u64 = TICKS / 4;
 
-/// The seeded election timer.
+/// The election timer. Its random timeouts come from a seed, so that simulations are reproducible.
 pub(super) struct ElectionTimer {
     rng: ChaCha8Rng,
     /// How many elections this node has started since it last had a commander.
     attempts: u32,
     /// The current election timeout, in ticks.
     timeout_ticks: u64,
-    /// The reachable roster members. Empty until the heartbeat machine first reports them.
+    /// The reachable roster members. Empty until the failure detector (`heartbeat`) first reports them.
     reachable: BTreeSet<NodeId>,
 }
 
@@ -68,19 +69,20 @@ impl ElectionTimer {
         }
     }
 
-    /// Counts an attempt and draws the timeout for its retry.
+    /// Counts an election that this node has started, and draws the random timeout after which it retries.
     pub(super) fn on_campaign(&mut self, roster_size: usize) {
         self.attempts += 1;
         self.draw_timeout(roster_size);
     }
 
-    /// Draws a short delay, in ticks. A node that has refused a worse connected candidate campaigns itself after this delay.
+    /// Draws a short random delay, in ticks. A node that has refused its vote to a candidate that reaches fewer nodes campaigns
+    /// itself after this delay.
     pub(super) fn draw_short_delay(&mut self) -> u64 {
         self.rng.gen_range(0..TICKS / 10)
     }
 
-    /// The number of reachable nodes, or zero after too many failed elections. The lost commander is not counted, because nodes notice its
-    /// failure at different times.
+    /// This node's election priority: the number of nodes that it reaches, or zero after too many failed elections. The `lost`
+    /// commander is not counted, because nodes notice its failure at different times.
     pub(super) fn priority(&self, lost: Option<NodeId>) -> i64 {
         if self.attempts >= MAX_PRIORITY_ATTEMPTS {
             return 0;
@@ -91,7 +93,8 @@ impl ElectionTimer {
     fn draw_timeout(&mut self, roster_size: usize) {
         self.timeout_ticks = match self.attempts {
             0 => {
-                // A fifth of the window is a penalty for unreachable peers, and the rest is random.
+                // Wait one failure timeout, plus up to 10% for unreachable peers so that well-connected nodes campaign first, plus
+                // up to 40% at random.
                 let missed = roster_size.saturating_sub(self.reachable.len()).min(roster_size) as u64;
                 let handicap =
                     if self.reachable.is_empty() { 0 } else { TICKS / 10 * missed / roster_size.max(1) as u64 };

@@ -11,7 +11,7 @@ use keyval_types::{NodeId, Version};
 
 /// The largest accepted term or index. No real counter comes near it, and the sum of two cannot overflow.
 const MAX_NUMBER: u64 = 1 << 56;
-/// Longer than any ReadIndex round id or campaign type.
+/// The size limit for a Raft message's `context`. Every valid context (a ReadIndex id or a campaign type) is shorter.
 const MAX_CONTEXT_BYTES: usize = 64;
 
 /// The local Raft state that a message is checked against.

@@ -1,4 +1,5 @@
-//! Compares wall clocks with the commander's, because a head expires keys by its own. Only warnings depend on it.
+//! Compares each node's wall clock with the commander's, because a head expires keys by its own clock. Only warnings depend on the
+//! result.
 //!
 //! From feature level 7 a heartbeat carries its sender's wall clock. A delay in transit makes the sender look behind, so the
 //! estimate is the largest difference within a window of uninterrupted heartbeats. Each node raises the event about its own clock.
@@ -12,19 +13,20 @@ use keyval_messages::events::EventKind;
 use keyval_messages::heartbeat::HeartbeatPayload;
 use keyval_types::{FeatureLevel, Instant, NodeId, Timing};
 
-/// A clock is skewed beyond this offset, or beyond two failure timeouts if that is more. The warning ends at half of it.
+/// A clock counts as skewed beyond this offset from the commander's, or beyond two failure timeouts if that is more. The warning
+/// clears once the offset falls to half that limit.
 const MIN_SKEW: Duration = Duration::from_secs(1);
 
-/// The commander names at most this many nodes. If its own clock is wrong, all others look skewed.
+/// The commander's heartbeats list at most this many nodes with skewed clocks. If its own clock is wrong, all others look skewed.
 const MAX_NAMED: usize = 8;
 
-/// An estimate is discarded after this many failure timeouts without a heartbeat.
+/// The estimate of a peer's clock offset is discarded after this many failure timeouts without a heartbeat from it.
 const STALE_AFTER: u32 = 10;
 
 /// How this node's wall clock and others compare with the commander's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Clocks {
-    /// By how many milliseconds this node's clock is ahead. It is 0 on the commander, and absent until it has been measured.
+    /// By how many milliseconds this node's clock is ahead of the commander's. It is 0 on the commander, and None until measured.
     pub offset_ms: Option<i64>,
     /// The nodes whose clocks are skewed, with their offsets.
     pub skewed: BTreeMap<NodeId, i64>,
@@ -40,7 +42,7 @@ pub fn describe_skew(name: &str, offset_ms: i64) -> String {
 #[derive(Debug, Default)]
 pub(super) struct PeerClock {
     last_sample: Instant,
-    /// When the current window began, and the largest difference in it.
+    /// When the current sampling window began, and the largest clock offset (peer minus this node, in milliseconds) sampled in it.
     window: Option<(Instant, i64)>,
     /// By how many milliseconds the peer is ahead of this node.
     ahead_ms: Option<i64>,
@@ -69,7 +71,7 @@ impl PeerClock {
 }
 
 impl Heartbeat {
-    /// The clocks as this node knows them now.
+    /// The offset of this node's wall clock from the commander's, and the nodes whose clocks are known to be skewed.
     pub fn clocks(&self, now: Instant) -> Clocks {
         if self.commander_since.is_some() {
             return Clocks { offset_ms: Some(0), skewed: self.skewed_clocks(now).into_iter().collect() };
@@ -88,13 +90,13 @@ impl Heartbeat {
         self.published.as_ref()?.commander
     }
 
-    /// The time that a heartbeat carries.
+    /// The wall-clock time to put in a heartbeat. None while the mesh's feature level is too low for that field.
     pub(super) fn wall_ms_to_send(&self) -> Option<u64> {
         let level = self.published.as_ref()?.dictionary.feature_level();
         (level >= FeatureLevel::OBSERVABILITY).then_some(self.wall_ms)
     }
 
-    /// The clocks that the commander names in its heartbeats.
+    /// The nodes with skewed clocks and their offsets, which the commander lists in its heartbeats. Empty on other nodes.
     pub(super) fn skewed_clocks(&self, now: Instant) -> Vec<(NodeId, i64)> {
         let skewed = self.recent_peers(now).filter(|(_, peer)| self.commander_since.is_some() && peer.clock.is_skewed);
         skewed.filter_map(|(node, peer)| Some((node, peer.clock.ahead_ms?))).take(MAX_NAMED).collect()
@@ -133,7 +135,7 @@ impl Heartbeat {
 mod tests {
     use super::*;
 
-    /// Feeds one sample per beat, and returns whether the clock counted as skewed at any time.
+    /// Feeds one clock offset per heartbeat interval, and returns whether the clock counted as skewed at any time.
     fn feed(clock: &mut PeerClock, samples: impl IntoIterator<Item = i64>) -> bool {
         let timing = Timing::default();
         samples.into_iter().fold(false, |was_skewed, ahead_ms| {

@@ -13,7 +13,7 @@ use keyval_types::{Instant, NodeId, Timing};
 /// Whether a peer's heartbeats reach this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contact {
-    /// The peer has no reason to send any, so its silence means nothing.
+    /// The peer has no reason to send heartbeats to this node, so its silence means nothing.
     NotExpected,
     /// The peer should send heartbeats. Its silence counts from this instant.
     ExpectedSince(Instant),
@@ -53,7 +53,7 @@ impl Heartbeat {
         running.is_some_and(|running| running > member.node.incarnation)
     }
 
-    /// Updates each peer's [`Contact`]. Runs once a beat.
+    /// Updates each peer's [`Contact`], which says whether its heartbeats arrive. Runs once per heartbeat interval.
     pub(super) fn review_contact(&mut self, now: Instant, timing: &Timing) {
         let expected: Vec<bool> = self.peers.keys().map(|node| self.expects_heartbeats(*node)).collect();
         for (peer, is_expected) in self.peers.values_mut().zip(expected) {

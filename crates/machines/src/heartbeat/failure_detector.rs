@@ -1,7 +1,8 @@
 //! Detects failed nodes: drones report silence, and the commander probes the node and then declares it suspect.
 //!
-//! A report decides nothing. Any number of reports about a live node cost one probe per T/5, and any later message from the node clears
-//! them. There are two exceptions, which stall their chains just as a dead node does, and so are probed like silent nodes:
+//! A report decides nothing. Any number of reports about a live node cost one probe per heartbeat interval, and any later message
+//! from the node clears them. There are two exceptions, which stall their chains just as a dead node does, and so are probed like
+//! silent nodes:
 //!
 //! - A *deaf* node sends heartbeats but receives nothing, so it grants no lease and accepts no write.
 //! - A *stuck* node does not apply the Raft log, usually because its disk hangs.
@@ -15,7 +16,7 @@ use super::{Effect, Heartbeat, Published, send};
 use keyval_messages::heartbeat::{FailureReason, HeartbeatMessage};
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
-/// The most reports kept about one node.
+/// The most failure reports that are kept about one node.
 const MAX_REPORTS: usize = 8;
 
 /// How long nodes may take to reconnect after a partition heals: a number of failure timeouts, and a minimum. A dead connection
@@ -23,13 +24,15 @@ const MAX_REPORTS: usize = 8;
 /// second.
 const RECONNECT_TIME: (u32, Duration) = (6, Duration::from_secs(3));
 
-/// A node may lag behind the committed dictionary for this many failure timeouts before it is stuck. Disks are slow at times.
+/// A node may lag behind the committed dictionary for this many failure timeouts before it counts as stuck. The limit is generous
+/// because disks are slow at times.
 const MAX_LAG_TIMEOUTS: u32 = 10;
 
-/// Each time a node gets stuck again, it must keep up for twice as long before it is trusted. This bounds the number of doublings.
+/// Each time a node again stalls in applying the Raft log, it must keep up for twice as long before it is trusted. This bounds the
+/// number of doublings.
 const MAX_RELAPSES: u32 = 6;
 
-/// A node's relapses are forgotten once it has kept up for this many times its probation.
+/// A node's earlier stalls in applying the Raft log are forgotten once it has kept up for this many times its `probation` period.
 const RELAPSE_MEMORY: u32 = 4;
 
 fn probation(max_lag: Duration, relapses: u32) -> Duration {
@@ -41,30 +44,34 @@ fn probation(max_lag: Duration, relapses: u32) -> Duration {
 pub(super) struct Suspicion {
     /// On the commander: the peer was declared suspect, and has not recovered since.
     suspect: bool,
-    /// On the commander: the suspect still sends heartbeats, but is deaf or stuck.
+    /// On the commander: the suspected peer still sends heartbeats, but receives nothing (`deaf`) or does not apply the Raft log
+    /// (`stuck`).
     is_impaired: bool,
-    /// On the commander: the verdict was that the peer's process has exited.
+    /// On the commander: the peer is suspected because its process appears to have exited, not merely because it is silent.
     exited: bool,
     /// On the commander: the incarnation and health problems in the last `Effect::Alive` for the peer.
     announced: Option<(Incarnation, Vec<String>)>,
-    /// Reports since the peer's last message. Other nodes keep them too, in case they are about to become commander.
+    /// The failure reports about the peer since its last message. Followers keep them too, in case they are about to become
+    /// commander.
     reports: Vec<FailureReport>,
     /// On the commander: the peer reported that it receives no messages, and nothing has shown otherwise since.
     deaf: bool,
     /// On the commander: the dictionary version that the peer has yet to adopt, and since when.
     lagging: Option<(Version, Instant)>,
-    /// On the commander: the peer lagged for too long, and has not completed its probation since.
+    /// On the commander: the peer lagged behind the dictionary for too long, and has not yet kept up for long enough to be trusted
+    /// again.
     stuck: bool,
-    /// On the commander: when the peer last lagged for too long, and its number of relapses. A disk that is slow again and again
-    /// does more harm than one that hangs.
+    /// On the commander: when the peer last lagged behind the dictionary for too long, and how often that has recurred. Recurrences
+    /// are penalized, because a disk that is slow again and again does more harm than one that hangs.
     last_stuck: Option<(Instant, u32)>,
-    /// On the commander: the outstanding probe.
+    /// On the commander: the liveness probe that the peer has not answered yet.
     probe: Option<Probe>,
     /// On the commander: when the last probe was sent.
     last_probed: Option<Instant>,
-    /// On the commander: the incarnation that was given up in this term (G24).
+    /// On the commander: the peer's incarnation that was presumed dead in this term, after `replication.give_up` of silence (guard
+    /// G24 in docs/protocol.md).
     given_up: Option<Incarnation>,
-    /// On other nodes: when the peer was last reported to the commander.
+    /// On nodes other than the commander: when this node last reported the peer to the commander as unreachable.
     last_reported: Option<Instant>,
 }
 
@@ -74,7 +81,8 @@ struct FailureReport {
     why: FailureReason,
     /// When the report was last repeated.
     at: Instant,
-    /// Whether the reporter and the peer have both been in contact with this node for `RECONNECT_TIME`.
+    /// Whether the reporter and the reported peer have both been in contact with this node for `RECONNECT_TIME`, long enough to
+    /// have reconnected to each other.
     lasting: bool,
 }
 
@@ -105,24 +113,27 @@ impl Suspicion {
         self.last_reported.is_some_and(|reported| reported > instant)
     }
 
-    /// Forgets the lag of the previous incarnation, which says nothing about the new one.
+    /// Forgets that the peer lagged behind the dictionary, because it has restarted and the new incarnation may keep up.
     pub(super) fn on_new_incarnation(&mut self) {
         (self.lagging, self.stuck) = (None, false);
     }
 
-    /// Restarts the lag timer after a silence, during which the peer's version was unknown.
+    /// Restarts the measurement of how long the peer lags behind the dictionary. Called after a silence, during which its version
+    /// was unknown.
     pub(super) fn restart_lag_timer(&mut self) {
         self.lagging = None;
     }
 
-    /// Cancels the probe and the lag timer after this node was paused, because the peer's replies may still be queued.
+    /// Cancels the outstanding probe and the measurement of the peer's lag after this process was paused, because the peer's
+    /// replies may still be queued.
     pub(super) fn forget_probe(&mut self) {
         self.probe = None;
         self.last_probed = None;
         self.lagging = None;
     }
 
-    /// Updates `stuck`, given that the peer has adopted version `adopted` and the commander has `committed`.
+    /// Marks the peer as `stuck` if its dictionary version, `adopted`, stays behind the commander's, `committed`, for `max_lag`.
+    /// Clears the mark once the peer has kept up for long enough.
     fn track_lag(&mut self, now: Instant, adopted: Version, committed: Version, max_lag: Duration) {
         match self.lagging {
             Some((version, since)) if adopted < version => {
@@ -152,14 +163,17 @@ impl Suspicion {
         }
     }
 
-    /// When the commander must next probe or judge a peer whose silence counts from `last`. Giving up (G24) has its own deadline.
+    /// When the commander must next probe a peer that has been silent since `last`, or declare it suspect. Presuming the peer dead
+    /// has a separate deadline, `give_up_at` (guard G24).
     fn deadline(&self, last: Instant, timing: &Timing) -> Option<Instant> {
         match &self.probe {
-            // A deaf or stuck suspect may also fall silent, which changes the verdict.
+            // A peer that is suspected although it sends heartbeats may also fall silent, and must then be reported as silent
+            // instead.
             _ if self.suspect => self.is_impaired.then_some(last + timing.failure_timeout * 2),
             Some(probe) => Some(probe.sent + timing.heartbeat_interval()),
             None if self.reports.is_empty() => Some(last + timing.failure_timeout),
-            // The probe is deferred rather than dropped: the node may have died right after it answered the last one.
+            // A peer that was reported right after a probe is probed again one interval later: it may have died just after it
+            // answered.
             None => Some(self.last_probed.map_or(last, |probed| probed + timing.heartbeat_interval())),
         }
     }
@@ -168,9 +182,9 @@ impl Suspicion {
 impl Heartbeat {
     /// Resets failure detection when this node becomes commander or steps down.
     ///
-    /// A new commander restarts every peer's timeout and considers no peer given up: its predecessor's decisions are either in
-    /// the log by now or void. But peers that are already missing are probed at once. Drones report to an elected commander
-    /// before it has committed in its own term, and usually the missing node is its predecessor.
+    /// A new commander restarts every peer's timeout and presumes no peer dead: its predecessor's decisions are either in the log
+    /// by now or void. But peers that are already missing are probed at once. Drones report to an elected commander before it has
+    /// committed in its own term, and usually the missing node is its predecessor.
     pub(super) fn on_leadership_change(&mut self, now: Instant, known: Option<&Published>, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
         let was = known.filter(|known| known.commanding).map(|known| known.term);
@@ -199,8 +213,8 @@ impl Heartbeat {
         }
     }
 
-    /// Records the version that shortened `give_up`. A longer limit needs no care, but a shorter one is safe only for nodes that
-    /// know of it.
+    /// Records the dictionary version that shortened `replication.give_up`, the silence after which a node is presumed dead. The
+    /// shorter limit is safe only for nodes that have adopted that version; a longer one needs no care.
     pub(super) fn record_give_up_change(&mut self, known: Option<&Published>, published: &Published) {
         let Some(known) = known else { return };
         let before = known.dictionary.settings.give_up_after().unwrap_or(Duration::MAX);
@@ -225,12 +239,13 @@ impl Heartbeat {
         self.on_unreachable(now, about, FailureReason::LinkBroken, effects);
     }
 
-    /// Corrects the verdict on a suspect that was only silent, and has exited since. A broken link does not show that, because links
-    /// to a frozen process time out too. A node that this one has never heard from may still be starting.
+    /// Reports that a suspected node has exited, now that its port refuses connections. A broken link does not prove an exit,
+    /// because links to a frozen process time out too. A node that this one has never heard from is ignored, since it may still be
+    /// starting.
     pub(super) fn on_port_closed(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
         let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.last_seen.is_some()) else { return };
         let suspicion = &mut peer.suspicion;
-        // A suspect that still sends heartbeats runs, even if a firewall refuses connections to it.
+        // A suspected node that still sends heartbeats has not exited, even if a firewall refuses connections to it.
         if suspicion.suspect && !suspicion.exited && !suspicion.is_impaired {
             suspicion.exited = true;
             let evidence = "it was unresponsive, and its peer port is now closed".to_owned();
@@ -270,8 +285,8 @@ impl Heartbeat {
         }
     }
 
-    /// On the commander: whether a message shows its sender to be deaf or stuck. A node that has not been announced as alive yet is not
-    /// deaf, because a node that has just started has no contacts.
+    /// On the commander: whether a message shows that its sender receives nothing (deaf) or does not apply the Raft log (stuck). A
+    /// node that has not been announced as alive yet never counts as deaf, because a node that has just started has no contacts.
     pub(super) fn detect_impairment(
         &mut self,
         now: Instant,
@@ -287,14 +302,14 @@ impl Heartbeat {
                 let max_lag = dictionary.settings.timing.failure_timeout * MAX_LAG_TIMEOUTS;
                 suspicion.track_lag(now, heartbeat.version, dictionary.version, max_lag);
             }
-            // A deaf node can still send reports, so a report does not show that it receives.
+            // A node that receives nothing can still send failure reports, so a report does not clear `deaf`.
             HeartbeatMessage::Report { .. } => {}
             _ => suspicion.deaf = false,
         }
         suspicion.impairment()
     }
 
-    /// Clears the reports about a peer, and the suspicion, because a message from it has arrived.
+    /// Clears the failure reports about a peer and any suspicion of it, because a message from it has arrived.
     pub(super) fn clear_suspicion(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
         let commanding = self.commander_since.is_some();
         let Some(peer) = self.peers.get(&node) else { return };
@@ -307,7 +322,7 @@ impl Heartbeat {
         if !commanding || given_up {
             return;
         }
-        // The peer is alive, yet its heartbeats did not reach the reporters.
+        // The peer is alive, yet the nodes that reported it missed its heartbeats, so it may be partitioned from them.
         let missed_by = reports.iter().filter(|report| report.why == FailureReason::NoBeacon && report.by != self.me);
         effects.extend(missed_by.map(|report| Effect::Apart { by: report.by, about: node, lasting: report.lasting }));
         let is_announced = suspicion
@@ -323,14 +338,15 @@ impl Heartbeat {
     }
 
     /// Whether the commander must refuse leases to this incarnation: it is off the roster, dead in the dictionary, or was just
-    /// given up.
+    /// presumed dead after a long silence.
     pub(super) fn is_given_up(&self, (node, incarnation): NodeIncarnation) -> bool {
         let given_up = self.peers.get(&node).and_then(|peer| peer.suspicion.given_up);
         let dead = self.published.as_ref().is_none_or(|known| known.dictionary.is_dead(node, incarnation));
         dead || given_up.is_some_and(|dead| incarnation <= dead)
     }
 
-    /// Sends the reports, probes and verdicts that are due.
+    /// Does the failure detection that is due: a follower reports silent neighbours, and the commander probes nodes, suspects them
+    /// or presumes them dead.
     pub(super) fn detect_failures(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in nodes {
@@ -343,7 +359,7 @@ impl Heartbeat {
         }
     }
 
-    /// When the next report, probe or verdict is due.
+    /// When `detect_failures` next has work: a failure report, a probe, or a decision that a node is suspect or dead.
     pub(super) fn failure_deadline(&self) -> Option<Instant> {
         let timing = self.timing()?;
         if self.commander_since.is_none() {
@@ -356,7 +372,7 @@ impl Heartbeat {
 
     fn report(&mut self, now: Instant, about: NodeId, why: FailureReason, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
-        // The election machine handles a silent commander.
+        // A silent commander is not reported: the Raft election timeout deals with it.
         let Some(commander) = published.commander.filter(|commander| *commander != about && *commander != self.me)
         else {
             return;
@@ -371,7 +387,7 @@ impl Heartbeat {
         effects.push(send(commander, report));
     }
 
-    /// When a neighbour's silence is reported, or reported again.
+    /// When this node next reports to the commander that `node`, with which it shares a chain, is silent.
     fn report_at(&self, node: NodeId) -> Option<Instant> {
         let published = self.published.as_ref()?;
         let can_report = published.commander.is_some_and(|commander| commander != node && commander != self.me);
@@ -392,7 +408,8 @@ impl Heartbeat {
         let lasting = self.had_time_to_reconnect(now, [about, by]);
         let Some(peer) = self.peers.get_mut(&about) else { return };
         if peer.suspicion.suspect {
-            // The suspect was silent and is sending again. It is still deaf or stuck, but its process is running.
+            // The suspected node was silent and is sending again. Its process is running, although it still receives nothing or
+            // does not apply the log.
             let is_back = by == self.me && peer.suspicion.impairment() == Some(why) && !peer.suspicion.is_impaired;
             if is_back {
                 (peer.suspicion.is_impaired, peer.suspicion.exited) = (true, false);
@@ -470,10 +487,12 @@ impl Heartbeat {
         member.map_or_else(|| node.to_string(), |member| member.node.name.clone())
     }
 
-    /// Announces, once, that an incarnation has fenced itself (G24). That is certain, because it requested its last lease from any
-    /// commander before its last message arrived here, or before this commander was elected.
+    /// Announces, once, that an incarnation has been silent for so long that it must have stopped serving by its own clock (guard
+    /// G24). That is certain, because it requested its last lease from any commander before its last message arrived here, or
+    /// before this commander was elected.
     ///
-    /// Only the incarnation on the roster is given up. A later one that has not been admitted yet holds nothing, and may come back.
+    /// This applies only to the incarnation on the roster. A later one that has not been admitted yet holds nothing, and may come
+    /// back.
     fn give_up(&mut self, now: Instant, node: NodeId, effects: &mut Vec<Effect>) {
         if self.give_up_at(node).is_none_or(|at| now < at) {
             return;
@@ -490,7 +509,8 @@ impl Heartbeat {
         Some(self.published.as_ref()?.dictionary.roster.get(&node)?.node.incarnation)
     }
 
-    /// When a silent node will have fenced itself. None unless ranges wait for it: any other node may return without restarting.
+    /// When a silent node will certainly have stopped serving by its own clock, so that it may be presumed dead. None if no range
+    /// depends on the node: it is then never presumed dead, and may return without restarting.
     fn give_up_at(&self, node: NodeId) -> Option<Instant> {
         let dictionary = &self.published.as_ref()?.dictionary;
         let settings = &dictionary.settings;

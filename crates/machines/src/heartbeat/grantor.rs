@@ -1,10 +1,11 @@
-//! Grants leases: immediately as a chain member, and after a quorum round as the commander.
+//! Grants leases: at once as a member of a chain, and as the commander only after a quorum has confirmed its leadership (a
+//! *round*).
 //!
 //! A member's grant is a promise not to take over as head. Promises are stored by grantee and passed on with every adoption, so that a
-//! new head waits them out (G13).
+//! new head waits them out (guard G13 in docs/protocol.md).
 //!
-//! The commander's grant asserts that no other commander exists. It answers only requests that arrived before the confirming round
-//! began. Otherwise a deposed commander could keep renewing leases forever.
+//! A grant by the commander asserts that no other commander exists. It answers only requests that arrived before the confirming
+//! round began. Otherwise a deposed commander could keep renewing leases forever.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +17,7 @@ use crate::dictionary::Dictionary;
 use keyval_messages::heartbeat::LeaseRequestId;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Timing};
 
-/// The most confirmation rounds in flight at once.
+/// The most leadership confirmations (Raft ReadIndex rounds) that the commander has in flight at once.
 const MAX_ROUNDS: usize = 4;
 
 /// A request for a lease, with the incarnation that sent it.
@@ -26,18 +27,19 @@ pub(super) struct LeaseRequest {
     pub id: LeaseRequestId,
 }
 
-/// The promises that this node has made, and the lease requests that wait for a quorum round.
+/// The granting side of leases: until when this node must not replace each head that it gave a lease, and, on the commander, the
+/// lease requests that wait for a quorum to confirm its leadership.
 #[derive(Debug, Default)]
 pub(super) struct Grantor {
     /// For each head, until when this node has promised not to take over the ranges that they share.
     promises: BTreeMap<NodeId, Instant>,
-    /// Each node's newest request that arrived after the last round began.
+    /// Each node's newest lease request that arrived after the last leadership confirmation (ReadIndex round) began.
     waiting: BTreeMap<NodeId, LeaseRequest>,
-    /// The rounds in flight, by number, each with the requests that arrived before it began.
+    /// The leadership confirmations in flight, by number, each with the lease requests that arrived before it began.
     rounds: BTreeMap<u64, Round>,
     last_round_number: u64,
     last_round: Option<Instant>,
-    /// Whether a waiting request is urgent, so that the next round must not wait for the next heartbeat interval.
+    /// Whether a waiting lease request is urgent, so that leadership must be confirmed before the next heartbeat interval.
     is_urgent: bool,
     /// The incarnations granted a lease in this term. A node's first request is urgent, because its ranges are unavailable until
     /// the grant.
@@ -51,13 +53,14 @@ struct Round {
 }
 
 impl Grantor {
-    /// Promises `head` not to take over before `until`.
+    /// Records that this node has granted `head` a lease, and so must not replace it as head before `until`.
     pub fn promise(&mut self, head: NodeId, until: Instant) {
         let promised = self.promises.entry(head).or_insert(until);
         *promised = until.max(*promised);
     }
 
-    /// The unexpired promises. They bind this node whatever the dictionary says by now.
+    /// For each head with an unexpired lease from this node, until when this node must not replace it, even if the chain has
+    /// changed since.
     pub fn promises(&mut self, now: Instant) -> BTreeMap<NodeId, Instant> {
         self.promises.retain(|_, until| now < *until);
         self.promises.clone()
@@ -71,19 +74,20 @@ impl Grantor {
         self.is_urgent = false;
     }
 
-    /// Queues a request to the commander for the next round.
+    /// On the commander: queues a lease request until a quorum next confirms this node's leadership.
     pub fn on_request(&mut self, from: NodeId, request: LeaseRequest) {
         self.is_urgent |= !self.granted.contains(&(from, request.incarnation));
         self.waiting.insert(from, request);
     }
 
-    /// Queues a request as urgent, because the sender's chains have changed. The request may have been granted before.
+    /// Queues a lease request as urgent, because the sender's chains have changed and need a new lease. The request may have been
+    /// granted before.
     pub fn on_urgent_request(&mut self, from: NodeId, request: LeaseRequest) {
         self.is_urgent = true;
         self.waiting.insert(from, request);
     }
 
-    /// Starts a quorum round for all waiting requests.
+    /// Asks a quorum to confirm this node's leadership, once for all waiting lease requests.
     pub fn start_round(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if self.waiting.is_empty() || self.rounds.len() >= MAX_ROUNDS {
             return;
@@ -95,21 +99,22 @@ impl Grantor {
         effects.push(Effect::Confirm { ask: self.last_round_number });
     }
 
-    /// Ends a confirmed round, and returns the requests that may now be granted.
+    /// Handles a successful leadership confirmation, and returns the lease requests that may now be granted.
     pub fn on_confirmed(&mut self, number: u64) -> BTreeMap<NodeId, LeaseRequest> {
         let requests = self.rounds.remove(&number).map(|round| round.requests).unwrap_or_default();
         self.granted.extend(requests.iter().map(|(node, request)| (*node, request.incarnation)));
         requests
     }
 
-    /// Ends an unconfirmed round. Its requests wait for the next one, unless newer requests have replaced them.
+    /// Handles a failed leadership confirmation. Its lease requests wait for the next one, unless newer requests have replaced
+    /// them.
     pub fn on_unconfirmed(&mut self, number: u64) {
         for (node, request) in self.rounds.remove(&number).map(|round| round.requests).unwrap_or_default() {
             self.waiting.entry(node).or_insert(request);
         }
     }
 
-    /// Abandons rounds that have timed out, and starts an urgent round if one is due.
+    /// Abandons leadership confirmations that have timed out, and starts a new one if an urgent lease request is due.
     pub fn on_timer(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
         let lost = |round: &Round| round.started + round_timeout(timing) <= now;
         let lost: Vec<u64> = self.rounds.iter().filter(|(_, round)| lost(round)).map(|(number, _)| *number).collect();
@@ -131,22 +136,23 @@ impl Grantor {
     }
 }
 
-/// How long a grant at this dictionary's version binds its grantor.
+/// How long a replica that grants a lease at this dictionary's version must refrain from replacing the lease's holder as head.
 ///
-/// Builds below feature level 8 hold a lease for a full T. They cannot use a grant from level 8 on, because they never apply its
-/// version.
+/// Builds below feature level 8 use a lease for a full failure timeout, so the wait is longer while they may be present. They
+/// cannot use a lease granted at level 8 or above, because they never apply its dictionary version.
 pub(super) fn promise_length(dictionary: &Dictionary) -> Duration {
     let timing = &dictionary.settings.timing;
     let may_have_older_holders = dictionary.feature_level() < FeatureLevel::BATCHED_FORWARDING;
     timing.for_grantor(if may_have_older_holders { timing.lease() } else { member_lease(timing) })
 }
 
-/// The least time between urgent rounds: T/160. It is short because ranges with a single replica are unavailable meanwhile.
+/// The least time between leadership confirmations for urgent lease requests: 1/160 of the failure timeout. It is short because
+/// ranges with a single replica are unavailable until the grant.
 fn urgent_round_interval(timing: &Timing) -> Duration {
     timing.heartbeat_interval() / 32
 }
 
-/// A round that takes longer than this (T) is considered lost.
+/// A leadership confirmation that takes longer than this, one failure timeout, is considered lost.
 fn round_timeout(timing: &Timing) -> Duration {
     timing.failure_timeout
 }

@@ -22,7 +22,8 @@ impl Heartbeat {
         all
     }
 
-    /// The problems that the commander relays. Only first-hand reports qualify, or a report could circulate after its cause is gone.
+    /// The other nodes' health problems, which the commander repeats in its heartbeats. Only a node's own report qualifies, or a
+    /// relayed one could circulate after its cause is gone.
     pub(super) fn problems_to_relay(&self, now: Instant) -> Vec<(NodeId, Vec<String>)> {
         if self.commander_since.is_none() {
             return Vec::new();

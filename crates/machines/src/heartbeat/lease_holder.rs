@@ -1,7 +1,8 @@
 //! Tracks this node's lease requests and the leases granted for them.
 //!
-//! A lease starts just *before* its request is sent, by this node's clock, and is shortened by the allowed clock drift (G13). So
-//! however the network delays the request or the grant, the lease expires here before the grantor's promise does.
+//! A lease starts just *before* its request is sent, by this node's clock, and is shortened by the allowed clock drift (guard G13
+//! in docs/protocol.md). So however the network delays the request or the grant, the lease expires here before the grantor's
+//! promise does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +13,15 @@ use keyval_messages::heartbeat::{Grant, LeaseRequestId};
 use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
-/// The most requests remembered. The longest lease spans about twenty heartbeats, plus a few unscheduled ones.
+/// The most lease requests whose send times are remembered. Each heartbeat is a request, and the longest lease spans about twenty
+/// heartbeats, plus a few unscheduled ones.
 const MAX_REQUESTS: usize = 128;
 
 /// The most leases kept per grantor. Older ones matter only while chains change with every heartbeat.
 const MAX_LEASES: usize = 8;
 
-/// 0.9 T: how long a lease from another replica lasts. With the default drift it outlasts three lost heartbeats, and the grantor can
-/// still take over within T of the holder's death.
+/// How long a lease from another replica lasts: 0.9 failure timeouts. With the default clock drift it outlasts three lost
+/// heartbeats, and the granting replica can still become head within one failure timeout of the holder's death.
 pub(super) fn member_lease(timing: &Timing) -> Duration {
     timing.lease() - timing.heartbeat_interval() / 2
 }
@@ -32,7 +34,7 @@ pub(super) struct LeaseHolder {
     requests: BTreeMap<LeaseRequestId, Instant>,
     commander: Vec<Lease>,
     members: BTreeMap<NodeId, Vec<Lease>>,
-    /// The send time of the newest request that a quorum-confirmed commander has granted (G24).
+    /// The send time of the newest lease request that a commander has granted. `replication.give_up` counts from here (guard G24).
     commander_contact: Option<Instant>,
 }
 
@@ -52,7 +54,7 @@ impl LeaseHolder {
     pub fn new_request(&mut self, now: Instant, timing: &Timing) -> LeaseRequestId {
         self.last_request += 1;
         let ask = LeaseRequestId { life: self.incarnation, number: self.last_request };
-        // The grant for a request older than the longest lease would be expired on arrival.
+        // Forget requests older than the longest lease: a lease counts from its request, so theirs would be expired on arrival.
         let useless = now - timing.sole_lease();
         while self.requests.first_key_value().is_some_and(|(_, sent_at)| *sent_at < useless)
             || self.requests.len() >= MAX_REQUESTS
@@ -63,7 +65,7 @@ impl LeaseHolder {
         ask
     }
 
-    /// Records a grant. Returns false if it yields no lease, as when its request is unknown.
+    /// Records the lease that a peer has granted. Returns false if the grant yields no lease, as when its request is unknown.
     pub fn on_grant(&mut self, now: Instant, grantor: (NodeId, Incarnation), grant: &Grant, timing: &Timing) -> bool {
         let Some(sent_at) = self.requests.get(&grant.ask).copied() else { return false };
         let sent_at = if planted::is(Bug::LeaseFromArrival) { now } else { sent_at };
@@ -96,20 +98,20 @@ impl LeaseHolder {
         }
     }
 
-    /// When this node must stop serving and granting unless the commander renews its lease (G24). None if `replication.give_up` sets no
-    /// limit. Before the first grant from a commander, the instant is in the past.
+    /// When this node must stop serving and granting leases unless the commander grants it a new lease (guard G24). None if
+    /// `replication.give_up` sets no limit. Before the first grant from a commander, the instant is in the past.
     pub fn silent_after(&self, settings: &MeshSettings) -> Option<Instant> {
         let span = settings.timing.for_lease_holder(settings.give_up_after()?);
         Some(self.commander_contact.map_or(Instant(0), |contact| contact + span))
     }
 
-    /// The send time of the newest request that a quorum-confirmed commander has granted.
+    /// The send time of the newest lease request that a commander has granted, which proves contact with a commander at that time.
     pub fn commander_contact(&self) -> Option<Instant> {
         self.commander_contact
     }
 }
 
-/// Drops expired leases and those that another lease covers. Sorts the rest by expiry.
+/// Drops expired leases, and those that a later lease from the same node makes redundant. Sorts the rest by expiry.
 fn prune(leases: &mut Vec<Lease>, now: Instant, adopted: Version) {
     leases.retain(|lease| now < lease.until);
     leases.sort_by_key(|lease| lease.until);
@@ -127,8 +129,8 @@ fn prune(leases: &mut Vec<Lease>, now: Instant, adopted: Version) {
     }
 }
 
-/// Whether `newer`, which expires no earlier, is valid wherever `older` is. A lease of a version that is not adopted yet is
-/// unusable, so it covers only leases of that same version.
+/// Whether lease `newer`, which expires no earlier, is valid for every range that `older` is valid for. A lease granted at a
+/// dictionary version that this node has not adopted yet is unusable, so it replaces only leases of that same version.
 fn covers(newer: &Lease, older: &Lease, adopted: Version) -> bool {
     newer.giver == older.giver
         && newer.version >= older.version

@@ -7,22 +7,23 @@ use crate::store::FULL_LEVEL;
 use keyval_messages::heartbeat::{FullNodes, HeartbeatPayload, MemoryLevels};
 use keyval_types::{Instant, NodeId};
 
-/// The memory levels that this node knows.
+/// The memory usage of this node's stores, and which nodes are known to be out of memory.
 #[derive(Debug, Default)]
 pub(super) struct MemoryState {
-    /// This node's stores, by worker, in thousandths of each store's limit.
+    /// The memory usage of each worker's store on this node, in thousandths of the store's limit.
     stores: MemoryLevels,
     /// The nodes that have a full store, including this one.
     full: Arc<FullNodes>,
 }
 
 impl MemoryState {
-    /// How full this node's fullest store is.
+    /// The memory usage of this node's fullest store, in thousandths of its limit.
     pub fn level(&self) -> u16 {
         self.stores.highest()
     }
 
-    /// The per-store levels to send in heartbeats. They matter because evicting keys from one store frees no memory in another.
+    /// The memory usage of each full store, to send in heartbeats. Heads need it because evicting keys from one store frees no
+    /// memory in another.
     pub fn stores(&self) -> MemoryLevels {
         if self.stores.0.len() > 1 && self.level() >= FULL_LEVEL {
             only_full(&self.stores)
@@ -32,14 +33,14 @@ impl MemoryState {
     }
 }
 
-/// Zeroes the levels of stores that have room, so that their fluctuations do not count as changes.
+/// Zeroes the memory usage of stores that are not full, so that their fluctuations do not count as changes.
 fn only_full(levels: &MemoryLevels) -> MemoryLevels {
     MemoryLevels(levels.0.iter().map(|level| if *level >= FULL_LEVEL { *level } else { 0 }).collect())
 }
 
 impl Heartbeat {
-    /// Records a store's level. If it became full or stopped being full, heartbeats go out at once, because heads keep accepting or
-    /// refusing writes until they learn of it.
+    /// Records a store's memory usage. If the store became full or stopped being full, heartbeats go out at once, because heads
+    /// keep accepting or refusing writes until they learn of it.
     pub(super) fn on_memory_level(
         &mut self,
         now: Instant,
@@ -56,7 +57,8 @@ impl Heartbeat {
         }
     }
 
-    /// Forgets nodes that no longer send heartbeats to this one. Nothing would ever clear their entries otherwise.
+    /// Forgets that a node is out of memory if it no longer sends heartbeats to this one. Nothing would ever clear its entry
+    /// otherwise.
     pub(super) fn forget_unrelated_full_nodes(&mut self, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
         let (me, is_commander) = (self.me, self.commander_since.is_some());
@@ -77,7 +79,8 @@ impl Heartbeat {
         self.update_full_nodes(node, (heartbeat.filled >= FULL_LEVEL).then(levels), effects);
     }
 
-    /// Updates the set of full nodes, and tells the stores if it changed. A node with room has no entry.
+    /// Updates the set of nodes that are out of memory, and tells the local stores if it changed. A node with free memory has no
+    /// entry.
     fn update_full_nodes(&mut self, node: NodeId, levels: Option<MemoryLevels>, effects: &mut Vec<Effect>) {
         let levels = levels.filter(|levels| levels.highest() >= FULL_LEVEL);
         if self.memory.full.get(&node) == levels.as_ref() {

@@ -2,7 +2,7 @@
 //!
 //! Every T/5, where T is the failure timeout, a node sends one heartbeat to the commander and to each node that shares a chain with it.
 //! The commander sends one to every node. A heartbeat also requests all leases between the two nodes, and one grant answers for
-//! all their ranges. `lease_holder` and `grantor` implement the two sides; docs/protocol.md has the rules (G12, G13, G24, sole
+//! all their ranges. `lease_holder` and `grantor` implement the two sides; docs/protocol.md has the rules (guards G12, G13, G24, sole
 //! replicas).
 //!
 //! A node that stops receiving a neighbour's heartbeats reports that to the commander. The commander probes the node, and declares it
@@ -53,17 +53,17 @@ mod topology;
 
 pub use clocks::{Clocks, describe_skew};
 
-/// Up to this many nodes, all send heartbeats to all while no commander is known, and each announces a new commander to all once
-/// a term.
+/// In a mesh of up to this many nodes, all nodes send heartbeats to each other while no commander is known, and each node announces
+/// a new commander to all others once per term.
 const SMALL_MESH: usize = 50;
 
-/// A lease that this node holds. It is valid for a range if the chain has not changed after `version`, and this node has adopted at
-/// least that version.
+/// A lease that this node holds. It is valid for a range if the range's chain has not changed after dictionary version `version`,
+/// and this node has adopted at least that version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The grantor's incarnation. The lease is valid only if the chain lists that incarnation.
+    /// The incarnation of the node that granted the lease. The lease is valid only if the chain lists that incarnation.
     pub giver: Incarnation,
-    /// The grantor's dictionary version.
+    /// The dictionary version that the granting node had when it granted the lease.
     pub version: Version,
     /// When the lease expires, by this node's clock.
     pub until: Instant,
@@ -72,76 +72,78 @@ pub struct Lease {
 /// All leases this node holds. A new set replaces the old.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leases {
-    /// The commander's lease, for ranges in which this node is the only Serving member.
+    /// The lease that the commander has granted to this node. It covers the ranges of which this node is the only serving replica.
     pub commander: Option<Lease>,
     /// The leases from other chain members, for ranges that this node heads. Each grantor's recent leases are kept, oldest first,
     /// because an older one may cover a range that a newer one does not.
     pub members: BTreeMap<NodeId, Vec<Lease>>,
-    /// After this instant the node neither serves nor grants, unless a commander renews its lease (G24). None if `replication.give_up`
-    /// sets no time limit.
+    /// After this instant this node neither serves clients nor grants leases, unless a commander grants it a new lease (guard G24).
+    /// None if `replication.give_up` sets no time limit.
     pub silent_after: Option<Instant>,
 }
 
-/// The committed cluster state, with the promises that this node has made. Stores receive adoptions in version order.
+/// The committed cluster state that this node now acts on, with the expiry of the leases that it has granted. Stores receive these
+/// in version order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Adoption {
     /// The committed dictionary, and the current term and commander.
     pub published: Arc<Published>,
-    /// For each head, until when this node has promised not to take over the ranges that they shared, as of this adoption.
-    /// A replica that adopts a new epoch must wait out the promise to the head of the epoch that it adopted before (G13).
+    /// For each head that this node has granted a lease, until when this node must not replace it as head. A replica that moves to
+    /// a new epoch must wait until then for the head of the epoch that it knew before (guard G13).
     pub promises: BTreeMap<NodeId, Instant>,
 }
 
-/// The inputs of the heartbeat machine.
+/// The inputs of the `Heartbeat` state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The machine's deadline has passed.
+    /// The instant that `Machine::deadline` returned has passed.
     Timer,
     /// A message from another node on the roster.
     Peer {
-        /// The sender.
+        /// The node that sent the message.
         from: NodeId,
         /// The sender's incarnation.
         incarnation: Incarnation,
-        /// The message.
+        /// The heartbeat, lease grant, probe or failure report that was received.
         message: HeartbeatMessage,
     },
-    /// New committed state, from the election machine.
+    /// New committed state (dictionary, term and commander), from the `election` state machine.
     Published(Arc<Published>),
-    /// The control link to a peer broke, and an immediate reconnect failed.
+    /// The control connection to a peer, which carries heartbeats, broke, and an immediate reconnect failed.
     LinkBroken(NodeId),
     /// A peer's host refused a connection, so its process has probably exited. Repeated with each attempt.
     PortClosed(NodeId),
-    /// Client commands or chain frames cannot be delivered to a node.
+    /// Client commands or replication messages cannot be delivered to a node.
     Unreachable(NodeId, FailureReason),
-    /// From the election machine: a quorum has confirmed that this node is commander, in a round that began after [`Effect::Confirm`].
+    /// From the `election` state machine: a quorum has confirmed that this node is commander, in a check that began after
+    /// [`Effect::Confirm`].
     Confirmed {
-        /// The number of the confirmation request.
+        /// The request id from `Effect::Confirm`.
         ask: u64,
-        /// The confirmed term.
+        /// The Raft term in which this node was confirmed as commander.
         term: Term,
-        /// The dictionary version at the confirmation.
+        /// The dictionary version when this node's leadership was confirmed.
         version: Version,
     },
-    /// From the election machine: a confirmation request failed, and may be repeated.
+    /// From the `election` state machine: this node's leadership could not be confirmed. The request may be repeated.
     Again {
-        /// The number of the confirmation request.
+        /// The request id from `Effect::Confirm`.
         ask: u64,
     },
     /// The health problems of this process. Empty if it is healthy.
     Ailing(Vec<String>),
     /// The total bytes that this process has streamed to joining replicas.
     Streamed(u64),
-    /// The memory level of one worker's store.
+    /// The memory usage of one worker thread's store.
     Filled {
-        /// The worker's index.
+        /// The index of the worker thread that owns the store.
         worker: usize,
-        /// The number of workers.
+        /// The number of worker threads on this node.
         workers: usize,
         /// Memory in use, in thousandths of the store's limit.
         level: u16,
     },
-    /// From the ownership machine on the commander: the progress of rebalancing.
+    /// From the `ownership` state machine on the commander: the progress of rebalancing.
     Moves {
         /// Ranges moved since rebalancing began, or since this node became commander.
         done: u32,
@@ -150,32 +152,33 @@ pub enum Input {
     },
 }
 
-/// The effects of the heartbeat machine.
+/// What the `Heartbeat` state machine asks its actor to do.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Send a message to a node on the roster. It may be lost.
     Send {
-        /// The receiver.
+        /// The node to send the message to.
         to: NodeId,
-        /// The message.
+        /// The heartbeat, lease grant, probe or failure report to send.
         message: HeartbeatMessage,
     },
-    /// To the election machine: confirm with a quorum that this node is still commander.
+    /// Ask the `election` state machine to confirm with a quorum that this node is still commander.
     Confirm {
         /// Identifies the request in the reply.
         ask: u64,
     },
-    /// To all stores, routers and the ownership machine: adopt this state. No later grant contradicts it.
+    /// Pass this committed state to all stores, routers and the `ownership` state machine. No lease that this node grants later
+    /// contradicts it.
     Adopt(Arc<Adoption>),
     /// To all stores: the leases that this node now holds.
     Leases(Arc<Leases>),
-    /// To the election machine: the nodes from which a message arrived within the failure timeout. Sent when the set changes.
+    /// Tell the `election` state machine from which nodes a message arrived within the failure timeout. Sent when the set changes.
     Hears(BTreeSet<NodeId>),
-    /// To the ownership machine: the commander suspects a node, which has failed a probe.
+    /// Tell the `ownership` state machine that the commander suspects a node, because the node has failed a liveness probe.
     Suspect {
         /// The suspected node.
         node: NodeId,
-        /// Its incarnation.
+        /// The incarnation of the suspected node.
         incarnation: Incarnation,
         /// A description for operators: who reported what, and how long the probe went unanswered.
         evidence: String,
@@ -185,34 +188,35 @@ pub enum Effect {
         /// `false`.
         heard: bool,
     },
-    /// To the ownership machine: the commander is in contact with a node. Sent when contact begins or resumes, and when a field
-    /// changes.
+    /// Tell the `ownership` state machine that the commander is in contact with a node. Sent when contact begins or resumes, and
+    /// when the node's incarnation or health changes.
     Alive {
-        /// The live node.
+        /// The node that the commander is in contact with.
         node: NodeId,
-        /// Its incarnation.
+        /// The incarnation of the live node.
         incarnation: Incarnation,
-        /// Its health problems.
+        /// The health problems that the node reports. Empty if it is healthy.
         ailing: Vec<String>,
     },
-    /// To the ownership machine: a live node's heartbeats have not reached another node for a failure timeout, so the two may be
-    /// partitioned from each other. Sent for each report; only a repeated one is significant.
+    /// Tell the `ownership` state machine that a live node's heartbeats have not reached another node for a failure timeout, so the
+    /// two may be partitioned from each other. Sent for each report; only a repeated one is significant.
     Apart {
         /// The node that reported the silence.
         by: NodeId,
         /// The node whose heartbeats did not arrive.
         about: NodeId,
-        /// Whether the commander has been in contact with both for long enough that they would have reconnected if they could.
+        /// Whether the commander has been in contact with both nodes for so long that they would have reconnected to each other if
+        /// they could.
         lasting: bool,
     },
-    /// To the ownership machine: this incarnation has been out of contact with the commander for so long that it has fenced
-    /// itself, as have all earlier ones (G24). The time counts from this commander's election at the earliest. Sent once a term
-    /// and never retracted in it, and only for a node that ranges wait for: a replica, or a former replica of a range whose
-    /// Serving members are all dead.
+    /// Tell the `ownership` state machine that this incarnation has been out of contact with the commander for so long that it has
+    /// stopped serving by its own clock, as have all earlier ones (guard G24). The time counts from this commander's election at the
+    /// earliest. Sent once a term and never retracted in it, and only for a node that ranges wait for: a replica, or a former
+    /// replica of a range whose serving replicas are all dead.
     Expired {
         /// The silent node.
         node: NodeId,
-        /// The incarnation that has expired.
+        /// The incarnation that may now be declared dead.
         incarnation: Incarnation,
         /// How long the node has been silent.
         silent_for: Duration,
@@ -225,15 +229,15 @@ pub enum Effect {
     Note(Event),
 }
 
-/// The heartbeat machine. Each node has one.
+/// The state machine for heartbeats, leases and failure detection. Each node has one.
 #[derive(Debug)]
 pub struct Heartbeat {
     me: NodeId,
     incarnation: Incarnation,
     rng: ChaCha8Rng,
-    /// The latest state from the election machine. Until the first, this machine knows no peers and only answers probes.
+    /// The latest committed state from `election`. Until the first arrives, this node knows no peers and only answers probes.
     published: Option<Arc<Published>>,
-    /// This node's relations to the others, derived from the adopted dictionary.
+    /// Which nodes share a chain with this one and which need leases from it, derived from the adopted dictionary.
     topology: Topology,
     /// All other nodes on the roster.
     peers: BTreeMap<NodeId, Peer>,
@@ -247,7 +251,7 @@ pub struct Heartbeat {
     held_leases: Arc<Leases>,
     /// The leases that this node grants.
     grantor: Grantor,
-    /// A newer commander that peers have reported and the election machine does not know.
+    /// A newer commander that peers have reported in heartbeats and that this node's Raft state does not know yet.
     commander_hint: Option<CommanderHint>,
     /// What is wrong with this process. Empty if it is healthy.
     health_problems: Vec<String>,
@@ -255,7 +259,7 @@ pub struct Heartbeat {
     streamed: u64,
     /// Bytes that all nodes have streamed, each counted from its first heartbeat to this node.
     mesh_streamed: u64,
-    /// The memory levels of this node's stores, and the nodes that are full.
+    /// The memory usage of this node's stores, and the nodes that are out of memory.
     memory: MemoryState,
     /// The rebalancing in progress. Only the commander tracks it.
     rebalancing: Option<Rebalancing>,
@@ -267,13 +271,14 @@ pub struct Heartbeat {
     last_probe_id: u64,
     /// When this node became commander in the current term. None if it is not the commander.
     commander_since: Option<Instant>,
-    /// The dictionary version that last shortened `give_up`. A node that has not adopted it still fences itself by the longer limit.
+    /// The dictionary version that last shortened `replication.give_up`. A node that has not adopted it keeps serving without a
+    /// commander for the old, longer time.
     give_up_shortened_in: Option<Version>,
-    /// Whether the last event about self-fencing (G24) said that this node has stopped serving.
+    /// Whether this node last reported that it has stopped serving, because no commander has renewed its lease in time (guard G24).
     is_fenced: bool,
-    /// When the previous step ran. A long gap means that this process was paused.
+    /// When `step` last ran. A long gap means that this process was paused.
     last_step: Instant,
-    /// The wall clock at the current step.
+    /// The wall-clock time of the current `step`, in milliseconds since the Unix epoch.
     wall_ms: u64,
     /// Whether the last event about this node's clock said that it is skewed.
     is_clock_skewed: bool,
@@ -325,7 +330,7 @@ impl Machine for Heartbeat {
 }
 
 impl Heartbeat {
-    /// Creates the machine for one incarnation. `seed` staggers the heartbeats of different nodes.
+    /// Creates the state machine for one incarnation. `seed` staggers the heartbeats of different nodes.
     pub fn new(me: NodeId, incarnation: Incarnation, seed: u64) -> Self {
         Self {
             me,
@@ -374,7 +379,7 @@ impl Heartbeat {
     }
 
     fn on_heartbeat_interval(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
-        // Heartbeats that were missed during a pause are skipped, not sent in a burst.
+        // Heartbeats that were missed while this process was paused are skipped, not sent in a burst.
         let next = self.next_heartbeat + timing.heartbeat_interval();
         self.next_heartbeat = if next <= now { now + timing.heartbeat_interval() } else { next };
         self.update_progress(now, effects);
@@ -390,7 +395,8 @@ impl Heartbeat {
         }
     }
 
-    /// The commander holds ranges too, and gets its own lease through the same quorum round as other nodes.
+    /// Requests a lease for the commander itself, which holds ranges too. Like any other node's, it is granted only after a quorum
+    /// has confirmed the leadership.
     fn request_own_lease(&mut self, now: Instant, timing: &Timing) {
         let ask = self.lease_holder.new_request(now, timing);
         self.grantor.on_request(self.me, LeaseRequest { incarnation: self.incarnation, id: ask });
@@ -476,7 +482,8 @@ impl Heartbeat {
         self.compare_clock(now, from.0, &heartbeat, effects);
     }
 
-    /// Grants a lease at the adopted version and records the promise, if the requester serves clients for a chain that this node is in.
+    /// Grants a lease, if the requester serves clients for a chain that this node is in, and records that this node must not
+    /// replace the requester as head until the lease has expired.
     fn grant_as_member(
         &mut self,
         now: Instant,
@@ -497,8 +504,8 @@ impl Heartbeat {
 
     fn on_confirmed(&mut self, now: Instant, round: u64, term: Term, version: Version, effects: &mut Vec<Effect>) {
         for (node, request) in self.grantor.on_confirmed(round) {
-            // A round that ends after its term still proves leadership as of its start. But a node that has been given up since
-            // then must not get a lease from it.
+            // A confirmation that arrives after its term has ended still proves leadership as of its start. But a node that has
+            // been presumed dead since then must not get a lease from it.
             if self.is_given_up((node, request.incarnation)) {
                 continue;
             }
@@ -573,7 +580,8 @@ impl Heartbeat {
         self.publish_connected(now, effects);
     }
 
-    /// Emits an adoption of the election machine's state, with a newer commander filled in if peers have reported one.
+    /// Passes the committed state on to the rest of this node (`Effect::Adopt`), with a newer commander filled in if peers have
+    /// reported one.
     fn adopt(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
         let published = match &self.commander_hint {
@@ -583,8 +591,8 @@ impl Heartbeat {
         effects.push(Effect::Adopt(Arc::new(Adoption { published, promises: self.grantor.promises(now) })));
     }
 
-    /// Changed chains are unavailable until their heads get new leases, so this grants their last requests again without waiting
-    /// for more.
+    /// Grants the last lease request of each changed chain's head again, without waiting for its next heartbeat. A changed chain is
+    /// unavailable until its head has leases at the new dictionary version.
     fn grant_changed_chains(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let recent = now - self.timing().expect("just adopted").failure_timeout;
         let fresh = self.topology.changed_heads.clone();
@@ -615,7 +623,8 @@ impl Heartbeat {
         self.grantor.on_timer(now, &timing, effects);
     }
 
-    /// Raises an event when this node fences itself (G24) and when it resumes, because every client of the node is affected.
+    /// Raises an event when this node stops serving because no commander has renewed its lease (guard G24), and when it resumes. Every
+    /// client of the node is affected.
     fn report_fencing(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
         let Some(contact) = self.lease_holder.commander_contact() else { return };

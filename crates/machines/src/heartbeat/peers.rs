@@ -17,11 +17,12 @@ use keyval_types::{Incarnation, Instant, NodeId, Term, Version};
 pub(super) struct Peer {
     /// The peer's newest known incarnation, from the roster or from its messages. Messages from older ones are ignored.
     pub incarnation: Incarnation,
-    /// When the last message from that incarnation arrived.
+    /// When the last message from the peer's newest incarnation arrived.
     pub last_seen: Option<Instant>,
     /// Since when the peer's messages have arrived without a gap of a failure timeout.
     pub connected_since: Instant,
-    /// The peer's silence counts from this instant at the earliest.
+    /// The peer's failure timeout starts no earlier than this, as when it has just joined a chain of this node, or this process was
+    /// paused.
     pub grace_from: Instant,
     /// The peer's last lease request, and when it arrived.
     pub last_request: Option<(LeaseRequestId, Instant)>,
@@ -40,9 +41,9 @@ pub(super) struct Peer {
     pub gone: bool,
     /// The failure detector's state for the peer.
     pub suspicion: Suspicion,
-    /// Whether its heartbeats reach this node, for status replies.
+    /// Whether the peer's heartbeats reach this node, for status replies.
     pub contact: Contact,
-    /// Its wall clock, compared with this node's.
+    /// The peer's wall clock, compared with this node's.
     pub clock: PeerClock,
 }
 
@@ -66,7 +67,7 @@ impl Peer {
         }
     }
 
-    /// The instant from which the peer's silence counts.
+    /// The start of the peer's failure timeout: its last message, or `grace_from` if that is later.
     pub fn silent_since(&self) -> Instant {
         self.last_seen.map_or(self.grace_from, |last_seen| last_seen.max(self.grace_from))
     }
@@ -87,8 +88,8 @@ impl Peer {
     }
 }
 
-/// A commander that peers report but this node's election machine does not know. This is how a node that is partitioned from only
-/// the commander learns its name. The hint expires unless it is repeated.
+/// A commander that peers report in heartbeats but that this node's Raft state does not know. This is how a node that is
+/// partitioned from only the commander learns its name. The hint expires unless it is repeated.
 #[derive(Debug)]
 pub(super) struct CommanderHint {
     term: Term,
@@ -98,12 +99,14 @@ pub(super) struct CommanderHint {
 }
 
 impl CommanderHint {
-    /// Whether the hint has a newer term than `published`, or names the commander that `published` lacks.
+    /// Whether this commander, which peers have reported, is of a newer term than `published`, or of the same term while
+    /// `published` has none.
     pub fn is_newer_than(&self, published: &Published) -> bool {
         self.term > published.term || (self.term == published.term && published.commander.is_none())
     }
 
-    /// `published` with the hinted term and commander. A hint confers no authority: only Raft makes a node commander.
+    /// A copy of `published` with the term and commander that peers have reported. This confers no authority: only Raft makes a
+    /// node commander.
     pub fn applied_to(&self, published: &Published) -> Published {
         let mut published = published.clone();
         published.term = self.term;
@@ -144,7 +147,8 @@ impl Heartbeat {
         true
     }
 
-    /// Syncs `peers` with the roster. A new neighbour's silence counts from now, because it had no reason to send heartbeats before.
+    /// Syncs `peers` with the roster. The failure timeout of a node that newly shares a chain with this one starts now, because it
+    /// had no reason to send heartbeats before.
     pub(super) fn sync_roster(&mut self, now: Instant, neighbours: &CountedSet<NodeId>) {
         let Some(published) = self.published.clone() else { return };
         let roster = &published.dictionary.roster;
@@ -192,8 +196,8 @@ impl Heartbeat {
         targets
     }
 
-    /// Compares a heartbeat's term and commander with this node's. An outdated sender gets a heartbeat back; newer information
-    /// becomes a hint.
+    /// Compares a heartbeat's term and commander with this node's. An outdated sender gets a heartbeat back, and a newer commander
+    /// is stored in `commander_hint`.
     pub(super) fn compare_commander(
         &mut self,
         now: Instant,
@@ -206,7 +210,8 @@ impl Heartbeat {
         if (heartbeat.term, heartbeat.commander.is_some()) < mine {
             let peer = self.peers.get_mut(&from).expect("the sender is a known peer");
             let due = peer.last_extra_heartbeat.is_none_or(|sent| sent + timing.heartbeat_interval() <= now);
-            // A regular target learns it from the next scheduled heartbeat.
+            // Send an extra heartbeat only to a node that gets no regular ones. The others learn of the commander from the next
+            // scheduled one.
             if due && !self.targets.contains(&from) {
                 peer.last_extra_heartbeat = Some(now);
                 self.send_heartbeats(now, &BTreeSet::from([from]), effects);
@@ -228,7 +233,7 @@ impl Heartbeat {
         }
     }
 
-    /// Tells the election machine which nodes are in contact, if that has changed.
+    /// Tells the `election` state machine which nodes are in contact, if that has changed.
     pub(super) fn publish_connected(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(timing) = self.timing() else { return };
         let is_recent = |at: Instant| now < at + timing.failure_timeout;

@@ -1,7 +1,7 @@
 //! Reports the progress of rebalancing to operators. No decision depends on it.
 //!
-//! The ownership machine counts the ranges that are moved and still to move, and each node's heartbeats carry the bytes that it has
-//! streamed. The commander combines these into a rate and an estimate, and sends the result in its own heartbeats.
+//! The `ownership` state machine counts the ranges that are moved and still to move, and each node's heartbeats carry the bytes
+//! that it has streamed. The commander combines these into a rate and an estimate, and sends the result in its own heartbeats.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use keyval_types::{Instant, NodeId};
 /// The transfer rate is averaged over this window.
 const RATE_WINDOW: Duration = Duration::from_secs(5);
 
-/// A rebalancing raises a progress event at this interval. A shorter one raises none.
+/// The interval between progress events during a rebalancing. A rebalancing that ends sooner raises none.
 const EVENT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The commander's record of a rebalancing in progress.
@@ -25,7 +25,7 @@ pub(super) struct Rebalancing {
     left: u32,
     /// The mesh's total of streamed bytes when the rebalancing began.
     streamed_before: u64,
-    /// Samples of that total, covering about `RATE_WINDOW`.
+    /// Samples of the mesh's total of streamed bytes, covering about `RATE_WINDOW`.
     samples: VecDeque<(Instant, u64)>,
     /// When the next progress event is due.
     next_event: Instant,
@@ -43,7 +43,7 @@ impl Rebalancing {
         }
     }
 
-    /// Adds a sample, and computes the current progress.
+    /// Records the mesh's current total of `streamed` bytes, and computes the progress of the rebalancing.
     fn progress(&mut self, now: Instant, streamed: u64) -> Progress {
         self.samples.push_back((now, streamed));
         while self.samples.get(1).is_some_and(|(at, _)| now.since(*at) >= RATE_WINDOW) {
@@ -65,7 +65,7 @@ impl Rebalancing {
 }
 
 impl Heartbeat {
-    /// Records the ownership machine's counts of ranges that are moved and still to move. Ignored unless this node is commander.
+    /// Records how many ranges are moved and still to move, as `ownership` counts them. Ignored unless this node is commander.
     pub(super) fn on_moves(&mut self, now: Instant, done: u32, left: u32, effects: &mut Vec<Effect>) {
         if self.commander_since.is_none() {
             return;
@@ -90,7 +90,7 @@ impl Heartbeat {
         self.publish_progress(None, effects);
     }
 
-    /// Recomputes the progress on the commander. Runs once per heartbeat interval.
+    /// Recomputes the progress of a rebalancing on the commander. Runs once per heartbeat interval.
     pub(super) fn update_progress(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let streamed = self.mesh_streamed;
         let Some(rebalancing) = &mut self.rebalancing else { return };
@@ -102,14 +102,14 @@ impl Heartbeat {
         self.publish_progress(Some(progress), effects);
     }
 
-    /// Records the total bytes that this process has streamed.
+    /// Records the total bytes that this process has streamed to joining replicas.
     pub(super) fn on_streamed(&mut self, bytes: u64) {
         self.mesh_streamed += bytes.saturating_sub(self.streamed);
         self.streamed = bytes;
     }
 
-    /// Records a peer's streamed bytes, and the progress if the peer is commander. Bytes streamed before its first heartbeat do
-    /// not count.
+    /// Records the bytes that a peer has streamed to joining replicas and, if it is the commander, the rebalancing progress that it
+    /// reports. Bytes streamed before the peer's first heartbeat do not count.
     pub(super) fn on_peer_progress(
         &mut self,
         from: NodeId,
@@ -126,10 +126,11 @@ impl Heartbeat {
         }
     }
 
-    /// Clears the progress when the commander changes, because the new one counts from zero.
+    /// Clears the rebalancing progress when the commander changes, because the new one counts from zero.
     pub(super) fn forget_progress(&mut self, effects: &mut Vec<Effect>) {
         self.rebalancing = None;
-        // A peer that has sent no heartbeats for a while has a stale total. What it streamed meanwhile must not count as new progress.
+        // Forget each peer's total of streamed bytes. It is stale if the peer has not been sending heartbeats to this node, and
+        // what the peer streamed meanwhile must not count as new progress.
         self.peers.values_mut().for_each(|peer| peer.streamed = None);
         self.publish_progress(None, effects);
     }

@@ -9,18 +9,21 @@ use keyval_types::{Incarnation, NodeId, Version};
 /// One incarnation of one node.
 pub(super) type NodeIncarnation = (NodeId, Incarnation);
 
-/// This node's relations to the others. Updated when a dictionary is adopted, so that handling a heartbeat needs no scan of the chains.
+/// Which nodes share a chain with this one, and which need leases from it. Updated when a dictionary is adopted, so that handling a
+/// heartbeat needs no scan of the chains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Topology {
     /// The nodes that share a chain with this incarnation.
     pub neighbours: CountedSet<NodeId>,
     /// The nodes to which this one grants leases: the heads of its chains, and with `read_any` also their other serving replicas.
     pub grantees: CountedSet<NodeIncarnation>,
-    /// The heads of this node's chains that changed in the last update. Earlier grants do not cover those chains.
+    /// The heads of this node's chains that changed in the last dictionary update. Leases granted earlier do not cover those
+    /// chains.
     pub changed_heads: BTreeSet<NodeIncarnation>,
     /// The heads, anywhere in the mesh, that are the only Serving member of a changed chain. They need a new lease from the commander.
     pub changed_sole_heads: BTreeSet<NodeIncarnation>,
-    /// Former members of chains whose Serving members are all dead. Their copies may be the newest that exist (G22).
+    /// Former members of chains whose Serving members are all dead. Their copies may be the newest that exist (guard G22 in
+    /// docs/protocol.md).
     pub former_replicas: CountedSet<NodeIncarnation>,
 }
 
@@ -118,8 +121,8 @@ impl Topology {
     }
 }
 
-/// Whether an unchanged chain contributes the same under both dictionaries. That also depends on which nodes are dead, and on
-/// `read_any`.
+/// Whether the topology can be updated from the changed chains alone. It must be rebuilt if the number of ranges, the nodes'
+/// incarnations or deaths, or `read_any` differ between the two dictionaries.
 fn is_comparable(known: &Dictionary, dictionary: &Dictionary) -> bool {
     let incarnations = known.roster.values().zip(dictionary.roster.values());
     let mut incarnations =

@@ -1,4 +1,5 @@
-//! The commander commits `CONFIG SET` orders one at a time, and answers each with a dictionary version that includes it.
+//! The commander commits `CONFIG SET` requests (*orders*) one at a time, and answers each with a dictionary version that includes
+//! it.
 //!
 //! An order is sent again until it is answered. Recent answers are kept, so that a late copy does not undo a newer order.
 
@@ -15,13 +16,13 @@ const MAX_ANSWERS: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct ConfigOrders {
-    /// Oldest first.
+    /// The unanswered `CONFIG SET` requests, oldest first.
     waiting: VecDeque<(Requester, Vec<ConfigChange>)>,
     answers: VecDeque<Reply>,
 }
 
 impl ConfigOrders {
-    /// Takes an order. Returns its answer if that is known at once.
+    /// Queues a `CONFIG SET` request. Returns the reply at once if it is a duplicate of an answered request, or the queue is full.
     pub fn receive(&mut self, requester: Requester, changes: Vec<ConfigChange>) -> Option<Reply> {
         if let Some(answer) = self.answers.iter().find(|(answered, _)| *answered == requester) {
             return Some(answer.clone());
@@ -35,7 +36,7 @@ impl ConfigOrders {
         None
     }
 
-    /// Answers the orders that are done or refused. No proposal may be under way.
+    /// Answers the `CONFIG SET` requests that are applied or refused. Call this only while no Raft proposal is in flight.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
         let mut replies = Vec::new();
         while let Some((requester, changes)) = self.waiting.front() {
@@ -50,7 +51,7 @@ impl ConfigOrders {
         replies
     }
 
-    /// The command to propose next.
+    /// The Raft command for the oldest waiting `CONFIG SET`, if it would change anything.
     pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
         let (_, changes) = self.waiting.front()?;
         dictionary.changed_config(changes).ok().flatten().map(|_| Command::ChangeConfig(changes.clone()))

@@ -1,4 +1,4 @@
-//! The inputs and effects of the ownership machine.
+//! The inputs and effects of the `Ownership` state machine, which manages the roster and the replicas of each range.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,21 +13,21 @@ use keyval_messages::ownership::{Command, NodeDescriptor, Order, OwnershipMessag
 use keyval_messages::status::Verification;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp, Version};
 
-/// An input of the ownership machine.
+/// An input of the `Ownership` state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The machine's deadline has passed.
+    /// The instant that `Machine::deadline` returned has passed.
     Timer,
     /// A message from another node on the roster.
     Peer {
-        /// The sender.
+        /// The node that sent the message.
         from: NodeId,
         /// The sender's incarnation.
         incarnation: Incarnation,
-        /// The message.
+        /// The message that the peer's `Ownership` state machine sent.
         message: OwnershipMessage,
     },
-    /// The latest committed dictionary, term and commander, from the heartbeat machine.
+    /// The latest committed dictionary, term and commander, from the `heartbeat` state machine.
     Adopt(Arc<Adoption>),
     /// A node asks to join the mesh (see `JoinMessage`). Answered by `Effect::Answer`.
     Joining {
@@ -58,43 +58,45 @@ pub enum Input {
         /// The problems that the node reports. Empty if it is healthy.
         ailing: Vec<String>,
     },
-    /// An incarnation has been silent for so long that it may be declared dead (G24).
+    /// An incarnation has been silent for so long that it has stopped serving by its own clock, and may be declared dead (guard G24
+    /// in docs/protocol.md).
     Expired {
         /// The silent node.
         node: NodeId,
         /// The silent incarnation.
         incarnation: Incarnation,
-        /// How long it has been silent.
+        /// How long the node has been silent.
         silent_for: Duration,
     },
     /// One node cannot reach another, although the commander reaches both. Repeated while the partition lasts.
     Apart {
-        /// The reporting node.
+        /// The node that reports that it cannot reach the other.
         by: NodeId,
         /// The node that the reporter cannot reach.
         about: NodeId,
-        /// Both nodes have been reachable for a while, so the report is not the aftermath of one of them being isolated.
+        /// The commander has reached both nodes for a while, so they are not just still reconnecting after one of them was
+        /// isolated.
         lasting: bool,
     },
     /// The outcome of an `Effect::Propose`.
     Proposed {
         /// The id of the proposal.
         request: u64,
-        /// Whether it was applied.
+        /// Whether the proposed command was applied, was not appended, or has an unknown outcome.
         outcome: Proposed,
     },
-    /// An operator submits an order at this node. Answered by `Effect::Ordered`.
+    /// An operator submits an administrative request, such as a drain, at this node. Answered by `Effect::Ordered`.
     Order {
-        /// The id to use in the answer.
+        /// The request id, which `Effect::Ordered` repeats.
         id: u64,
-        /// The order.
+        /// The administrative request for the commander to carry out.
         order: Order,
     },
-    /// A local store reports that a joining replica has received the whole range (G15).
+    /// A local store reports that a joining replica has received the whole range (guard G15).
     CaughtUp {
         /// The range that was copied.
         range: RangeId,
-        /// The chain's epoch.
+        /// The epoch of the chain in which the joining replica caught up.
         epoch: Epoch,
         /// The joining replica.
         joiner: NodeId,
@@ -103,124 +105,128 @@ pub enum Input {
         /// The size of the range on this node.
         bytes: u64,
     },
-    /// A local store reports that it has parked a range, and so is ready to hand over as its head (G20).
+    /// A local store that heads a range has parked it: it has stopped executing requests and finished its pending writes, so it can
+    /// hand over to a new head (guard G20).
     Parked {
-        /// The parked range.
+        /// The range that is ready for a new head.
         range: RangeId,
-        /// The chain's epoch.
+        /// The epoch of the chain in which the head stopped executing requests.
         epoch: Epoch,
     },
     /// An operator at this node asks whether all replicas hold the same data. Answered by `Effect::Verified`.
     Verify {
-        /// The id to use in the answer.
+        /// The request id, which `Effect::Verified` repeats.
         id: u64,
-        /// The range to compare. None compares all.
+        /// The range whose replicas to compare. None compares those of all ranges.
         range: Option<RangeId>,
     },
-    /// A local store reports the key count and digest of one interval of a range.
+    /// A local store reports the key count and digest of one interval of a range's keys, for a comparison of replicas.
     Counted {
-        /// The node that runs the comparison.
+        /// The node that compares the replicas' digests.
         asker: NodeId,
-        /// That node's id for the query.
+        /// The query id that `asker` chose.
         id: u64,
-        /// The count and digest.
+        /// This replica's key count and digest for the interval.
         counted: ReplicaDigest,
     },
-    /// A local store's answer to `Effect::Recollect`.
+    /// A local store reports the last write in its copy of each range that `Effect::Recollect` asked about.
     Recollected {
-        /// The id of the query.
+        /// The query id from `Effect::Recollect`.
         id: u64,
         /// For each range whose epoch the store knows: the last write of its complete copy, or None if it has no such copy.
         copies: Vec<(RangeId, Option<Stamp>)>,
     },
-    /// A local store's answer to `Effect::Vouch`.
+    /// A local store reports which of the ranges in `Effect::Vouch` it serves.
     Vouched {
-        /// The id of the query.
+        /// The query id from `Effect::Vouch`.
         id: u64,
         /// The ranges that the store serves in the requested epoch.
         ranges: Vec<RangeId>,
     },
-    /// Like [`Input::Verify`], for those of these ranges that exist.
+    /// Like [`Input::Verify`], but compares the replicas of a span of ranges. Ranges that do not exist are skipped.
     VerifyRanges {
-        /// The id to use in the answer.
+        /// The request id, which `Effect::Verified` repeats.
         id: u64,
-        /// The numbers of the ranges.
+        /// The ids of the ranges whose replicas to compare.
         ranges: Range<u16>,
     },
-    /// A local router has commands for a pinned range that does not exist.
+    /// A local router has commands for a pinned (single-range) database whose range does not exist yet.
     CreateRange(RangeId),
 }
 
-/// An effect of the ownership machine.
+/// What the `Ownership` state machine asks its actor to do.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Send a message to a node on the roster. The message may be lost.
     Send {
-        /// The recipient.
+        /// The node to send the message to.
         to: NodeId,
-        /// The message.
+        /// The message for the peer's `Ownership` state machine.
         message: OwnershipMessage,
     },
-    /// Ask the election machine to append a command to the Raft log.
+    /// Ask the `election` state machine to append a command to the Raft log.
     Propose {
         /// The id that `Input::Proposed` returns with the outcome.
         request: u64,
         /// The command to append.
         command: Command,
     },
-    /// Ask the election machine to transfer leadership.
+    /// Ask the `election` state machine to transfer leadership.
     StepDown {
         /// The successor. None picks the most suitable voter.
         to: Option<NodeId>,
     },
-    /// Ask the election machine to continue as the only voter from this dictionary version, because a majority of voters is lost.
+    /// Ask the `election` state machine to continue as the only voter from this dictionary version, because a majority of voters is
+    /// lost.
     TakeOver(Version),
     /// Answer a join request.
     Answer {
         /// The connection on which the request arrived.
         connection: u64,
-        /// The answer.
+        /// Whether the joining node is admitted, refused, redirected or told to retry.
         answer: JoinAnswer,
     },
-    /// Answer an order that was submitted at this node.
+    /// Answer an operator's request (`Input::Order`) that was submitted at this node.
     Ordered {
         /// The id from `Input::Order`.
         id: u64,
         /// The output lines for the operator, or the reason for the failure.
         result: Result<Vec<String>, String>,
     },
-    /// Ask the local store that heads a range to park it in preparation for a hand-over (G20).
+    /// Ask the local store that heads a range to park it: to stop executing requests and finish pending writes, so that another
+    /// replica can become head (guard G20).
     Park {
-        /// The range to park.
+        /// The range whose head is about to change.
         range: RangeId,
-        /// The chain's epoch.
+        /// The epoch of the chain that this request applies to.
         epoch: Epoch,
     },
-    /// Ask all local stores which of these ranges they serve (G19).
+    /// Ask all local stores which of these ranges they serve. The commander needs that confirmation before it drops another replica
+    /// (guard G19).
     Vouch {
-        /// The id of the query.
+        /// The query id, which `Input::Vouched` repeats.
         id: u64,
         /// The ranges, each with the epoch to confirm.
         ranges: Vec<(RangeId, Epoch)>,
     },
     /// Ask all local stores for the last write in their copies of these ranges.
     Recollect {
-        /// The id of the query.
+        /// The query id, which `Input::Recollected` repeats.
         id: u64,
         /// The ranges, each with its current epoch.
         ranges: Vec<(RangeId, Epoch)>,
     },
-    /// Ask the local store that heads a range to have every replica report the digest of one interval.
+    /// Ask the local store that heads a range to have every replica report the digest of one interval of its keys.
     Count {
-        /// The node that runs the comparison.
+        /// The node that compares the replicas' digests.
         asker: NodeId,
-        /// That node's id for the query.
+        /// The query id that `asker` chose.
         id: u64,
-        /// The range to compare.
+        /// The range whose replicas to compare.
         range: RangeId,
-        /// The chain's epoch.
+        /// The epoch of the chain whose replicas are compared.
         epoch: Epoch,
-        /// The scan position at which the interval starts.
+        /// The scan cursor at which the interval of keys starts.
         from: u64,
     },
     /// Report the result of a replica comparison to an operator at this node.
@@ -230,7 +236,7 @@ pub enum Effect {
         /// The result, or the reason why the comparison was refused.
         result: Result<Verification, String>,
     },
-    /// Report the progress of the current repair or rebalance to the heartbeat machine, which passes it on to all nodes.
+    /// Report the progress of the current repair or rebalance to the `heartbeat` state machine, which passes it on to all nodes.
     Moves {
         /// The ranges that have reached their planned replicas since the moves began.
         done: u32,
@@ -239,7 +245,7 @@ pub enum Effect {
     },
     /// Record an event for operators.
     Note(Event),
-    /// The mesh has declared this incarnation dead (G24), so it cannot hold ranges any more. The process must restart with the same
-    /// data directory, the next incarnation and empty memory. The text is the reason.
+    /// The mesh has declared this incarnation dead (guard G24), so it cannot hold ranges any more. The process must restart with
+    /// the same data directory, the next incarnation and empty memory. The text is the reason.
     BeginAgain(String),
 }

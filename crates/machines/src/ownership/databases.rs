@@ -1,4 +1,4 @@
-//! Creates the ranges of pinned databases when a router asks for one.
+//! Creates the range of a pinned database, one that keeps all its keys in a single range, when a router asks for it.
 //!
 //! The commander keeps nothing but the highest range asked for. Routers repeat their request while commands wait, so it survives a
 //! change of commander.
@@ -13,7 +13,8 @@ use crate::dictionary::Dictionary;
 use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
 
 impl Ownership {
-    /// A router of this node, or another node, has commands for a range that does not exist.
+    /// Handles a router's request to create a database's range: the commander notes it, and another node forwards its own routers'
+    /// requests.
     pub(super) fn on_create_range(&mut self, now: Instant, range: RangeId, is_local: bool, effects: &mut Vec<Effect>) {
         if !self.published.as_ref().is_some_and(|published| published.dictionary.can_create(range)) {
             return;

@@ -51,7 +51,7 @@ impl Drained {
         }
     }
 
-    /// The command that removes a drained node whose grace period is over.
+    /// The Raft command that removes a node from the roster once it has held no ranges for `GRACE_TIMEOUTS` failure timeouts.
     pub fn next(&self, now: Instant, dictionary: &Dictionary) -> Option<Command> {
         let span = dictionary.settings.timing.failure_timeout * GRACE_TIMEOUTS;
         let is_due = |(_, since): &(&NodeId, &Instant)| now.since(**since) >= span;

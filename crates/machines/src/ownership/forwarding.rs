@@ -1,4 +1,4 @@
-//! Forwards the orders submitted at this node to the current commander, and returns its answers.
+//! Forwards the administrative requests (*orders*) submitted at this node to the current commander, and returns its answers.
 //!
 //! An order is resent until it is answered or times out, so it survives a change of commander. Most orders are idempotent. For the
 //! others, the commander remembers recent order ids and ignores duplicates. A step-down order completes as soon as another node
@@ -11,13 +11,13 @@ use keyval_types::{Instant, NodeId, Term};
 
 use super::Effect;
 
-/// How long an order is retried.
+/// How long an operator's request is resent to the commander before it fails.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most orders that may be pending at this node.
+/// The most operator requests that may wait at this node for the commander's answer.
 const MAX_PENDING: usize = 64;
 
-/// Orders that have not been answered.
+/// The operator requests that were submitted at this node and that the commander has not answered yet.
 #[derive(Debug, Default)]
 pub(super) struct OrderForwarder {
     orders: Vec<PendingOrder>,
@@ -27,17 +27,17 @@ pub(super) struct OrderForwarder {
 struct PendingOrder {
     /// The id under which the operator expects the answer.
     id: u64,
-    /// The id used between nodes.
+    /// The id under which the request is sent to the commander.
     number: u64,
     order: Order,
     since: Instant,
-    /// The commander, term and time of the last send.
+    /// To which commander, in which term and when the request was last sent.
     sent: Option<(NodeId, Term, Instant)>,
-    /// When `OrderForwarder::run` last checked this order.
+    /// When `OrderForwarder::run` last checked whether this request must be resent.
     checked_at: Option<Instant>,
 }
 
-/// An order that this node must execute itself, because it is the commander.
+/// An operator's request that this node must execute itself, because it is the commander.
 pub(super) struct LocalOrder {
     pub number: u64,
     pub order: Order,
@@ -48,13 +48,13 @@ impl OrderForwarder {
         self.orders.is_empty()
     }
 
-    /// When the pending orders must next be checked: at once for a new one, otherwise `pause` after the last check.
+    /// When the pending requests must next be checked for resending: at once for a new one, otherwise `pause` after the last check.
     pub fn next(&self, pause: Duration) -> Instant {
         let last = |pending: &PendingOrder| pending.checked_at.map_or(pending.since, |checked_at| checked_at + pause);
         self.orders.iter().map(last).min().unwrap_or_default()
     }
 
-    /// Queues an order that was submitted at this node.
+    /// Queues an operator's request for forwarding to the commander, or refuses it if too many are pending.
     pub fn begin(&mut self, now: Instant, id: u64, number: u64, order: Order, effects: &mut Vec<Effect>) {
         if self.orders.len() >= MAX_PENDING {
             let result = Err(format!("{MAX_PENDING} requests are already in progress; try again"));
@@ -63,14 +63,15 @@ impl OrderForwarder {
         self.orders.push(PendingOrder { id, number, order, since: now, sent: None, checked_at: None });
     }
 
-    /// Completes an order with the commander's answer.
+    /// Completes an operator's request with the commander's answer.
     pub fn finish(&mut self, number: u64, result: Result<Vec<String>, String>, effects: &mut Vec<Effect>) {
         if let Some(index) = self.orders.iter().position(|pending| pending.number == number) {
             effects.push(Effect::Ordered { id: self.orders.remove(index).id, result });
         }
     }
 
-    /// Sends the orders that are due and fails those that have timed out. Returns the orders that this node must execute itself.
+    /// Sends the operator requests that are due and fails those that have timed out. Returns those that this node, as commander,
+    /// must execute itself.
     pub fn run(
         &mut self,
         now: Instant,
@@ -102,7 +103,7 @@ impl OrderForwarder {
         own
     }
 
-    /// Completes the step-down orders whose recipient is no longer the commander.
+    /// Reports success for each step-down request whose recipient is no longer the commander.
     fn complete_step_downs(&mut self, leadership: Option<(NodeId, Term)>, effects: &mut Vec<Effect>) {
         let Some((commander, term)) = leadership else { return };
         let passed = |pending: &PendingOrder| {

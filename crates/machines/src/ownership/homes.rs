@@ -17,7 +17,7 @@ pub(super) struct HomeRanges(BTreeMap<RangeId, Vec<AbsentReplica>>);
 struct AbsentReplica {
     /// The absent drone.
     node: NodeId,
-    /// The range's replicas when the drone left, head first.
+    /// The range's replicas when the absent drone left, head first.
     holders: Vec<NodeId>,
 }
 
@@ -40,7 +40,8 @@ impl HomeRanges {
                 has_archive(home.node) && (is_away(home.node) || listed_incarnation(home.node).is_none())
             });
             for node in holders.iter().copied().filter(|node| has_archive(*node) && is_away(*node)) {
-                // A temporary substitute must not displace the drone that it replaced.
+                // If an absent node was only a temporary substitute for another absent drone, the range stays reserved for the
+                // original drone.
                 if homes.iter().all(|home| home.node != node && home.holders.contains(&node)) {
                     homes.push(AbsentReplica { node, holders: holders.clone() });
                 }
@@ -51,7 +52,8 @@ impl HomeRanges {
         }
     }
 
-    /// Counts returned drones as replicas of the range, in place of their substitutes.
+    /// Edits the placement input `present` so that drones that have returned count as replicas of the range, in place of their
+    /// substitutes.
     pub fn restore(
         &self,
         range: RangeId,
@@ -64,7 +66,7 @@ impl HomeRanges {
             if holders.contains(&home.node) {
                 continue;
             }
-            // Keep the substitute if another replica is about to leave.
+            // Another replica is about to leave, so keep the substitute, and list the returned drone only as a preferred candidate.
             if !holders.iter().all(|node| is_here(*node)) {
                 traces.push(home.node);
                 continue;

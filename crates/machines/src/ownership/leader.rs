@@ -33,16 +33,17 @@ const MAX_BATCH: usize = 256;
 /// The most ranges that load at a time in the whole mesh, so that the commander's log is not filled by moves alone.
 const MAX_LOADING_IN_MESH: usize = 256;
 
-/// The most heads that are parked at a time. Their clients are blocked meanwhile.
+/// The most heads that are parked (paused for a hand-over) at a time. Their clients are blocked meanwhile.
 const MAX_PARKED: usize = 160;
 
-/// The most heartbeats for which busy joiners postpone a round, so that a slow joiner does not hold up the others.
+/// The most heartbeat intervals for which the next batch of non-urgent chain changes is postponed while joining replicas are busy
+/// loading. The limit keeps a slow joiner from holding up the others.
 const MAX_POSTPONED_BEATS: u32 = 3;
 
 /// The state of the commander during one term.
 #[derive(Debug)]
 pub(super) struct LeaderState {
-    /// This node.
+    /// The id of the local node, which is the commander.
     pub me: NodeId,
     /// The term in which this node is the commander.
     pub term: Term,
@@ -50,43 +51,44 @@ pub(super) struct LeaderState {
     pub liveness: Liveness,
     /// What replicas have reported about their ranges.
     pub reports: ReplicaReports,
-    /// Pending admissions and orders.
+    /// The join requests and operator requests that are not answered yet.
     pub requests: PendingRequests,
     /// The nodes that have announced a restart.
     pub restarting: PlannedRestarts,
-    /// The highest pinned range that a router has asked for.
+    /// The highest range id that a router has asked to create for a pinned (single-range) database.
     pub wanted_range: Option<RangeId>,
-    /// The proposal in flight about anything other than existing chains.
+    /// The Raft proposal in flight about anything other than existing chains, such as the roster or settings.
     nodes: ProposalSlot,
     /// The proposal in flight that changes chains.
     chains: ProposalSlot,
-    /// The placement plan.
+    /// The placement plan: which drones should replicate each range.
     pub(super) target: Plan,
     /// The ranges that are known to need no action.
     pub(super) settled_ranges: SettledRanges,
-    /// The rate limit on moves.
+    /// Limits how many ranges start moving between drones per second.
     pub(super) pacer: Pacer,
-    /// Spaces out the hand-overs of a rebalance.
+    /// Groups the head changes of a rebalance into batches, with pauses in between.
     hand_overs: HandOverRounds,
-    /// When the next round may start. A round is a batch of non-urgent steps.
+    /// When the next round, a batch of non-urgent chain changes, may start.
     next_round: Instant,
-    /// When the last round started.
+    /// When the last batch of non-urgent chain changes started.
     last_round: Instant,
-    /// Since when every review has found urgent work.
+    /// Since when every review (pass of the reconciliation loop) has found a range whose clients are blocked until its chain
+    /// changes.
     urgent_since: Option<Instant>,
-    /// When the next periodic review is due.
+    /// When the reconciliation loop next runs if no input triggers it sooner.
     next_beat: Instant,
-    /// When the last review that an input triggered took place.
+    /// When the reconciliation loop last ran because of an input rather than its periodic timer.
     last_review: Instant,
-    /// When the review that an input triggered is due.
+    /// When the reconciliation loop must run because of a recent input. None if no input is waiting for it.
     review_at: Option<Instant>,
-    /// The last review found nothing to do for any range, and no input has arrived since.
+    /// The last pass of the reconciliation loop found nothing to do for any range, and no input has arrived since.
     settled: bool,
-    /// Only non-urgent moves are in progress, so follow-up reviews can wait for the next round.
+    /// Only non-urgent moves are in progress, so after a completed step the reconciliation loop can wait until `next_round`.
     is_only_rebalancing: bool,
-    /// The number of waiting ranges for each reason, as of the last review.
+    /// The number of waiting ranges for each reason, as of the last pass of the reconciliation loop.
     waiting: BTreeMap<WaitReason, usize>,
-    /// The progress of the current moves.
+    /// How many ranges of the current repair or rebalance have moved, and which are left.
     moving: MoveProgress,
 }
 
@@ -121,14 +123,14 @@ struct PendingSteps {
     joins: Vec<Join>,
     /// The ranges to query each node about.
     ask: BTreeMap<(QueryKind, NodeId), Vec<(RangeId, Epoch)>>,
-    /// The heads to park: range, epoch, current head and next head.
+    /// The heads to pause (park) for a hand-over: range, epoch, current head and next head.
     park: Vec<(RangeId, Epoch, NodeId, NodeId)>,
     waiting: BTreeMap<WaitReason, usize>,
-    /// Ranges that make progress without outside help.
+    /// The ranges that are being repaired or moved, and need neither an operator nor an absent node to finish.
     moving: BTreeSet<RangeId>,
     /// Ranges that wait for a node to return, or for an operator.
     stuck: BTreeSet<RangeId>,
-    /// Some range needs an urgent change, possibly after a replica has vouched for it.
+    /// Some range needs an urgent chain change, possibly after a remaining replica has confirmed that it serves the range.
     urgent: bool,
     /// Some moving range is under-replicated.
     under_replicated: bool,
@@ -137,7 +139,8 @@ struct PendingSteps {
 /// What the commander asks replicas before it changes a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum QueryKind {
-    /// Whether the replica serves the ranges (G19).
+    /// Whether the replica serves the ranges, which must be confirmed before another replica is dropped (guard G19 in
+    /// docs/protocol.md).
     Vouch,
     /// Which copies the node has of ranges that have lost all serving replicas.
     Recollect,
@@ -156,7 +159,7 @@ struct Join {
 #[derive(Default)]
 struct Loading {
     all: usize,
-    /// How many of them are exempt from pacing.
+    /// How many of the loading ranges are urgent copies, which are exempt from the rate limit on moves.
     exempt: usize,
 }
 
@@ -196,14 +199,14 @@ impl LeaderState {
         }
     }
 
-    /// Schedules a review: now, but no sooner than `delay` after the last one.
+    /// Schedules a pass of the reconciliation loop (`review`): now, but no sooner than `delay` after the last one.
     pub fn schedule_review(&mut self, now: Instant, delay: Duration) {
         self.settled = false;
         self.review_by(now.max(self.last_review + delay));
     }
 
-    /// Schedules a review after a step has completed. During a non-urgent rebalance the review waits for the next round, because
-    /// scanning all ranges after each step would cost more than the moves.
+    /// Schedules a pass of the reconciliation loop after a step has completed. During a non-urgent rebalance the pass waits for the
+    /// next batch of changes (`next_round`), because scanning all ranges after each step would cost more than the moves.
     pub fn schedule_follow_up(&mut self, now: Instant, delay: Duration) {
         self.schedule_review(
             now,
@@ -215,7 +218,7 @@ impl LeaderState {
         self.review_at = Some(self.review_at.map_or(at, |known| known.min(at)));
     }
 
-    /// When the next review is due.
+    /// When the reconciliation loop (`review`) must next run.
     pub fn deadline(&self) -> Instant {
         self.review_at.map_or(self.next_beat, |at| at.min(self.next_beat))
     }
@@ -227,7 +230,7 @@ impl LeaderState {
         }
     }
 
-    /// Takes the next step for the roster and for each range, if a review is due.
+    /// Runs one pass of the reconciliation loop, if it is due: takes the next step for the roster and for each range.
     pub fn review(&mut self, now: Instant, published: &Published, last_id: &mut u64, effects: &mut Vec<Effect>) {
         let dictionary = &*published.dictionary;
         let timing = &dictionary.settings.timing;
@@ -281,7 +284,8 @@ impl LeaderState {
             self.pacer.finish();
         }
         self.moving.report(std::mem::take(&mut steps.moving), &steps.stuck, effects);
-        // No input tells that a link has healed: its reports just stop.
+        // Planned restarts and broken links can end by timeout, without any input, so the ranges must be checked periodically while
+        // one exists.
         let awaits_timeout = !self.restarting.is_empty() || !self.target.broken_links.is_empty();
         self.settled = steps.is_empty() && self.chains.is_idle() && !awaits_timeout;
         self.report_waiting(dictionary, &steps, effects);
@@ -292,12 +296,14 @@ impl LeaderState {
         let leaving = dictionary.draining_nodes().next().is_some() || !self.restarting.is_empty();
         let is_busy = !leaving && self.postpone_round(now, &steps, beat);
         let is_round = is_free && now >= self.next_round;
-        // Non-urgent work waits until all failed replicas are dropped, which may take several commands. Otherwise it would delay the
-        // failover, and the failover would delay newly parked heads. The wait is bounded in case a failure cannot be repaired.
+        // Non-urgent work waits until all failed replicas are dropped, which may take several commands. Otherwise it would delay
+        // the failover, and the failover would prolong the pause of heads that are handing over. The wait is bounded in case a
+        // failure cannot be repaired.
         self.urgent_since = steps.urgent.then(|| self.urgent_since.unwrap_or(now));
         let is_urgent = self.urgent_since.is_some_and(|since| now.since(since) < timing.failure_timeout);
         let mut has_acted = self.order_to_park(now, dictionary, &steps, is_round && !is_urgent, beat, effects);
-        // Heads that were told to park together hand over in one command, which no non-urgent change may delay.
+        // Heads that were told together to pause for a hand-over are replaced in one Raft command, so non-urgent changes wait for
+        // them.
         let park_deadline = self.reports.park_deadline(now, dictionary, beat / 32);
         let gathers = !is_urgent && park_deadline.is_none() && (is_round || steps.has_blocking_change(dictionary));
         let proposes = is_free && (gathers || steps.has_urgent_change());
@@ -307,7 +313,8 @@ impl LeaderState {
         }
         let is_moving =
             !steps.urgent && !steps.under_replicated && self.reports.parking_count() == 0 && self.nodes.is_idle();
-        // Unpaced moves are reviewed promptly, unless the joiners are busy anyway.
+        // The next pass may wait for the next batch only if moves are rate-limited, or the joining replicas are busy loading
+        // anyway.
         self.is_only_rebalancing = is_moving && (self.pacer.is_limited() || is_busy);
         if proposes {
             let changes = self.choose(now, dictionary, steps);
@@ -321,7 +328,8 @@ impl LeaderState {
         }
     }
 
-    /// Postpones a non-urgent round while the joiners are busy. Returns whether they are.
+    /// Postpones the next batch of non-urgent chain changes while the joining replicas have plenty left to load. Returns whether
+    /// they do.
     fn postpone_round(&mut self, now: Instant, steps: &PendingSteps, beat: Duration) -> bool {
         let streamed = steps.waiting.get(&WaitReason::Loading).copied().unwrap_or(0);
         let is_busy = self.pacer.is_busy(streamed, steps.changes.iter().filter(|(_, change)| promotes(change)).count());
@@ -404,7 +412,8 @@ impl LeaderState {
                 break;
             }
             let is_exempt = self.is_exempt(dictionary, dictionary.chain(change.range));
-            // Paced moves do not count against the limit for exempt copies.
+            // An urgent copy (exempt from the rate limit) counts only other urgent copies against its limit, so a rebalance cannot
+            // block it.
             let has_room = if is_exempt { load.exempt } else { load.all } < self.pacer.loading_limit(is_exempt);
             if has_room && (is_exempt || self.pacer.may_begin(now, lacks)) {
                 load.add(is_exempt);
@@ -415,7 +424,7 @@ impl LeaderState {
         chosen
     }
 
-    /// Counts the ranges that each drone is loading, without those that `chosen` promotes.
+    /// Counts the ranges that each drone is loading, except those that start serving with the `chosen` changes.
     fn loading(&self, dictionary: &Dictionary, chosen: &[SetChain]) -> BTreeMap<NodeId, Loading> {
         let promoted: BTreeSet<RangeId> = chosen.iter().filter(|it| promotes(it)).map(|it| it.range).collect();
         let mut loading: BTreeMap<NodeId, Loading> = BTreeMap::new();
@@ -427,14 +436,15 @@ impl LeaderState {
         loading
     }
 
-    /// Whether copying a range is exempt from pacing: it is under-replicated, or all its replicas are about to leave or restart and
-    /// would take its data with them.
+    /// Whether copying a range is exempt from the rate limit on moves: it is under-replicated, or all its replicas are about to
+    /// leave or restart and would take its data with them.
     fn is_exempt(&self, dictionary: &Dictionary, chain: &Chain) -> bool {
         let is_leaving = chain.serving().count() > 1 && !chain.serving().any(|it| self.stays(dictionary, it.node));
         is_leaving || dictionary.is_under_replicated(chain)
     }
 
-    /// Sends each node one query for all ranges concerned, and repeats it every heartbeat.
+    /// Sends the queries that must precede chain changes (`QueryKind`), one per node and kind for all its ranges. Repeats them
+    /// every heartbeat.
     fn send_queries(
         &mut self,
         now: Instant,
@@ -467,8 +477,9 @@ impl LeaderState {
         }
     }
 
-    /// Tells heads to park (G20), and repeats that every heartbeat until the hand-over is done or cancelled. New orders go out only
-    /// in a round, to many heads together. Returns whether any order was sent.
+    /// Tells heads to park, that is, to stop executing requests before a hand-over (guard G20). Repeats that every heartbeat until the
+    /// hand-over is done or cancelled. New hand-overs start only if `is_round`, many together. Returns whether any request was
+    /// sent.
     fn order_to_park(
         &mut self,
         now: Instant,
@@ -566,8 +577,8 @@ impl PendingSteps {
         by.for_each(|node| self.ask.entry((kind, node)).or_default().push(range));
     }
 
-    /// Whether a change repairs an under-replicated range or releases a parked head. Other changes wait for the next round
-    /// ([`Pacer::round_interval`]).
+    /// Whether a pending change repairs an under-replicated range, or completes a hand-over for which a head has paused. Other
+    /// changes wait for the next batch ([`Pacer::round_interval`]).
     fn has_blocking_change(&self, dictionary: &Dictionary) -> bool {
         let lacks = |change: &SetChain| dictionary.is_under_replicated(dictionary.chain(change.range));
         let hands_over = |change: &SetChain| matches!(change.cause, Cause::HandedOver { .. });
@@ -588,7 +599,7 @@ impl PendingSteps {
     }
 }
 
-/// Whether a change lets a joiner serve.
+/// Whether a chain change promotes a joining replica from loading to serving.
 fn promotes(change: &SetChain) -> bool {
     matches!(change.cause, Cause::CaughtUp(_))
 }

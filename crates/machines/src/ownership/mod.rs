@@ -1,7 +1,7 @@
-//! The ownership machine: manages the roster and decides which drones replicate each range.
+//! The `Ownership` state machine: manages the roster and decides which drones replicate each range.
 //!
-//! On every node, it announces the node to the commander until the roster entry is up to date, forwards operators' orders to the
-//! commander, and relays the commander's queries to the local stores.
+//! On every node, it announces the node to the commander until the roster entry is up to date, forwards operators' requests
+//! (*orders*) to the commander, and relays the commander's queries to the local stores.
 //!
 //! On the commander, it is a reconciliation loop. It compares the dictionary with the failure detector's reports and with the
 //! placement plan, and proposes the next step for each node and range. The design follows the configuration manager of PacificA
@@ -11,8 +11,8 @@
 //!   heartbeat, so a new commander resumes any repair or move (docs/protocol.md, "Chains").
 //! - At most one roster proposal and one chain proposal are in flight.
 //! - A serving replica is dropped only after a remaining one has vouched for the range, that is, confirmed that it serves the range
-//!   in the current epoch (G19).
-//! - A live head hands over only after it has parked, that is, stopped executing requests and finished its pending writes (G20).
+//!   in the current epoch (guard G19).
+//! - A live head hands over only after it has parked, that is, stopped executing requests and finished its pending writes (guard G20).
 //!
 //! | modules | job |
 //! |---|---|
@@ -86,28 +86,29 @@ use verify::Verifications;
 /// The most queries from commanders that are remembered so that the stores' replies can be relayed.
 const MAX_RELAYED_QUERIES: usize = 256;
 
-/// The ownership machine of one node.
+/// The state machine that manages the roster and decides which drones replicate each range. Each node has one.
 #[derive(Debug)]
 pub struct Ownership {
-    /// This node as it announces itself.
+    /// The details of this node that it announces to the commander for its roster entry.
     me: NodeDescriptor,
     /// The mesh that this node belongs to, once known.
     mesh: Option<MeshId>,
-    /// Jitters the announcements.
+    /// Adds jitter to the times at which this node announces itself to the commander.
     rng: ChaCha8Rng,
     /// The latest dictionary, term and commander that this node has adopted.
     published: Option<Arc<Published>>,
-    /// This node's roster entry is missing or outdated, and the node is admissible. Cached per dictionary version.
+    /// This node must announce itself to the commander: its roster entry is missing or outdated, and it may be admitted. Cached per
+    /// dictionary version.
     needs_announce: bool,
-    /// The last id given to a proposal, query or order. Starts at random, to avoid the ids of earlier incarnations.
+    /// The last id given to a proposal, query or operator request. Starts at random, to avoid the ids of earlier incarnations.
     last_id: u64,
     /// Present while this node is the commander.
     leader: Option<LeaderState>,
-    /// The rate limit on moves with which this node starts a term as commander.
+    /// The rate limiter for range moves in its initial state. Each term as commander starts with a copy of it.
     pacer: Pacer,
-    /// The key that this node proposes as commander if the mesh has none.
+    /// The key for authenticating peers that this node proposes as commander if the mesh has none.
     peer_key: Option<PeerKey>,
-    /// Orders submitted at this node that the commander has not answered yet.
+    /// The operator requests submitted at this node that the commander has not answered yet.
     forwarder: OrderForwarder,
     /// Replica comparisons requested at this node.
     verifications: Verifications,
@@ -120,7 +121,7 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    /// Creates the machine for the node `me`.
+    /// Creates the state machine for the node `me`.
     pub fn new(me: NodeDescriptor, seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let last_id = rng.r#gen::<u64>() >> 16;
@@ -156,7 +157,7 @@ impl Ownership {
         self
     }
 
-    /// Supplies a random key, which this node proposes as commander if the mesh has no peer key.
+    /// Supplies a random key for authenticating peers, which this node proposes as commander if the mesh has none.
     #[must_use]
     pub fn with_peer_key(mut self, key: PeerKey) -> Self {
         self.peer_key = Some(key);
@@ -203,7 +204,8 @@ impl Ownership {
         }
     }
 
-    /// Reacts, once, when the dictionary shows this incarnation as dead.
+    /// Handles, once, a dictionary that shows this incarnation as dead: restarts the process, or reports that another process has
+    /// its node id.
     fn check_declared_dead(&mut self, published: &Published, effects: &mut Vec<Effect>) {
         let Some(member) = published.dictionary.member(self.me.id) else { return };
         let is_dead = member.dead.is_some_and(|dead| self.me.incarnation <= dead);
@@ -292,12 +294,12 @@ impl Ownership {
             }
             OwnershipMessage::Counted { id, counted } => self.on_counted(from, id, &counted),
             OwnershipMessage::CreateRange(range) => self.on_create_range(now, range, false, effects),
-            // The actor runs tasks, because they are all I/O.
+            // Tasks (such as syncing the archive for `SAVE`) are pure I/O, so the actor handles them instead of this state machine.
             OwnershipMessage::Task { .. } | OwnershipMessage::TaskDone { .. } => {}
         }
     }
 
-    /// A node may announce only itself, in its current incarnation.
+    /// Queues the update of a node's roster entry. A node may announce only itself, in its current incarnation.
     fn on_announcement(&mut self, now: Instant, from: NodeIncarnation, candidate: NodeDescriptor) {
         let own = candidate.id == from.node && candidate.incarnation == from.incarnation;
         if own {
@@ -333,7 +335,8 @@ impl Ownership {
         by: NodeIncarnation,
         effects: &mut Vec<Effect>,
     ) {
-        // Clients are blocked on a parked head, so wait only long enough to batch heads that park at the same time.
+        // Clients are blocked while a head is paused for a hand-over, so wait only long enough to batch heads that pause at the
+        // same time.
         let review_delay = self.review_delay() / 10;
         if let Some(leader) = &mut self.leader {
             if leader.reports.on_parked(range, epoch, by) {
@@ -344,7 +347,7 @@ impl Ownership {
         }
     }
 
-    /// Drops the message if no commander is known. That is safe because the sender repeats it every heartbeat.
+    /// Sends a message to the commander, or drops it if none is known. That is safe because callers repeat their messages.
     fn send_to_commander(&self, message: OwnershipMessage, effects: &mut Vec<Effect>) {
         let commander = self.published.as_ref().and_then(|published| published.commander);
         if let Some(to) = commander.filter(|commander| *commander != self.me.id) {
@@ -367,7 +370,8 @@ impl Ownership {
         self.last_id
     }
 
-    /// Handles a local store's reply to `Effect::Vouch`. Each store replies for its own ranges, so a query may get several replies.
+    /// Handles a local store's confirmation of the ranges that it serves. Each store replies for its own ranges, so one
+    /// `Effect::Vouch` may get several replies.
     fn on_vouched(&mut self, now: Instant, id: u64, ranges: Vec<RangeId>, effects: &mut Vec<Effect>) {
         let own = self.own_incarnation();
         if let Some((to, id)) = self.relayed_queries.get(&id).copied() {
@@ -377,7 +381,7 @@ impl Ownership {
         }
     }
 
-    /// Handles a local store's report of the copies that it has.
+    /// Handles a local store's report of the last write in its copies of ranges that have lost all serving replicas.
     fn on_recollected(
         &mut self,
         now: Instant,
@@ -393,7 +397,7 @@ impl Ownership {
         }
     }
 
-    /// Compares the replicas of the wanted ranges, or of all.
+    /// Starts comparing the replicas of the `wanted` ranges, or of all ranges if that is None.
     fn on_verify(&mut self, id: u64, wanted: Option<Range<u16>>, effects: &mut Vec<Effect>) {
         let total = self.published.as_ref().map_or(0, |published| published.dictionary.chains.len());
         let ranges = (0..total as u16).filter(|range| wanted.as_ref().is_none_or(|wanted| wanted.contains(range)));
@@ -446,7 +450,8 @@ impl Ownership {
         Some(known.map_or(JoinAnswer::Later { mesh }, |(peer, term)| JoinAnswer::Elsewhere { peer, term }))
     }
 
-    /// Runs after every input: forwards pending orders, advances comparisons, and takes the commander's next steps.
+    /// Runs after every input: forwards pending operator requests, advances replica comparisons, and takes the commander's next
+    /// steps.
     fn advance(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
         self.forward_orders(now, &published, effects);
@@ -483,7 +488,7 @@ impl Ownership {
         }
     }
 
-    /// On the commander, applies `update` to the leader state and schedules a review.
+    /// On the commander, applies `update` to the leader state and schedules a pass of the reconciliation loop.
     fn update_and_review(&mut self, now: Instant, update: impl FnOnce(&mut LeaderState)) {
         let review_delay = self.review_delay();
         if let Some(leader) = &mut self.leader {
@@ -492,12 +497,13 @@ impl Ownership {
         }
     }
 
-    /// Records a replica's reply to a query. Clients may be blocked until the next step, so the review delay is a tenth of the usual.
+    /// Records a replica's reply to a query. Clients may be blocked until the next step, so the reconciliation loop runs after a
+    /// tenth of its usual delay.
     fn on_query_reply(&mut self, now: Instant, update: impl FnOnce(&mut LeaderState)) {
         self.on_step_done(now, self.review_delay() / 10, update);
     }
 
-    /// Records the outcome of a step that the commander started, and schedules the follow-up review.
+    /// Records the outcome of a step that the commander started, and schedules the next pass of the reconciliation loop.
     fn on_step_done(&mut self, now: Instant, review_delay: Duration, update: impl FnOnce(&mut LeaderState)) {
         if let Some(leader) = &mut self.leader {
             update(leader);
@@ -505,7 +511,8 @@ impl Ownership {
         }
     }
 
-    /// The minimum time between reviews, `failure_timeout` / 50. Reports that arrive within it are handled together.
+    /// The minimum time between passes of the reconciliation loop, `failure_timeout` / 50. Reports that arrive within it are
+    /// handled together.
     fn review_delay(&self) -> Duration {
         self.beat() / 10
     }

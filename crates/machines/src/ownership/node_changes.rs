@@ -1,6 +1,6 @@
 //! Operators' changes to a node's roster entry: whether it drains, whether it votes, its weight and its zone.
 //!
-//! The latest order for each attribute wins. An order is answered once it is committed; the moves that it causes follow later.
+//! The latest request for each attribute wins. A request is answered once it is committed; the moves that it causes follow later.
 
 use crate::dictionary::{Dictionary, check_placement_overrides, describe_weight_and_zone};
 use crate::election::Published;
@@ -11,16 +11,16 @@ use super::drain;
 use super::liveness::Liveness;
 use super::roster::{Reply, Requester};
 
-/// A requested change to a node.
+/// An operator's change to a node's drain state, vote, weight or zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NodeChange {
     /// Start a drain (true) or cancel it (false).
     Drain(bool),
     /// Promote the node to voter, or demote it.
     Vote(VoterPreference),
-    /// Override the node's weight. None restores its own setting.
+    /// Override the node's placement weight. None restores the weight from the node's own settings.
     Weight(Option<u32>),
-    /// Override the node's zone. None restores its own setting.
+    /// Override the node's zone. None restores the zone from the node's own settings.
     Zone(Option<String>),
 }
 
@@ -66,7 +66,8 @@ impl NodeChange {
         }
     }
 
-    /// Checks that the dictionary would accept the change. The node's roster entry may have changed since the order arrived.
+    /// Checks that the dictionary would accept the change. The node's roster entry may have changed since the operator requested
+    /// it.
     fn check_committable(&self, member: &Member) -> Result<(), String> {
         match self {
             Self::Weight(weight) => check_placement_overrides(
@@ -112,7 +113,7 @@ fn may_stop_voting(member: &Member, published: &Published) -> Result<(), String>
     Err(format!("{name} is the only voter that can be the commander; promote another drone first"))
 }
 
-/// The changes that are not committed yet.
+/// The operators' changes to nodes that are not committed yet.
 #[derive(Debug, Default)]
 pub(super) struct NodeChanges {
     changes: Vec<PendingChange>,
@@ -126,7 +127,7 @@ struct PendingChange {
 }
 
 impl NodeChanges {
-    /// Queues a change; `is_first` is false for a duplicate order. Returns the answer if it is known at once.
+    /// Queues an operator's change to a node; `is_first` is false for a resent request. Returns the answer if it is known at once.
     pub fn receive(
         &mut self,
         requester: Requester,
@@ -152,7 +153,8 @@ impl NodeChanges {
         let known =
             self.changes.iter().position(|pending| pending.node == node && pending.change.is_same_kind(&change));
         if known.is_none() && !is_first {
-            // The answer was lost. Do not queue the order again, because it could undo a later one.
+            // The request was resent because its answer was lost. Answer it without queueing it again, which could undo a later
+            // change.
             return Some((requester, Ok(vec![change.describe(dictionary, node)])));
         }
         let index = known.unwrap_or_else(|| {
@@ -187,7 +189,7 @@ impl NodeChanges {
         answers.collect()
     }
 
-    /// The command to propose next.
+    /// The Raft command for the first pending change to a node that is still needed and valid.
     pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
         self.changes.iter().find_map(|pending| {
             let member = dictionary.member(pending.node).filter(|member| !pending.change.is_applied(member))?;

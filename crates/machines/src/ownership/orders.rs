@@ -1,4 +1,4 @@
-//! Dispatches operators' orders on the commander, and checks the preconditions of take-overs and step-downs.
+//! Dispatches operators' requests on the commander, and checks the preconditions of `MESH TAKEOVER` and of leadership transfers.
 
 use super::node_changes::NodeChange;
 use super::reports::NodeIncarnation;
@@ -7,7 +7,7 @@ use crate::election::Published;
 use keyval_messages::ownership::{Order, Pause, Role, VoterPreference};
 use keyval_types::{Instant, NodeId, Version};
 
-/// The error for a take-over while a commander exists.
+/// The error reply to `MESH TAKEOVER`, the recovery from a lost majority, while a commander exists.
 const HAS_COMMANDER: &str = "the mesh has a commander, so there is nothing to recover";
 
 impl Ownership {
@@ -24,11 +24,11 @@ impl Ownership {
         Ok(vec![format!("{} takes over, with version {version}", published.dictionary.name_of(self.me.id))])
     }
 
-    /// Handles an order that was forwarded by another node or submitted at this one.
+    /// Handles an operator's request that was forwarded by another node or submitted at this one.
     pub(super) fn on_order(&mut self, now: Instant, requester: (NodeId, u64), order: Order, effects: &mut Vec<Effect>) {
         let review_delay = self.review_delay();
         let (Some(leader), Some(published)) = (&mut self.leader, &self.published) else {
-            // This node is not the commander. The sender will learn which node is, and resend the order there.
+            // This node is not the commander. The sender will learn which node is, and resend the request there.
             return;
         };
         match order {

@@ -15,7 +15,8 @@ use keyval_types::Instant;
 /// The default `placement.budget`, in bytes per second.
 const DEFAULT_BUDGET: u64 = 8 << 20;
 
-/// The bytes charged for a move in addition to the range's data, because every node must apply its three dictionary changes.
+/// The bytes charged to the budget for moving a range, in addition to its data, because every node must apply the move's three
+/// chain changes.
 const MOVE_OVERHEAD_BYTES: u64 = 128 << 10;
 
 /// Each moved byte is charged once per node that handles it: one sends it, one receives it and one frees it.
@@ -24,45 +25,46 @@ const NODES_PER_MOVE: u64 = 3;
 /// The minimum rate of moves, so that a small budget does not delay empty ranges for minutes.
 const MIN_MOVES_PER_SECOND: u64 = 16;
 
-/// The fewest moves that justify a round of changes. Each round creates a dictionary version, which makes all nodes write to disk and
-/// scan their ranges at the same time.
+/// How many range moves are batched into one round of chain changes. Each round creates a dictionary version, which makes all nodes
+/// write to disk and scan their ranges at the same time.
 const MOVES_PER_ROUND: u32 = 6;
 
-/// Replaces `MOVES_PER_ROUND` for ranges of at least `MOVE_OVERHEAD_BYTES`. Their transfer also delays clients, so rounds should
-/// be rarer.
+/// The moves per batch of chain changes if ranges average at least `MOVE_OVERHEAD_BYTES`. Copying such ranges also delays clients,
+/// so batches should be rarer.
 const MOVES_PER_ROUND_LARGE: u32 = 12;
 
-/// Replaces `MOVES_PER_ROUND` while a node is draining or about to restart.
+/// The moves per batch of chain changes while a node is draining or about to restart.
 const MOVES_PER_ROUND_LEAVING: u32 = 4;
 
 /// The most moves that may start at once after an idle period.
 const MAX_BURST: u32 = 16;
 
-/// The most unpaced repairs that one drone loads at a time. Each is streamed in bounded chunks, so this bounds the data in flight to
-/// a new node, while hundreds of empty ranges still move per second.
+/// The most urgent copies (exempt from the rate limit) that one drone loads at a time. Each is streamed in bounded chunks, so this
+/// bounds the data in flight to a new node, while hundreds of empty ranges still move per second.
 const MAX_LOADING_EXEMPT: usize = 16;
 
-/// The most ranges that one drone loads at a time during a paced rebalance.
+/// The most ranges that one drone loads at a time during a rate-limited rebalance.
 const MAX_LOADING_PACED: usize = 24;
 
-/// The most ranges that one drone loads at a time without pacing. It is high so that streaming continues while ranges that have
-/// caught up wait to be promoted.
+/// The most ranges that one drone loads at a time when moves are not rate-limited. It is high so that streaming continues while
+/// ranges that have caught up wait to start serving.
 const MAX_LOADING_UNPACED: usize = 64;
 
-/// A range of at most this many bytes is tiny.
+/// A range of at most this many bytes counts as tiny. Moves of tiny ranges are not rate-limited.
 const TINY_BYTES: u64 = 4 << 10;
 
-/// After this many tiny ranges in a row, the next ones are expected to be tiny too.
+/// After this many copied ranges in a row were at most `TINY_BYTES`, the next ones are expected to be tiny too, and the rate limit
+/// is lifted.
 const TINY_RUN: u32 = 64;
 
-/// The rate limiter for moves.
+/// Limits how many ranges start moving between drones per second.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pacer {
-    /// Bytes per second. None is unlimited.
+    /// The budget for moving ranges, in bytes per second. None is unlimited.
     budget: Option<u64>,
     /// A moving average of the size of recently copied ranges, in bytes.
     average_bytes: u64,
-    /// How many of the latest copies in a row were tiny.
+    /// How many of the most recently copied ranges in a row were at most `TINY_BYTES`.
     tiny_run: u32,
     /// When the next move would start at the steady rate. Bursts may run ahead of it by `MAX_BURST` moves.
     next: Instant,
@@ -80,7 +82,7 @@ impl Pacer {
         Self { budget, average_bytes: 0, tiny_run: 0, next: Instant(0) }
     }
 
-    /// The budget that applies now.
+    /// The budget in bytes per second that applies now. None (unlimited) while the copied ranges are tiny.
     fn limit(&self) -> Option<u64> {
         self.budget.filter(|_| !self.are_ranges_tiny())
     }
@@ -89,12 +91,12 @@ impl Pacer {
         self.tiny_run >= TINY_RUN
     }
 
-    /// Nothing is left to move. The ranges may grow before the next move.
+    /// Called when no range is left to move. Forgets that the ranges were tiny, because they may grow before the next move.
     pub fn finish(&mut self) {
         self.tiny_run = 0;
     }
 
-    /// The time from one move to the next.
+    /// The time between the starts of two range moves at the current budget. None if moves are not rate-limited.
     fn interval(&self) -> Option<Duration> {
         let each = (u128::from(MOVE_OVERHEAD_BYTES) + u128::from(NODES_PER_MOVE) * u128::from(self.average_bytes))
             * 1_000_000_000
@@ -122,7 +124,7 @@ impl Pacer {
         may
     }
 
-    /// The time between rounds of non-urgent changes. `leaving` means that a node is draining or about to restart.
+    /// The time between batches of non-urgent chain changes. `leaving` means that a node is draining or about to restart.
     pub fn round_interval(&self, beat: Duration, leaving: bool) -> Duration {
         let moves = match self.average_bytes {
             _ if leaving => MOVES_PER_ROUND_LEAVING,
@@ -132,18 +134,19 @@ impl Pacer {
         self.interval().map_or(beat / 2, |interval| beat.max(interval * moves))
     }
 
-    /// Whether, without pacing, the joiners have enough ranges still being `streamed` that promoting those that have `caught_up` can
-    /// wait. Every dictionary version takes time on all nodes that would otherwise go into copying.
+    /// Whether promoting the `caught_up` replicas can wait, because moves are not rate-limited and plenty of ranges are still being
+    /// `streamed`. Every dictionary version takes time on all nodes that would otherwise go into copying.
     pub fn is_busy(&self, streamed: usize, caught_up: usize) -> bool {
         !self.is_limited() && streamed >= MAX_LOADING_UNPACED / 2 && streamed > caught_up
     }
 
-    /// Whether moves are currently paced.
+    /// Whether range moves are currently rate-limited.
     pub fn is_limited(&self) -> bool {
         self.limit().is_some()
     }
 
-    /// The most ranges that one drone loads at a time. `is_exempt` selects the limit for copies that are never paced.
+    /// The most ranges that one drone loads at a time. `is_exempt` selects the limit for urgent copies, which are never
+    /// rate-limited.
     pub fn loading_limit(&self, is_exempt: bool) -> usize {
         match self.limit() {
             _ if is_exempt && !self.are_ranges_tiny() => MAX_LOADING_EXEMPT,
@@ -153,36 +156,37 @@ impl Pacer {
     }
 }
 
-/// The pause between rounds of non-urgent hand-overs, as a multiple of the last round's duration. A pipelining client is blocked
-/// whenever any of its heads changes, so rounds should be rare rather than small. This keeps hand-overs out of the p99 latency.
+/// The pause between batches of non-urgent head changes, as a multiple of the last batch's duration. A pipelining client is blocked
+/// whenever any of its heads changes, so batches should be rare rather than small. This keeps head changes out of the p99 latency.
 const PAUSE_FACTOR: u32 = 200;
 
-/// The longest pause between rounds, so that heads are balanced soon after the replicas are.
+/// The longest pause between batches of head changes, so that heads are balanced soon after the replicas are.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// Groups the hand-overs of a rebalance into rounds.
+/// Groups the head changes (hand-overs) of a rebalance into batches, called rounds, with a pause after each.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct HandOverRounds {
-    /// When the current round began. None between rounds.
+    /// When the current batch of head changes began. None between batches.
     since: Option<Instant>,
-    /// When the last round ended.
+    /// When the last batch of head changes ended.
     ended: Instant,
-    /// The pause after the last round.
+    /// How long after `ended` the next batch of head changes may begin.
     pause: Duration,
 }
 
 impl HandOverRounds {
-    /// Whether a new round may begin. `leaving` is for heads on draining nodes, which pause a quarter as long.
+    /// Whether a new batch of head changes may begin. `leaving` is for heads on draining nodes, which wait a quarter as long.
     pub fn may_begin(&self, now: Instant, leaving: bool) -> bool {
         self.since.is_none() && self.ended + if leaving { self.pause / 4 } else { self.pause } <= now
     }
 
-    /// Records that a head was told to park.
+    /// Starts a batch of head changes, unless one is running. Called when a head is told to pause for a hand-over.
     pub fn begin(&mut self, now: Instant) {
         self.since.get_or_insert(now);
     }
 
-    /// Records that no head is parked any more.
+    /// Ends the batch of head changes and computes the pause before the next. Called when no head is paused for a hand-over any
+    /// more.
     pub fn end(&mut self, now: Instant) {
         if let Some(since) = self.since.take() {
             (self.ended, self.pause) = (now, (now.since(since) * PAUSE_FACTOR).min(MAX_PAUSE));

@@ -1,5 +1,6 @@
-//! What replicas have reported to this commander: that a joiner has caught up (G15, G17), that a head has parked (G20), that they
-//! serve a range (G19), and which copies they have of a lost range.
+//! What replicas have reported to this commander: that a joiner has caught up (guards G15, G17 in docs/protocol.md), that a head
+//! has *parked* (stopped executing requests before a hand-over, G20), that they serve a range (guard G19), and which copies they
+//! have of a lost range.
 //!
 //! A report is valid for one epoch, and only from the incarnation that the chain lists. Reports about past epochs are discarded.
 //! Replicas repeat them in the new epoch if they still hold.
@@ -26,24 +27,24 @@ impl NodeIncarnation {
     }
 }
 
-/// The replicas' reports, and the commander's outstanding queries and park orders.
+/// What replicas have reported to the commander, and the queries and hand-over requests that it has sent them.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaReports {
     /// The latest report for each range that its joiner has caught up.
     caught_up: BTreeMap<RangeId, CaughtUp>,
-    /// The heads that have reported being parked, and in which epoch.
+    /// The heads that have reported being parked (paused for a hand-over), and in which epoch.
     parked: BTreeMap<RangeId, (Epoch, NodeIncarnation)>,
-    /// The heads that were told to park.
+    /// The heads that were told to park, that is, to stop executing requests before a hand-over.
     parking: BTreeMap<RangeId, ParkOrder>,
-    /// When each range's hand-over was last cancelled because its head did not park in time.
+    /// When each range's hand-over was last cancelled because its head did not finish its pending writes in time.
     park_timeouts: BTreeMap<RangeId, Instant>,
-    /// Recent queries, by id.
+    /// The commander's recent queries to replicas, by query id.
     queries: BTreeMap<u64, Query>,
     /// When each node was last queried about each range, and for which epoch. Limits retries.
     queried: BTreeMap<(RangeId, NodeId), (Epoch, Instant)>,
-    /// Replies to `Effect::Vouch`.
+    /// The replicas' confirmations that they serve a range, in reply to `Effect::Vouch`.
     vouched: BTreeMap<(RangeId, NodeId), Vouched>,
-    /// Replies to `Effect::Recollect`.
+    /// The nodes' reports of their copies of ranges that have lost all serving replicas, in reply to `Effect::Recollect`.
     copy_reports: BTreeMap<(RangeId, NodeId), CopyReport>,
 }
 
@@ -54,17 +55,17 @@ struct CaughtUp {
     source: NodeIncarnation,
 }
 
-/// An order to a head to park.
+/// The commander's request that a head park: stop executing requests, so that it can hand over to another replica.
 #[derive(Debug)]
 struct ParkOrder {
     epoch: Epoch,
-    /// The next head.
+    /// The replica that becomes head after the hand-over.
     to: NodeId,
     since: Instant,
     sent: Instant,
 }
 
-/// A query to one node about some ranges.
+/// A query that the commander has sent to one node, asking which of these ranges it serves or has a copy of.
 #[derive(Debug)]
 struct Query {
     to: NodeId,
@@ -76,7 +77,7 @@ struct Query {
 struct Vouched {
     epoch: Epoch,
     incarnation: Incarnation,
-    /// When the query was sent. The reply is no older than this.
+    /// When the commander sent the query. The replica served the range at some time after this.
     queried: Instant,
 }
 
@@ -90,7 +91,8 @@ struct CopyReport {
 }
 
 impl ReplicaReports {
-    /// Records a source's report that its joiner has caught up. Returns false for a stale or repeated report.
+    /// Records a report from `source`, the replica that sent a range's data, that `joiner` has caught up. Returns false for a stale
+    /// or repeated report.
     pub fn on_caught_up(
         &mut self,
         range: RangeId,
@@ -107,7 +109,7 @@ impl ReplicaReports {
         true
     }
 
-    /// Records a head's report that it has parked. Returns false for a stale or repeated report.
+    /// Records a head's report that it has parked (paused for a hand-over). Returns false for a stale or repeated report.
     pub fn on_parked(&mut self, range: RangeId, epoch: Epoch, head: NodeIncarnation) -> bool {
         let known = self.parked.get(&range);
         if known.is_some_and(|(of, by)| *of > epoch || (*of, *by) == (epoch, head)) || sites::fires(Site::WordForgotten)
@@ -160,24 +162,24 @@ impl ReplicaReports {
         joiner.is_some_and(|joiner| report.joiner.is(joiner)) && source.is_some_and(of_source)
     }
 
-    /// Whether the chain's head has reported, in this epoch, that it is parked.
+    /// Whether the chain's head has reported, in this epoch, that it is parked (paused for a hand-over).
     pub fn has_parked(&self, range: RangeId, chain: &Chain) -> bool {
         let report = self.parked.get(&range).filter(|(epoch, _)| *epoch == chain.epoch);
         report.is_some_and(|(_, head)| chain.head().is_some_and(|listed| head.is(listed)))
     }
 
-    /// When the head was first told to park in this epoch.
+    /// When the head was first told, in this epoch, to park (pause for a hand-over).
     pub fn parking_since(&self, range: RangeId, chain: &Chain) -> Option<Instant> {
         self.parking.get(&range).filter(|order| order.epoch == chain.epoch).map(|order| order.since)
     }
 
-    /// The node that takes over as head, if the current head was told to park in this epoch.
+    /// The replica that will become head, if a hand-over was started in this epoch.
     pub fn next_head(&self, range: RangeId, epoch: Epoch) -> Option<NodeId> {
         self.parking.get(&range).filter(|order| order.epoch == epoch).map(|order| order.to)
     }
 
-    /// How long to wait for recently asked heads to park, so that their hand-overs share one command. Each head gets `patience`.
-    /// None if no head is worth waiting for.
+    /// Until when to wait for heads that were just told to pause for a hand-over, so that their hand-overs share one Raft command.
+    /// Each head gets `patience`. None if no head is worth waiting for.
     pub fn park_deadline(&self, now: Instant, dictionary: &Dictionary, patience: Duration) -> Option<Instant> {
         let waits = |(range, order): (&RangeId, &ParkOrder)| {
             let chain = dictionary.chain(*range);
@@ -187,17 +189,18 @@ impl ReplicaReports {
         self.parking.iter().filter_map(waits).max()
     }
 
-    /// The ranges whose heads are parked or were told to park.
+    /// The ranges whose heads are parked (paused for a hand-over) or were told to park.
     pub fn parking(&self) -> impl Iterator<Item = RangeId> {
         self.parking.keys().chain(self.parked.keys()).copied()
     }
 
-    /// The number of heads that were told to park and have not handed over yet.
+    /// The number of heads that were told to pause for a hand-over and have not handed over yet.
     pub fn parking_count(&self) -> usize {
         self.parking.len()
     }
 
-    /// Records a park order. Returns whether to send it: false if it was last sent less than `pause` ago.
+    /// Records a request that a head pause for a hand-over to `to`. Returns whether to send it: false if it was last sent less than
+    /// `pause` ago.
     pub fn order_park(&mut self, now: Instant, range: RangeId, epoch: Epoch, to: NodeId, pause: Duration) -> bool {
         match self.parking.get_mut(&range) {
             Some(order) if order.epoch == epoch => {
@@ -212,17 +215,17 @@ impl ReplicaReports {
         }
     }
 
-    /// Ends the back-off for heads that did not park in time.
+    /// Allows an immediate retry of the hand-overs that were cancelled because the head did not pause in time.
     pub fn forget_park_timeouts(&mut self) {
         self.park_timeouts.clear();
     }
 
-    /// Records that a head did not park in time.
+    /// Records that a range's hand-over was cancelled because its head did not pause in time, so that the retry is delayed.
     pub fn record_park_timeout(&mut self, now: Instant, range: RangeId) {
         self.park_timeouts.insert(range, now);
     }
 
-    /// Whether the range's head failed to park in time within the last `span`.
+    /// Whether, within the last `span`, the range's hand-over was cancelled because its head did not pause in time.
     pub fn has_park_timed_out(&self, now: Instant, range: RangeId, span: Duration) -> bool {
         self.park_timeouts.get(&range).is_some_and(|at| now.since(*at) < span)
     }

@@ -29,8 +29,8 @@ struct Restart {
 }
 
 impl PlannedRestarts {
-    /// Registers an incarnation that is about to exit. Returns the reply if there is nothing to wait for. If writes need all
-    /// replicas, the node stays in its chains until it exits, and is then replaced at once.
+    /// Registers an incarnation that is about to exit. Returns the reply if there is nothing to wait for. If `min_copies` requires
+    /// all replicas for a write, the node stays in its chains until it exits, and is then replaced at once.
     pub fn begin(
         &mut self,
         now: Instant,
@@ -67,7 +67,7 @@ impl PlannedRestarts {
         self.restarts.keys().copied().collect()
     }
 
-    /// Whether a node is restarting. Such a node holds no ranges, but its share is reserved.
+    /// Whether a node has announced a restart. Such a node gives up its ranges, but its share of them is reserved for its return.
     pub fn contains(&self, node: NodeId) -> bool {
         self.restarts.contains_key(&node)
     }
@@ -92,7 +92,8 @@ impl PlannedRestarts {
                 &restarting,
             );
             if held > 0 && has_substitute && liveness.is_reachable(dictionary, *node, restart.incarnation) {
-                // The reservation counts from when the node may exit.
+                // The node's share of ranges is reserved for a limited time, which starts only once the node is told that it may
+                // exit.
                 restart.since = now;
             }
             if held == alone && (alone == 0 || !has_substitute) {

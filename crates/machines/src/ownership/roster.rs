@@ -1,4 +1,5 @@
-//! The commander's decisions about nodes: admissions, status changes, deaths and removals. Also queues operators' orders.
+//! The commander's decisions about nodes: admissions, status changes, deaths and removals. Also queues operators' requests
+//! (*orders*).
 //!
 //! Commands are proposed one at a time, each computed from the current dictionary and liveness. The queues are not replicated: nodes
 //! repeat unanswered requests, so the next commander picks them up.
@@ -31,12 +32,12 @@ const JOIN_WAIT: Duration = Duration::from_secs(2);
 /// The most nodes that may wait for admission. Others are told to retry.
 const MAX_ADMISSIONS: usize = 64;
 
-/// The admissions and orders that the commander has accepted and not yet answered.
+/// The join requests and operator requests that the commander has accepted and not yet answered.
 #[derive(Debug, Default)]
 pub(super) struct PendingRequests {
     /// The nodes that wait to be admitted, or to have their roster entry updated.
     admissions: BTreeMap<NodeId, PendingAdmission>,
-    /// The nodes that operators are dropping.
+    /// The nodes that operators have asked to remove from the roster by force.
     drops: BTreeMap<NodeId, PendingDrop>,
     /// Changes to a node's drain state, vote, weight or zone.
     node_changes: NodeChanges,
@@ -44,41 +45,41 @@ pub(super) struct PendingRequests {
     settings: SettingOrders,
     /// Changes to scripts and function libraries.
     scripts: ScriptOrders,
-    /// `CONFIG SET` orders.
+    /// The pending `CONFIG SET` requests.
     config: ConfigOrders,
     /// Changes to ACL users.
     users: UserOrders,
     /// The drained nodes that await removal.
     drained: Drained,
-    /// The requested pause state, until it is committed. `Some(None)` resumes client writes.
+    /// The requested pause of client writes, until it is committed. `Some(None)` resumes them.
     requested_pause: Option<Option<Pause>>,
-    /// The pause and resume orders to answer once `requested_pause` is committed.
+    /// The pause and resume requests to answer once `requested_pause` is committed.
     pause_requesters: Vec<Requester>,
-    /// The current pause and its end, if it has a timeout.
+    /// The current pause of client writes and when it ends, if it has a timeout.
     timed_pause: Option<(Pause, Instant)>,
     /// Answers that are ready to be sent.
     replies: Vec<Reply>,
-    /// The most recent orders that must not run twice, for detecting duplicates.
+    /// The ids of the most recent operator requests that must not run twice, for detecting resent ones.
     recent_orders: Vec<Requester>,
-    /// The committed level at the last review.
+    /// The committed feature level when requests were last answered, to detect that it has risen.
     feature_level: Option<FeatureLevel>,
-    /// The key to store if the mesh has none.
+    /// The key for authenticating peers, to propose if the mesh has none.
     pub peer_key: Option<PeerKey>,
 }
 
-/// Identifies an order: the node at which it was submitted, and that node's id for it.
+/// Identifies an operator's request: the node at which it was submitted, and that node's id for it.
 pub(super) type Requester = (NodeId, u64);
 
-/// The answer to an order.
+/// The answer to an operator's request: the request's id, and the output lines or the error.
 pub(super) type Reply = (Requester, Result<Vec<String>, String>);
 
-/// A pending order to drop a node.
+/// An operator's pending request to remove a node from the roster by force.
 #[derive(Debug)]
 struct PendingDrop {
     requesters: Vec<Requester>,
-    /// The ranges of which the node was the only replica when the order first arrived.
+    /// The ranges of which the dropped node was the only replica when the request first arrived.
     sole_ranges: Vec<RangeId>,
-    /// Those of them that another replica has in its archive, because it has only restarted.
+    /// The subset of `sole_ranges` that can recover from the archive of another replica, which has restarted.
     archived_ranges: Vec<RangeId>,
 }
 
@@ -93,7 +94,7 @@ impl PendingDrop {
         Self { requesters: Vec::new(), archived_ranges: archived.copied().collect(), sole_ranges }
     }
 
-    /// The reply once the node is off the roster.
+    /// The reply to the operator once the dropped node is off the roster, with what became of the ranges that only it held.
     fn describe(&self, node: NodeId) -> Vec<String> {
         let mut lines = vec![format!("node {node} is off the roster")];
         if !self.archived_ranges.is_empty() {
@@ -125,7 +126,7 @@ impl PendingRequests {
     /// Queues a node for admission. `connection` is set for a join request, which expects an answer there.
     pub fn queue_admission(&mut self, now: Instant, candidate: NodeDescriptor, connection: Option<u64>) {
         let known = self.admissions.get(&candidate.id);
-        // Ignore an older incarnation than the one that is waiting.
+        // Ignore the request if a newer incarnation of the same node is already waiting for admission.
         if known.is_some_and(|known| known.candidate.incarnation > candidate.incarnation) {
             return;
         }
@@ -150,7 +151,7 @@ impl PendingRequests {
         self.admissions.len() < MAX_ADMISSIONS
     }
 
-    /// Queues an order to drop a node. Answered by [`PendingRequests::take_replies`].
+    /// Queues an operator's request to remove a node by force. Answered by [`PendingRequests::take_replies`].
     pub fn drop_node(
         &mut self,
         requester: Requester,
@@ -186,29 +187,29 @@ impl PendingRequests {
         self.replies.extend(reply);
     }
 
-    /// An operator changes a setting of the mesh. Answered by [`PendingRequests::take_replies`].
+    /// Queues an operator's change to a mesh-wide setting. Answered by [`PendingRequests::take_replies`].
     pub fn configure(&mut self, requester: Requester, what: (String, String), dictionary: &Dictionary) {
         let is_first = self.is_new_order(requester);
         let reply = self.settings.receive(requester, is_first, what, dictionary);
         self.replies.extend(reply);
     }
 
-    /// A client changes the scripts. Answered by [`PendingRequests::take_replies`].
+    /// Queues a client's change to the scripts or function libraries. Answered by [`PendingRequests::take_replies`].
     pub fn change_scripts(&mut self, requester: Requester, change: Option<ScriptChange>, dictionary: &Dictionary) {
         self.replies.extend(self.scripts.receive(requester, change, dictionary));
     }
 
-    /// A client runs `CONFIG SET`. Answered by [`PendingRequests::take_replies`].
+    /// Queues a client's `CONFIG SET`. Answered by [`PendingRequests::take_replies`].
     pub fn change_config(&mut self, requester: Requester, changes: Vec<ConfigChange>) {
         self.replies.extend(self.config.receive(requester, changes));
     }
 
-    /// A client changes the users, or asks for their revision. Answered by [`PendingRequests::take_replies`].
+    /// Queues a client's change to the ACL users; None only asks for their revision. Answered by [`PendingRequests::take_replies`].
     pub fn change_users(&mut self, requester: Requester, change: Option<UserChange>, dictionary: &Dictionary) {
         self.replies.extend(self.users.receive(requester, change, dictionary));
     }
 
-    /// Pauses or resumes client writes. The latest order wins, and a duplicate of an earlier one has no effect.
+    /// Pauses or resumes client writes. The latest request wins, and a resent earlier one has no effect.
     pub fn set_pause(&mut self, requester: Requester, pause: Option<Pause>) {
         // A timed pause does not replace an indefinite one.
         let is_weaker = |current: Pause| current.for_ms.is_none() && pause.is_some_and(|pause| pause.for_ms.is_some());
@@ -220,7 +221,7 @@ impl PendingRequests {
         }
     }
 
-    /// Ends a timed pause. An indefinite pause stays.
+    /// Resumes client writes if their pause has a timeout. An indefinite pause stays.
     pub fn end_timed_pause(&mut self, requester: Requester, dictionary: &Dictionary) {
         let current = self.requested_pause.unwrap_or(dictionary.paused);
         if current.is_none_or(|pause| pause.for_ms.is_some()) {
@@ -230,7 +231,7 @@ impl PendingRequests {
         }
     }
 
-    /// Tracks the end of a timed pause, counting from when this commander first saw it.
+    /// Tracks when a timed pause of client writes ends, counting from when this commander first saw it.
     fn track_pause_timeout(&mut self, now: Instant, dictionary: &Dictionary) {
         let known = self.timed_pause.take();
         let timed_pause = dictionary.paused.and_then(|pause| Some((pause, Duration::from_millis(pause.for_ms?))));
@@ -240,7 +241,7 @@ impl PendingRequests {
         });
     }
 
-    /// Records an order that must not run twice. Returns false if it is a duplicate.
+    /// Records an operator's request that must not run twice. Returns false if it is a duplicate.
     pub fn is_new_order(&mut self, requester: Requester) -> bool {
         if self.recent_orders.contains(&requester) {
             return false;
@@ -260,7 +261,8 @@ impl PendingRequests {
         std::mem::take(&mut self.replies)
     }
 
-    /// Answers the join requests and orders whose outcome is known. `is_idle` means that no roster proposal is in flight.
+    /// Answers the join requests and operator requests whose outcome is known. `is_idle` means that no roster proposal is in
+    /// flight.
     pub fn answer(
         &mut self,
         now: Instant,
@@ -273,7 +275,8 @@ impl PendingRequests {
         let mesh = dictionary.mesh;
         let level = dictionary.feature_level();
         if self.feature_level.replace(level).is_some_and(|before| before < level) {
-            // Waiting nodes passed the handshake at the lower level. Asking again takes a new one.
+            // The feature level has risen since the waiting nodes passed their handshake. Make them retry, so that a new handshake
+            // checks that they support it.
             self.close(&JoinAnswer::Later { mesh }, effects);
         }
         self.admissions.retain(|_, admission| {
@@ -303,7 +306,7 @@ impl PendingRequests {
             self.replies.extend(self.pause_requesters.drain(..).map(|requester| (requester, Ok(lines.clone()))));
         }
         self.drained.update(now, dictionary);
-        // Wait for the proposal in flight: it may carry a change that an operator has since reversed.
+        // Answer only while no Raft proposal is in flight: it may carry a change that an operator has since reversed.
         if is_idle {
             self.replies.extend(self.node_changes.settle(dictionary));
             self.replies.extend(self.settings.settle(dictionary));
@@ -325,7 +328,8 @@ impl PendingRequests {
         }
     }
 
-    /// The next roster command, if any. Deaths come first, because ranges wait for them.
+    /// The next Raft command to propose about nodes or settings, if any. Declaring a node dead comes first, because ranges wait for
+    /// it.
     pub fn next(&self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> Option<Command> {
         declare_expired_dead(dictionary, liveness)
             .or_else(|| self.next_drop(now, dictionary, liveness))
@@ -347,13 +351,15 @@ impl PendingRequests {
             .or_else(|| self.scripts.next(dictionary))
     }
 
-    /// A node that waits for admission may run an older build, so the level waits until it is on the roster.
+    /// The command that raises the feature level, if all nodes are ready. A node that waits for admission may run an older build,
+    /// so the level does not rise until it is on the roster.
     fn raise_feature_level(&self, dictionary: &Dictionary) -> Option<Command> {
         dictionary.next_feature_level().filter(|_| self.admissions.is_empty()).map(Command::RaiseFeatureLevel)
     }
 
-    /// A drop is the operator's assertion that the process has exited: the incarnation is declared dead, then the node is removed.
-    /// A node that is only partitioned may still serve ranges of which it is the sole replica, so the drop waits until its lease ends.
+    /// The next command for a node that an operator has dropped, asserting that its process has exited: the incarnation is declared
+    /// dead, then the node is removed. A node that is only partitioned may still serve ranges of which it is the sole replica, so
+    /// this waits until the lease that the commander granted it has expired.
     fn next_drop(&self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> Option<Command> {
         let timing = &dictionary.settings.timing;
         let has_lease = |member: &Member| {
@@ -405,7 +411,8 @@ fn is_id_in_use(candidate: &NodeDescriptor, dictionary: &Dictionary, liveness: &
     })
 }
 
-/// Declares an incarnation dead after a long silence (G24), but only if ranges depend on it. Otherwise it may still return.
+/// Declares an incarnation dead after a long silence (guard G24 in docs/protocol.md), but only if ranges depend on it. Otherwise it
+/// may still return.
 fn declare_expired_dead(dictionary: &Dictionary, liveness: &Liveness) -> Option<Command> {
     dictionary.settings.give_up_after()?;
     let counts = |member: &&Member| {
@@ -475,10 +482,11 @@ fn is_fully_replicated(dictionary: &Dictionary, liveness: &Liveness) -> bool {
     dictionary.chains.iter().all(|chain| replicas(chain) >= wanted)
 }
 
-/// Whether an absent node is really silent, and no range waits for its memory or its archive.
+/// Whether an absent node may be removed: it sends no heartbeats at all, and no range waits for the data in its memory or its
+/// archive.
 fn is_expendable(member: &Member, dictionary: &Dictionary, liveness: &Liveness) -> bool {
     let (node, incarnation) = (member.node.id, member.node.incarnation);
-    // Any drone can read what the node wrote to a shared archive.
+    // A node with a shared archive is not needed for recovery, because any drone can read what it wrote there.
     let is_unshared = !member.node.shares;
     let holds = dictionary.is_in_any_chain(node, incarnation)
         || is_unshared && is_needed_by_ranges(dictionary, node, incarnation);

@@ -1,4 +1,5 @@
-//! The commander commits changes of the scripts one at a time, and answers each order with the revision that includes it.
+//! The commander commits changes to the Lua scripts one at a time, and answers each request (*order*) with the revision that
+//! includes it.
 //!
 //! An order is sent again until it is answered. A change such as `FUNCTION DELETE` must not run twice, so recent answers are kept.
 
@@ -15,15 +16,15 @@ const MAX_ANSWERS: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct ScriptOrders {
-    /// Oldest first. An order without a change only waits for those before it.
+    /// The unanswered requests, oldest first. One without a change only waits for those before it.
     waiting: VecDeque<(Requester, Option<ScriptChange>)>,
-    /// What the first order makes of the current scripts, once that is known.
+    /// The scripts as they will be after the first waiting change. The change is done once the dictionary matches them.
     expected: Option<Scripts>,
     answers: VecDeque<Reply>,
 }
 
 impl ScriptOrders {
-    /// Takes an order. Returns its answer if that is known at once.
+    /// Queues a request to change the scripts. Returns its answer if that is known at once.
     pub fn receive(
         &mut self,
         requester: Requester,
@@ -45,7 +46,7 @@ impl ScriptOrders {
         None
     }
 
-    /// Answers the orders that are done or refused. No proposal may be under way.
+    /// Answers the script changes that are applied or refused. Call this only while no Raft proposal is in flight.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
         let mut replies = Vec::new();
         while let Some((requester, change)) = self.waiting.front() {
@@ -64,7 +65,7 @@ impl ScriptOrders {
         replies
     }
 
-    /// The command to propose next.
+    /// The Raft command for the oldest waiting script change, if it was checked against the current scripts.
     pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
         let revision = dictionary.scripts.revision;
         self.expected.as_ref().filter(|expected| expected.revision == revision + 1)?;

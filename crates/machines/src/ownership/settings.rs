@@ -28,7 +28,7 @@ struct Change {
 }
 
 impl Change {
-    /// The answer to the order. None while the change still has to be committed.
+    /// The answer to the operator's request. None while the change still has to be committed.
     fn outcome(&self, dictionary: &Dictionary) -> Option<Result<Vec<String>, String>> {
         let Self { key, value, .. } = self;
         if !CHANGEABLE.contains(&key.as_str()) {
@@ -40,7 +40,7 @@ impl Change {
 }
 
 impl SettingOrders {
-    /// Queues a change. A duplicate order is answered but not queued again, because it could undo a later change.
+    /// Queues a change of a setting. A resent request is answered but not queued again, because it could undo a later change.
     pub fn receive(
         &mut self,
         requester: Requester,
@@ -58,7 +58,7 @@ impl SettingOrders {
         None
     }
 
-    /// Answers the orders that are done or refused. No proposal may be in flight.
+    /// Answers the setting changes that are applied or refused. Call this only while no Raft proposal is in flight.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
         let over = |change: &Change| Some((change.requester, change.outcome(dictionary)?));
         let replies: Vec<Reply> = self.0.iter().map_while(over).collect();
@@ -66,7 +66,7 @@ impl SettingOrders {
         replies
     }
 
-    /// The command to propose next.
+    /// The Raft command for the oldest waiting change of a setting, if it is still needed and valid.
     pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
         let Change { key, value, .. } = self.0.front().filter(|change| change.outcome(dictionary).is_none())?;
         Some(Command::Configure { key: key.clone(), value: value.clone() })

@@ -1,7 +1,7 @@
 //! Caches which ranges need no action, so that the commander does not re-examine all ranges while a few are moving.
 //!
-//! A range's next step depends only on its chain, the plan, the set of healthy incarnations and, if its head was told to park, the
-//! replicas' reports. A cache entry is valid until one of these changes.
+//! A range's next step depends only on its chain, the placement plan, the set of healthy incarnations and, during a hand-over of
+//! its head, the replicas' reports. A cache entry is valid until one of these changes.
 
 use std::sync::Arc;
 
@@ -10,19 +10,20 @@ use keyval_types::{Incarnation, NodeId, RangeId};
 
 #[derive(Debug, Default)]
 pub(super) struct SettledRanges {
-    /// The healthy incarnations for which the entries were computed.
+    /// The node incarnations that were healthy when the cache was filled. The cache is valid only while they stay the same.
     healthy: Vec<(NodeId, Incarnation)>,
     /// For each range, the chain that was found to need no action.
     chains: Vec<Option<Arc<Chain>>>,
 }
 
 impl SettledRanges {
-    /// Clears the cache, because the plan has changed.
+    /// Clears the cache of ranges that need no action, because the placement plan has changed.
     pub fn forget(&mut self) {
         self.chains.clear();
     }
 
-    /// Prepares for a review. Clears the cache if the healthy incarnations have changed, and the entries of `parking` ranges always.
+    /// Prepares the cache for a pass over all ranges. Clears it if the healthy incarnations have changed, and always clears the
+    /// entries of the `parking` ranges, whose heads are handing over.
     pub fn begin(&mut self, ranges: usize, healthy: &[(NodeId, Incarnation)], parking: impl Iterator<Item = RangeId>) {
         if self.healthy != healthy {
             self.healthy = healthy.to_vec();

@@ -1,6 +1,8 @@
-//! The commander commits changes of the users one at a time, and answers each order with a revision that includes it.
+//! The commander commits changes to the ACL users one at a time, and answers each request (*order*) with a revision that includes
+//! it.
 //!
-//! An order is sent again until it is answered. The dictionary itself recognizes a copy, so this also holds across commanders.
+//! An order is sent again until it is answered. The dictionary itself recognizes a duplicate, so no change is applied twice, even
+//! by a new commander.
 
 use std::collections::VecDeque;
 
@@ -14,12 +16,12 @@ const MAX_WAITING: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct UserOrders {
-    /// Oldest first.
+    /// The unanswered changes to the ACL users, oldest first.
     waiting: VecDeque<(Requester, UserChange)>,
 }
 
 impl UserOrders {
-    /// Takes an order. Returns its answer if that is known at once.
+    /// Queues a change to the ACL users. Without a change, replies at once with their current revision.
     pub fn receive(
         &mut self,
         requester: Requester,
@@ -27,14 +29,15 @@ impl UserOrders {
         dictionary: &Dictionary,
     ) -> Option<Reply> {
         let Some(change) = change else { return Some((requester, Ok(revision(dictionary)))) };
-        // An order that finds no room is sent again. A refusal would be wrong if an earlier copy was applied.
+        // If the queue is full, drop the request, which its sender will repeat. An error would be wrong if an earlier send was
+        // already applied.
         if self.waiting.len() < MAX_WAITING && self.waiting.iter().all(|(waiting, _)| *waiting != requester) {
             self.waiting.push_back((requester, change));
         }
         None
     }
 
-    /// Answers the orders that are done or refused. No proposal may be under way.
+    /// Answers the user changes that are applied or refused. Call this only while no Raft proposal is in flight.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
         let mut replies = Vec::new();
         while let Some((requester, change)) = self.waiting.front() {
@@ -48,7 +51,7 @@ impl UserOrders {
         replies
     }
 
-    /// The command to propose next.
+    /// The Raft command for the oldest waiting change to the ACL users, if it is still valid.
     pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
         let (_, change) = self.waiting.front()?;
         dictionary.changed_users(change).is_ok().then(|| Command::ChangeUsers(change.clone()))

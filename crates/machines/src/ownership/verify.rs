@@ -20,30 +20,30 @@ use keyval_types::{Database, Instant, NodeId, RangeId};
 use super::Effect;
 use super::reports::NodeIncarnation;
 
-/// The most ranges that are compared at once. With few, a client command waits behind at most a step or two on any worker. More
-/// would barely be faster, because some replica is always scanning already.
+/// The most ranges whose replicas are compared at once. With few, a client command waits behind at most one or two short scans on
+/// any worker. More would barely be faster, because some replica is always scanning already.
 const MAX_ACTIVE: usize = 8;
 
-/// The most unfinished ranges, including those that wait for an unresponsive replica and so cause no load.
+/// The most ranges whose comparison is unfinished, including those that wait for an unresponsive replica and so cause no load.
 const MAX_OPEN: usize = 1024;
 
-/// The most attempts for one interval. They are a failure timeout apart, which gives a slow replica time to answer and the
-/// commander time to drop a failed one.
+/// The most attempts to get all replicas' digests of one interval of keys. They are a failure timeout apart, which gives a slow
+/// replica time to answer and the commander time to drop a failed one.
 const MAX_ATTEMPTS: u32 = 8;
 
-/// How often replicas must differ at the same write before the mismatch is reported.
+/// How often the replicas' digests, taken after the same write, must differ before the mismatch is reported.
 const MISMATCHES_TO_REPORT: u32 = 2;
 
-/// The most comparisons that a node runs at once.
+/// The most operator requests to compare replicas that a node runs at once.
 const MAX_COMPARISONS: usize = 8;
 
-/// The comparisons that operators have requested at this node.
+/// The comparisons of replicas' data that operators have requested at this node.
 #[derive(Debug, Default)]
 pub(super) struct Verifications {
     list: BTreeMap<u64, Comparison>,
 }
 
-/// One operator's comparison.
+/// The progress of one operator request to compare the replicas of some ranges.
 #[derive(Debug)]
 struct Comparison {
     left: VecDeque<RangeId>,
@@ -51,34 +51,34 @@ struct Comparison {
     done: BTreeMap<RangeId, RangeComparison>,
 }
 
-/// The comparison of one range.
+/// The progress of comparing the replicas of one range, one interval of keys at a time.
 #[derive(Debug)]
 struct RangeCheck {
     range: RangeId,
     chain: Arc<Chain>,
-    /// The scan position at which the current interval starts.
+    /// The scan cursor at which the interval of keys that is being compared starts.
     from: u64,
     /// The id and time of the outstanding query. None if a query is due now.
     asked: Option<(u64, Instant)>,
-    /// The failed attempts for the current interval.
+    /// How many queries for the digests of the current interval of keys have failed.
     attempts: u32,
-    /// How often the replicas have differed in the current interval.
+    /// How often the replicas' digests of the current interval of keys have differed.
     mismatches: u32,
-    /// The replies to the latest query.
+    /// Each replica's digest, in reply to the latest query.
     answers: BTreeMap<NodeId, ReplicaDigest>,
     /// Each replica's key count and digest over all finished intervals.
     totals: BTreeMap<NodeId, IntervalDigest>,
     differing: BTreeSet<NodeId>,
 }
 
-/// What to do after a reply.
+/// How the comparison of a range continues after a replica has sent its digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
-    /// Wait for more replies.
+    /// Wait for the digests of the other replicas.
     Wait,
-    /// Query the same interval again.
+    /// Ask for the digests of the same interval of keys again.
     Again,
-    /// Continue with the next interval.
+    /// Continue with the next interval of keys.
     Next,
     /// The whole range has been compared.
     Done,
@@ -89,7 +89,7 @@ impl Verifications {
         self.list.is_empty()
     }
 
-    /// Starts a comparison of these ranges.
+    /// Starts comparing the replicas of these ranges, or refuses if too many comparisons are running.
     pub fn begin(&mut self, id: u64, ranges: impl Iterator<Item = RangeId>, effects: &mut Vec<Effect>) {
         if self.list.len() >= MAX_COMPARISONS {
             let why = format!("{MAX_COMPARISONS} comparisons are already in progress at this node; try again");
@@ -99,7 +99,7 @@ impl Verifications {
         self.list.insert(id, Comparison { left: ranges.collect(), in_progress, done });
     }
 
-    /// Handles a replica's digest of an interval.
+    /// Handles a replica's digest of one interval of a range's keys.
     pub fn on_counted(&mut self, by: NodeIncarnation, query: u64, counted: &ReplicaDigest, dictionary: &Dictionary) {
         for comparison in self.list.values_mut() {
             let Some(check) = comparison.in_progress.get_mut(&counted.range) else { continue };
@@ -143,7 +143,7 @@ impl Comparison {
     fn run(&mut self, now: Instant, me: NodeId, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
         let pause = dictionary.settings.timing.failure_timeout;
         let late = |check: &RangeCheck| check.asked.is_some_and(|(_, at)| now >= at + pause);
-        // A take-over may forget the newest pinned ranges.
+        // Skip ranges that no longer exist: a forced recovery (`MESH TAKEOVER`) may forget recently created ranges.
         let exists = |range: &RangeId| usize::from(range.0) < dictionary.chains.len();
         self.in_progress.retain(|range, _| exists(range));
         while self.left.pop_back_if(|range| !exists(range)).is_some() {}
@@ -246,7 +246,7 @@ impl RangeCheck {
         }
     }
 
-    /// Compares the replies to the latest query.
+    /// Compares the digests that the replicas have sent for the latest query, and decides how to continue.
     fn compare(&mut self) -> Progress {
         let Some(head) = self.chain.head().and_then(|head| self.answers.get(&head.node)).copied() else {
             return Progress::Wait;
@@ -264,7 +264,7 @@ impl RangeCheck {
             return Progress::Again;
         }
         self.differing.extend(outliers);
-        // An interval that does not advance is invalid, and ends the comparison so that it cannot loop.
+        // If the interval's end is not past its start, the reply is invalid. End the comparison, so that it cannot loop forever.
         match head.to {
             Some(to) if to > self.from => Progress::Next,
             _ => Progress::Done,
@@ -286,7 +286,7 @@ impl RangeCheck {
         self.chain.serving().filter(outliers).map(|replica| replica.node).collect()
     }
 
-    /// Adds the current interval to the totals and advances to the next.
+    /// Adds each replica's digest of the current interval of keys to its total, and advances to the next interval.
     fn accept(&mut self) {
         for (node, counted) in std::mem::take(&mut self.answers) {
             self.totals.entry(node).or_default().add(counted.contents);
@@ -295,8 +295,8 @@ impl RangeCheck {
         (self.asked, self.attempts, self.mismatches) = (None, 0, 0);
     }
 
-    /// The result for this range. Only the first replica that did not answer is reported as silent, because those behind it receive
-    /// the marker through it.
+    /// The result for this range. Only the first replica that did not answer is reported as silent, because the query travels down
+    /// the chain, so those behind it may never have received it.
     fn report(&self, dictionary: &Dictionary) -> RangeComparison {
         let given_up = self.attempts >= MAX_ATTEMPTS;
         let silent = self.chain.serving().find(|replica| !self.answers.contains_key(&replica.node));
@@ -405,7 +405,7 @@ mod tests {
             assert!(deliver(&mut check, &answers(outliers)));
             assert_eq!(check.differing, BTreeSet::from([NodeId(outliers)]));
         }
-        // Two replicas have no majority. The head wins, because clients read from it.
+        // Two differing replicas have no majority. The head counts as correct, because clients read from it.
         let mut check = check(2);
         deliver(&mut check, &answers(1)[..2]);
         deliver(&mut check, &answers(1)[..2]);

@@ -29,7 +29,7 @@ impl Draft {
     }
 
     /// Unassigns the heads that a drone still has above its quota. Short runs of adjacent ranges go first, then the end of a longer
-    /// one, so that both the kept and the released ranges form long runs.
+    /// one, so that both the kept and the released ranges form long runs, which keeps the clients' slot maps short.
     fn release_surplus(&mut self, drone: usize) {
         let mut surplus = self.headed[drone].saturating_sub(self.quotas.headed[drone]);
         if surplus == 0 {
@@ -80,7 +80,7 @@ impl Draft {
         if let Some(replica) = self.ranges[range].holders.iter().find(|drone| lacks(self, **drone)) {
             return *replica;
         }
-        // A replica at its quota may still head this range if it can hand over another.
+        // A replica that already heads its quota of ranges may still head this one, if it can hand over another range.
         for replica in self.ranges[range].holders.clone() {
             if self.factor > 1 && self.shift_head(replica) {
                 return replica;

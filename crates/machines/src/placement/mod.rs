@@ -6,7 +6,7 @@
 //! orders the candidates (Karger et al., STOC 1997; bounded loads after Mirrokni et al., 2016).
 //!
 //! [`plan`] is a pure function of the eligible drones and the current replicas. Planning again after each move converges on the same
-//! result, so a new commander needs no state from the old one. The `ownership` machine decides when each move is safe.
+//! result, so a new commander needs no state from the old one. The `ownership` state machine decides when each move is safe.
 
 mod heads;
 mod quotas;
@@ -42,7 +42,7 @@ pub struct CurrentReplicas {
     pub traces: Vec<NodeId>,
 }
 
-/// The input of [`plan`].
+/// The drones, replication factor and current replicas from which [`plan`] computes a placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementInput {
     /// The drones that are eligible to hold ranges.
@@ -75,7 +75,7 @@ struct Draft {
     zones: Zones,
     /// How many ranges each drone should hold and head.
     quotas: Quotas,
-    /// Orders the candidates for each range.
+    /// The consistent hash ring, which orders the candidate drones for each range.
     ring: Ring,
     /// The replicas per range: the replication factor, or the number of drones if that is less.
     factor: usize,

@@ -46,7 +46,8 @@ impl Zones {
 }
 
 impl Quotas {
-    /// `held` and `headed` are the current counts. Fractional quotas are rounded in favour of them, to avoid moves.
+    /// Computes each drone's quotas from its weight. `held` and `headed` are the numbers of ranges that each drone holds and heads
+    /// now. Fractional quotas are rounded towards them, to avoid moves.
     pub fn new(
         drones: &[Drone],
         zones: &Zones,

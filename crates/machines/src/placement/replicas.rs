@@ -70,12 +70,13 @@ impl Draft {
         if let Some(drone) = proposed {
             return self.add_replica(range, drone);
         }
-        // Prefer reassigning a replica that is only planned: that moves no data.
+        // Make room by reassigning another range's replica, preferably one that is only planned and not yet copied, since that
+        // moves no data.
         let is_unmade = |range: &Range, drone| !range.had.contains(&drone);
         if let Some(drone) = self.make_room(range, is_unmade).or_else(|| self.make_room(range, |_, _| true)) {
             return self.add_replica(range, drone);
         }
-        // The quotas cannot be met. Exceeding one is better than leaving the range under-replicated.
+        // The quotas cannot be met. Exceeding a drone's quota is better than leaving the range under-replicated.
         let candidates = (0..self.drones.len()).filter(|drone| self.may_hold(range, *drone));
         let emptiest = candidates.min_by_key(|drone| self.held[*drone] as i64 - self.quotas.held[*drone] as i64);
         let anyone = (0..self.drones.len()).find(|drone| !self.ranges[range].holders.contains(drone));
@@ -94,7 +95,7 @@ impl Draft {
         self.ranges[range].holders.iter().filter(|replica| self.zones.of[**replica] == zone).count()
     }
 
-    /// Frees a slot on a drone that could hold the range but is at its quota, by shifting replicas along a shortest path of drones to
+    /// Makes room on a drone that could hold the range but is at its quota, by shifting replicas along a shortest path of drones to
     /// one below its quota. Returns the freed drone, if there is such a path.
     fn make_room(&mut self, range: usize, may_move: fn(&Range, usize) -> bool) -> Option<usize> {
         let movable_replicas = self.movable_replicas(may_move);

@@ -8,10 +8,10 @@ use hashring::HashRing;
 
 use super::Drone;
 
-/// The number of points for a drone of average weight.
+/// The number of points (virtual nodes) on the hash ring for a drone of average weight.
 const POINTS: u64 = 64;
 
-/// The most points of one drone, so that one heavy drone does not make the ring slow.
+/// The most points that one drone has on the hash ring, so that a drone with a huge weight does not make the ring slow.
 const MAX_POINTS: u64 = 16 * POINTS;
 
 /// A point on the ring. Only the node id and the point's number are hashed, so its position does not depend on the other drones.
@@ -30,7 +30,7 @@ impl std::hash::Hash for Point {
 
 pub(super) struct Ring {
     ring: HashRing<Point>,
-    /// The drones in the order of the points.
+    /// The index of the drone that owns each point, in ring order.
     walk: Vec<u32>,
     /// For each drone and point number, the point's index in `walk`.
     indices: Vec<Vec<u32>>,

@@ -190,7 +190,8 @@ proptest! {
         prop_assume!(others.len() >= factor);
         let with = planned(&all, factor, founded(256));
         let without = planned(&others, factor, present(&with));
-        // With one replica, only the drone's share moves. With more, another replica sometimes has to move to make room.
+        // With a replication factor of 1, only the removed drone's ranges move. With more, another replica sometimes has to move to
+        // make room.
         let share = held(&with, one.node);
         let bound = if factor == 1 { share + 1 } else { share + share / 4 + 2 };
         prop_assert!(received(&with, &without) <= bound, "{} for {share}", received(&with, &without));

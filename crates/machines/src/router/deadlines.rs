@@ -1,4 +1,5 @@
-//! Times out parked and sent commands, except while they wait for a large value that is making progress.
+//! Times out commands that are parked (held until their range has a reachable head) or sent, except while they wait behind the
+//! transfer of a large value that is making progress.
 
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_messages::ownership::MemberState;
 use keyval_types::{Instant, RangeId};
 
-/// The head may hold a command for `client.park`. After that, a broken link or a stopped process has this long to be noticed.
+/// How long beyond `client.park` the router waits for the reply to a sent command. The head may hold a command for all of
+/// `client.park`, so only a longer silence points to a broken link or a stopped process.
 pub const GRACE: Duration = Duration::from_secs(1);
 
-/// How often suspended deadlines are checked.
+/// How often the deadlines of overdue commands are checked again while they wait behind the transfer of a large value.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Router {
@@ -47,14 +49,16 @@ impl Router {
         }
     }
 
-    /// Whether a parked command is only queued behind a large value.
+    /// Whether a held command may wait beyond its deadline, because it is only queued behind the transfer of a large value.
     pub(super) fn may_stay_parked(&self, now: Instant, command: CommandId) -> bool {
         let request = self.request(command);
         let is_queued = match self.batches[&command.batch].commands[command.index as usize].park_reason {
-            // The receipt of a transaction that may have been applied is not kept long enough for a later resend.
+            // A transaction that may already have been applied must not wait longer: a later resend could arrive after the head has
+            // deleted the stored reply that prevents a second execution.
             _ if self.uncertain_reply(command).is_some() => false,
             ParkReason::Order => true,
-            // Each retry of a large command would count as progress, and extend its own deadline.
+            // A large command gets no extension: each of its own retries would count as a large transfer in progress, and extend
+            // its deadline.
             ParkReason::Busy => refusals::bytes_of(request) < LARGE_TRANSFER_BYTES,
             ParkReason::Moving | ParkReason::Held | ParkReason::Unreachable => false,
         };

@@ -4,8 +4,8 @@
 //! refusing them, so clients see latency instead of errors. A command is either *parked* (certainly not applied) or *sent* (only the
 //! receiver knows its outcome).
 //!
-//! - A write is resent only if the receiver said that it was not applied, or if none of its bytes were sent (G25). A read may always be
-//!   resent, and so may a transaction with an id (`resending`).
+//! - A write is resent only if the receiver said that it was not applied, or if none of its bytes were sent (guard G25 in
+//!   docs/protocol.md). A read may always be resent, and so may a transaction with an id (`resending`).
 //! - A command that is still parked after `client.park` is refused with an error that clients retry. A sent write whose reply
 //!   will never come gets `UNCERTAIN`, which no client retries automatically.
 //! - The commands of one session for one range form a *queue*, and keep their order. None is sent while an earlier one is parked or in
@@ -43,7 +43,7 @@ mod tests;
 /// The router's configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// This node.
+    /// The id of the local node.
     pub me: NodeId,
     /// This node's incarnation.
     pub incarnation: Incarnation,
@@ -51,21 +51,22 @@ pub struct Config {
     pub park: Duration,
 }
 
-/// The most commands parked in one router. Beyond it, new commands that would be parked are refused at once.
+/// The most commands that one router parks (holds until their range has a reachable head). Beyond it, new commands that would have
+/// to wait are refused at once.
 const MAX_PARKED: usize = 65_536;
-/// The most bytes parked in one router.
+/// The most bytes of commands that one router holds while their ranges have no reachable head.
 const MAX_PARKED_BYTES: usize = 64 << 20;
-/// The most commands of one `Carry`.
+/// The most commands in one message that is forwarded to another node (`Effect::Carry`).
 const MAX_MESSAGE_COMMANDS: usize = 512;
-/// The most bytes of one `Carry`; a larger command travels alone.
+/// The most bytes of commands in one message that is forwarded to another node. A larger command travels alone.
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 /// The inputs of the router.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The machine's deadline has passed.
+    /// The instant that `Machine::deadline` returned has passed.
     Timer,
-    /// New committed state, from the heartbeat machine.
+    /// New committed state (dictionary, term and commander), from the `heartbeat` state machine.
     Adopt(Arc<Adoption>),
     /// A batch of commands from a session. Each gets one `Effect::Answer`, in any order.
     Submit {
@@ -73,7 +74,7 @@ pub enum Input {
         ticket: u64,
         /// Identifies the session within this router. Its commands for one range are applied in submission order.
         session: u64,
-        /// The commands.
+        /// The client's commands, in the order in which it sent them.
         requests: Vec<Request>,
         /// Whether to forward commands that another node heads (client port), or to reply `MOVED` (cluster port).
         passes_on: bool,
@@ -82,9 +83,9 @@ pub enum Input {
     },
     /// The outcomes of commands that were sent to a local store.
     Outcomes {
-        /// The ticket from `Effect::Local`.
+        /// The batch id (`ticket`) from `Effect::Local`.
         ticket: u64,
-        /// The index in the batch of the first outcome's command.
+        /// The index, within the batch, of the command that `outcomes[0]` belongs to.
         from: u32,
         /// One outcome per command, in order.
         outcomes: Vec<Outcome>,
@@ -93,9 +94,9 @@ pub enum Input {
     Carried {
         /// The node that replied.
         peer: NodeId,
-        /// The id from `Effect::Carry`.
+        /// The batch id from `Effect::Carry`.
         id: u64,
-        /// The index in the batch of the first outcome's command.
+        /// The index, within the batch, of the command that `outcomes[0]` belongs to.
         from: u32,
         /// One outcome per command, in order.
         outcomes: Vec<Outcome>,
@@ -103,20 +104,22 @@ pub enum Input {
     /// A forwarded batch could not be handed to the link, so none of its bytes were sent. This must arrive before the `LinkDown` of the
     /// same failure, or writes that are safe to resend get `UNCERTAIN`.
     NotSent {
-        /// The intended receiver.
+        /// The node that the batch should have been forwarded to.
         peer: NodeId,
-        /// The id from `Effect::Carry`.
+        /// The batch id from `Effect::Carry`.
         id: u64,
     },
-    /// The data link to a node broke. The outcomes of its unanswered commands are unknown.
+    /// The connection that carries forwarded commands to a node broke. The outcomes of its unanswered commands are unknown.
     LinkDown(NodeId),
-    /// The data link to a node is connected.
+    /// The connection that carries forwarded commands to a node is established.
     LinkUp(NodeId),
-    /// These nodes are busy with large values.
+    /// These nodes are busy transferring large values, so commands that wait for them get more time.
     LargeTransfers(Arc<LargeTransfers>),
-    /// This session no longer wants its commands: those that are parked, or come back not applied, are refused.
+    /// The session with this id no longer wants its commands run: those that the router still holds, or that a head returns as not
+    /// applied, are refused.
     Withdraw(u64),
-    /// A store has found a record of an unfinished transaction. Only a coordinator takes this input.
+    /// A store has found a leftover record of an unfinished cross-range transaction. Only the `Coordinator` that wraps the router
+    /// handles this input.
     Overdue(Overdue),
 }
 
@@ -127,34 +130,36 @@ pub enum Effect {
     Local {
         /// Identifies the batch in `Input::Outcomes`. The router assigns it; it is not a session's ticket.
         ticket: u64,
-        /// The commands.
+        /// The commands for the local stores to execute.
         requests: Vec<Request>,
     },
     /// Forward commands to another node (`RelayMessage::Carry`).
     Carry {
-        /// The receiver.
+        /// The node to forward the commands to.
         to: NodeId,
         /// Identifies the batch, and is never reused by this router. A node with several routers makes it unique across them.
         id: u64,
-        /// The commands.
+        /// The commands to forward.
         requests: Vec<Request>,
     },
     /// The reply to one command of a session's batch.
     Answer {
-        /// The ticket from `Input::Submit`.
+        /// The batch id (`ticket`) from `Input::Submit`.
         ticket: u64,
         /// The command's index in the batch.
         place: u32,
         /// The reply for the client.
         reply: Reply,
     },
-    /// To the heartbeat machine: client commands could not be delivered to this node.
+    /// Tell the failure detector (`heartbeat`) that client commands could not be delivered to the given node.
     Unreachable(NodeId),
-    /// Commands wait for this pinned range, which does not exist (to the ownership machine). Repeated while they do.
+    /// Ask the `ownership` state machine to create this range of a pinned (single-range) database. Repeated while commands wait for
+    /// it.
     CreateRange(RangeId),
-    /// A cross-range transaction has ended. Only a coordinator has this effect, ahead of the command's answer.
+    /// A cross-range transaction has ended. Only the `Coordinator` that wraps the router emits this, just before the command's
+    /// `Answer`.
     Coordinated {
-        /// The ticket from `Input::Submit`.
+        /// The batch id (`ticket`) from `Input::Submit`.
         ticket: u64,
         /// The command's index in the batch.
         place: u32,
@@ -163,7 +168,7 @@ pub enum Effect {
     },
 }
 
-/// The router. Each worker thread has one.
+/// The state machine that sends each client command to the head of its range. Each worker thread has one.
 #[derive(Debug)]
 pub struct Router {
     config: Config,
@@ -171,39 +176,40 @@ pub struct Router {
     adoption: Option<Arc<Adoption>>,
     /// The submitted batches that have unanswered commands, by batch number.
     batches: BTreeMap<u64, Batch>,
-    /// The sent messages that have outstanding outcomes, by id, and so oldest first.
+    /// The messages of commands that were sent to a head and still await replies, by id, and so oldest first.
     sent: BTreeMap<u64, Sent>,
     /// The number of the last submitted batch.
     last_batch: u64,
-    /// The id of the last message that was started.
+    /// The id of the last message of commands that was assembled for a head.
     last_message: u64,
-    /// The order of each session's commands for each range.
+    /// Each session's outstanding commands for each range, tracked so that they are applied in order.
     queues: Queues,
-    /// The cached route and the backoff of each range, indexed by range id.
+    /// The cached head and the retry backoff of each range, indexed by range id.
     range_states: Vec<RangeState>,
-    /// All parked commands, oldest first, which is also the order of their deadlines.
+    /// All parked commands (those held until they can be sent to a head), oldest first, which is also the order of their deadlines.
     parked: BTreeSet<CommandId>,
-    /// The total size of the parked commands.
+    /// The total size, in bytes, of the commands in `parked`.
     parked_bytes: usize,
-    /// The queues that have parked commands, by range and session.
+    /// The range and session of each queue that has commands waiting to be sent.
     parked_queues: BTreeSet<(RangeId, u64)>,
-    /// The queues whose last in-flight or last parked command left in this step. At its end they are resumed, or removed if empty.
+    /// The queues, by range and session, whose last in-flight or last waiting command left during this `step`. When the step ends,
+    /// their remaining commands are sent, and empty queues are removed.
     unblocked: Vec<(RangeId, u64)>,
     /// The ranges in backoff, ordered by the time of their next attempt.
     retries: BTreeSet<(Instant, RangeId)>,
-    /// The backoff and redirect delay of nodes that were recently unreachable.
+    /// For each node that was recently unreachable: when to retry it, and until when clients are not redirected to it.
     links: BTreeMap<NodeId, LinkState>,
     /// The recent `MOVED` replies of the cluster port.
     redirects: RecentRedirects,
-    /// The nodes that are busy with a large value, for which deadlines are extended.
+    /// The nodes that are busy transferring a large value. Commands that wait for them get more time.
     large_transfers: Arc<LargeTransfers>,
-    /// While overdue commands wait for a large value: when the deadlines are checked next.
+    /// While overdue commands wait behind the transfer of a large value: when their deadlines are checked next.
     recheck_at: Option<Instant>,
     /// The messages to send at the end of this step.
     outgoing: Vec<Outgoing>,
 }
 
-/// What to do with a new command.
+/// Whether a new command is sent to its head, held for later (parked), or answered with `MOVED`.
 enum Action {
     Send(Destination),
     Park(ParkReason),
@@ -245,7 +251,7 @@ impl Machine for Router {
 }
 
 impl Router {
-    /// Creates a router. It parks all commands until it adopts its first dictionary.
+    /// Creates a router. It holds all commands until it receives its first dictionary.
     pub fn new(config: Config) -> Self {
         Self {
             config,
@@ -302,7 +308,8 @@ impl Router {
         }
     }
 
-    /// What to do with a new command of this session for this range, if no earlier one is in its way.
+    /// Decides whether to send, hold or redirect a session's new command for a range, assuming that no earlier command must go
+    /// first.
     fn decide(&mut self, now: Instant, session: u64, range: RangeId, forwards: bool) -> Action {
         let Route::To(to) = self.cached_route(range) else { return Action::Park(ParkReason::Moving) };
         if let Destination::There(node, _) = to {
@@ -362,7 +369,8 @@ impl Router {
         *self.range_state(range).route.insert(route)
     }
 
-    /// Cluster clients cannot be redirected to a pinned range, because it has no slots. Both ports forward its commands.
+    /// Whether a range holds a whole (pinned) database. Such a range has no slots to redirect cluster clients to, so its commands
+    /// are forwarded even on the cluster port.
     fn is_pinned(&self, range: RangeId) -> bool {
         self.adoption.as_ref().is_some_and(|adoption| adoption.published.dictionary.key_map_of(range).is_pinned())
     }
@@ -388,8 +396,8 @@ impl Router {
             .expect("the command is not answered yet")
     }
 
-    /// Adds a command to the message that goes to `to` at the end of this step. Returns false and does nothing if earlier
-    /// commands of its queue are in flight in a message that it cannot join.
+    /// Adds a command to the message that goes to `to` at the end of this step. Returns false and does nothing if earlier commands
+    /// of the same session and range are in flight in another message, since this one could overtake them.
     fn send(&mut self, command: CommandId, to: Destination) -> bool {
         let batch = &self.batches[&command.batch];
         let request = batch.commands[command.index as usize].request.clone().expect("the command is not answered yet");

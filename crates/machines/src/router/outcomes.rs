@@ -65,7 +65,7 @@ impl Router {
             Outcome::NotApplied(NotApplied::Held) => ParkReason::Held,
             Outcome::NotApplied(NotApplied::Busy) => ParkReason::Busy,
         };
-        // A head that timed out holding this command has served others meanwhile, so the range needs no backoff.
+        // `Held` means that this one command timed out at a head that has served others meanwhile, so the range needs no backoff.
         if is_of_head(self) && reason != ParkReason::Held {
             self.back_off_range(now, range);
         }
@@ -99,11 +99,11 @@ impl Router {
         if self.abandon_matching(now, &reply, effects, |sent| node_of(sent.to) == Some(peer)) {
             self.report_unreachable(now, peer, effects);
         }
-        // A read that was just parked may already have another head.
+        // Retry the held commands now: the range of a read that was just taken back for resending may already have another head.
         self.resume_all(now, effects);
     }
 
-    /// Stops waiting for incarnations that the dictionary now marks as dead.
+    /// Stops waiting for replies from node incarnations that the dictionary now marks as dead.
     pub(super) fn abandon_dead(&mut self, effects: &mut Vec<Effect>, now: Instant) {
         let waited = self.sent.values().filter_map(|sent| match sent.to {
             Destination::There(node, incarnation) => Some((node, incarnation)),
@@ -116,8 +116,8 @@ impl Router {
         }
     }
 
-    /// Stops waiting for a suspected node once all the ranges asked of it have other heads. Otherwise a client whose write was
-    /// forwarded to a frozen node would wait for its timeout, long after the failover.
+    /// Stops waiting for a suspected node once the ranges of all commands sent to it have other heads. Otherwise a client whose
+    /// write was forwarded to a frozen node would wait for its timeout, long after the failover.
     pub(super) fn abandon_replaced(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let replaced = self.sent.iter().filter_map(|(id, sent)| Some((*id, self.replaced_suspect(sent)?)));
         for (id, node) in replaced.collect::<Vec<_>>() {
@@ -126,7 +126,7 @@ impl Router {
         }
     }
 
-    /// The receiver of `sent`, if it is suspect and none of its unanswered commands would be sent to it again.
+    /// The node that `sent` went to, if it is suspected and the ranges of all its unanswered commands now have other heads.
     fn replaced_suspect(&self, sent: &Sent) -> Option<NodeId> {
         let node = node_of(sent.to)?;
         let is_suspect = self.adoption.as_ref()?.published.dictionary.member(node)?.standing == MemberState::Suspect;
@@ -134,7 +134,7 @@ impl Router {
         (is_suspect && sent.slots.iter().flatten().all(has_moved)).then_some(node)
     }
 
-    /// A sent batch has timed out.
+    /// Abandons a sent batch of commands that has timed out, and reports the node that it went to as unreachable.
     pub(super) fn give_up_waiting(&mut self, now: Instant, id: u64, effects: &mut Vec<Effect>) {
         let sent = self.sent.remove(&id).expect("the batch is outstanding");
         let peer = node_of(sent.to);
@@ -161,7 +161,8 @@ impl Router {
         !ids.is_empty()
     }
 
-    /// Abandons a message whose reply will never come. Its writes may have been applied; its reads are parked to be resent.
+    /// Abandons a message whose reply will never come. Its writes may have been applied, so their outcome is unknown; its reads are
+    /// held to be resent.
     fn abandon(&mut self, now: Instant, sent: Sent, reply: &Reply, effects: &mut Vec<Effect>) {
         for command in sent.slots.into_iter().flatten() {
             let (_, write) = self.end_flight(command);
@@ -183,7 +184,8 @@ impl Router {
         }
     }
 
-    /// Takes back the reads of one message, from the end up to each queue's last write: an earlier read must not see that write.
+    /// Takes back the reads of a sent message whose ranges have a new head, so that they can be resent. A read that precedes a
+    /// write of the same session and range stays, because if resent it could see that later write.
     fn take_back_reads(&mut self, now: Instant, sent: &mut Sent, effects: &mut Vec<Effect>) {
         let mut stay = BTreeSet::new();
         for slot in sent.slots.iter_mut().rev() {

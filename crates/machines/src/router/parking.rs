@@ -1,4 +1,4 @@
-//! Parks commands that cannot be sent yet, and resumes them when their range has a reachable head.
+//! Parks (holds) commands that cannot be sent yet, and sends them once their range has a reachable head.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +19,8 @@ const MAX_BACKOFF: Duration = Duration::from_millis(80);
 const REDIRECT_DELAY: Duration = Duration::from_millis(900);
 
 impl Router {
-    /// Parks a new command, or refuses it if too much is parked. The limit does not apply to commands that come back from a head,
-    /// because those queued behind them would then run without them.
+    /// Holds a new command until it can be sent, or refuses it if too many commands or bytes are held. The limit does not apply to
+    /// commands that a head returns as not applied, because those queued behind them would then run without them.
     pub(super) fn park_new(&mut self, now: Instant, command: CommandId, reason: ParkReason, effects: &mut Vec<Effect>) {
         let bytes = refusals::bytes_of(self.request(command));
         if self.parked.len() >= MAX_PARKED || self.parked_bytes > 0 && self.parked_bytes + bytes > MAX_PARKED_BYTES {
@@ -29,7 +29,7 @@ impl Router {
         self.park(now, command, reason, effects);
     }
 
-    /// Parks a command until its range is reachable, or refuses it if its deadline has passed.
+    /// Holds a command until its range has a reachable head, or refuses it if its deadline has passed.
     pub(super) fn park(&mut self, now: Instant, command: CommandId, reason: ParkReason, effects: &mut Vec<Effect>) {
         let Some(batch) = self.batches.get_mut(&command.batch) else { return };
         let entry = &mut batch.commands[command.index as usize];
@@ -46,7 +46,8 @@ impl Router {
         self.request_creation(now, range, effects);
     }
 
-    /// Requests the creation of a missing pinned range, unless the range is in backoff from the last request.
+    /// Asks for the missing range of a pinned (single-range) database to be created, unless the backoff from the last request is
+    /// still running.
     fn request_creation(&mut self, now: Instant, range: RangeId, effects: &mut Vec<Effect>) {
         let is_missing = self.adoption.as_ref().is_some_and(|adoption| adoption.published.dictionary.can_create(range));
         if is_missing && self.range_state(range).not_before.is_none_or(|at| at <= now) {
@@ -82,7 +83,8 @@ impl Router {
         self.batches.values_mut().filter(|batch| batch.session == session).for_each(|batch| batch.deadline = now);
     }
 
-    /// Refuses the parked commands that precede `by` in its queue. `by` may have been applied, so they would run out of order.
+    /// Refuses the held commands of the same session and range that precede `by`. `by` may have been applied, so they would run out
+    /// of order.
     pub(super) fn refuse_overtaken(&mut self, by: CommandId, effects: &mut Vec<Effect>) {
         let Request { range, session, .. } = *self.request(by);
         while let Some(command) = self.first_parked(range, session).filter(|command| *command < by) {
@@ -171,24 +173,25 @@ impl Router {
         self.resume_all(now, effects);
     }
 
-    /// Resumes every queue that has parked commands.
+    /// Tries to send all held commands.
     pub(super) fn resume_all(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         self.resume_queues(now, self.parked_queues.iter().copied().collect(), effects);
     }
 
-    /// Resumes the queues of one range.
+    /// Tries to send the held commands of all sessions for one range.
     pub(super) fn resume(&mut self, now: Instant, range: RangeId, effects: &mut Vec<Effect>) {
         self.resume_queues(now, self.parked_queues.range((range, 0)..=(range, u64::MAX)).copied().collect(), effects);
     }
 
-    /// Resumes the queues that were waiting for their own in-flight commands, and removes those that are now empty.
+    /// Tries to send the commands that were held behind in-flight ones of the same session and range, and removes the queues that
+    /// are now empty.
     pub(super) fn resume_unblocked(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let parked = self.unblocked.iter().filter(|queue| self.parked_queues.contains(queue));
         self.resume_queues(now, parked.copied().collect(), effects);
         self.queues.remove_empty(self.unblocked.drain(..));
     }
 
-    /// Resumes these queues, starting with the one that has waited longest.
+    /// Tries to send the held commands of these (range, session) queues, starting with the queue that has waited longest.
     fn resume_queues(&mut self, now: Instant, mut queues: Vec<(RangeId, u64)>, effects: &mut Vec<Effect>) {
         queues.sort_by_cached_key(|(range, session)| self.first_parked(*range, *session));
         for (range, session) in queues {
@@ -196,7 +199,7 @@ impl Router {
         }
     }
 
-    /// Sends or redirects the parked commands of a queue in order, until one must stay parked.
+    /// Sends or redirects one session's held commands for a range in order, until one must keep waiting.
     fn resume_queue(&mut self, now: Instant, range: RangeId, session: u64, effects: &mut Vec<Effect>) {
         let Route::To(to) = self.route(range) else { return self.request_creation(now, range, effects) };
         if self.range_state(range).not_before.is_some_and(|at| now < at)
@@ -214,7 +217,7 @@ impl Router {
         }
     }
 
-    /// Sends or redirects one parked command. Returns false if it must stay parked.
+    /// Sends or redirects one held command. Returns false if it must keep waiting.
     fn resume_command(
         &mut self,
         now: Instant,

@@ -8,18 +8,18 @@ use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::{Reply, Request};
 use keyval_types::{Instant, NodeId, RangeId, Slot};
 
-/// Why a command is parked.
+/// Why the router holds (parks) a command instead of sending it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ParkReason {
     /// The range is moving to another head.
     Moving,
-    /// The head has the range, but could not answer in time.
+    /// The head still owns the range, but held the command until it timed out, without applying it.
     Held,
     /// The queues of the head are full.
     Busy,
     /// The head cannot be reached.
     Unreachable,
-    /// An earlier command of the session comes first.
+    /// An earlier command of the same session and range must complete first.
     Order,
 }
 
@@ -63,7 +63,7 @@ pub fn head_lost(name: &str) -> Reply {
 }
 
 impl Router {
-    /// The error for a parked command whose deadline has passed.
+    /// The error for a command that the router has held until its deadline without getting it applied.
     pub(super) fn refusal(&self, command: CommandId) -> Reply {
         if let Some(uncertain) = self.uncertain_reply(command) {
             return uncertain.clone();
@@ -124,7 +124,8 @@ impl Router {
         }
     }
 
-    /// The slot of the request's first key. Without one, any slot of its range leads to the same head.
+    /// The slot to name in a `MOVED` reply: that of the request's first key, or else any slot of its range, which leads to the same
+    /// head.
     fn slot(&self, request: &Request) -> Slot {
         let (ranges, args) = (self.ranges(), arg_list(&request.words));
         let first_key = Call::new(Args(&args)).and_then(Call::first_key);

@@ -1,4 +1,5 @@
-//! Resends a transaction of a pinned database whose outcome is unknown, so that a failover does not show as `UNCERTAIN`.
+//! Resends a transaction on a pinned (single-range) database if its outcome is unknown, so that a failover does not show as
+//! `UNCERTAIN`.
 //!
 //! Job queues depend on this: Celery pops a message and then stores it with a transaction, and loses the job if that fails.
 //!
@@ -18,20 +19,22 @@ use super::state::{CommandId, Destination, Route};
 use super::{Effect, Router};
 use crate::chain::RECEIPT_LIFETIME;
 
-/// With a longer `client.park`, a resend could arrive after the receipt was deleted.
+/// Transactions are resent only if `client.park` is at most this. Otherwise a resend could arrive after the head has deleted the
+/// stored reply (receipt) that prevents a second execution.
 const MAX_PARK: Duration = Duration::from_secs(RECEIPT_LIFETIME.as_secs() / 3);
 
 /// The state of a transaction that may be resent.
 #[derive(Debug)]
 pub(super) struct Resendable {
     id: TransactionId,
-    /// The client's reply if no head gives one. Set once the outcome of a send is unknown.
+    /// The `UNCERTAIN` error to give the client if no resend gets a reply. Set once the outcome of a send is unknown.
     pub uncertain: Option<Reply>,
 }
 
 impl Router {
-    /// Gives the only command of a new batch an id, if it is a transaction that may be resent. Pipelines get none, because they would
-    /// need a round trip for each transaction. A client of the head needs none, because it loses its connection with the head.
+    /// Gives the only command of a new batch an id, if it is a transaction that may be resent. Pipelines get none, because they
+    /// would need a round trip for each transaction. If this node is the head, no id is needed: the client's connection fails
+    /// together with the head.
     pub(super) fn make_resendable(
         &self,
         batch: u64,
@@ -56,7 +59,8 @@ impl Router {
         })
     }
 
-    /// Handles a write that may or may not have been applied: parks it if it may be resent, and otherwise answers it with `reply`.
+    /// Handles a write that may or may not have been applied: holds it for a resend if that is safe, and otherwise answers it with
+    /// `reply`.
     pub(super) fn on_unknown_outcome(
         &mut self,
         now: Instant,
@@ -76,7 +80,8 @@ impl Router {
         self.park(now, command, ParkReason::Unreachable, effects);
     }
 
-    /// The reply that takes the place of a refusal, if the command may have been applied.
+    /// The `UNCERTAIN` error for a resent transaction that may already have been applied, and so must not be refused as not
+    /// applied. None for any other command.
     pub(super) fn uncertain_reply(&self, command: CommandId) -> Option<&Reply> {
         self.batches.get(&command.batch)?.resendable.as_ref()?.uncertain.as_ref()
     }

@@ -11,7 +11,7 @@ use super::{MAX_MESSAGE_BYTES, MAX_MESSAGE_COMMANDS};
 use keyval_messages::client::Request;
 use keyval_types::{Incarnation, Instant, NodeId, RangeId};
 
-/// The capacity that the table of queues keeps when it is empty.
+/// The capacity that the hash table of per-session command queues keeps when it is empty.
 const IDLE_CAPACITY: usize = 4_096;
 
 /// Identifies a command. Ids sort in submission order.
@@ -30,7 +30,7 @@ pub(super) enum Destination {
     There(NodeId, Incarnation),
 }
 
-/// Where a command would go now.
+/// Where the commands for a range go according to the current dictionary: to its head, or nowhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     To(Destination),
@@ -43,7 +43,7 @@ pub(super) enum Route {
 pub(super) struct Batch {
     pub ticket: u64,
     pub session: u64,
-    /// Commands that are parked at or after this instant are refused.
+    /// From this instant on, commands of the batch that would have to wait for a head are refused instead.
     pub deadline: Instant,
     /// Whether commands for another node's ranges are forwarded, rather than answered with `MOVED`.
     pub forwards: bool,
@@ -56,9 +56,9 @@ pub(super) struct Batch {
 /// One command of a [`Batch`].
 #[derive(Debug)]
 pub(super) struct Entry {
-    /// None once the command is answered.
+    /// The client's command. None once it is answered.
     pub request: Option<Request>,
-    /// Why the command was last parked.
+    /// Why the router last held the command back instead of sending it.
     pub park_reason: ParkReason,
 }
 
@@ -68,7 +68,7 @@ impl Entry {
     }
 }
 
-/// A message that was sent and has outstanding outcomes.
+/// A message of commands that was sent to a head and still awaits some of their outcomes.
 #[derive(Debug)]
 pub(super) struct Sent {
     pub to: Destination,
@@ -111,13 +111,13 @@ pub(super) struct Queue {
     pub in_flight: u32,
     /// The id of the single message that holds all in-flight commands.
     pub message_id: u64,
-    /// The command in that message may be resent, so no other joins it.
+    /// The in-flight command is a transaction that may be resent, so no other command of this queue may join its message.
     pub is_exclusive: bool,
-    /// The parked commands, in submission order.
+    /// The commands that are held until they can be sent, in submission order.
     pub parked: BTreeSet<CommandId>,
 }
 
-/// All queues, by range and session. Empty ones are removed at the end of each step.
+/// Each session's queue of outstanding commands for each range. Empty queues are removed at the end of each step.
 ///
 /// Most commands create a queue and remove it again, which a hash table does without allocating. The table cannot be iterated, so its
 /// order does not affect determinism.
@@ -155,10 +155,10 @@ impl Queues {
     }
 }
 
-/// The cached route and the backoff of a range.
+/// The cached head and the retry backoff of a range.
 #[derive(Debug, Default)]
 pub(super) struct RangeState {
-    /// The route in the adopted dictionary, filled in on first use.
+    /// Where the range's commands go according to the current dictionary. Cached on first use.
     pub route: Option<Route>,
     /// The head refused a command, and is not tried again before this instant unless the chain changes.
     pub not_before: Option<Instant>,
@@ -173,7 +173,7 @@ pub(super) struct LinkState {
     pub backoff: Duration,
     /// The link broke recently, so clients are not redirected to the node before this instant.
     pub no_redirects_until: Option<Instant>,
-    /// When the node was last reported to the heartbeat machine as unreachable.
+    /// When the node was last reported to the failure detector (`heartbeat`) as unreachable.
     pub last_reported: Option<Instant>,
 }
 

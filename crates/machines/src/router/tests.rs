@@ -1,4 +1,4 @@
-//! Unit tests of parking, sending and refusing. `random` has the randomized test.
+//! Unit tests of how the router holds, sends and refuses commands. `random` has the randomized test.
 
 mod random;
 mod resending;
@@ -148,7 +148,7 @@ fn not_head() -> Outcome {
     Outcome::NotApplied(NotApplied::NotHead(Epoch(1)))
 }
 
-/// The ticket, the index and the first word of each reply.
+/// The batch id, the command's index and the first word of the text of each reply in `effects`.
 fn answers(effects: &[Effect]) -> Vec<(u64, u32, String)> {
     let answer = |effect: &Effect| match effect {
         Effect::Answer { ticket, place, reply } => Some((*ticket, *place, text(reply).split(' ').next()?.to_owned())),
@@ -182,7 +182,7 @@ fn sent(effects: &[Effect]) -> Vec<(Option<NodeId>, u64, usize)> {
     effects.iter().filter_map(sent).collect()
 }
 
-// Routing
+// Tests of where commands are sent.
 
 #[test]
 fn commands_for_this_node_leave_as_one_batch_and_are_answered_by_index() {
@@ -229,7 +229,7 @@ fn an_earlier_incarnation_of_this_node_heads_nothing() {
     assert!(first_reply(&case.until(ms(2_500))).starts_with("CLUSTERDOWN no node serves slots "));
 }
 
-// Parking
+// Tests of holding (parking) commands while their range has no reachable head.
 
 #[test]
 fn commands_are_parked_while_there_is_no_head_and_resumed_in_order() {
@@ -294,7 +294,7 @@ fn parked_commands_are_bounded_in_number_and_size() {
     assert_eq!((case.router.parked_bytes, case.router.parked.len(), case.router.parked_queues.len()), (0, 0, 0));
 }
 
-// Links
+// Tests of broken links and unreachable nodes.
 
 #[test]
 fn a_broken_link_makes_writes_uncertain_and_sends_reads_again() {
@@ -383,7 +383,7 @@ fn the_cluster_port_does_not_redirect_to_a_node_whose_link_just_broke() {
     assert_eq!(first_reply(&case.until(ms(1_900))), "MOVED 12182 10.0.0.3:7234");
 }
 
-// Order
+// Tests that a session's commands keep their order.
 
 #[test]
 fn a_session_keeps_its_order_without_blocking_other_sessions() {
@@ -396,7 +396,8 @@ fn a_session_keeps_its_order_without_blocking_other_sessions() {
     assert_eq!(sent(&effects), [(Some(THREE), 3, 1)]);
 }
 
-/// The head may have no room for the first message, and room for the second.
+/// A command must wait for the previous message's reply: a busy head could refuse the first message and apply the second, out of
+/// order.
 #[test]
 fn a_command_that_does_not_fit_in_its_predecessor_s_message_waits_and_is_not_refused() {
     let mut case = Case::new(Some(TWO));
@@ -440,7 +441,7 @@ fn error_codes(effects: &[Effect]) -> Vec<&str> {
 #[test]
 fn commands_wait_for_a_large_transfer_until_its_progress_stops() {
     let mut case = Case::new(Some(TWO));
-    // The second command is parked behind the first.
+    // The second command is held until the first, a large write, is answered.
     case.submit(1, &[set_of(LARGE_TRANSFER_BYTES), request("a", true)]);
     for second in 2..20 {
         case.step(busy(TWO, ms(second * 1_000 + 500)));

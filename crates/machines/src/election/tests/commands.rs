@@ -108,7 +108,7 @@ fn a_deposed_commander_confirms_nothing() {
     }
 }
 
-/// A round in flight must not answer a later request, because the leadership that it proves may have ended in between.
+/// A ReadIndex round in flight must not answer a later request, because the leadership that it proves may have ended in between.
 #[test]
 fn a_round_does_not_answer_requests_made_after_it_started() {
     let mut cluster = Cluster::of(5, 3);

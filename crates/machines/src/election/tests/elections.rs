@@ -107,7 +107,7 @@ fn one_cut_link_does_not_change_the_term() {
         cluster.cut(commander, other);
         cluster.run(60_000);
         assert_eq!((cluster.commander(), cluster.term()), (Some(commander), term));
-        // Cut only one direction, then only the other.
+        // Drop the messages between the commander and one follower in only one direction, then in only the other.
         cluster.heal();
         cluster.cuts.insert((id(commander), id(other)));
         cluster.run(20_000);
@@ -148,7 +148,8 @@ fn a_paused_commander_is_replaced_and_does_no_harm_when_resumed() {
             cluster.propose(commander, command)
         };
         cluster.resume(commander);
-        // The old commander stepped down in its first step, before reading any message, so both requests were refused.
+        // On resuming, the old commander stepped down before reading any message, so it refused both the leadership check and the
+        // proposal.
         assert!(cluster.again.contains(&(id(commander), requested)));
         assert_eq!(cluster.outcome(commander, request_of_old), Some(&crate::election::Proposed::NotCommander));
         assert!(!cluster.published(commander).commanding);
@@ -158,7 +159,7 @@ fn a_paused_commander_is_replaced_and_does_no_harm_when_resumed() {
     }
 }
 
-/// Responses that were sent before a pause but read after it do not show that the followers still follow.
+/// Responses that were sent before the commander's process was paused, but read after it resumed, do not prove that it still leads.
 #[test]
 fn a_resumed_commander_ignores_responses_from_before_its_pause() {
     for seed in 0..5 {
@@ -229,7 +230,7 @@ fn a_stale_commander_returns_and_follows() {
         cluster.wait("the majority has a new commander", |cluster| {
             cluster.commander().is_some_and(|node| node != old && node != friend)
         });
-        // The old commander has the highest priority, but still returns with a lower term.
+        // Give the deposed commander the highest election priority. When it returns with its lower term, it must still only follow.
         cluster.set_reachable(old, &[1, 2, 3, 4, 5]);
         let version = cluster.change();
         cluster.run(2_000);
@@ -290,7 +291,7 @@ fn a_granted_pre_vote_holds_when_priorities_rise() {
         others.iter().filter(|node| **node != candidate).for_each(|node| cluster.set_reachable(*node, &others));
         at_once += u32::from((cluster.wait_commander(), cluster.term()) == (candidate, term + 1));
     }
-    // Occasionally two nodes campaign at the same moment.
+    // Allow a few slow elections, because occasionally two nodes campaign at the same moment and split the vote.
     assert!(at_once >= 17, "{at_once} of 20");
 }
 

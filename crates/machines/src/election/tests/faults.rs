@@ -120,7 +120,8 @@ fn random_messages_from_a_peer_cause_no_panic() {
     let (mut received, mut ends) = (0, 0);
     for seed in seeds(0..60) {
         let mut cluster = Cluster::of(seed, 3);
-        // Forged messages can make nodes disagree, so the agreement checks would only detect the forgery.
+        // Turn off the harness's checks that nodes agree: forged messages can make them disagree, and this test only looks for
+        // panics.
         cluster.has_forged_messages = true;
         let real = cluster.nodes[&id(1)].disk.snapshot.clone().unwrap();
         for _ in 0..300 {

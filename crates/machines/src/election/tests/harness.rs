@@ -1,4 +1,4 @@
-//! A mesh of election machines on simulated disks and links. Safety invariants are asserted at every step.
+//! A mesh of `Election` state machines on simulated disks and links. Safety invariants are asserted at every step.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -17,7 +17,7 @@ use keyval_types::{Incarnation, Instant, MeshId, NodeId, Now, Timing, Version};
 
 pub const MS: u64 = 1_000_000;
 
-/// One simulated node, with its machine, disk and clock.
+/// One simulated node, with its `Election` state machine, disk and clock.
 pub struct Node {
     pub machine: Option<Election>,
     pub disk: Recovered,
@@ -25,7 +25,7 @@ pub struct Node {
     queue: VecDeque<JournalWrite>,
     pub role: Role,
     pub incarnation: u64,
-    /// The longest time that a sync takes.
+    /// The longest time that a disk sync takes, in milliseconds.
     pub disk_ms: u64,
     /// By how many parts per million the clock runs too fast.
     pub drift: i64,
@@ -78,11 +78,13 @@ pub struct Cluster {
     /// How many of every thousand messages are lost.
     pub loss: u32,
     pub latency_us: u64,
-    /// The results of proposals, by node and request id. `confirmed` and `again` hold those of confirmations.
+    /// The results of proposals, by node and request id. `confirmed` and `again` hold the leadership checks that succeeded and
+    /// failed.
     pub outcomes: BTreeMap<(NodeId, u64), Proposed>,
     pub confirmed: BTreeMap<(NodeId, u64), Version>,
     pub again: BTreeSet<(NodeId, u64)>,
-    /// For each confirmation request: the newest version and the newest term with a commander, on any node, when it was made.
+    /// For each request to confirm leadership: the newest dictionary version, and the newest term with a commander, that any node
+    /// had when the request was made.
     requested: BTreeMap<(NodeId, u64), (Version, u64)>,
     next_request: u64,
     /// The commander of each term.
@@ -223,7 +225,8 @@ impl Cluster {
         state.incarnation += 1;
         let config = Config { me: id(node), role: state.role, timing, voters, seed: seed + state.incarnation };
         state.machine = Some(Election::new(config, state.disk.clone(), now));
-        // The version may decrease across a restart. That is safe, since the new incarnation holds no leases and serves nothing yet.
+        // The node's dictionary version may go back across a restart. That is safe, since the new incarnation holds no leases and
+        // serves nothing yet.
         (state.ended, state.published) = (None, None);
         self.step(id(node), Input::Timer);
     }
@@ -260,7 +263,7 @@ impl Cluster {
         self.cuts.insert((id(b), id(a)));
     }
 
-    /// Cuts all links between `side` and the other nodes.
+    /// Drops all messages between the nodes in `side` and the other nodes.
     pub fn partition(&mut self, side: &[u64]) {
         let others: Vec<NodeId> = self.nodes.keys().copied().filter(|node| !side.contains(&node.0)).collect();
         for inside in side {
@@ -299,7 +302,7 @@ impl Cluster {
         self.queue.push(Reverse(Scheduled(at.max(self.now), self.count, what)));
     }
 
-    /// Passes an input to a node's machine, and performs the effects.
+    /// Passes an input to a node's state machine, and performs the effects.
     pub fn step(&mut self, node: NodeId, input: Input) {
         let now = self.local(node);
         let state = self.nodes.get_mut(&node).expect("a node of this cluster");

@@ -1,5 +1,5 @@
-//! Tests of the election machine in a small seeded simulation, with slow disks that lose unsynced writes, drifting clocks, lossy links
-//! and paused processes.
+//! Tests of the `Election` state machine in a small seeded simulation, with slow disks that lose unsynced writes, drifting clocks,
+//! lossy links and paused processes.
 
 mod commands;
 mod elections;

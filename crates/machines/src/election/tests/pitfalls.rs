@@ -30,7 +30,7 @@ fn rule_1_the_same_seed_gives_the_same_run() {
     };
     assert_eq!(run(11), run(11));
     assert_ne!(run(11), run(12));
-    // A scenario can choose the winner by forcing one node's timeout.
+    // A test can choose the winner of an election by forcing that node's timeout.
     let mut cluster = Cluster::of(13, 3);
     let old = cluster.commander().unwrap();
     let chosen = (1..=3).find(|node| *node != old).unwrap();
@@ -136,14 +136,14 @@ fn rule_6_every_confirmation_request_is_answered() {
     assert!(cluster.again.contains(&(id(leader), ask)), "nothing of its term is committed");
     cluster.filter = Box::new(|_, _, _| true);
     let commander = cluster.wait_commander();
-    // A round whose messages are lost fails after the failure timeout.
+    // A ReadIndex request whose heartbeats are lost fails after the failure timeout.
     cluster.filter = Box::new(|_, _, message| message.context.is_empty());
     let ask = cluster.confirm(commander);
     let took = cluster.wait("answered", |cluster| cluster.again.contains(&(id(commander), ask)));
     assert!(took <= 2 * cluster.failure_timeout_ms(), "{took} ms");
 }
 
-/// Rule 7: A joint change is completed by an empty entry. Growing to five voters goes through such a change.
+/// Rule 7: A joint-consensus change is completed by an empty entry. Growing to five voters goes through such a change.
 #[test]
 fn rule_7_a_joint_change_is_completed() {
     let cluster = Cluster::of(6, 5);

@@ -83,7 +83,7 @@ fn two_of_five_dead_voters_leave_three() {
     let next = (1..=5).find(|node| *node != commander && !dead.contains(node)).unwrap();
     cluster.crash(next);
     cluster.change();
-    // Dead voters are never demoted below three voters.
+    // Dead voters are not demoted if that would leave fewer than three voters.
     cluster.run(20 * cluster.failure_timeout_ms());
     assert_eq!(cluster.published(commander).seats.voters.len(), 3);
     dead.iter().for_each(|node| cluster.boot(*node));
@@ -141,7 +141,7 @@ fn a_removal_completes_whenever_the_commander_crashes() {
         cluster.crash(commander);
         cluster.wait("a new commander", |cluster| cluster.commander().is_some_and(|node| node != commander));
         cluster.boot(commander);
-        // In production, the new commander's ownership machine would propose the removal again.
+        // In production, the new commander's `ownership` state machine would propose the removal again.
         cluster.commit(&Command::Remove { node: id(leaver), cause: Cause::Dropped(id(leaver)) });
         cluster.wait_for(10_000, "three vote, and there are no learners", |cluster| membership_is(cluster, 3, 0));
         let roster = cluster.published(cluster.commander().unwrap()).dictionary.roster.len();
@@ -149,7 +149,7 @@ fn a_removal_completes_whenever_the_commander_crashes() {
     }
 }
 
-/// An election is safe at any point of a joint change, because it needs both the old and the new majority.
+/// An election is safe at any point of a joint-consensus change, because it needs both the old and the new majority.
 #[test]
 fn an_election_during_a_joint_change_is_safe() {
     for step in 0..40 {

@@ -1,4 +1,4 @@
-//! Clocks that drift apart.
+//! Tests that leases and `replication.give_up` stay safe when the nodes' clocks drift apart.
 
 use super::*;
 
@@ -32,7 +32,7 @@ fn a_lease_expires_before_its_promise_under_any_delay_and_allowed_drift() {
             true_time = back + rng.gen_range(1e6..400e6);
             sent = lease_requests(&without_times(head.until(one.at(true_time))));
         }
-        // Node 2 becomes head now, and must wait out its promise.
+        // Node 2 becomes head now, and must not serve until the lease that it granted to node 1 has expired.
         let effects = other.publish(published(2, &[chain(&[TWO], 2)], None, TWO));
         let free = adoption(&effects).promises.get(&ONE).copied().unwrap_or(other.now);
         assert!(held <= two.true_time(free), "one answers until {held}, two from {free}");
@@ -93,7 +93,7 @@ fn an_incarnation_fences_itself_before_it_is_given_up_under_any_allowed_drift() 
             let confirmed_at = there + rng.gen_range(25e6..100e6);
             begun.extend(rounds(&without_times(old.until(clocks[0].at(confirmed_at)))));
             true_time = confirmed_at;
-            // Once a quorum has elected another commander, it confirms no more rounds.
+            // Once another commander is elected, no quorum confirms the old one's leadership, so it grants no more leases.
             for round in begun.into_iter().filter(|_| confirmed_at < elected) {
                 let given = grants(&old.step(confirmed(round, 1)));
                 // The grant may arrive arbitrarily late.

@@ -1,4 +1,4 @@
-//! Failure detection: reports, probes, verdicts and giving up.
+//! Tests failure detection: failure reports, probes, and when a node is suspected or presumed dead.
 
 use super::*;
 
@@ -98,7 +98,7 @@ fn a_shorter_give_up_time_is_not_applied_to_a_node_that_reported_an_older_versio
     assert!(seen.iter().any(expired(THREE)), "node 3 has sent nothing in this term");
 }
 
-// Suspicion
+// Tests of when the commander suspects a node.
 
 #[test]
 fn a_silent_node_is_probed_after_a_failure_timeout_and_suspected_one_interval_later() {
@@ -159,7 +159,7 @@ fn a_node_that_sends_but_receives_nothing_is_probed_like_a_silent_one() {
     };
     let alive = Effect::Alive { node: TWO, incarnation: INCARNATION, ailing: Vec::new() };
     let mut node = Node::commander(&[chain(&[ONE, TWO], 1)]);
-    // A node that has just started has no contacts yet, and is not deaf.
+    // A node that has just started has no contacts yet, so it must not be suspected of being unable to receive.
     assert!(node.receive(TWO, with_contacts(1, 1)).contains(&alive));
     let probe = probes(&node.receive(TWO, with_contacts(2, 1)), TWO)[0];
     node.receive(TWO, HeartbeatMessage::Probed(probe));
@@ -198,7 +198,8 @@ fn a_live_node_that_another_cannot_reach_is_reported_as_partitioned() {
         !node.receive(TWO, heartbeat(1_003)).contains(&apart(true)),
         "an undelivered command does not prove a partition"
     );
-    // Node 2 was silent for a while. Other nodes may regain contact with it later than the commander does.
+    // Node 2 was silent for a while. Other nodes may regain contact with it later than the commander does, so a report soon after
+    // its return does not count as a lasting partition.
     node.now = node.now + Duration::from_millis(600);
     live_for(&mut node, 29);
     node.receive(THREE, missed.clone());
@@ -245,7 +246,7 @@ fn a_new_commander_probes_already_missing_nodes_at_once() {
         node.receive(TWO, heartbeat(1));
         node
     };
-    // Node 2 is reported after the election, but before anything is committed in the new term.
+    // Node 2 is reported as unreachable after this node won the election, but before it has committed anything in the new term.
     let mut node = follower();
     node.until(ms(10_400));
     assert_eq!(probes(&node.report(THREE, TWO), TWO), [0u64; 0], "this node is not commander yet");
@@ -258,7 +259,7 @@ fn a_new_commander_probes_already_missing_nodes_at_once() {
     node.until(ms(10_500));
     let effects = node.publish(published(1, &chains, Some(ONE), ONE));
     assert_eq!(probes(&effects, TWO).len(), 1);
-    // A message from the node clears a report, and an old report expires.
+    // A failure report is cleared by a message from the reported node, and expires when it is old.
     let mut node = follower();
     node.report(THREE, TWO);
     node.receive(TWO, heartbeat(2));

@@ -36,7 +36,7 @@ fn a_relayed_health_problem_yields_to_the_node_s_own_report_and_is_not_relayed_a
     assert!(node.machine.peer_health_problems(node.now + Duration::from_secs(5)).is_empty(), "old reports expire");
 }
 
-// Heartbeat targets
+// Tests of which nodes get heartbeats.
 
 #[test]
 fn a_node_without_a_dictionary_answers_probes_and_nothing_else() {
@@ -118,7 +118,7 @@ fn a_node_cut_off_from_the_commander_learns_of_it_from_peers() {
     assert_eq!((adopted.published.term, adopted.published.commander), (Term(6), Some(ONE)));
     assert!(!adopted.published.commanding);
 
-    // The hint expires because no peer repeats it.
+    // This node forgets the commander that it knew only from a peer's heartbeat, because no peer has named it again.
     let seen = without_times(node.until(ms(10_600)));
     assert_eq!(adoption(&seen).published.commander, None);
 }

@@ -18,7 +18,8 @@ fn a_member_grants_to_the_listed_head_alone_and_remembers_its_promise() {
         "the chain lists another incarnation"
     );
 
-    // Node 2 becomes the only replica. The adoption that removes node 1 carries the promise made to it.
+    // Node 2 becomes the only replica. The state that it passes to its stores says how long the lease it granted to node 1 still
+    // binds it.
     let adopted = adoption(&node.publish(published(2, &[chain(&[TWO], 2), chain(&[THREE], 1)], None, TWO)));
     assert_eq!(adopted.promises, BTreeMap::from([(ONE, ms(10_000) + Duration::from_micros(472_500))]));
     node.until(ms(10_600));
@@ -110,7 +111,7 @@ fn dead_and_removed_nodes_get_no_lease_from_the_commander() {
     assert_eq!(rounds(&node.receive(TWO, heartbeat(2))), [0u64; 0]);
 }
 
-// Leases held
+// Tests of the leases that a node holds.
 
 #[test]
 fn a_lease_starts_when_its_heartbeat_was_sent() {
@@ -167,7 +168,7 @@ fn lease_request_ids_are_never_reused() {
     assert!(seen.len() > 1_900);
 }
 
-// Giving up by time (G24)
+// Tests that a node stops serving when no commander renews its lease within `replication.give_up` (guard G24 in docs/protocol.md).
 
 #[test]
 fn a_node_fences_itself_when_the_commander_stops_renewing_its_lease() {

@@ -1,4 +1,4 @@
-//! Unit tests of the heartbeat machine, and their shared fixtures.
+//! Unit tests of the `Heartbeat` state machine, and their shared fixtures.
 
 mod clocks;
 mod contact;
@@ -56,7 +56,7 @@ fn member(id: NodeId) -> Member {
     Member::new(id.0 as u16, node, MemberState::Up)
 }
 
-/// A mesh of nodes 1, 2 and 3 with `chains` at `version`, which never gives up silent nodes.
+/// A mesh of nodes 1, 2 and 3 with `chains` at `version`, in which silent nodes are never presumed dead.
 fn published(version: u64, chains: &[Arc<Chain>], commander: Option<NodeId>, me: NodeId) -> Published {
     let settings = MeshSettings { give_up: GiveUp::Never, ..MeshSettings::default() };
     let roster = [ONE, TWO, THREE].map(|id| (id, member(id))).into();

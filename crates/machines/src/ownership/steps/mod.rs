@@ -25,28 +25,29 @@ pub(super) struct StepContext<'a> {
     pub target: &'a [Vec<NodeId>],
     /// The drones eligible for ranges, including absent ones that may return soon.
     pub eligible: &'a [Drone],
-    /// The healthy incarnations, sorted. Chains that list only these skip the failure checks. Empty if any partition was reported.
+    /// The healthy incarnations, sorted. Chains that list only these skip the failure checks. Empty if any network partition was
+    /// reported, so that all chains are checked.
     pub healthy: &'a [(NodeId, Incarnation)],
 }
 
-/// The next step of a range.
+/// What the commander must do next to repair a range or move it towards its planned replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NextStep {
-    /// The range matches the plan.
+    /// The range already has its planned replicas and head.
     Nothing,
     /// The range waits for something outside the commander's control.
     Wait(WaitReason),
-    /// Propose this change.
+    /// Propose this chain change to Raft.
     Change(Urgency, SetChain),
-    /// Propose this change, which adds a replica, once the limits on loading allow it.
+    /// Propose this chain change, which adds a replica, once the limits on concurrent copies allow it.
     Join(SetChain),
-    /// One of these replicas must confirm that it serves the range (G19) before a change of this urgency.
+    /// One of these replicas must confirm that it serves the range (guard G19) before a change of this urgency.
     Vouch(Urgency, Vec<Replica>),
     /// Each of these nodes must first report which copy of the range it has.
     Recollect(Vec<NodeId>),
-    /// The head must park (G20) before it hands over to this node.
+    /// This head must park (stop executing requests and finish its pending writes) before it hands over to this node (guard G20).
     Park(Replica, NodeId),
-    /// The head did not park in time. Cancel the hand-over, and retry later.
+    /// The head did not finish its pending writes in time. Cancel the hand-over with this change, and retry later.
     CancelHandOver(SetChain),
 }
 
@@ -55,13 +56,14 @@ pub(super) enum NextStep {
 pub(super) enum WaitReason {
     /// A joiner has not caught up.
     Loading,
-    /// A head did not park in time; it is told again later.
+    /// The head did not pause for a hand-over in time. The hand-over is retried later.
     Busy,
     /// These nodes are both up but cannot reach each other, so one cannot copy the range from the other.
     Partitioned(NodeId, NodeId),
     /// No serving replica is reachable, but this one is not known to be dead.
     Silent(NodeId),
-    /// The other serving replicas have restarted with an archived copy. This one is awaited for `archive.wait_for_members`.
+    /// The other serving replicas have restarted with an archived copy. Recovery from that copy waits up to
+    /// `archive.wait_for_members` for this silent replica.
     Member(NodeId),
     /// This planned replica is unreachable but may return soon, and the range can do without it meanwhile.
     Absent(NodeId),
@@ -77,16 +79,16 @@ pub(super) enum WaitReason {
     Drones,
 }
 
-/// Which changes go first when there are more than fit into one command.
+/// The priority of a chain change, most urgent first. It decides which changes go first when not all fit into one Raft command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Urgency {
     /// The range has no serving replica.
     Unserved,
-    /// A failed replica or a parked head blocks the chain.
+    /// A failed replica, or a head that has paused for a hand-over, blocks the chain's clients.
     Lost,
-    /// A step of a repair or a move is complete.
+    /// The change continues a repair or a move whose previous step has completed.
     Progress,
-    /// The change only sets or clears `Leaving` marks.
+    /// The change only sets or clears the `Leaving` state of replicas, which affects no client.
     Marks,
 }
 
@@ -124,7 +126,8 @@ impl StepContext<'_> {
             _ => self.follow_plan(range, chain),
         };
         match step {
-            // The planned hand-over now has to wait for a slow step, so release the parked head instead of blocking its clients.
+            // The head has paused for a hand-over that must now wait for a slow step. Cancel the hand-over instead of blocking its
+            // clients.
             NextStep::Wait(_) | NextStep::Join(_) if self.is_parked(range, chain) => {
                 NextStep::Change(Urgency::Lost, self.cancel_hand_over(range, chain))
             }
@@ -157,9 +160,9 @@ impl StepContext<'_> {
         self.drop_partitioned(range, chain).or_else(|| self.drop_failed(range, chain))
     }
 
-    /// Drops a replica whose archive has failed, since it blocks writes. A serving one goes only if a healthy replica remains:
-    /// when all disks fill up together, dropping replicas would gain nothing. There is no handover, because its writes may never
-    /// become clean.
+    /// Drops a replica whose archive has failed, since it blocks writes. A serving one goes only if a healthy replica remains: when
+    /// all disks fill up together, dropping replicas would gain nothing. A head is dropped without a hand-over, because it may
+    /// never finish the pending writes that it cannot archive.
     fn drop_failed(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
         let is_healthy = |replica: &Replica| {
             self.is_reachable(replica) && self.liveness.is_healthy(replica.node, replica.incarnation)
@@ -177,18 +180,18 @@ impl StepContext<'_> {
             .is_some_and(|member| self.liveness.has_failed_archive(node, member.node.incarnation))
     }
 
-    /// Whether the head is parked in this epoch, or was told to park.
+    /// Whether the head has parked (paused for a hand-over) in this epoch, or was told to.
     fn is_parked(&self, range: RangeId, chain: &Chain) -> bool {
         self.reports.has_parked(range, chain) || self.reports.parking_since(range, chain).is_some()
     }
 
-    /// Drops a dead or suspected replica, once a remaining replica has confirmed that it serves the range (G19).
+    /// Drops a dead or suspected replica, once a remaining replica has confirmed that it serves the range (guard G19).
     fn drop_lost(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
         let lost = chain.holders.iter().filter(|replica| !self.is_reachable(replica) && self.may_drop(chain, replica));
         // Drop dead replicas first: unlike a suspicion, a death is final.
         let lost = lost.min_by_key(|replica| (!self.is_dead(replica), replica.state.serves()))?;
         let change = self.change(range, chain, without(chain, lost), self.cause_of_loss(lost));
-        // No acknowledged write depends on a loading replica.
+        // A loading replica can be dropped without any confirmation, because no acknowledged write depends on it.
         if !lost.state.serves() {
             return Some(NextStep::Change(Urgency::Lost, change));
         }
@@ -229,7 +232,7 @@ impl StepContext<'_> {
     }
 
     /// Drops one of two replicas that cannot reach each other. They block the chain, because the head needs a lease from every
-    /// replica (G12). The one further from the head goes, so a loading replica goes first.
+    /// replica (guard G12). The one further from the head goes, so a loading replica goes first.
     fn drop_partitioned(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
         let timing = &self.dictionary.settings.timing;
         let partitioned = |a: &Replica, b: &Replica| self.liveness.are_partitioned(self.now, a.node, b.node, timing);
@@ -246,7 +249,7 @@ impl StepContext<'_> {
         Some(if out.state.serves() { self.once_vouched(range, chain, out, None, step) } else { step })
     }
 
-    /// Promotes a joiner that has caught up (G17), or drops one that is no longer needed.
+    /// Promotes a joiner that has caught up (guard G17), or drops one that is no longer needed.
     fn step_for_joiner(&self, range: RangeId, chain: &Chain, joiner: Replica) -> NextStep {
         if self.reports.has_caught_up(range, chain) {
             let mut holders = self.marked(range, &chain.holders);
@@ -290,8 +293,8 @@ impl StepContext<'_> {
         }
     }
 
-    /// Appends a joiner behind the tail (G18). The same change marks the replica that it replaces as `Leaving`, so that placement
-    /// and operators can tell that this is a move.
+    /// Appends a joiner behind the tail (guard G18). The same change marks the replica that it replaces as `Leaving`, so that
+    /// placement and operators can tell that this is a move.
     fn join(&self, range: RangeId, chain: &Chain, wanted: NodeId) -> NextStep {
         let partitioned_replica = self.partitioned_replica(chain, wanted);
         let why = match partitioned_replica {
@@ -306,7 +309,7 @@ impl StepContext<'_> {
                 if let Some(step) = self.remove_draining(range, chain, partitioned_replica) {
                     return step;
                 }
-                // A repair takes a substitute if the planned drone is unavailable. A rebalance waits.
+                // A repair uses another drone if the planned one is unavailable. A mere rebalance waits for the planned drone.
                 let settings = &self.dictionary.settings;
                 let is_urgent = match why {
                     // The drone may return soon, so replace it only if writes are blocked for lack of replicas.
@@ -324,8 +327,9 @@ impl StepContext<'_> {
         let mut holders = self.marked(range, &chain.holders);
         holders.push(joiner);
         let join = NextStep::Join(self.change(range, chain, holders, Cause::Placement));
-        // A joiner discards its old copy, which recovery needs if the serving replicas are lost (G22). So one of them must vouch
-        // first: the head may have died unnoticed, leaving that copy as the only one with its acknowledged writes.
+        // A former replica that rejoins discards its old copy, which recovery needs if the serving replicas are lost (guard G22).
+        // So one of them must first confirm that it serves the range: the head may have died unnoticed, leaving that copy as the
+        // only one with its acknowledged writes.
         let has_copy = chain.former.iter().any(|copy| (copy.node, copy.incarnation) == (node, incarnation));
         if has_copy { self.once_vouched(range, chain, &joiner, None, join) } else { join }
     }
@@ -367,7 +371,7 @@ impl StepContext<'_> {
         Some(self.hand_over(range, chain, next.node))
     }
 
-    /// Whether an unplanned joiner substitutes for a planned replica that is unavailable.
+    /// Whether a joining replica that is not in the placement plan stands in for a planned replica that is unavailable.
     fn is_substitute(&self, range: RangeId, chain: &Chain, joiner: NodeId) -> bool {
         let is_member = |node: &NodeId| chain.holders.iter().any(|replica| replica.node == *node);
         let mut missing = self.target[range.0 as usize].iter().filter(|node| !is_member(node));
@@ -385,7 +389,8 @@ impl StepContext<'_> {
         self.once_vouched(range, chain, extra, None, NextStep::Change(Urgency::Progress, change))
     }
 
-    /// Makes `to` the head (G20). An unplanned old head is dropped in the same change if `to` is next in the chain.
+    /// The next step of making `to` the head (guard G20). If the placement plan does not keep the old head and `to` is next in the
+    /// chain, the same change drops the old head.
     fn hand_over(&self, range: RangeId, chain: &Chain, to: NodeId) -> NextStep {
         let timing = &self.dictionary.settings.timing;
         let head = chain.holders[0];
@@ -399,7 +404,8 @@ impl StepContext<'_> {
         };
         let parked = self.reports.has_parked(range, chain);
         let late = self.reports.parking_since(range, chain).is_some_and(|since| {
-            // A head with many dirty writes takes a while to park, but its clients must not be blocked for long.
+            // A head with many unreplicated writes takes a while to finish them. Give up after two failure timeouts, as its clients
+            // are blocked.
             self.now.since(since) >= timing.failure_timeout * 2
         });
         let next = if parked { NextStep::Change(Urgency::Progress, change) } else { NextStep::Park(head, to) };
@@ -417,7 +423,8 @@ impl StepContext<'_> {
         }
     }
 
-    /// Cleans up a chain that matches the plan: releases a head that was parked needlessly, and clears the marks of abandoned moves.
+    /// Cleans up a chain that matches the placement plan: cancels a hand-over that is no longer needed, and clears the `Leaving`
+    /// state that abandoned moves left behind.
     fn clean_up(&self, range: RangeId, chain: &Chain) -> NextStep {
         if self.is_parked(range, chain) {
             return NextStep::Change(Urgency::Lost, self.cancel_hand_over(range, chain));
@@ -429,7 +436,7 @@ impl StepContext<'_> {
         NextStep::Nothing
     }
 
-    /// Cancels a hand-over by starting a new epoch with the same replicas (G20).
+    /// Cancels a hand-over by starting a new epoch with the same replicas (guard G20).
     fn cancel_hand_over(&self, range: RangeId, chain: &Chain) -> SetChain {
         self.change(range, chain, self.marked(range, &chain.holders), Cause::CalledOff)
     }

@@ -37,7 +37,7 @@ fn a_drained_node_gives_away_all_it_holds_and_leaves() {
         let order = mesh.order(2, drain(4));
         mesh.run(Duration::from_millis(50));
         assert!(lines(&mesh, order)[0].starts_with("n4 is draining: "), "{:?}", mesh.ordered);
-        // Repeating the order is harmless, both during the drain and after it.
+        // Repeating the drain request is harmless, both during the drain and after it.
         let again = mesh.order(3, drain(4));
         mesh.run(Duration::from_millis(50));
         assert!(lines(&mesh, again)[0].starts_with("n4 is draining: "));
@@ -70,7 +70,7 @@ fn a_preview_names_what_the_drain_then_does() {
             }
         }
         let sorted = |all: BTreeMap<u16, Vec<u64>>| -> Vec<(u64, Vec<u64>)> {
-            // Only the head's position matters.
+            // Sort the replicas behind the head: the comparison cares which node is head, but not about the order of the others.
             let order = |mut nodes: Vec<u64>| {
                 nodes[1..].sort_unstable();
                 (nodes[0], nodes)

@@ -5,10 +5,10 @@ use keyval_messages::heartbeat::ARCHIVE_FAILED;
 
 #[test]
 fn healthy_drones_take_over_until_the_archive_recovers() {
-    // Node 1 is the commander.
+    // Node 1 is the commander, so these cases fail the archive on the commander and on another node.
     for (factor, failed) in [(1, 1), (1, 2), (2, 1), (2, 2), (3, 2)] {
         let mut mesh = TestMesh::grown(3, factor);
-        // A head with writes that it cannot archive never parks.
+        // Simulate that a head with writes that it cannot archive never becomes ready for a hand-over.
         mesh.never_park = true;
         mesh.report(failed, &[ARCHIVE_FAILED]);
         mesh.settle();

@@ -1,4 +1,4 @@
-//! Repairs and rebalances in large meshes: their pacing, and the size of the log entries that every node receives.
+//! Repairs and rebalances in large meshes: their rate limits, and the size of the log entries that every node receives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +81,7 @@ fn repaired(drones: u64, ranges: u16) -> (usize, usize) {
     (lost, mesh.bytes - before)
 }
 
-/// The failure affects more ranges than fit into one command, while other ranges get new heads.
+/// A node failure affects more ranges than fit into one Raft command, while other ranges are handing over to new heads.
 #[test]
 fn failover_comes_first_and_never_delays_a_parked_head() {
     let mut mesh = TestMesh::of(spread(5, 1024));
@@ -133,12 +133,13 @@ fn an_empty_mesh_is_balanced_within_three_seconds() {
     }
 }
 
-/// The minimum share of each of three drones, with 1,024 ranges and two replicas.
+/// The fewest ranges that each of three drones holds in a balanced mesh with 1,024 ranges and two replicas.
 const SHARE: usize = 682;
 
 const JOINER: u64 = 99;
 
-/// An unpaced mesh of `drones` drones that one more has just joined. At most `copies_per_beat` ranges are copied per heartbeat.
+/// A mesh of `drones` drones, without a rate limit on moves, that one more has just joined. At most `copies_per_beat` ranges are
+/// copied per heartbeat.
 fn joining(drones: u64, copies_per_beat: usize) -> TestMesh {
     let mut mesh = TestMesh::of(spread(drones, 1024));
     mesh.set_budget(long(1), None);
@@ -149,7 +150,7 @@ fn joining(drones: u64, copies_per_beat: usize) -> TestMesh {
     mesh
 }
 
-/// The number of heartbeats and commands until a third drone serves its share.
+/// How many heartbeats and Raft commands it takes until a third drone that joins serves its share of the ranges.
 fn joined(copies_per_beat: usize) -> (usize, usize) {
     let mut mesh = joining(2, copies_per_beat);
     let (before, mut beats) = (mesh.applied, 0);
@@ -171,7 +172,7 @@ fn without_a_budget_a_joiner_is_kept_busy_with_few_commands() {
     }
 }
 
-/// A mesh with a joiner that is at its loading limit and makes no progress.
+/// A mesh with a new drone that is loading as many ranges as it may, and finishes none of them.
 fn with_a_slow_joiner(drones: u64) -> TestMesh {
     let mut mesh = joining(drones, 0);
     mesh.run(Duration::from_secs(1));

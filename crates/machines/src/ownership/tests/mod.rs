@@ -151,7 +151,7 @@ fn a_silent_replica_is_not_replaced_at_once() {
         let again = ranges_of(&mesh, 2).into_iter().map(|(range, _)| range).collect::<Vec<_>>();
         assert_eq!(again, its.into_iter().map(|(range, _)| range).collect::<Vec<_>>());
         mesh.assert_balanced(&[1, 2, 3, 4, 5]);
-        // A new commander does not know how long the old one has waited, and starts the wait again.
+        // A new commander does not know how long the old one has waited for an absent node, and starts the wait again.
         mesh.pause(2);
         mesh.run(Duration::from_secs(10));
         mesh.elect(3);
@@ -167,7 +167,7 @@ fn a_parked_head_is_released_when_its_range_has_to_wait() {
     let mut mesh = TestMesh::grown(5, 2);
     mesh.pause(2);
     mesh.run(Duration::from_secs(2));
-    // An earlier commander told the head to park, and now the range is waiting for an absent replica.
+    // Set up a head that an earlier commander told to pause for a hand-over, in a range that now waits for an absent replica.
     let waits = |chain: &Chain| chain.holders.len() == 1 && chain.former.iter().any(|copy| copy.node == NodeId(2));
     let (range, chain) = mesh.dictionary.ranges().find(|(_, chain)| waits(chain)).expect("one waits for n2");
     let (head, epoch) = (chain.holders[0].node, chain.epoch);
@@ -230,7 +230,8 @@ fn survivors_keep_their_order() {
         let kept: Vec<NodeId> = old.iter().copied().filter(|node| *node != NodeId(2)).collect();
         let mut now: Vec<NodeId> = chain.holders.iter().map(|replica| replica.node).collect();
         if old[0] == NodeId(2) {
-            // Heads were rebalanced since by hand-overs, which may reorder the chain.
+            // This range lost its head. Rebalancing the heads may have reordered its chain since, so compare the replicas in any
+            // order.
             now.sort();
             let mut kept = kept.clone();
             kept.sort();

@@ -1,4 +1,5 @@
-//! A simulated mesh for the ownership machine, with a Raft log that commits at once, fake stores and a fake failure detector.
+//! A simulated mesh for the `Ownership` state machine, with a Raft log that commits at once, fake stores and a fake failure
+//! detector.
 //! After each change it checks that every serving replica has the data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,7 +39,7 @@ pub fn candidate(id: u64, incarnation: u64) -> NodeDescriptor {
     }
 }
 
-/// One node: its ownership machine and the state of its fake stores.
+/// One node: its `Ownership` state machine and the state of its fake stores.
 pub struct FakeNode {
     machine: Ownership,
     pub incarnation: Incarnation,
@@ -74,7 +75,7 @@ pub struct TestMesh {
     pub stepped_down: Vec<(NodeId, Option<NodeId>)>,
     /// The number of commands that changed the dictionary.
     pub applied: usize,
-    /// The encoded size of those commands.
+    /// The total encoded size of the commands that changed the dictionary.
     pub bytes: usize,
     /// Each `Effect::Moves` so far, as (done, left).
     pub moves: Vec<(u32, u32)>,
@@ -86,7 +87,7 @@ pub struct TestMesh {
     pub copies_per_beat: usize,
     /// The size that stores report for every range.
     pub range_bytes: u64,
-    /// How often a chain command left an already parked head waiting.
+    /// How often a command changed chains but left out the hand-over of a head that had already paused for it.
     pub passed_over: usize,
     /// Pairs of nodes that cannot reach each other, lower id first.
     pub cut: BTreeSet<(u64, u64)>,
@@ -159,7 +160,7 @@ impl TestMesh {
         self.nodes.insert(NodeId(id), fake);
     }
 
-    /// A process starts, with empty memory.
+    /// Starts a node's process with this incarnation and empty memory.
     pub fn start(&mut self, id: u64, incarnation: u64) {
         self.start_as(candidate(id, incarnation));
     }
@@ -179,7 +180,7 @@ impl TestMesh {
         self.nodes.insert(id, fake);
     }
 
-    /// A new process asks the commander to be admitted, and gets the log once it is.
+    /// Starts a new node and has it ask the commander for admission. It receives the dictionary once it is admitted.
     pub fn join(&mut self, id: u64) {
         self.start(id, 1);
         let (connection, candidate) = (id, candidate(id, 1));
@@ -211,7 +212,7 @@ impl TestMesh {
         self.drain();
     }
 
-    /// The commander receives a heartbeat with these problems.
+    /// Tells the commander that node `id` is alive and reports these health problems.
     pub fn report(&mut self, id: u64, problems: &[&str]) {
         let (node, incarnation) = (NodeId(id), self.fake(id).incarnation);
         let ailing = problems.iter().map(ToString::to_string).collect();
@@ -227,7 +228,7 @@ impl TestMesh {
         self.drain();
     }
 
-    /// Another commander is elected.
+    /// Makes node `id` the commander, in a new term.
     pub fn elect(&mut self, id: u64) {
         self.term = self.term.next();
         self.commander = NodeId(id);
@@ -355,7 +356,8 @@ impl TestMesh {
         }
     }
 
-    /// Copies the range from the last serving replica to the joiner and reports that. A new copy uses up one of `copies`.
+    /// Copies the range from the last serving replica to the joiner, and reports the joiner as caught up. Each new copy decrements
+    /// `copies`, the budget for this heartbeat.
     fn catch_up(&mut self, range: RangeId, chain: &Chain, copies: &mut usize) {
         let Some(joiner) = chain.holders.last().filter(|replica| replica.state == ReplicaState::Loading) else {
             return;
@@ -530,7 +532,7 @@ impl TestMesh {
         self.queue.push_back((node, Input::Adopt(Arc::new(adoption))));
     }
 
-    // Queries for tests.
+    // Accessors and assertions that the tests use.
 
     pub fn headed(&self, id: u64) -> usize {
         self.dictionary.replica_counts(NodeId(id)).headed

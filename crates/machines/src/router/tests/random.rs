@@ -43,7 +43,7 @@ struct Node {
     /// The number of the current connection. Messages of an earlier connection are dropped.
     link: u64,
     up: bool,
-    /// The node sends nothing before this instant.
+    /// The simulated node is paused, and sends nothing before this instant.
     paused: u64,
     /// The last delivery time in each direction, so that the link keeps its order.
     last_in: u64,
@@ -57,7 +57,8 @@ struct Submitted {
     write: bool,
     at: Instant,
     reply_code: Option<String>,
-    /// When the accepted execution happened, by a counter of all executions.
+    /// The position, among all executions in the run, of the execution whose reply the client got. Used to check the order of
+    /// commands.
     serial: Option<u64>,
     executions: Vec<u64>,
 }
@@ -230,7 +231,8 @@ impl Simulation {
             return;
         }
         let mut outcomes = Vec::new();
-        // A store treats all of a message's commands for a range alike, because it handles them in one step. Sometimes it is full.
+        // The simulated store treats all of a message's commands for a range alike, as a real one does. Sometimes it refuses them
+        // as busy.
         let busy = self.rng.gen_bool(0.03);
         for request in requests {
             let head = self.history[self.nodes[node].known].chain(request.range).head().map(|head| head.node);

@@ -1,4 +1,4 @@
-//! Transactions of pinned databases whose outcome is unknown.
+//! Tests that a transaction on a pinned (single-range) database is resent when its outcome is unknown.
 
 use keyval_engine::commands::transaction_id::TransactionId;
 use keyval_engine::commands::{Args, arg_list};
@@ -23,7 +23,7 @@ fn exec(range: RangeId) -> Request {
     Request { range, words: vec!["EXEC".into(), "k".into(), "0".into()].into(), write: true, session: 0 }
 }
 
-/// The id of the one request that is carried.
+/// The transaction id of the single request that `effects` forward to another node.
 fn carried_id(effects: &[Effect]) -> Option<TransactionId> {
     let [Effect::Carry { requests, .. }] = effects else { panic!("{effects:?}") };
     assert_eq!(requests.len(), 1);
