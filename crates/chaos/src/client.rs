@@ -18,7 +18,7 @@ use keyval_types::Slot;
 /// One operation of a client, with its outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// The client's number.
+    /// Identifies the client that ran the operation.
     pub client: u32,
     /// The index of the key in the workload.
     pub key: usize,
@@ -33,7 +33,7 @@ pub struct Event {
 /// An operation, with what the client knows of its outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// A read or a write of a register.
+    /// A read or a write of a register: a key that gets only `GET` and `SET`.
     Register(Kind),
     /// INCR returned this number.
     Counted(u64),
@@ -93,7 +93,7 @@ pub(super) struct KeyClient {
     slot_map: Arc<SlotMap>,
     /// The open connections, by address.
     connections: BTreeMap<String, Client>,
-    /// The operations so far.
+    /// The operations that this client has run on the key so far.
     pub(super) history: Vec<Event>,
 }
 

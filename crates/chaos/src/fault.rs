@@ -16,7 +16,7 @@ pub enum Fault {
     Kill,
     /// A process is stopped with SIGSTOP and later resumed with SIGCONT.
     Pause,
-    /// Links between nodes are cut in one or both directions, or their connections are closed.
+    /// Traffic between nodes is blocked in one or both directions, or their connections are closed.
     Cut,
     /// All peer traffic to and from a node is delayed.
     Slow,
@@ -36,7 +36,7 @@ pub enum NodeFault {
     Mute,
     /// The node sends to its peers but cannot receive from them.
     Deaf,
-    /// The link between the node and one peer is cut. All other nodes reach both.
+    /// The node and one peer are partitioned from each other. All other nodes reach both.
     Apart,
     /// All peer traffic to and from the node is delayed.
     Slow,
@@ -45,7 +45,7 @@ pub enum NodeFault {
 }
 
 impl NodeFault {
-    /// Every variant.
+    /// All faults that can be injected into a node.
     pub const ALL: [NodeFault; 8] = [
         NodeFault::Killed,
         NodeFault::Paused,
@@ -57,7 +57,7 @@ impl NodeFault {
         NodeFault::Disconnected,
     ];
 
-    /// The category of this fault.
+    /// The category under which `--faults` selects this fault.
     pub fn fault(self) -> Fault {
         match self {
             Self::Killed => Fault::Kill,
@@ -103,7 +103,8 @@ impl NodeFault {
         }
     }
 
-    /// Undoes `begin`. Half of the time the buffered data is then delivered; otherwise the victim's connections are closed first.
+    /// Ends a network fault. Half of the time the data that was held back is delivered; otherwise the victim's connections are
+    /// closed first.
     pub fn end(proxy: &Proxy, victim: usize, nodes: usize, random: &mut ChaCha8Rng) {
         if random.gen_bool(0.5) {
             (0..nodes).filter(|node| *node != victim).for_each(|one| proxy.break_links(victim, one));

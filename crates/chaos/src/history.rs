@@ -10,16 +10,16 @@ use super::client::{Event, Outcome};
 use keyval_sim::checker::Kind;
 use keyval_sim::clock::Time;
 
-/// A key of the workload.
+/// A key that the clients use during a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Key {
     /// The full name, including the run's prefix.
     pub name: String,
-    /// True for a counter, false for a register.
+    /// True for a counter, which gets `INCR`. False for a register, which gets `GET` and `SET`.
     pub counts: bool,
 }
 
-/// The history of a workload.
+/// All operations that the clients of a run have recorded, by key.
 pub struct History {
     pub(super) keys: Vec<Key>,
     /// The wall-clock time at which the workload started.
@@ -33,13 +33,13 @@ pub struct History {
 /// An interval in which no write to a register was acknowledged.
 #[derive(Clone, Debug)]
 pub struct Gap {
-    /// The register's key.
+    /// The name of the key that accepted no write.
     pub key: String,
     /// When the last write before the gap was acknowledged.
     pub from: Time,
     /// When the first write after the gap was acknowledged.
     pub to: Time,
-    /// `from` and `to` as Unix time in milliseconds.
+    /// The start and the end of the gap, as Unix time in milliseconds.
     pub wall_ms: (u64, u64),
 }
 
@@ -83,7 +83,7 @@ impl History {
         counts
     }
 
-    /// All gaps longer than `limit` that ended at or after `after`, longest first.
+    /// All intervals without an acknowledged write to a key that exceed `limit` and ended at or after `after`, longest first.
     pub fn gaps(&self, after: Time, limit: Duration) -> Vec<Gap> {
         let mut gaps = Vec::new();
         for (key, history) in self.histories.iter().filter(|(key, _)| !self.keys[**key].counts) {
@@ -101,7 +101,7 @@ impl History {
         gaps
     }
 
-    /// The longest gap on any register that ended at or after `after`.
+    /// The longest interval without an acknowledged write to one key, among those that ended at or after `after`.
     pub fn longest_gap(&self, after: Time) -> Option<Gap> {
         self.gaps(after, Duration::ZERO).into_iter().next()
     }

@@ -44,7 +44,7 @@ use workload::{Load, Workload};
 /// How long after the planned end of the run a key expires if it was not deleted.
 const TTL_MARGIN: Duration = Duration::from_secs(600);
 
-/// The pause between faults, in which the write gap without any fault is measured.
+/// The pause between faults. The longest time between acknowledged writes in it is the baseline for the report.
 const PAUSE_BETWEEN_FAULTS: Duration = Duration::from_millis(500);
 
 /// How long a fault lasts, in milliseconds.
@@ -195,7 +195,7 @@ impl Arguments {
         self.transfers.unwrap_or(if self.at.is_some() { 0 } else { 4 }).into()
     }
 
-    /// Includes the auditor.
+    /// The total number of clients: those of `load`, the transfer clients, and the one that audits their accounts.
     fn all_clients(&self, load: &Load) -> usize {
         load.clients() + self.transfer_clients() + usize::from(self.transfer_clients() > 0)
     }
@@ -306,7 +306,7 @@ fn execute(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
 /// Injects one fault at a time, and waits for the mesh to recover after each.
 struct Injector<'a> {
     faults: &'a [Fault],
-    /// The faults not yet drawn in this cycle. Each is injected once before any repeats.
+    /// The faults that have not been injected since this list was last refilled, so that each occurs once before any repeats.
     remaining: Vec<NodeFault>,
     random: ChaCha8Rng,
     stop: &'a Stop,
@@ -355,7 +355,7 @@ impl Injector<'_> {
             .until_healthy(None)
             .map_err(|why| format!("{node} {} for {:.1} s: {why}", harm.description(), lasted.as_secs_f64()))?;
         let healthy_after = start.elapsed();
-        // Wait for a write to every register, so that all gaps have ended before they are measured.
+        // Wait until every key has accepted a write again, so that the whole outage is measured.
         until_written_after(workload, at + lasted, self.stop)?;
         let is_unlocked = || self.transfers.is_none_or(|transfers| transfers.is_audited_since(start + lasted));
         if !workload::try_until(Instant::now() + RECOVERY_TIMEOUT, is_unlocked) {

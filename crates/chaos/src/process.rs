@@ -12,7 +12,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use keyval_local::layout::NodeInfo;
 
-/// A process whose identity has been verified.
+/// A handle for signalling a process that was verified to be the expected keyval process, even if its id is reused later.
 pub(super) struct Process {
     pid: u32,
     pidfd: OwnedFd,

@@ -1,8 +1,10 @@
-//! A proxy on the peer links of a mesh, with one listener per node, that cuts, delays or breaks links.
+//! A proxy on the peer links of a mesh, with one listener per node, that blocks (cuts) or delays traffic, or closes (breaks)
+//! connections.
 //!
-//! The first frame or TLS record names the caller, so each direction of each pair of nodes can be controlled separately. A cut direction
-//! holds data back, like a network that drops packets: the sender's buffers fill, and the data arrives when the link heals, unless
-//! the connection was closed meanwhile. A slow direction delivers late but in order. A broken connection closes at both ends.
+//! The first frame or TLS record names the caller, so each direction of each pair of nodes can be controlled separately. A cut
+//! direction holds data back, like a network that drops packets: the sender's buffers fill, and the data arrives when the link
+//! heals, unless the connection was closed meanwhile. A slow direction delivers late but in order. A broken connection closes at
+//! both ends.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -41,7 +43,7 @@ struct Rules {
     indices: BTreeMap<NodeId, usize>,
     /// The state of each direction, by sender and receiver.
     link_state: BTreeMap<(usize, usize), LinkState>,
-    /// How often the connections of each pair have been broken, with the lower index first.
+    /// How often the proxy was told to close the connections between each pair of nodes, with the lower index first.
     broken: BTreeMap<(usize, usize), u64>,
 }
 
@@ -99,7 +101,7 @@ impl Proxy {
         });
     }
 
-    /// Sets the state of the direction from node `from` to node `to`.
+    /// Blocks, delays or restores the traffic from node `from` to node `to`.
     pub fn set(&self, from: usize, to: usize, link_state: LinkState) {
         self.rules.send_modify(|rules| {
             rules.link_state.insert((from, to), link_state);
@@ -111,7 +113,7 @@ impl Proxy {
         self.rules.send_modify(|rules| *rules.broken.entry(sorted(one, other)).or_default() += 1);
     }
 
-    /// Removes all cuts and delays.
+    /// Lets all traffic pass again without delay.
     pub fn heal(&self) {
         self.rules.send_modify(|rules| rules.link_state.clear());
     }
@@ -139,7 +141,7 @@ async fn serve(seed: u64, mut listeners: mpsc::UnboundedReceiver<Listener>, rule
     }
 }
 
-/// Forwards one connection in both directions until it closes or is broken.
+/// Forwards one connection in both directions until either side closes it, or a fault does.
 async fn connect(
     mut caller: TcpStream,
     target: String,
@@ -216,7 +218,8 @@ impl Endpoints {
 async fn until_broken(endpoints: Endpoints, mut rules: watch::Receiver<Rules>) {
     let count = |rules: &Rules| rules.broken(endpoints.caller(rules), Some(endpoints.index));
     let before = count(&rules.borrow());
-    // If the caller is registered only later, its count at that time is the baseline, so that only a later break closes the connection.
+    // If the caller's id is registered only later, reset the baseline then, so that earlier `break_links` calls do not close this
+    // connection.
     let mut named = endpoints.caller(&rules.borrow()).is_some();
     let mut before = before;
     while rules.changed().await.is_ok() {
@@ -265,7 +268,7 @@ async fn forward(
             until_not_cut(endpoints, direction, &mut seen).await;
             writer.write_all_buf(&mut chunk).await?;
         }
-        // A cut link also holds back the close.
+        // While the direction is blocked, the other side must not see the connection close either.
         until_not_cut(endpoints, direction, &mut seen).await;
         Ok(())
     };
@@ -273,7 +276,7 @@ async fn forward(
     written
 }
 
-/// Waits while this direction is cut.
+/// Waits for as long as a fault blocks the traffic in this direction.
 async fn until_not_cut(endpoints: Endpoints, direction: Direction, rules: &mut watch::Receiver<Rules>) {
     let _ = rules.wait_for(|rules| !endpoints.link_state(direction, rules).cut).await;
 }

@@ -13,7 +13,7 @@ use super::verdict::{Finding, Rule, Verdict};
 use keyval_os::output::table;
 use keyval_sim::clock::Time;
 
-/// The text report prints at most this many findings. The JSON report has all.
+/// The text report prints at most this many violations. The JSON report has all.
 const MAX_PRINTED_FINDINGS: usize = 5;
 
 /// An injected fault and its effect on the clients.
@@ -51,7 +51,7 @@ struct FaultSummary {
     longest_gap_s: f64,
 }
 
-/// One operation of an excerpt.
+/// One of the few operations that the JSON report lists as evidence of a violation.
 #[derive(Clone, Debug, Serialize)]
 struct ExcerptLine {
     from_s: f64,
@@ -82,7 +82,7 @@ pub(super) struct Report {
     operations: usize,
     outcomes: Counts,
     by_fault: BTreeMap<Fault, FaultSummary>,
-    /// The longest write gap while no fault was active.
+    /// The longest time between two acknowledged writes to one key while no fault was active, in seconds.
     pub(super) calm_gap_s: f64,
     lost: usize,
     uncertain: usize,
@@ -91,7 +91,7 @@ pub(super) struct Report {
     trouble: Option<String>,
     interrupted: bool,
     findings: Vec<JsonFinding>,
-    /// None if the transfer workload did not run.
+    /// The result of the workload that transfers amounts between accounts. None if it did not run.
     transfers: Option<transfers::Verdict>,
     /// The keys that could not be deleted. They expire through their TTL.
     left: Vec<String>,

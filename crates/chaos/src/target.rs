@@ -129,7 +129,7 @@ impl Target {
         }
     }
 
-    /// The addresses of its client ports, and how to connect to them.
+    /// The addresses of the mesh's client ports, and how to connect to them.
     pub(super) fn client_ports(&self) -> (Vec<String>, ConnectOptions) {
         let addresses = match &self.owner {
             Owner::External(address) => vec![address.clone()],
@@ -249,7 +249,8 @@ impl Target {
         Ok(())
     }
 
-    /// Waits until every node sees all others as up and reports itself healthy. Fails on a timeout, on `stop`, or if a node exits by itself.
+    /// Waits until every node sees all others as up and reports itself healthy. Fails on a timeout, on `stop`, or if a node exits
+    /// by itself.
     pub(super) fn until_healthy(&mut self, stop: Option<&Stop>) -> Result<(), String> {
         let start = Instant::now();
         loop {
@@ -306,7 +307,7 @@ fn health_problem(node: &NodeInfo, options: &ConnectOptions) -> Option<String> {
     }
 }
 
-/// The connection options for a mesh on this machine, with a short timeout.
+/// The connection options for a mesh on the local host, with a short timeout.
 fn local_options(password: Option<String>) -> ConnectOptions {
     ConnectOptions { password, patience: Duration::from_millis(300) }
 }

@@ -1,8 +1,8 @@
 //! Checks a history for lost writes and linearizability violations, and finds the shortest excerpt that shows each.
 //!
-//! Registers are checked with the zones method and counters by the order of their replies, as in `keyval_sim::checker`. In addition,
-//! a register must end with its last acknowledged value or one whose outcome is unknown. A counter must end at the number of
-//! acknowledged increments, plus at most the number of unknown ones.
+//! Registers are checked with the zones method of Gibbons and Korach and counters by the order of their replies, as in
+//! `keyval_sim::checker`. In addition, a register must end with its last acknowledged value or one whose outcome is unknown. A
+//! counter must end at the number of acknowledged increments, plus at most the number of unknown ones.
 
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ use super::history::History;
 use keyval_sim::checker::{Increment, Kind, Operation, judge_counter, judge_register};
 use keyval_types::Generation;
 
-/// Which rule was broken.
+/// The guarantees that the clients' history is checked against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rule {
@@ -43,7 +43,7 @@ impl Rule {
 /// A violation that was found in the history.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finding {
-    /// The rule that was broken.
+    /// The guarantee that was violated.
     pub rule: Rule,
     /// The affected key.
     pub key: String,
@@ -58,7 +58,7 @@ pub struct Finding {
 pub struct Verdict {
     /// How many acknowledged writes and increments the final values do not reflect.
     pub lost: usize,
-    /// All violations.
+    /// The violations that were found on all keys.
     pub findings: Vec<Finding>,
 }
 
@@ -190,7 +190,8 @@ impl<'a> KeyCheck<'a> {
     }
 }
 
-/// Shrinks contradictory operations to a small subset that is still contradictory. A read keeps the write of its value in the subset.
+/// Shrinks a non-linearizable set of operations to a small subset that is still not linearizable. It keeps the write of each
+/// value read.
 fn shortest<'a>(concerned: &[(&'a Event, Operation)]) -> Vec<&'a Event> {
     let mut forward = concerned.to_vec();
     let mut back: Vec<_> = concerned.iter().rev().copied().collect();
@@ -199,8 +200,8 @@ fn shortest<'a>(concerned: &[(&'a Event, Operation)]) -> Vec<&'a Event> {
     few.into_iter().map(|(event, _)| event).collect()
 }
 
-/// Removes each operation without which the rest is still contradictory. It repeats until nothing changes, because a write can be removed
-/// only after all reads of its value.
+/// Removes each operation without which the rest is still contradictory. It repeats until nothing changes, because a write can be
+/// removed only after all reads of its value.
 fn minimize(operations: &mut Vec<(&Event, Operation)>) {
     let before = operations.len();
     let mut at = 0;
@@ -235,7 +236,7 @@ fn is_acknowledged(event: &Event) -> bool {
 
 fn operation(event: &Event) -> Option<Operation> {
     let Outcome::Register(kind) = event.what else { return None };
-    // The generation is constant, so writes lost to a range reset count as lost. No injected fault is severe enough to justify a reset.
+    // A constant generation makes the checker count writes that are lost when a range restarts: no injected fault justifies that.
     let generation = Generation(0);
     Some(Operation { key: event.key as u32, kind, start: (event.start, generation), end: (event.end, generation) })
 }

@@ -28,11 +28,11 @@ pub const CLIENTS_PER_COUNTER: usize = 2;
 pub struct Load {
     /// The prefix of all key names.
     pub prefix: String,
-    /// How many registers there are, each with a writer.
+    /// How many registers (keys that get only `GET` and `SET`) there are, each with one writing client.
     pub registers: usize,
-    /// How many readers there are. Each cycles through its share of the registers.
+    /// How many reading clients there are. Each cycles through its share of the written keys.
     pub readers: usize,
-    /// How many counters there are.
+    /// How many counter keys there are, which clients increment with `INCR`.
     pub counters: usize,
     /// The pause between two operations of one client.
     pub pace: Duration,
@@ -114,8 +114,8 @@ impl Workload {
             (Arc::clone(&self.stop_deadline), Arc::clone(&self.gaps), self.ttl_ms.clone());
         let timeout = self.slot_map.manners.patience;
         self.clients.push(thread::spawn(move || {
-            // A writer stops only after an acknowledged write, so that every gap has an end. The deadline covers a mesh that never
-            // recovers.
+            // A writer stops only after an acknowledged write, so that every outage has a measured end. The deadline covers a mesh that
+            // never recovers.
             for value in 1.. {
                 let sent_at = key_client.now();
                 let done = key_client.write(value, &ttl_ms);

@@ -2,8 +2,8 @@
 //!
 //! Like the production backends, it guarantees that after each record the archived range equals the replica at some instant. It is
 //! deliberately weaker in one way: those backends apply the records of a write atomically, while a crash here may tear a write. So
-//! no machine can rely on the archived ranges being consistent with each other. While the disk refuses writes, the archive neither
-//! gains nor loses data.
+//! no state machine can rely on the archived ranges being consistent with each other. While the disk refuses writes, the archive
+//! neither gains nor loses data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,10 +16,10 @@ use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::Change;
 use keyval_types::RangeId;
 
-/// The archive of one node.
+/// One node's simulated archive: the durable copies of its replicas, and the writes that still wait for a sync.
 #[derive(Debug, Default)]
 pub struct Archive {
-    /// The durable position and data of each range.
+    /// For each range, the last write that is archived, and the data as of that write.
     copies: BTreeMap<RangeId, (ArchivedCopy, Keyspace)>,
     /// The writes that are not durable yet, oldest first.
     pending: VecDeque<PendingWrite>,
@@ -57,7 +57,7 @@ impl Archive {
         self.pending.front().map(|waiting| waiting.since)
     }
 
-    /// Queues a write from the store of `worker`.
+    /// Queues the records that the store of `worker` submitted at time `since`. `number` identifies the write when it is durable.
     pub fn write(&mut self, since: Time, worker: usize, number: u64, records: Vec<Record>) {
         self.pending.push_back(PendingWrite { since, worker, number, records });
     }

@@ -40,12 +40,12 @@ impl fmt::Display for Time {
     }
 }
 
-/// The clock of one node.
+/// The drifting monotonic clock and the wall clock of one simulated node.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// The true time of the last change of rate.
+    /// The true (simulation) time at which the clock's drift last changed.
     since: Time,
-    /// The clock's reading at `since`.
+    /// What the monotonic clock showed when its drift last changed.
     reading: Instant,
     /// How much faster than true time the clock runs, in parts per million. Negative if it is slower.
     drift_ppm: i64,

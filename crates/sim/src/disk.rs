@@ -14,7 +14,7 @@ use keyval_messages::election::{JournalWrite, Recovered};
 use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, MeshId, NodeId, Term};
 
-/// How a disk behaves.
+/// Whether a simulated disk is healthy, slow, full or failing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
     /// Healthy: a sync usually takes a fraction of a millisecond.
@@ -50,10 +50,10 @@ pub struct Identity {
     pub mesh: Option<(MeshId, MeshSettings)>,
 }
 
-/// The disk of one node.
+/// One node's simulated disk, which holds its identity and its Raft journal.
 #[derive(Debug, Default)]
 pub struct Disk {
-    /// The disk's current behaviour.
+    /// Whether the disk is currently healthy, slow, full or failing.
     pub health: Health,
     /// The owner of the data directory. None if the directory is empty.
     identity: Option<Identity>,
@@ -110,7 +110,7 @@ impl Disk {
         self.pending.push_back(save);
     }
 
-    /// How long the next sync takes.
+    /// Draws the duration of the next sync, which is longer on a slow disk.
     pub fn sync_time(&self, random: &mut ChaCha8Rng) -> Duration {
         let usual = match random.gen_range(0..100) {
             0 => random.gen_range(2_000_000..20_000_000),

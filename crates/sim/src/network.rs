@@ -1,9 +1,9 @@
-//! A simulated TCP network, with one connection for each lane and ordered pair of nodes.
+//! A simulated TCP network, with one connection for each ordered pair of nodes and each lane (control, data or bulk traffic).
 //!
-//! Frames arrive in order, possibly late, and are lost only when their connection breaks. Each side notices a break independently,
-//! after a delay. A cut holds frames in flight, as retransmission does: they arrive late if the cut heals in time, and otherwise
-//! the connection breaks. A new connection needs both directions for its handshake. A one-way cut leaves traffic in the other
-//! direction alone, which is harsher than most real networks.
+//! Frames arrive in order, possibly late, and are lost only when their connection *breaks*, as on a TCP reset. Each side notices that
+//! independently, after a delay. A *cut* is a partition in one direction. It holds frames in flight, as retransmission does: they
+//! arrive late if the cut heals in time, and otherwise the connection breaks. A new connection needs both directions for its
+//! handshake. A one-way cut leaves traffic in the other direction alone, which is harsher than most real networks.
 //!
 //! A node sends on the connection that it dialled, its *link*. It uses an accepted connection only for replies, and for peers whose
 //! address it does not know yet. After a break it redials at once, and then with exponential backoff for as long as it wants the
@@ -31,11 +31,11 @@ pub use types::{
 
 pub use crate::deprecated::network::*;
 
-/// The most frames that a connection may have in flight, or a link may queue while dialling. Further frames are dropped, and an
-/// ordered one breaks its connection.
+/// The most frames that may be in flight on a connection, or queued while it is being dialled. Further frames are dropped, and if
+/// such a frame must arrive in order, the connection is reset.
 pub const MAX_FRAMES: usize = 4096;
 
-/// How many broken connections are kept, because their frames may still arrive.
+/// How many closed or reset connections the network remembers, because frames in flight on them may still arrive.
 const MAX_BROKEN_CONNECTIONS: usize = 100;
 
 /// How long a dial waits for a response.
@@ -47,7 +47,7 @@ const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duratio
 #[derive(Debug)]
 struct Connection {
     lane: Lane,
-    /// The caller and the callee.
+    /// The process that dialled the connection, and the process that accepted it.
     ends: [Side; 2],
     /// The state of each direction, indexed by [`TO_CALLEE`] and [`TO_CALLER`].
     directions: [Direction; 2],
@@ -60,11 +60,11 @@ struct Direction {
     in_flight: VecDeque<FramePayload>,
     /// The latest scheduled arrival. Later frames arrive after it, which keeps them in order.
     last_arrival: Time,
-    /// How many arrivals fell due during a cut or hold, and must be rescheduled.
+    /// How many frames were due to arrive while this direction was partitioned or held, and must be rescheduled.
     held: usize,
-    /// The id of the cut that blocks this direction, or 0.
+    /// The id of the partition (cut) that blocks this direction, or 0 if there is none.
     cut: u64,
-    /// Whether a scenario holds this direction.
+    /// Whether a scenario's `hold` command delays the frames in this direction.
     stopped: bool,
 }
 
@@ -73,7 +73,7 @@ enum State {
     Idle,
     Dialling {
         after_break: bool,
-        /// The attempt got no response and is waiting for its timeout.
+        /// Whether the connection attempt got no response and is waiting for its timeout.
         lost: bool,
     },
     Open(u64),
@@ -84,7 +84,7 @@ enum State {
 struct Link {
     host: Host,
     state: State,
-    /// The number of the latest dial. Events of other attempts are stale.
+    /// The id of the latest connection attempt. Events that carry another id are stale.
     attempt: u64,
     /// The number of consecutive failed dials, which sets the backoff.
     failures: u32,
@@ -95,38 +95,38 @@ struct Link {
 /// The simulated network between all hosts.
 #[derive(Debug, Default)]
 pub struct Network {
-    /// The delays and random failures of the network, apart from cuts.
+    /// The delays and random connection resets of the network. Partitions are separate.
     pub weather: NetworkConditions,
-    /// The outgoing links, by caller, peer and lane.
+    /// The state of each outgoing connection, by dialling host, peer and lane (control, data or bulk).
     links: BTreeMap<(Host, NodeId, Lane), Link>,
-    /// The id of the newest incoming connection, by callee, peer and lane.
+    /// The id of the newest incoming connection, by accepting host, peer and lane (control, data or bulk).
     accepted: BTreeMap<(Host, NodeId, Lane), u64>,
     /// All connections by id, including recently broken ones whose frames may still arrive.
     connections: BTreeMap<u64, Connection>,
-    /// The id of each active cut, by sender and receiver.
+    /// The id of each active one-way partition, by sender and receiver.
     cuts: BTreeMap<(Host, Host), u64>,
-    /// The held lanes, by sender and receiver.
+    /// The sender, receiver and lane (control, data or bulk) of the traffic that a scenario delays until it releases it.
     holds: BTreeSet<(Host, Host, Lane)>,
-    /// The last id given to a connection, cut or dial.
+    /// The last id given to a connection, a partition or a connection attempt.
     count: u64,
-    /// The number of connections that have broken so far.
+    /// The number of connections that were closed, reset or timed out so far.
     broken: u64,
-    /// How many entries of `connections` are broken.
+    /// How many entries of `connections` are closed, and kept only for their frames in flight.
     retained_broken: usize,
 }
 
 impl Network {
-    /// Whether traffic from `from` to `to` is cut.
+    /// Whether a partition blocks the traffic from `from` to `to`.
     pub fn is_cut(&self, from: Host, to: Host) -> bool {
         self.cuts.contains_key(&(from, to))
     }
 
-    /// How many connections have broken so far.
+    /// How many connections were closed, reset or timed out so far.
     pub fn broken(&self) -> u64 {
         self.broken
     }
 
-    /// Cuts one direction.
+    /// Partitions the network in one direction. Frames from `from` to `to` stall, and their connections eventually time out.
     pub fn cut(&mut self, from: Host, to: Host, context: &mut Context<'_>) {
         self.count += 1;
         let cut = self.count;
@@ -142,7 +142,7 @@ impl Network {
         }
     }
 
-    /// Heals one direction, and delivers the frames that the cut held up.
+    /// Ends the partition from `from` to `to`, and delivers the frames that it held up.
     pub fn heal(&mut self, from: Host, to: Host, context: &mut Context<'_>) {
         if self.cuts.remove(&(from, to)).is_none() {
             return;
@@ -155,14 +155,14 @@ impl Network {
         }
     }
 
-    /// Heals all cuts.
+    /// Ends all partitions.
     pub fn heal_all(&mut self, context: &mut Context<'_>) {
         for (from, to) in self.cuts.keys().copied().collect::<Vec<_>>() {
             self.heal(from, to, context);
         }
     }
 
-    /// Makes `from` keep a link to `node` at host `to`, and dial until it connects.
+    /// Makes `from` keep an outgoing connection to `node` at host `to`, and redial until it connects.
     pub fn ensure_link(&mut self, from: Host, to: Host, node: NodeId, lane: Lane, context: &mut Context<'_>) {
         let link = self.links.entry((from, node, lane)).or_insert_with(|| Link::to(to));
         if link.host != to {
@@ -176,7 +176,7 @@ impl Network {
         }
     }
 
-    /// Closes the links of `from` to all nodes for which `is_kept` is false.
+    /// Closes the outgoing connections of `from` to all nodes for which `is_kept` is false, and stops redialling them.
     pub fn retain_links(&mut self, from: Host, is_kept: impl Fn(NodeId) -> bool, context: &mut Context<'_>) {
         let ends = |(host, node, _): &&(Host, NodeId, Lane)| *host == from && !is_kept(*node);
         for key in self.links.keys().filter(ends).copied().collect::<Vec<_>>() {
@@ -202,7 +202,7 @@ impl Network {
         }
     }
 
-    /// Breaks the connections of a process that has exited. If `silently`, the host lost power and peers notice only by timeout.
+    /// Ends the connections of a process that has exited. If `silently`, the host lost power and peers notice only by timeout.
     pub fn on_process_exit(&mut self, host: Host, silently: bool, context: &mut Context<'_>) {
         let how = if silently { Break::Silent } else { Break::Closed };
         let has_end = |it: &Connection| it.ends.iter().any(|end| end.host == host);
@@ -222,7 +222,8 @@ impl Network {
         }
     }
 
-    /// Sends a frame on the link for its lane, and dials if there is none. Frames are dropped while the link backs off.
+    /// Sends a frame on the outgoing connection for its lane (control, data or bulk), and dials if there is none. Frames are dropped
+    /// during the backoff after a failed dial.
     pub fn send(
         &mut self,
         from: Host,
@@ -249,7 +250,8 @@ impl Network {
         }
     }
 
-    /// Sends a frame on the connection that `to` has dialled, for a peer without a link. Drops it if there is no such connection.
+    /// Sends a frame on the connection that `to` has dialled, for a peer whose address is unknown. Drops it if there is no such
+    /// connection.
     pub fn send_to_caller(
         &mut self,
         from: Host,
@@ -310,7 +312,7 @@ impl Network {
     fn on_cut_timeout(&mut self, id: u64, way: usize, cut: u64, context: &mut Context<'_>) {
         let waits = |it: &&Connection| !it.broken && it.directions[way].cut == cut;
         let Some(connection) = self.connections.get(&id).filter(waits) else { return };
-        // TCP would not notice a cut on an idle connection either.
+        // Like TCP, do not time out an idle connection during a partition. Check again later.
         if connection.directions[way].in_flight.is_empty() {
             let at = context.now + between(context.random, self.weather.patience);
             context.later.push((at, Event::Patience { connection: id, way, cut }));
@@ -322,7 +324,7 @@ impl Network {
     fn on_break_noticed(&mut self, host: Host, id: u64, ends: [Side; 2], lane: Lane, context: &mut Context<'_>) {
         let [caller, called] = ends;
         if host != caller.host {
-            // Ignore the break if a newer connection has replaced this one.
+            // Ignore the end of this connection if a newer one from the same peer has replaced it.
             let key = (called.host, caller.node, lane);
             if self.accepted.get(&key) == Some(&id) {
                 self.accepted.remove(&key);
@@ -391,7 +393,7 @@ impl Network {
         for frame in std::mem::take(&mut link.waiting) {
             self.transmit(id, TO_CALLEE, frame, context);
         }
-        // The caller is evidently up, so links to it skip their backoff.
+        // The peer that just connected is evidently up, so dial it back now instead of waiting for a backoff or timeout.
         for lane in [Lane::Control, Lane::Data, Lane::Bulk] {
             match self.links.get(&(called.host, caller.node, lane)).map(|link| &link.state) {
                 Some(State::Backoff) => self.dial(called.host, (caller.node, lane), false, context),
@@ -423,7 +425,8 @@ impl Network {
     }
 
     fn dial(&mut self, from: Host, link: (NodeId, Lane), after_break: bool, context: &mut Context<'_>) {
-        // Attempt numbers are unique across links, so the events of a dropped link are recognised as stale.
+        // Attempt ids are unique across the whole network, so a leftover event never matches an outgoing connection that was
+        // created later.
         self.count += 1;
         let attempt = self.count;
         let known = self.links.get_mut(&(from, link.0, link.1)).expect("only existing links are dialled");
@@ -436,7 +439,7 @@ impl Network {
 
     fn transmit(&mut self, id: u64, way: usize, frame: (FramePayload, Kind), context: &mut Context<'_>) {
         let delay = self.weather.draw(context.random);
-        // A frame is lost silently if the sender has not noticed the break yet.
+        // A frame is lost silently if its connection is dead and the sender has not noticed yet.
         let Some(connection) = self.connections.get_mut(&id).filter(|it| !it.broken) else { return };
         let (from, to) = (connection.ends[way], connection.ends[1 - way]);
         let on = &mut connection.directions[way];
@@ -456,7 +459,7 @@ impl Network {
         }
     }
 
-    /// Breaks a connection. A prefix of its frames may still arrive: the kernel flushes the buffers of an exited process, while a
+    /// Ends a connection. A prefix of its frames may still arrive: the kernel flushes the buffers of an exited process, while a
     /// reset discards them.
     fn break_connection(&mut self, id: u64, how: Break, context: &mut Context<'_>) {
         let Some(connection) = self.connections.get_mut(&id).filter(|it| !it.broken) else { return };

@@ -1,8 +1,8 @@
 //! One simulated process: the production state machines, wired together as `actors` wires them.
 //!
-//! [`MachineInput`] is an input for one of the machines. `routes` turns each effect into mail for another machine, or into an [`Out`] that
-//! leaves the process. Mail is delivered in order and takes no simulated time. A machine can be stalled, and its mail then queues
-//! up as it does for an actor on a busy thread.
+//! [`MachineInput`] is an input for one of the state machines. `routes` turns each effect into an input for another one, or into
+//! an [`Out`] that leaves the process. Inputs are delivered in order and take no simulated time. A state machine can be stalled,
+//! and its inputs then queue up as they do for an actor on a busy thread.
 
 mod routes;
 
@@ -37,33 +37,33 @@ use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, Rang
 
 pub use crate::deprecated::node::*;
 
-/// The most bytes that a simulated client writes at once. Limits may be exceeded by one such write.
+/// The most bytes that a simulated client writes at once. The checks of memory limits allow an overshoot of one such write.
 const MAX_WRITE_BYTES: usize = 3 << 10;
 
 /// An upper bound on the memory of a node's stores under simulated load, including overhead and data not yet freed.
 const MAX_STORE_BYTES: usize = 4 << 20;
 
-/// An input for one of the machines of a process.
+/// An input for one of the state machines of a simulated process.
 #[derive(Clone, Debug)]
 pub enum MachineInput {
-    /// For the joining machine, which looks for a mesh.
+    /// An input for the joining state machine, which looks for a mesh.
     Joining(joining::Input),
-    /// For the election machine, which runs Raft.
+    /// An input for the election state machine, which runs Raft.
     Election(election::Input),
-    /// For the heartbeat machine, which detects failures and grants leases.
+    /// An input for the heartbeat state machine, which detects failures and grants leases.
     Heartbeat(heartbeat::Input),
-    /// For the ownership machine, which plans changes to the dictionary.
+    /// An input for the ownership state machine, which plans changes to the dictionary.
     Ownership(ownership::Input),
-    /// For the store of the worker with this index.
+    /// An input for the store (the state machine that holds replicas) of the worker with this index.
     Store(usize, store::Input),
-    /// For the router.
+    /// An input for the router, which forwards client commands to the heads of their ranges.
     Door(router::Input),
 }
 
 /// An effect that leaves the process, or that the simulator observes.
 #[derive(Debug)]
 pub enum Out {
-    /// Sends a message to a peer on the message's lane.
+    /// Sends a message to a peer, on the connection lane (control, data or bulk) for its type.
     Send(NodeId, PeerMessage),
     /// Sends a reply on the connection with this id.
     SendBack(u64, PeerMessage),
@@ -83,7 +83,7 @@ pub enum Out {
     Joined(MeshId, MeshSettings),
     /// Answers the join request on the connection with this id.
     JoinAnswer(u64, JoinAnswer),
-    /// Replies to a client: the ticket of the batch, the index in it, and the reply.
+    /// Replies to a client's command: the id of its pipelined batch, the command's index in that batch, and the reply.
     Answer(u64, u32, Reply),
     /// Replies to the operator command with this id.
     Ordered(u64, Result<Vec<String>, String>),
@@ -93,19 +93,19 @@ pub enum Out {
     Published(Arc<Published>),
     /// The node has proposed this Raft command as commander.
     Proposed(Command),
-    /// A coordinator here sends this request to the head at a node, which may be this one.
+    /// This node, as coordinator of a cross-range transaction, sends a request to the head on the given node, which may be itself.
     Requested(NodeId, Request),
-    /// A store here is given this request of the coordinator at a node.
+    /// A store on this node receives a request from the given node, which coordinates a cross-range transaction.
     Received(NodeId, Request),
     /// A store has executed a command as head of this range under this chain, and is replying now.
     Executed(RangeId, Arc<Chain>),
     /// A store has served a read of this range under this chain, although it is not the head.
     Read(RangeId, Arc<Chain>),
-    /// A store releases these messages and notifications of a range under this chain.
+    /// A store sends out the pub/sub messages and keyspace notifications that writes to this range caused, under this chain.
     Announced(RangeId, Arc<Chain>, Vec<Announcement>),
-    /// An event for operators.
+    /// The node reports an event for operators, such as an election.
     Note(Event),
-    /// The event history as this node has applied it.
+    /// The node publishes the mesh's replicated event history, as far as it has applied it.
     History(Arc<History>),
     /// A log message from a node that has not joined a mesh yet.
     Say(String),
@@ -118,15 +118,15 @@ pub enum Out {
 /// The configuration of a process.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Whether its observations never reach the commander, so that recording them causes no messages or disk writes.
+    /// Whether to drop the events that this node reports for the mesh's history, so that they cause no messages or disk writes.
     pub loses_observations: bool,
     /// The identity that the node presents when it joins.
     pub candidate: NodeDescriptor,
     /// The settings with which the node would found a mesh. They also apply until it joins one.
     pub settings: MeshSettings,
-    /// The addresses to which it sends join requests.
+    /// The addresses to which the node sends join requests.
     pub join: Vec<String>,
-    /// Whether it founds a mesh if none of those addresses belongs to one (`mesh.found`).
+    /// Whether the node founds a mesh if none of its join addresses belongs to one (`mesh.found`).
     pub found: bool,
     /// The number of workers, each with one store.
     pub workers: usize,
@@ -134,20 +134,20 @@ pub struct Setup {
     pub park: Duration,
     /// The size limits of the stores.
     pub limits: Limits,
-    /// The seed for the machines' random generators.
+    /// The seed for the random generators of the process's state machines.
     pub seed: u64,
     /// The fault injection sites that are enabled in this process.
     pub luck: SiteState,
 }
 
-/// Where the outcomes of a store's batch must be sent.
+/// Who submitted a batch of commands to a store, and so gets the outcomes: the local router or a peer.
 #[derive(Clone, Copy, Debug)]
 enum BatchSource {
     Router { ticket: u64 },
     Peer { node: NodeId, connection: u64, id: u64 },
 }
 
-/// A batch that a store has not answered completely.
+/// A batch of commands that a store has not answered completely.
 #[derive(Debug)]
 struct PendingBatch {
     source: BatchSource,
@@ -183,28 +183,28 @@ pub struct Node {
     election: Option<Election>,
     /// Detects failures and manages leases.
     heartbeat: Heartbeat,
-    /// Plans changes to the dictionary.
+    /// The state machine that plans changes to the dictionary, such as moves of ranges.
     ownership: Ownership,
     /// One store for each worker. A range belongs to the store at its id modulo their number.
     stores: Vec<Store>,
-    /// The router, inside the coordinator of cross-range transactions.
+    /// The router of client commands, wrapped in the coordinator of cross-range transactions.
     router: Coordinator,
-    /// The batches that the stores have not answered completely, by ticket.
+    /// The batches of commands that the stores have not answered completely, by their id (ticket).
     batches: BTreeMap<u64, PendingBatch>,
-    /// The last ticket given to a batch.
+    /// The last id (ticket) given to a batch of commands for a store.
     tickets: u64,
-    /// The inputs that have yet to be delivered at this instant.
+    /// The inputs that the process's state machines have sent to each other and that are not delivered yet.
     mail: VecDeque<MachineInput>,
     buffers: EffectBuffers,
-    /// The queued inputs of each stalled machine.
+    /// The queued inputs of each state machine that a fault has stalled.
     stalled: BTreeMap<MachineId, VecDeque<MachineInput>>,
-    /// Each machine's next deadline, by `MachineId::index`. Refreshed after the machine has handled an input.
+    /// Each state machine's next timer deadline, by `MachineId::index`. Refreshed after it has handled an input.
     deadlines: Vec<Option<Instant>>,
     /// One bit for each entry of `deadlines` that must be refreshed.
     stale_deadlines: u32,
 }
 
-/// Reusable buffers for the effects of the machines.
+/// Reusable buffers for the effects of the state machines.
 #[derive(Default)]
 struct EffectBuffers {
     election: Vec<election::Effect>,
@@ -214,20 +214,20 @@ struct EffectBuffers {
     router: Vec<router::Effect>,
 }
 
-/// Identifies one machine of a process, for example to stall it.
+/// Identifies one state machine of a process, for example to stall it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MachineId {
-    /// The joining machine.
+    /// The state machine that looks for a mesh to join.
     Joining,
-    /// The election machine.
+    /// The state machine that runs Raft.
     Election,
-    /// The heartbeat machine.
+    /// The state machine that detects failures and grants leases.
     Heartbeat,
-    /// The ownership machine.
+    /// The state machine that plans changes to the dictionary.
     Ownership,
-    /// The store of the worker with this index.
+    /// The state machine that holds the replicas of the worker with this index.
     Store(usize),
-    /// The router.
+    /// The router: the state machine that forwards client commands to the heads of their ranges.
     Door,
 }
 
@@ -244,11 +244,11 @@ impl MachineInput {
     }
 }
 
-/// The number of machines in a node besides its stores.
+/// The number of state machines in a node besides its per-worker stores.
 const NON_STORE_MACHINES: usize = 5;
 
 impl MachineId {
-    /// The machine's index in `Node::deadlines`.
+    /// The state machine's index in `Node::deadlines`.
     fn index(self) -> usize {
         match self {
             Self::Joining => 0,
@@ -353,7 +353,8 @@ impl Node {
         self.mesh
     }
 
-    /// The state that client sessions use. The adopted state may name a commander that Raft has not reported yet.
+    /// The dictionary and commander as client connections see them. This prefers the stores' view, which may name a commander that Raft
+    /// has not reported yet.
     pub fn known(&self) -> Option<&Arc<Published>> {
         self.adopted.as_ref().map(|adoption| &adoption.published).or(self.published.as_ref())
     }
@@ -363,13 +364,13 @@ impl Node {
         (self.setup.candidate.id, self.setup.candidate.incarnation)
     }
 
-    /// Delivers an input, and all the mail between machines that it causes.
+    /// Delivers an input to a state machine, and then all inputs that the process's state machines send each other as a result.
     pub fn handle(&mut self, mail: MachineInput, now: Now, out: &mut Vec<Out>) {
         self.mail.push_back(mail);
         self.deliver(now, out);
     }
 
-    /// Fires the timer of each machine that is due, and asserts that the machine then moves its deadline forward.
+    /// Fires the timer of each state machine that is due, and asserts that it then moves its deadline forward.
     pub fn on_timer(&mut self, now: Now, out: &mut Vec<Out>) {
         self.refresh_deadlines();
         for index in 0..self.deadlines.len() {
@@ -415,7 +416,7 @@ impl Node {
         }
     }
 
-    /// The earliest deadline of any machine.
+    /// The earliest timer deadline of any state machine in the process.
     pub fn deadline(&self) -> Option<Instant> {
         self.deadlines.iter().flatten().min().copied()
     }
@@ -432,7 +433,7 @@ impl Node {
         self.election.as_ref().map(Election::history)
     }
 
-    /// How wall clocks compare with the commander's, as this node knows it.
+    /// How far the wall clocks of nodes differ from the commander's, as far as this node knows.
     pub fn clocks(&self, now: Now) -> heartbeat::Clocks {
         self.heartbeat.clocks(now.instant)
     }
@@ -476,7 +477,7 @@ impl Node {
         self.handle(mail, now, out);
     }
 
-    /// Reports that an outgoing link has connected or broken.
+    /// Tells the router and the stores that an outgoing connection to a peer was established or lost.
     pub fn on_link(&mut self, peer: NodeId, lane: Lane, up: bool, now: Now, out: &mut Vec<Out>) {
         if lane == Lane::Control {
             return;
@@ -499,27 +500,27 @@ impl Node {
         }
     }
 
-    /// Queues a machine's inputs from now on, instead of delivering them.
+    /// Queues a state machine's inputs from now on instead of delivering them, as if its thread were busy.
     pub fn stall(&mut self, machine_id: MachineId) {
         self.stalled.entry(machine_id).or_default();
         self.stale_deadlines |= 1 << machine_id.index();
         self.refresh_deadlines();
     }
 
-    /// Ends a stall and delivers the queued inputs.
+    /// Lets a stalled state machine run again, and delivers its queued inputs.
     pub fn unstall(&mut self, machine_id: MachineId, now: Now, out: &mut Vec<Out>) {
         self.mail.extend(self.stalled.remove(&machine_id).unwrap_or_default());
         self.stale_deadlines |= 1 << machine_id.index();
         self.deliver(now, out);
     }
 
-    /// Describes the ownership machine's work in progress and the stalled machines, for failure reports.
+    /// Describes the dictionary changes that this node is working on, and its stalled state machines, for failure reports.
     pub fn describe_activity(&self) -> String {
         let stalled: Vec<&MachineId> = self.stalled.keys().collect();
         format!("{:?}, stalled {stalled:?}", self.ownership.activity())
     }
 
-    /// The store machines, for checkers.
+    /// The store of each worker, so that checkers can inspect the replicas.
     pub fn stores(&self) -> &[Store] {
         &self.stores
     }
@@ -546,7 +547,7 @@ impl Node {
         };
         let without_elements = |it: &Keyspace| it.bytes() - it.element_bytes();
         let full = self.setup.limits.memory.saturating_add(MAX_WRITE_BYTES);
-        // A pinned range may use the memory of all workers of its head.
+        // A pinned range, which holds a whole database, may use the memory of all workers of its head.
         let pinned_full = self.setup.limits.memory.saturating_mul(max_workers).saturating_add(MAX_WRITE_BYTES);
         let Limits { backlog_bytes, dirty_bytes, streaming_bytes, chunk_bytes, .. } = self.setup.limits;
         let max_backlog = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + MAX_WRITE_BYTES;
@@ -564,7 +565,8 @@ impl Node {
             // limit when it takes over the ranges of others.
             ("bytes of keys and values of a range", largest(false, without_elements), full),
             ("bytes of keys and values of a pinned range", largest(true, without_elements), pinned_full),
-            // One COPY can double the elements, and a full node still accepts HEXPIRE, which adds the field to an index.
+            // Allow twice the limit: one COPY can double a range's elements, and a node at its limit still accepts HEXPIRE, which
+            // grows an index.
             ("bytes of a range with its elements", largest(false, Keyspace::bytes), full.saturating_mul(2)),
             (
                 "bytes of a pinned range with its elements",

@@ -28,7 +28,7 @@ impl<E> Default for Queue<E> {
 }
 
 impl<E> Queue<E> {
-    /// The current true time.
+    /// The current simulation time, free of any node's clock drift.
     pub fn now(&self) -> Time {
         self.now
     }

@@ -15,9 +15,9 @@ pub use crate::deprecated::trace::*;
 /// An entry of the readable log.
 #[derive(Clone, Debug)]
 pub struct TraceEntry {
-    /// The true time of the event.
+    /// The simulation time of the event.
     pub at: Time,
-    /// The event.
+    /// What happened: a received message, an event for operators, or a debugging detail.
     pub what: TraceEvent,
 }
 
@@ -57,7 +57,7 @@ impl fmt::Display for TraceEntry {
 /// The level of detail of a trace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TraceLevel {
-    /// Only the digest.
+    /// Logs nothing. Events are only hashed into the run's digest.
     #[default]
     Nothing,
     /// The events of interest to an operator.
@@ -136,7 +136,7 @@ impl Trace {
         self.events
     }
 
-    /// The digest so far.
+    /// The hash of all events so far, which is equal for identical runs.
     pub fn digest(&self) -> u64 {
         self.digest.finish()
     }

@@ -18,26 +18,26 @@ use self::teller::Teller;
 pub use self::verdict::Verdict;
 use crate::workload::{FINAL_PHASE_TIMEOUT, Load, try_until};
 
-/// At most 16, the fewest ranges that a mesh can have.
+/// The number of accounts. Each needs a range of its own, so it must not exceed 16, the fewest ranges that a mesh can have.
 const ACCOUNTS: usize = 8;
 const OPENING_BALANCE: i64 = 1_000;
 
-/// Long enough to outlast a failover, so that most outcomes are known.
+/// How long a client waits for a reply: long enough to outlast a failover, so that most outcomes are known.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An audit locks every account, so the auditor pauses this many times longer than the other clients.
+/// Reading all balances locks every account, so the client that audits the total pauses this many times longer than the others.
 const AUDIT_PAUSES: u32 = 4;
 
-/// How a transfer is sent.
+/// How a client makes a transfer between two accounts atomic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Method {
-    /// Increments between `MULTI` and `EXEC`.
+    /// Changes both balances with `HINCRBY`, between `MULTI` and `EXEC`.
     Multi,
     /// Reads both balances under `WATCH`, and overwrites them.
     Watch,
-    /// A script that declares both accounts.
+    /// Runs a script that declares both accounts as its keys.
     Script,
-    /// A script that declares only the source.
+    /// Runs a script that declares only the source account as a key, and gets the destination as an argument.
     UndeclaredScript,
 }
 
@@ -51,7 +51,7 @@ enum Outcome {
 
 #[derive(Clone, Debug)]
 struct Transfer {
-    /// Its field in both accounts.
+    /// A unique name. The transfer increments the hash field of this name in both accounts, which shows how often it was applied.
     id: String,
     from: usize,
     to: usize,
@@ -59,34 +59,34 @@ struct Transfer {
     method: Method,
 }
 
-/// The fields of an account.
+/// The hash fields of an account: its balance, and how often each transfer was applied to it.
 type Account = BTreeMap<String, i64>;
 
-/// What the clients have recorded.
+/// What the transfer clients have recorded, and the final state of the accounts.
 #[derive(Debug, Default)]
 struct History {
     transfers: Vec<(Transfer, Outcome)>,
-    /// The balances that each audit saw. None stands for a missing one.
+    /// The balances that each atomic read of all accounts returned. None stands for a missing balance.
     audits: Vec<Vec<Option<i64>>>,
-    /// None if the accounts could not be read at the end.
+    /// The final contents of the accounts. None if they could not be read at the end.
     accounts: Option<Vec<Account>>,
     /// The accounts that could not be deleted at the end.
     locked: Vec<String>,
 }
 
-/// What all clients share.
+/// The state that all transfer clients share.
 struct Bank {
-    /// Client ports.
+    /// The addresses of the mesh's client ports.
     addresses: Vec<String>,
     options: ConnectOptions,
     accounts: Vec<String>,
     /// Set when the clients must stop.
     is_closed: OnceLock<()>,
-    /// When the last completed audit started.
+    /// When the last successful read of all balances started.
     audited: Mutex<Option<Instant>>,
 }
 
-/// The running workload.
+/// The running clients that transfer amounts between accounts, and the one that audits the total.
 pub struct Transfers {
     bank: Arc<Bank>,
     tellers: Vec<JoinHandle<Vec<(Transfer, Outcome)>>>,
@@ -118,7 +118,7 @@ impl Transfers {
         Ok(Self { tellers, auditor: thread::spawn(move || auditor.audit_until_closed(AUDIT_PAUSES * pace)), bank })
     }
 
-    /// Whether an audit has started and completed since then, which shows that no account has stayed locked.
+    /// Whether a read of all balances that started at or after `instant` has succeeded, which shows that no account has stayed locked.
     pub fn is_audited_since(&self, instant: Instant) -> bool {
         self.bank.audited.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|started| started >= instant)
     }
@@ -144,7 +144,7 @@ impl Transfers {
     }
 }
 
-/// One name in each of [`ACCOUNTS`] equal parts of the slots, which no range straddles.
+/// Finds one key name in each of [`ACCOUNTS`] equal parts of the slot space, so that no two accounts share a range.
 fn account_names(prefix: &str) -> Vec<String> {
     let part = |name: &String| usize::from(Slot::of_key(name.as_bytes()).0) * ACCOUNTS / usize::from(SLOTS);
     let name = |wanted| (0_u32..).map(|number| format!("{prefix}:a{number}")).find(|name| part(name) == wanted);

@@ -15,10 +15,10 @@ pub(super) const BALANCE: &str = "balance";
 
 const METHODS: [Method; 4] = [Method::Multi, Method::Watch, Method::Script, Method::UndeclaredScript];
 
-/// A client also changes its node after this many transfers, so that every node keeps coordinating.
+/// A client connects to the next node after this many transfers, so that every node keeps coordinating transactions.
 const TRANSFERS_PER_CONNECTION: usize = 50;
 
-/// The arguments are the amount, the transfer's id, and the destination if it is not declared.
+/// A Lua script for one transfer. Its arguments are the amount, the transfer's id, and the destination if that is not a declared key.
 const SCRIPT: &str = "local to = KEYS[2] or ARGV[3]
 redis.call('HINCRBY', KEYS[1], 'balance', -ARGV[1]) redis.call('HINCRBY', KEYS[1], ARGV[2], 1)
 redis.call('HINCRBY', to, 'balance', ARGV[1]) return redis.call('HINCRBY', to, ARGV[2], 1)";
@@ -26,7 +26,7 @@ redis.call('HINCRBY', to, 'balance', ARGV[1]) return redis.call('HINCRBY', to, A
 pub(super) struct Teller {
     bank: Arc<Bank>,
     number: usize,
-    /// Selects the address.
+    /// Rises with each new connection, so that the client cycles through the nodes' addresses.
     connections: usize,
     client: Option<Client>,
 }
@@ -82,7 +82,7 @@ impl Teller {
         self.read_each(|name| command(&["HGETALL", name]))?.into_iter().map(account).collect()
     }
 
-    /// Returns whether the account is gone.
+    /// Deletes an account. Returns whether the deletion was acknowledged.
     pub fn delete(&mut self, account: &str) -> bool {
         self.with_client(|client| client.call(&["DEL", account])).is_ok()
     }
@@ -99,7 +99,7 @@ impl Teller {
     fn send(&mut self, transfer: &Transfer) -> Outcome {
         let bank = Arc::clone(&self.bank);
         let names = [transfer.from, transfer.to].map(|account| bank.accounts[account].as_str());
-        // Up to here, a broken connection leaves nothing applied.
+        // `prepare` writes nothing, so if it fails, the transfer was certainly not applied.
         let Ok(commands) = self.with_client(|client| prepare(client, transfer, names)) else { return Outcome::Refused };
         match self.with_client(|client| last_reply(client, &commands)) {
             Ok(Reply::Error(why)) if why.starts_with("UNCERTAIN") => Outcome::Unknown,
@@ -109,7 +109,7 @@ impl Teller {
         }
     }
 
-    /// Drops the connection after an error, with its open transaction and any late reply.
+    /// Runs `work` on the connection, and opens one if needed. An error drops it, and with it any open transaction or late reply.
     fn with_client<T>(&mut self, work: impl FnOnce(&mut Client) -> Result<T, ClientError>) -> Result<T, ClientError> {
         let mut client = match self.client.take() {
             Some(client) => client,
@@ -146,7 +146,7 @@ fn prepare(client: &mut Client, transfer: &Transfer, [from, to]: [&str; 2]) -> R
     Ok([from, to].into_iter().zip(values).flat_map(side).chain([command(&["EXEC"])]).collect())
 }
 
-/// Returns the reply to `EXEC`.
+/// Runs the commands between `MULTI` and `EXEC`, and returns the reply to `EXEC`.
 fn transaction(client: &mut Client, commands: &[Vec<u8>]) -> Result<Reply, ClientError> {
     client.call(&["MULTI"])?;
     last_reply(client, &[commands, &[command(&["EXEC"])]].concat())

@@ -10,11 +10,11 @@ use super::{ACCOUNTS, Account, History, OPENING_BALANCE, Outcome, Transfer};
 
 const TOTAL: i64 = ACCOUNTS as i64 * OPENING_BALANCE;
 
-/// A rule that was broken.
+/// The ways in which the transfers between accounts can turn out wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Rule {
-    /// An audit has seen another total.
+    /// An atomic read of all balances did not add up to the opening total.
     WrongTotal,
     /// An acknowledged transfer is in neither account.
     Lost,
@@ -35,11 +35,11 @@ enum Rule {
 pub struct Finding {
     rule: Rule,
     times: usize,
-    /// Describes the first of them.
+    /// A description of the first violation of the rule.
     what: String,
 }
 
-/// How many operations there were.
+/// The number of transfers with each outcome, and of atomic reads of all balances.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 struct Counts {
     acknowledged: usize,
@@ -95,7 +95,7 @@ fn check_accounts(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// `times` is how often the source and the destination have the transfer.
+/// Checks that a transfer was applied as its reply says. `times` is how often it was applied to the source and to the destination.
 fn check_transfer(transfer: &Transfer, outcome: Outcome, times: [i64; 2]) -> Option<Violation> {
     let rule = match (outcome, times) {
         (Outcome::Acknowledged | Outcome::Unknown, [1, 1]) | (Outcome::Refused | Outcome::Unknown, [0, 0]) => {
@@ -133,7 +133,7 @@ mod tests {
     use super::super::Method;
     use super::*;
 
-    /// One transfer of 5 from account 0 to account 1, which is applied so often on each side.
+    /// A history with one transfer of 5 from account 0 to account 1. `times` is how often it was applied to each account.
     fn history(outcome: Outcome, times: [i64; 2]) -> History {
         let mut accounts = vec![Account::from([(BALANCE.into(), OPENING_BALANCE)]); ACCOUNTS];
         for ((account, times), amount) in accounts.iter_mut().zip(times).zip([-5, 5]).filter(|((_, it), _)| *it > 0) {

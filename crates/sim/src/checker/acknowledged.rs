@@ -1,8 +1,9 @@
 //! Every serving replica has every acknowledged write.
 //!
 //! When a head replies, each running replica that serves in the newest committed chain must have all writes that the head knows to
-//! be clean. This is checked on each reply, on each new chain (a promoted replica must be complete), and when the mesh is quiet.
-//! The check starts over with a new generation, whose data loss `losses` checks, and after a takeover.
+//! be clean (fully replicated). This is checked on each reply, on each new chain (a promoted replica must be complete), and when the
+//! mesh is idle. The check starts over when a range has lost all its replicas and gets a new generation, which `losses` checks, and
+//! after an operator's forced takeover.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ pub struct Acknowledged {
     clean: BTreeMap<RangeId, (Era, Sequence)>,
 }
 
-/// The number of takeovers so far, and the range's generation. Sequence numbers are comparable only within one era.
+/// The number of forced takeovers so far, and the range's generation. Either may lose writes, so sequence numbers are comparable only
+/// while both stay the same.
 pub(super) type Era = (u64, Generation);
 
 pub(super) fn era(epoch: Epoch, generation: Generation) -> Era {
@@ -61,7 +63,7 @@ impl Acknowledged {
             return Ok(());
         }
         for replica in chain.serving() {
-            // Skip a replica whose process has exited: the mesh needs time to detect that.
+            // Skip a replica whose process has exited: it stays in the chain until the mesh detects the failure.
             let is_same_process = |copy: &&ReplicaView| copy.node == replica.node && copy.life == replica.incarnation;
             let Some(copy) = copies.iter().find(is_same_process) else { continue };
             let has = copy.progress.filter(|progress| progress.generation == chain.generation);
@@ -143,7 +145,7 @@ mod tests {
         };
         assert_eq!(observe(&mut checker, 9), Ok(()));
         assert!(observe(&mut checker, 8).is_err());
-        // A new generation resets the check.
+        // A range that has lost all its replicas gets a new generation, in which older writes may be missing.
         Arc::make_mut(&mut agreed.chains[0]).generation = Generation(2);
         let copies = [copy(3, 0, 0)];
         let fact = Fact::Agreed { range: RangeId(0), dictionary: &agreed, copies: &copies };

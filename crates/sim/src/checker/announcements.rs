@@ -1,7 +1,8 @@
-//! No message or notification is sent for a write that is then lost.
+//! No pub/sub message or keyspace notification is sent for a write that is then lost.
 //!
-//! Each write adds the next entry to a ledger and announces its number. All serving replicas must have the entry at that instant. If it
-//! were lost later, another write would announce the same number. A range that has lost all its replicas starts over.
+//! Each test write increments a counter key, the *ledger*, and publishes the new value as an *entry*. All serving replicas must
+//! have that value at that instant. If the write were lost later, another one would publish the same number. The check starts
+//! over for a range that has lost all its replicas.
 
 use std::collections::BTreeSet;
 
@@ -12,27 +13,27 @@ use super::acknowledged::{Era, era};
 use super::{Checker, Fact};
 use crate::clock::Time;
 
-/// A ledger entry that a head announces.
+/// A value of the test counter (the ledger), as a head publishes it in a pub/sub message or keyspace notification.
 #[derive(Clone, Copy, Debug)]
 pub struct AnnouncedEntry<'a> {
     /// The channel of the message or notification.
     pub channel: &'a Bytes,
-    /// The entry's number.
+    /// The counter value that is published.
     pub number: i64,
-    /// The chain as the head knows it.
+    /// The chain of the counter's range, as the publishing head knows it.
     pub chain: &'a Chain,
-    /// The fewest entries that a serving replica has. None if the range has started over since.
+    /// The lowest value of the counter on any serving replica. None if the range may have lost writes since `chain`.
     pub shortest_ledger: Option<i64>,
 }
 
 impl AnnouncedEntry<'_> {
-    /// Whether a chain must have every clean write of an earlier one.
+    /// Whether `later` must have every write that `earlier` acknowledged: no forced takeover or loss of all replicas lies between.
     pub fn continues(later: &Chain, earlier: &Chain) -> bool {
         era(later.epoch, later.generation) == era(earlier.epoch, earlier.generation)
     }
 }
 
-/// Checks that an announced entry is on all replicas, and is announced only once.
+/// Checks that a published counter value is already on all serving replicas, and is published only once.
 #[derive(Debug, Default)]
 pub struct Announcements {
     seen: BTreeSet<(Era, Bytes, i64)>,

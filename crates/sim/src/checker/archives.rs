@@ -1,10 +1,11 @@
-//! An archived copy that ends with the same write as its replica has the same keys, elements and orphans.
+//! An archived copy whose last write is also that of its replica must have the same keys and collection elements, including the
+//! elements of deleted collections that are not freed yet.
 
 use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_engine::keyspace::Keyspace;
 
-/// Checks the contents of archives.
+/// Checks that an archived copy equals the replica in memory whenever both have the same last write.
 #[derive(Debug, Default)]
 pub struct Archives;
 

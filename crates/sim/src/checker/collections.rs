@@ -1,7 +1,7 @@
 //! Histories of commands on collections are linearizable.
 //!
-//! The unit is a pair of keys of one type in one slot, so that commands with two keys are checked too. A history is checked in the
-//! generation in which the pair was first used. A later generation may begin with any older state, so clients move to a new pair.
+//! The unit is a pair of keys of one type in one slot, so that commands with two keys are checked too. A history is checked only until
+//! its range loses all replicas and starts a new generation. The keys may then have any older state, so clients move to a new pair.
 
 mod model;
 #[cfg(test)]
@@ -17,29 +17,29 @@ use keyval_messages::client::Reply;
 use keyval_types::Generation;
 use model::Pair;
 
-/// Stands for the first key of the pair in [`CollectionCall::command`].
+/// The placeholder for the first of the two keys in the text of [`CollectionCall::command`].
 pub const KEY_A: &str = "A";
 
-/// Stands for the second key of the pair.
+/// The placeholder for the second of the two keys in the text of a command.
 pub const KEY_B: &str = "B";
 
-/// A violation lists this many earlier commands.
+/// How many preceding commands the report of a violation lists as context.
 const REPORTED_CALLS: usize = 12;
 
 /// A command on a pair of collections, and its outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CollectionCall {
-    /// The number of the pair.
+    /// Identifies the pair of keys that the command works on. Each pair has its own history.
     pub pair: u32,
-    /// The name and the arguments, separated by spaces.
+    /// The command's name and arguments, separated by spaces.
     pub command: String,
     /// Whether the command only reads.
     pub is_read: bool,
-    /// The outcome.
+    /// What the client learned: a reply, a refusal, or nothing.
     pub came: CallOutcome,
-    /// When the command was sent, and the generation of the range then.
+    /// When the command was sent, and the range's generation (which rises when it loses data) at that time.
     pub start: (Time, Generation),
-    /// When the outcome was known, and the generation of the range then.
+    /// When the client got a reply or gave up, and the range's generation (which rises when it loses data) at that time.
     pub end: (Time, Generation),
 }
 
@@ -69,7 +69,7 @@ impl Modelled for CollectionCall {
     }
 }
 
-/// Checks that each pair of collections is linearizable.
+/// Checks that the history of commands on each pair of collection keys is linearizable.
 #[derive(Debug, Default)]
 pub struct Collections {
     histories: BTreeMap<u32, Vec<CollectionCall>>,
@@ -124,7 +124,7 @@ fn abridge(text: &str) -> String {
     text.split(' ').map(|word| format!("{word:.24}")).collect::<Vec<_>>().join(" ")
 }
 
-/// A reply as the model writes it: its values separated by spaces, maps and sets sorted, and of an error only the code.
+/// Formats a reply for comparison with the reference model: values separated by spaces, maps and sets sorted, errors as their code.
 fn render(reply: &Reply) -> String {
     let pair = |(first, second): &(Reply, Reply)| format!("{} {}", render(first), render(second));
     let sorted = |mut items: Vec<String>| {

@@ -49,7 +49,7 @@ fn check_chain(dictionary: &Dictionary, chain: &Chain) -> Result<(), String> {
     if nodes.len() != chain.holders.len() {
         return Err("one node twice".into());
     }
-    // A removed node may stay in a chain until the range gets a new generation.
+    // A node that was removed from the roster may stay in a chain until the range is restarted without it.
     let is_dead =
         |replica: &Replica| dictionary.gone.get(&replica.node).is_some_and(|it| replica.incarnation <= it.incarnation);
     let known = |replica: &Replica| dictionary.roster.contains_key(&replica.node) || is_dead(replica);

@@ -9,13 +9,13 @@ use keyval_types::Generation;
 /// A successful `INCR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Increment {
-    /// The number of the counter.
+    /// Identifies the counter key that was incremented.
     pub key: u32,
     /// The value that `INCR` returned.
     pub number: u64,
-    /// When the command was sent, and the generation of the range then.
+    /// When the command was sent, and the range's generation (which rises when it loses data) at that time.
     pub start: (Time, Generation),
-    /// When the reply arrived, and the generation of the range then.
+    /// When the reply arrived, and the range's generation (which rises when it loses data) at that time.
     pub end: (Time, Generation),
 }
 
@@ -25,7 +25,7 @@ pub struct Increment {
 pub struct CounterConflict {
     /// A description of the contradiction.
     pub what: String,
-    /// The two commands.
+    /// The two `INCR` commands whose replies contradict each other.
     pub pair: [Increment; 2],
 }
 
@@ -42,7 +42,7 @@ impl Checker for Counters {
 
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
         match fact {
-            // A command that spans a change of generation may belong to either one, so it is ignored.
+            // Ignore an `INCR` during which the range lost its data (a new generation): it may have run before or after the loss.
             Fact::Counted(counted) if counted.start.1 == counted.end.1 => {
                 self.histories.entry((counted.key, counted.start.1)).or_default().push(**counted);
             }

@@ -1,14 +1,14 @@
 //! A Raft message promises only what is durable. When a node sends a vote, an acknowledgement or a commander's message, its disk
 //! already has the term, the vote and the entries, so a restart cannot undo them.
 //!
-//! A commander may commit on the strength of other voters' disks. A sole voter has no others, so whatever it reports as committed
+//! A commander may commit an entry that only other voters have on disk. A sole voter cannot, so whatever it reports as committed
 //! must be on its own disk.
 
 use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_messages::election::{ElectionMessage, MessageKind, Recovered};
 
-/// Checks that a Raft message promises only what is on the sender's disk.
+/// Checks that the term, vote and entries that a Raft message vouches for are already on the sender's disk.
 #[derive(Debug, Default)]
 pub struct DurablePromises;
 
@@ -28,7 +28,7 @@ impl Checker for DurablePromises {
     }
 }
 
-/// Describes the sender's durable state if it falls short of what the message promises.
+/// Describes the sender's disk if it lacks the term, vote or entries that the message vouches for.
 fn missing_from_disk(message: &ElectionMessage, stable: &Recovered, reached: u64, alone: bool) -> Option<String> {
     use MessageKind::{Append, AppendResponse, Heartbeat, RequestVote, RequestVoteResponse};
     let grants = matches!(message.kind, AppendResponse | RequestVoteResponse) && !message.reject;

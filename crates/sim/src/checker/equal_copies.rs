@@ -1,6 +1,6 @@
-//! Serving replicas that end with the same write have the same data, as compared by digest. So a stamp identifies one write, and
-//! that write has the same effect everywhere. When the mesh is quiet, all serving replicas must also end with the same write and
-//! have no dirty writes.
+//! Serving replicas whose last write is the same have the same data, as compared by digest. So an epoch and a sequence number identify
+//! one write, and that write has the same effect everywhere. When the mesh is idle, all serving replicas must also have the same last
+//! write, and know that it is fully replicated.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::clock::Time;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Generation, Stamp};
 
-/// Checks that replicas with the same last write are equal, and that the serving replicas of a quiet mesh have converged.
+/// Checks that replicas with the same last write are equal, and that the serving replicas of an idle mesh have converged.
 #[derive(Debug, Default)]
 pub struct EqualReplicas;
 

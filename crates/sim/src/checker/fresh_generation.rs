@@ -1,5 +1,5 @@
-//! A range that restarts empty really is empty (G23). Every node must drop its replica of an older generation, or clients could
-//! read data that the mesh has declared lost.
+//! A range that restarts empty after losing all its replicas really is empty (guard G23 in docs/protocol.md). The restart begins a new
+//! generation. Every node must drop its replica of an older one, or clients could read data that the mesh has declared lost.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Epoch, Generation, RangeId, Stamp};
 
-/// Checks that no replica in a generation that started empty ends with a write from an older generation.
+/// Checks that after a range has restarted empty, none of its replicas still has a write from before the restart.
 #[derive(Debug, Default)]
 pub struct FreshGeneration {
     last: BTreeMap<RangeId, (Generation, Epoch)>,
-    /// For each range whose generation started empty: that generation, and the last epoch before it.
+    /// For each range that last restarted empty: the generation that the restart began, and the last epoch before it.
     started_empty: BTreeMap<RangeId, (Generation, Epoch)>,
 }
 
@@ -41,7 +41,7 @@ impl FreshGeneration {
         if *generation == known.next() && revived.is_none() {
             self.started_empty.insert(range, (*generation, before));
         } else if *generation > known {
-            // The checker has missed a generation, or this one did not start empty.
+            // The range restarted from a surviving copy, or the checker missed one of its restarts, so it may hold old writes.
             self.started_empty.remove(&range);
         }
     }

@@ -1,13 +1,14 @@
-//! What a replica derives from its records is what a new replica would derive from them.
+//! The indexes that a replica maintains incrementally equal those that a rebuild from its stored keys and elements would give.
 //!
-//! Digests cover only the records. This checker covers the rest: the order of sorted sets, the order in which hash fields expire, and
-//! which elements are orphans. Together with `equal_copies`, it shows that replicas agree on those too.
+//! Digests cover only the stored data. This checker covers the rest: the order of sorted sets, the order in which hash fields
+//! expire, and which elements belong to deleted collections. Together with `equal_copies`, it shows that replicas agree on those
+//! too.
 
 use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_engine::keyspace::{Collection, Keyspace};
 
-/// Checks each replica against a keyspace that is rebuilt from its records.
+/// Checks each replica's indexes against those of a keyspace that is rebuilt from the replica's keys and elements.
 #[derive(Debug, Default)]
 pub struct Indexes;
 
@@ -43,7 +44,8 @@ fn difference(actual: &Keyspace, rebuilt: &Keyspace) -> Option<String> {
         }
         last_expiry = collection.iter().filter_map(|element| element.expires_ms).fold(last_expiry, u64::max);
     }
-    // A hash whose fields have all expired is deleted as a whole, which would not show their order.
+    // Stop just before the last field expires: a hash with no field left is deleted in one step, which would hide the order of
+    // its fields.
     let expiry = |keyspace: &Keyspace| {
         (keyspace.next_field_expiry(), keyspace.expire_fields(last_expiry.saturating_sub(1), usize::MAX))
     };

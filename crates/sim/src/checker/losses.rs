@@ -1,9 +1,9 @@
-//! A range gets a new generation only after every process that served it has exited (G22). While one is alive, even if partitioned,
-//! paused or silent, no acknowledged write may be lost.
+//! A range is declared lost and restarted, as a new generation, only after every process that served it has exited (guard G22 in
+//! docs/protocol.md). While one is alive, even if partitioned, paused or silent, no acknowledged write may be lost.
 //!
-//! The exception is a mesh that gives up on silent replicas after a timeout (G24). Such a replica may still be running, and
+//! The exception is a mesh that gives up on silent replicas after a timeout (guard G24). Such a replica may still be running, and
 //! `one_active_head` checks that it no longer answers. The same holds for a silent replica of a range that recovers from the archive of
-//! a restarted one (G27).
+//! a restarted replica (guard G27).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::{Cause, Chain, Replica};
 use keyval_types::{Incarnation, NodeId, RangeId};
 
-/// Checks that a range gets a new generation only after every process that served it has exited.
+/// Checks that a range is declared lost and restarted only after every process that served it has exited.
 #[derive(Debug, Default)]
 pub struct Losses {
     alive: BTreeSet<(NodeId, Incarnation)>,
@@ -53,7 +53,7 @@ impl Losses {
             ));
         }
         let Cause::BegunAnew { lost, .. } = &chain.cause else { return Ok(()) };
-        // The checker may have missed epochs, so it takes the last serving replicas from the cause.
+        // The checker may have missed versions of the chain, so it takes the last serving replicas from the chain's own `lost` list.
         let mut served = old.holders.iter().filter(|replica| lost.contains(&replica.node));
         match served.find(|replica| self.alive.contains(&(replica.node, replica.incarnation))) {
             Some(alive) => Err(format!(

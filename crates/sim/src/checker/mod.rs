@@ -92,7 +92,7 @@ pub enum Fact<'a> {
         /// The incarnation of the process.
         life: Incarnation,
     },
-    /// What the archive of a serving replica would hold if the process crashed now.
+    /// Reports what the archive of a serving replica would hold if the process crashed now.
     Archived {
         /// The node that has the replica.
         node: NodeId,
@@ -100,7 +100,7 @@ pub enum Fact<'a> {
         range: RangeId,
         /// The range's newest chain.
         chain: &'a Chain,
-        /// The position of the durable archived copy, if there is one.
+        /// Identifies the last write in the range's durable archived copy. None if the archive has no copy.
         kept: Option<ArchivedCopy>,
         /// The archive must contain all writes that were acknowledged up to this time.
         owed: Time,
@@ -111,16 +111,16 @@ pub enum Fact<'a> {
         node: NodeId,
         /// The node's incarnation.
         life: Incarnation,
-        /// The published state.
+        /// The dictionary, term, commander and voters as the node now knows them.
         published: &'a Arc<Published>,
     },
-    /// A node published its event history.
+    /// A node has published its copy of the mesh's event history, which is replicated through Raft.
     History {
         /// The publishing node.
         node: NodeId,
-        /// The version of its dictionary.
+        /// The version of the node's dictionary at that moment.
         version: Version,
-        /// The history.
+        /// The mesh events that the node has applied so far.
         history: &'a Arc<History>,
     },
     /// A store has executed a command and replies as the range's head.
@@ -131,7 +131,7 @@ pub enum Fact<'a> {
         life: Incarnation,
         /// The command's range.
         range: RangeId,
-        /// The chain as this store knows it. Other stores of the node may already have adopted a newer one.
+        /// The range's chain as the replying worker's store knows it. Other workers of the node may already know a newer one.
         chain: &'a Chain,
         /// The chain in the newest dictionary that any node has published.
         newest: &'a Chain,
@@ -148,7 +148,7 @@ pub enum Fact<'a> {
         life: Incarnation,
         /// The command's range.
         range: RangeId,
-        /// The chain as this store knows it.
+        /// The range's chain as the replying worker's store knows it.
         chain: &'a Chain,
     },
     /// A newly committed chain has been published for the first time.
@@ -169,40 +169,40 @@ pub enum Fact<'a> {
     },
     /// A node is sending a Raft message.
     Said {
-        /// The sender.
+        /// The node that sends the Raft message.
         node: NodeId,
-        /// The outgoing message.
+        /// The Raft message that is about to leave the node.
         message: &'a ElectionMessage,
         /// The sender's durable Raft state.
         stable: &'a Recovered,
-        /// The last log index on the sender's disk as of the message's term.
+        /// The last log index on the sender's disk before the disk stored a term later than the message's.
         reached: u64,
         /// Whether the sender believes that it is the only voter.
         alone: bool,
     },
-    /// A client's operation on a register has finished.
+    /// A client's `GET` or `SET` on a register (a key that gets no other commands) has finished.
     Operation(&'a Operation),
     /// A client's `INCR` has succeeded.
     Counted(&'a Increment),
-    /// A client's command on an object has finished.
+    /// A client's command on an object (a string key that also gets `INCR`, `APPEND` and conditional writes) has finished.
     Called(&'a Call),
-    /// A client's command on a pair of collections is over.
+    /// A client's command on a pair of collection keys has finished.
     CollectionCall(&'a CollectionCall),
-    /// A transaction on lists has started or ended.
+    /// A client's transaction that appends to or reads lists has started or ended.
     ListTransaction(&'a ListTransaction),
-    /// A push or pop on the job queue has finished, or the queue is drained.
+    /// A client's push or blocking pop on the job queue has finished, or the queue is empty at the end of the run.
     Queue(QueueEvent),
-    /// A head releases a message or notification for a ledger entry.
+    /// A head sends a pub/sub message or keyspace notification that carries a value of the test counter.
     Announced(&'a AnnouncedEntry<'a>),
-    /// The data of one replica, shown periodically and when the mesh is quiet.
+    /// The data of one replica, reported periodically and when the mesh is idle.
     Replica {
         /// The node that has the replica.
         node: NodeId,
-        /// The range.
+        /// The range that the replica belongs to.
         range: RangeId,
-        /// The data in memory.
+        /// The replica's keys and values in memory.
         keyspace: &'a Keyspace,
-        /// The data in the node's archive, if the replica serves and both end with the same write.
+        /// The range's data in the node's archive. None unless the replica serves and has the same last write as the archive.
         archived: Option<&'a Keyspace>,
     },
     /// A periodic snapshot of all running nodes.
@@ -214,7 +214,7 @@ pub enum Fact<'a> {
 /// A snapshot of one running node.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The node's id.
+    /// The node that this snapshot describes.
     pub node: NodeId,
     /// The node's incarnation.
     pub life: Incarnation,
@@ -222,16 +222,16 @@ pub struct View {
     pub published: Option<Arc<Published>>,
     /// The ranges for which the node can answer as head now.
     pub answers: Vec<RangeId>,
-    /// If replica reads are on: the ranges that the node can read, as head or not, and its progress in each.
+    /// If replicas may serve reads: the ranges that the node can read now, as head or not, with the writes it has applied in each.
     pub reads: Vec<(RangeId, Progress)>,
     /// The name, length and limit of each of the node's queues.
     pub queues: Vec<(&'static str, usize, usize)>,
-    /// The progress and digest of each replica. Filled only in some samples, and when the mesh is quiet.
+    /// The write position and data digest of each of the node's replicas. Filled only in some snapshots, because digests are costly.
     pub copies: BTreeMap<RangeId, (Progress, u64)>,
 }
 
 impl View {
-    /// The node's replica of a range.
+    /// The state of this node's replica of a range, with empty fields if the snapshot has none.
     pub fn replica(&self, range: RangeId) -> ReplicaView {
         let found = self.copies.get(&range);
         let (node, life) = (self.node, self.life);
@@ -242,7 +242,7 @@ impl View {
 /// The state of one range's replica on a running node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaView {
-    /// The node's id.
+    /// The node that was inspected for a replica of the range.
     pub node: NodeId,
     /// The node's incarnation.
     pub life: Incarnation,
@@ -271,7 +271,7 @@ pub trait Checker: fmt::Debug {
         Ok(())
     }
 
-    /// The number of histories that were too expensive to check.
+    /// The number of client histories on which the linearizability search gave up, because it was too expensive.
     fn unfinished(&self) -> u64 {
         0
     }
@@ -356,7 +356,7 @@ impl Checkers {
         self.violation.get_or_insert(Violation { checker, at, what });
     }
 
-    /// The number of histories that were too expensive to check.
+    /// The number of client histories on which the linearizability search gave up, over all checkers.
     pub fn unfinished(&self) -> u64 {
         self.all.iter().map(|checker| checker.unfinished()).sum()
     }

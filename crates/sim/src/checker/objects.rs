@@ -1,12 +1,13 @@
 //! Histories of *objects* are linearizable. An object is a string key that receives more than `GET` and `SET`, such as `INCR`,
 //! `APPEND` and conditional writes.
 //!
-//! The `search` module looks for a valid order. A history that is too wide to search is counted as *unfinished*. Clients avoid that
-//! by moving to a new key regularly, and as soon as a few outcomes are unknown.
+//! The `search` module looks for a valid order. A history with too many concurrent operations to search is counted as *unfinished*.
+//! Clients avoid that by moving to a new key regularly, and as soon as a few outcomes are unknown.
 //!
-//! As in `registers`, each generation is a separate history. In the first, the key starts out missing. In a later one, it starts
-//! out missing or with the value from a former replica. No order need explain that value, because a partitioned head applies writes
-//! that it cannot acknowledge. So an inherited value matches anything until a reply reveals more about it.
+//! A range that loses all its replicas starts a new *generation*, and each is a separate history. In the first, the key starts out
+//! missing. In a later one, it starts out missing or with the value from a former replica. No order need explain that value, because a
+//! partitioned head applies writes that it cannot acknowledge. So an inherited value matches anything until a reply reveals more
+//! about it.
 //!
 //! An operation that spans a change of generation may belong to either one, or be lost with the older, so its reply is ignored. An
 //! operation without a reply may take effect in its own generation or any later one.
@@ -25,21 +26,21 @@ use keyval_types::Generation;
 #[cfg(test)]
 mod tests;
 
-/// A violation lists this many earlier operations.
+/// How many preceding operations the report of a violation lists as context.
 const REPORTED_CALLS: usize = 12;
 
-/// A command on an object, and its outcome.
+/// A client's command on an object (a string key under test), with its timing and outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call {
-    /// The number of the object, and how often it has moved to a new key.
+    /// Identifies the key: the number of the object under test, and how often clients have moved it to a fresh key.
     pub key: (u32, u32),
-    /// The command.
+    /// The command that the client sent.
     pub asked: ObjectCommand,
-    /// The outcome.
+    /// What the client learned: a reply, a refusal, or nothing.
     pub came: CallOutcome,
-    /// When the command was sent, and the generation of the range then.
+    /// When the command was sent, and the range's generation (which rises when it loses data) at that time.
     pub start: (Time, Generation),
-    /// When the outcome was known, and the generation of the range then.
+    /// When the client got a reply or gave up, and the range's generation (which rises when it loses data) at that time.
     pub end: (Time, Generation),
 }
 
@@ -51,33 +52,33 @@ impl fmt::Display for Call {
     }
 }
 
-/// A command on an object.
+/// The string commands that clients send to an object (a key whose history is checked for linearizability).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ObjectCommand {
-    /// `GET`
+    /// Reads the value with `GET`.
     Get,
-    /// `SET`
+    /// Writes this value with `SET`.
     Set(Bytes),
-    /// `SET` with `NX`
+    /// Writes this value with `SET ... NX`, only if the key is missing.
     SetIfNone(Bytes),
-    /// `SETNX`, which replies with an integer.
+    /// Writes this value with `SETNX`, which is like `SET ... NX` but replies with an integer.
     SetOnce(Bytes),
-    /// `SET` with `IFEQ`
+    /// Compares and swaps the value with `SET ... IFEQ`.
     Swap {
         /// The value that the key must have.
         old: Bytes,
         /// The value to set.
         new: Bytes,
     },
-    /// `GETSET`
+    /// Writes this value and returns the old one, with `GETSET`.
     Exchange(Bytes),
-    /// `GETDEL`
+    /// Deletes the key and returns its value, with `GETDEL`.
     Take,
-    /// `DEL`
+    /// Deletes the key with `DEL`.
     Delete,
-    /// `INCR`
+    /// Increments the value with `INCR`.
     Count,
-    /// `APPEND`
+    /// Appends these bytes with `APPEND`.
     Append(Bytes),
 }
 
@@ -111,10 +112,10 @@ pub enum CallOutcome {
     Refused,
 }
 
-/// Why a history did not pass.
+/// Why a history could not be shown to be linearizable.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum CheckError {
-    /// No order explains the reply to this call.
+    /// No sequential order of the operations can produce the reply that this call got.
     #[error("no order of what was done explains {0}")]
     Wrong(Box<Call>),
     /// The history is too expensive to check.
@@ -122,7 +123,7 @@ pub enum CheckError {
     Unfinished,
 }
 
-/// Checks that each object is linearizable.
+/// Checks that the history of each object (a string key under test) is linearizable.
 #[derive(Debug, Default)]
 pub struct Objects {
     histories: BTreeMap<(u32, u32), Vec<Call>>,
@@ -157,7 +158,7 @@ impl Checker for Objects {
     }
 }
 
-/// Describes an unexplained call and the calls shortly before it.
+/// Describes a call whose reply is not linearizable, and the calls shortly before it.
 fn report(wrong: &Call, history: &[Call]) -> String {
     let mut before: Vec<&Call> = history.iter().filter(|call| call.start <= wrong.end && *call != wrong).collect();
     before.sort_by_key(|call| call.end);
@@ -185,7 +186,7 @@ pub fn check(history: &[Call]) -> Result<(), CheckError> {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum KeyState {
     Missing,
-    /// An unknown value that survived from an earlier generation.
+    /// The key has an unknown value that survived when the range lost its replicas and restarted.
     Inherited,
     Value(Bytes),
 }
@@ -227,7 +228,7 @@ fn explain(state: &KeyState, asked: &ObjectCommand, answer: &Reply) -> Option<Ke
     }
 }
 
-/// Like `explain`, for a key with an unknown inherited value.
+/// The state after a command that returned `answer`, on a key whose value is unknown because it survived a restart of the range.
 fn explain_inherited(asked: &ObjectCommand, answer: &Reply) -> Option<KeyState> {
     let value = |bytes: &Bytes| Some(KeyState::Value(bytes.clone()));
     match (asked, answer) {
@@ -247,7 +248,7 @@ fn explain_inherited(asked: &ObjectCommand, answer: &Reply) -> Option<KeyState> 
     }
 }
 
-/// The sequential specification of an object: the state after a command, and its reply.
+/// The sequential specification of a string key: the state after a command, and the command's reply.
 fn execute(state: &KeyState, asked: &ObjectCommand) -> (KeyState, Reply) {
     let value = |bytes: &Bytes| KeyState::Value(bytes.clone());
     let current = match state {
@@ -262,7 +263,7 @@ fn execute(state: &KeyState, asked: &ObjectCommand) -> (KeyState, Reply) {
         ObjectCommand::SetIfNone(_) => (state.clone(), Reply::Null),
         ObjectCommand::SetOnce(new) if none => (value(new), Reply::Integer(1)),
         ObjectCommand::SetOnce(_) => (state.clone(), Reply::Integer(0)),
-        // An inherited value may or may not match. Assume that it does, since a swap without effect is covered by skipping it.
+        // An unknown (inherited) value may or may not equal `old`. Assume that it does: the search also tries skipping the swap.
         ObjectCommand::Swap { old, new } if *state == value(old) || *state == KeyState::Inherited => {
             (value(new), Reply::ok())
         }

@@ -10,27 +10,27 @@ use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_types::Generation;
 
-/// An outcome that a client of the queue has observed. The generations are those of the queue's range.
+/// An outcome that a client of the job queue has observed. A `Generation` is that of the queue's range, and rises when it loses data.
 #[derive(Clone, Copy, Debug)]
 pub enum QueueEvent {
-    /// The push of an element was acknowledged. It was sent in this generation.
+    /// The push of this element was acknowledged. The range had this generation when the push was sent.
     Pushed(u64, Generation),
     /// The push of an element was not applied.
     Refused(u64),
-    /// An element was popped by a command that began and ended in these generations.
+    /// This element was popped. The range had these generations when the pop began and when it ended.
     Popped(u64, Generation, Generation),
-    /// A pop ended in this generation without a known outcome.
+    /// A pop ended without a known outcome, so it may have consumed an element. The range had this generation then.
     Unknown(Generation),
-    /// The queue is empty in this generation, and no pop is running.
+    /// At the end of the run the queue is empty and no pop is running. The range has this generation.
     Drained(Generation),
 }
 
-/// No element is popped twice, and none is lost.
+/// Checks that no element of the job queue is popped twice, and none is lost.
 #[derive(Debug, Default)]
 pub struct Pops {
     pushed: BTreeMap<u64, Generation>,
     refused: BTreeSet<u64>,
-    /// The generation in which the last pop of each element began.
+    /// For each popped element, the range's generation when its last pop began. After a loss of data an element may be popped again.
     popped: BTreeMap<u64, Generation>,
     unknown: BTreeMap<Generation, usize>,
 }

@@ -1,7 +1,8 @@
 //! With replica reads on, every replica that can serve reads has all acknowledged writes at every instant, whether or not a client
 //! reads.
 //!
-//! Having a write is enough, even if the replica does not know yet that it is clean: reads of dirty keys go to the head.
+//! Having a write is enough, even if the replica does not know yet that it is fully replicated: it forwards reads of such keys to
+//! the head.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ pub struct Readers {
     clean: BTreeMap<(RangeId, Era), Sequence>,
 }
 
-/// The number of takeovers so far, and the range's generation. The check starts over when either changes.
+/// The number of forced takeovers so far, and the range's generation. Either may lose writes, so the check starts over when one
+/// changes.
 type Era = (u64, Generation);
 
 fn era(progress: &Progress) -> Era {
@@ -76,7 +78,7 @@ mod tests {
         };
         let mut checker = Readers::default();
         let mut check = |views: &[View]| checker.observe(Time(0), &Fact::Sample(views));
-        // A replica may lack writes that are still dirty at the head.
+        // A replica may lack writes that the head has applied but not acknowledged yet.
         assert_eq!(check(&[view(1, &[3], 9, 7), view(2, &[], 7, 5)]), Ok(()));
         let lacks = check(&[view(1, &[3], 9, 8), view(2, &[], 7, 7)]).unwrap_err();
         assert!(lacks.contains("n2 serves reads of range 3") && lacks.contains("up to 8"), "{lacks}");

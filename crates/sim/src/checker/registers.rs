@@ -16,16 +16,16 @@ use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_types::Generation;
 
-/// A client's read or write of a register, and its outcome.
+/// A client's read or write of a register (a key that gets only `GET` and `SET`), and its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The number of the register.
+    /// Identifies the register key that was read or written.
     pub key: u32,
     /// The operation and its outcome.
     pub kind: Kind,
-    /// When the command was sent, and the generation of the range then.
+    /// When the command was sent, and the range's generation (which rises when it loses data) at that time.
     pub start: (Time, Generation),
-    /// When the outcome was known, and the generation of the range then.
+    /// When the client got a reply or gave up, and the range's generation (which rises when it loses data) at that time.
     pub end: (Time, Generation),
 }
 

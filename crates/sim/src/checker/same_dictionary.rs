@@ -8,10 +8,10 @@ use crate::clock::Time;
 use keyval_machines::dictionary::Dictionary;
 use keyval_types::{NodeId, Version};
 
-/// Nodes that are more versions apart than this are not compared.
+/// How many dictionary versions the checker remembers. A node that lags further behind is not compared with the others.
 const MAX_VERSIONS: usize = 4096;
 
-/// Checks that a version identifies one dictionary.
+/// Checks that all nodes that publish the same dictionary version have equal dictionaries.
 #[derive(Debug, Default)]
 pub struct SameDictionary {
     first: BTreeMap<Version, (NodeId, Arc<Dictionary>)>,
@@ -68,7 +68,7 @@ pub(super) mod tests {
         dictionary
     }
 
-    /// The published state of a node in such a mesh, after `change` has modified it.
+    /// The published state of a node in a test mesh of `nodes` drones, after `change` has modified it.
     pub(in crate::checker) fn published(nodes: u64, change: impl FnOnce(&mut Published)) -> Arc<Published> {
         let mut published = Published {
             dictionary: Arc::new(dictionary(nodes)),

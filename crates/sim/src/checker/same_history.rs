@@ -1,4 +1,4 @@
-//! Nodes whose event histories end at the same number keep the same events.
+//! Nodes that have applied the mesh's event history up to the same event number hold the same events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,10 +9,11 @@ use keyval_machines::dictionary::TAKE_OVER_JUMP;
 use keyval_machines::history::History;
 use keyval_types::NodeId;
 
-/// Nodes that are more states apart than this are not compared.
+/// How many versions of the event history the checker remembers. A node that lags further behind is not compared with the others.
 const MAX_STATES: usize = 256;
 
-/// Compares event histories. A takeover discards committed entries, so only histories after the same number of takeovers are compared.
+/// Compares the nodes' event histories. An operator's forced takeover discards committed Raft entries, so only histories after the same
+/// number of takeovers are compared.
 #[derive(Debug, Default)]
 pub struct SameHistory {
     first: BTreeMap<(u64, u64), (NodeId, Arc<History>)>,

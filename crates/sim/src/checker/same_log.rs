@@ -10,7 +10,7 @@ use crate::clock::Time;
 use keyval_messages::election::{Entry, Recovered};
 use keyval_types::NodeId;
 
-/// Nodes that are more entries apart than this are not compared.
+/// How many committed entries the checker remembers. A node that lags further behind is not compared with the others.
 const MAX_ENTRIES: usize = 4096;
 
 /// Checks that all nodes have the same committed Raft entries.

@@ -14,24 +14,24 @@ use super::CallOutcome;
 use crate::clock::Time;
 use keyval_types::Generation;
 
-/// The search gives up after visiting this many configurations.
+/// The linearizability search gives up after visiting this many configurations (a state, and the operations that led to it).
 const MAX_VISITS: usize = 100_000;
 
-/// Each open operation takes one bit.
+/// The most operations that may be in flight at once, because each takes one bit of a `u64`.
 const MAX_OPEN: usize = 64;
 
 /// An operation with a sequential specification.
 pub(super) trait Modelled {
     type State: Clone + Ord;
 
-    /// The state after the operation, if it gives the observed reply in `state`.
+    /// The state after running the operation in `state`. None if that would not give the reply that the client observed.
     fn explain(&self, state: &Self::State) -> Option<Self::State>;
 
     /// The state after the operation, whatever its reply.
     fn apply(&self, state: &Self::State) -> Self::State;
 }
 
-/// When an operation may take effect.
+/// The interval in which an operation may take effect.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     pub start: Time,
@@ -40,7 +40,8 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// The span of an operation in the history of one generation. None if it has no effect there.
+    /// The interval in which an operation may take effect within one generation of its range (the time between two losses of
+    /// data). None if it can have no effect in that generation.
     pub fn within(
         generation: Generation,
         came: &CallOutcome,
@@ -59,13 +60,13 @@ impl Span {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// No order explains the reply of the operation with this index.
+    /// No sequential order can produce the reply of the operation with this index.
     Unexplained(usize),
     /// There are too many possible orders to check.
     TooWide,
 }
 
-/// Checks a history that begins in one of the `initial` states. `spans` has one item for each operation.
+/// Searches for a linearization of a history that begins in one of the `initial` states. `spans` has one item for each operation.
 pub(super) fn search<O: Modelled>(
     history: &[O],
     spans: impl Iterator<Item = Option<Span>>,
@@ -85,7 +86,7 @@ pub(super) fn search<O: Modelled>(
     })
 }
 
-/// Requests sort first, so that operations that meet at one instant may be in either order.
+/// The start or end of an operation. Starts sort first, so an operation that starts as another ends counts as concurrent with it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Request,
@@ -101,9 +102,9 @@ struct Open {
 #[derive(Clone)]
 struct Configuration<S> {
     state: S,
-    /// The open operations with a reply that have taken effect.
+    /// A bit mask of the in-flight operations that have already taken effect, among those that get a reply later.
     done: u64,
-    /// The operations without a reply that have taken effect.
+    /// A bit mask of the operations that have taken effect, among those that never get a reply.
     done_unknown: u64,
 }
 
@@ -121,12 +122,12 @@ impl<O: Modelled> Search<'_, O> {
         Ok(())
     }
 
-    /// Keeps the configurations in which the operation has taken effect.
+    /// Handles an operation's reply: keeps only the candidate orders (configurations) in which it has taken effect by now.
     fn reply(&mut self, operation: Open) -> Result<(), Failure> {
         let slot = self.open.iter().position(|open| *open == Some(operation)).expect("a reply follows its request");
         let bit = 1 << slot;
         let (mut visited, mut after) = (Minimal(BTreeMap::new()), Minimal(BTreeMap::new()));
-        // Breadth first, so that the configurations that need fewer operations are found first.
+        // Search breadth first, so that the orders that apply the fewest operations are found first.
         let mut level = std::mem::take(&mut self.configurations);
         while !level.is_empty() {
             let mut next = Vec::new();
@@ -156,7 +157,7 @@ impl<O: Modelled> Search<'_, O> {
                 let state = operation.explain(&from.state);
                 next.extend(state.map(|state| Configuration { state, done: done | bit, done_unknown }));
             } else if !open.has_reply && done_unknown & bit == 0 {
-                // An operation that changes nothing need not take effect.
+                // Skip an operation without a reply if it would change nothing: leaving it pending keeps more orders possible.
                 let state = Some(operation.apply(&from.state)).filter(|state| *state != from.state);
                 next.extend(state.map(|state| Configuration { state, done, done_unknown: done_unknown | bit }));
             }
@@ -164,11 +165,11 @@ impl<O: Modelled> Search<'_, O> {
     }
 }
 
-/// A set of configurations. Of those that differ only in `done_unknown`, it keeps the minimal ones.
+/// A set of search configurations that omits one if another is equal but has applied only a subset of its unanswered operations.
 struct Minimal<S>(BTreeMap<(u64, S), Vec<u64>>);
 
 impl<S: Clone + Ord> Minimal<S> {
-    /// Returns whether the configuration is new.
+    /// Adds a configuration and returns true, unless the set has an equal one that applied only a subset of its unanswered operations.
     fn insert(&mut self, Configuration { state, done, done_unknown }: Configuration<S>) -> bool {
         let minimal = self.0.entry((done, state)).or_default();
         let is_new = minimal.iter().all(|known| known & !done_unknown != 0);

@@ -12,21 +12,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Checker, Fact};
 use crate::clock::Time;
 
-/// One command of a transaction.
+/// One command of a test transaction: an append to a list, or a read of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListAccess {
     /// Appends a unique element.
     Append {
-        /// The number of the list.
+        /// The index of the list that is appended to.
         list: usize,
-        /// The element.
+        /// The appended value, which no other append uses.
         element: u64,
         /// The new length of the list, if the client has learnt it.
         length: Option<usize>,
     },
     /// Reads a whole list.
     Read {
-        /// The number of the list.
+        /// The index of the list that is read.
         list: usize,
         /// The elements, if the client has received them.
         elements: Option<Vec<u64>>,
@@ -47,9 +47,9 @@ pub enum ListOutcome {
 /// A transaction or a single command. The checker sees it when it starts, and again when its outcome is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListTransaction {
-    /// The round of the transaction. Each round has its own lists, and is reported completely before the next.
+    /// The round of the workload: a batch of transactions on fresh lists. Each round is reported completely before the next.
     pub round: u64,
-    /// An id that is unique in the round.
+    /// Identifies the transaction among those that work on the same lists.
     pub id: u64,
     /// When the client sent the transaction.
     pub start: Time,
@@ -59,7 +59,7 @@ pub struct ListTransaction {
     pub outcome: ListOutcome,
 }
 
-/// The transactions of each round have a serial order that respects real time.
+/// Checks that the transactions on each set of lists have a serial order that respects real time.
 #[derive(Debug, Default)]
 pub struct Serializable {
     round: u64,
@@ -111,7 +111,7 @@ impl ListAccess {
     }
 }
 
-/// The longest read of each list.
+/// The longest read of each list, which shows the order of the appends to it.
 type Orders<'a> = BTreeMap<usize, &'a [u64]>;
 
 fn check(history: &[&ListTransaction]) -> Result<(), String> {
@@ -144,7 +144,7 @@ fn orders<'a>(history: &[&'a ListTransaction]) -> Result<Orders<'a>, String> {
     }
 }
 
-/// Checks what a committed transaction has learnt about its own appends.
+/// Checks one committed transaction by itself: its appends are at the positions it was told, and its own reads see them in order.
 fn check_alone(transaction: &ListTransaction, orders: &Orders<'_>) -> Result<(), String> {
     if transaction.outcome == ListOutcome::Refused {
         return Err("an element of a refused transaction was read".into());
@@ -166,7 +166,7 @@ fn check_alone(transaction: &ListTransaction, orders: &Orders<'_>) -> Result<(),
     Ok(())
 }
 
-/// Which committed transactions must precede which, and why.
+/// The dependency graph: which committed transactions must precede which, and why.
 struct Graph<'a> {
     transactions: &'a [&'a ListTransaction],
     successors: Vec<BTreeMap<usize, &'static str>>,
@@ -202,7 +202,7 @@ impl<'a> Graph<'a> {
         Ok(())
     }
 
-    /// The writer of each element of a list, followed by one group with the writers of all elements that were never read.
+    /// The transaction that appended each element of a list, followed by one group with those whose elements were never read.
     fn writers(&self, list: usize, order: &[u64]) -> Result<Vec<Vec<usize>>, String> {
         let mut writers = vec![Vec::new(); order.len() + 1];
         for (writer, transaction) in self.transactions.iter().enumerate() {
@@ -216,7 +216,7 @@ impl<'a> Graph<'a> {
         }
     }
 
-    /// Describes a cycle, if there is one.
+    /// Describes a cycle of dependencies, which shows that no serial order exists. None if there is no cycle.
     fn cycle(&self) -> Option<String> {
         let mut is_done = vec![false; self.transactions.len()];
         let cycle = (0..is_done.len()).find_map(|start| self.search(start, &mut Vec::new(), &mut is_done))?;

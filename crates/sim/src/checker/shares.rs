@@ -1,4 +1,4 @@
-//! In a quiet mesh, each drone heads its weighted share of the ranges, to within 5% or one range, whichever is more.
+//! In an idle mesh, each drone is head of its weighted share of the ranges, to within 5% or one range, whichever is more.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::{MemberState, Role};
 use keyval_types::NodeId;
 
-/// Checks that each drone of a quiet mesh heads its share of the ranges.
+/// Checks that each drone of an idle mesh is head of a share of the ranges that matches its weight.
 #[derive(Debug, Default)]
 pub struct Balanced;
 

@@ -13,16 +13,16 @@ use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::ownership::Chain;
 use keyval_types::{RangeId, Sequence};
 
-/// Of the replies older than this, only the newest is kept.
+/// How long the checker remembers when writes were acknowledged. Of the older records it keeps only the newest.
 const RETENTION: Duration = Duration::from_secs(10);
 
-/// The sequence number up to which a range's writes were clean, and its era.
+/// The sequence number up to which a range's writes were fully replicated, with the era (takeovers and generation) it belongs to.
 type Clean = (Era, Sequence);
 
-/// Checks that no archive lags further behind than its mode allows.
+/// Checks that no archive lags further behind the acknowledged writes than its mode (`through` or `behind`) allows.
 #[derive(Debug, Default)]
 pub struct ArchiveWindow {
-    /// For each range, the times at which a reply first showed a higher clean position, with that position.
+    /// For each range, how far its writes were acknowledged over time: one entry for each reply that showed a higher position.
     answered: BTreeMap<RangeId, VecDeque<(Time, Clean)>>,
 }
 

@@ -1,10 +1,10 @@
 //! Chooses the collections that clients work on.
 //!
-//! A few pairs of keys are active at a time, and their types rotate. A pair is retired before its history gets too wide to search.
+//! A few pairs of keys are active at a time, and their types rotate. A pair is retired before its history gets too expensive to check.
 //! Retired pairs are still read for a while, which checks data that has been through moves and failovers, and are then deleted.
 //!
-//! One more pair of each type is never retired and has no history. It gets the commands that depend on the clock or on randomness,
-//! and is written after it was recovered from an archive. Only the comparisons of replicas check it.
+//! One more pair of each type is never retired, and its history is not recorded. It gets the commands that depend on the clock or on
+//! randomness, and is still written after a recovery from an archive. Only the comparisons of replicas check it.
 
 use std::collections::VecDeque;
 
@@ -20,29 +20,29 @@ use keyval_engine::keyspace::Kind;
 use keyval_messages::client::Reply;
 use keyval_types::Generation;
 
-/// Few pairs are active, so that clients contend for them.
+/// How many pairs of collection keys clients write at a time. It is small, so that clients contend for them.
 const ACTIVE_PAIRS: usize = 2;
 
-/// A pair is retired after this many commands.
+/// Clients stop writing a pair of keys after this many commands, to keep its history cheap to check.
 const MAX_COMMANDS: u32 = 50;
 
-/// A pair is retired after this many writes of unknown outcome.
+/// Clients stop writing a pair of keys after this many writes of unknown outcome, to keep its history cheap to check.
 const MAX_UNKNOWN: u32 = 2;
 
-/// The oldest retired pair is deleted when there are more.
+/// How many retired key pairs (no longer written, but still read) are kept. Beyond that, the oldest is deleted.
 const MAX_RETIRED: usize = 6;
 
-/// The percentage of writes that go to the pairs without a history.
+/// The percentage of writes that go to keys whose history is not checked, and which may so get time-dependent or random commands.
 const UNCHECKED_WRITES: u32 = 25;
 
-/// The percentage of reads that go to retired pairs.
+/// The percentage of reads that go to retired key pairs, which clients no longer write.
 const RETIRED_READS: u32 = 15;
 
-/// The pairs of collections, which all clients share.
+/// The pairs of collection keys that are in use, which all clients share.
 #[derive(Debug, Default)]
 pub(super) struct Pairs {
     active: Vec<Active>,
-    /// The retired pairs, oldest first.
+    /// The key pairs that clients still read but no longer write, oldest first.
     retired: VecDeque<u32>,
     next: u32,
 }
@@ -52,23 +52,23 @@ struct Active {
     pair: u32,
     commands: u32,
     unknown: u32,
-    /// The generation in which the history is checked.
+    /// The range's generation when these keys were first used. A change means possible data loss, so clients move to other keys.
     generation: Option<Generation>,
 }
 
-/// A command that is in flight.
+/// A client's command on a pair of collection keys, from when it is chosen until its outcome is known.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
-    /// The first key of the pair.
+    /// The first of the two keys that the command works on. The second is derived from it.
     pub key: Bytes,
-    /// None if the pair has no history.
+    /// The number of the key pair. None for keys whose history is not checked.
     pair: Option<u32>,
     command: String,
     is_read: bool,
 }
 
 impl Pairs {
-    /// The next command. `unique` is a number that no other command writes.
+    /// Chooses a client's next collection command. `unique` is a number that no other command writes.
     pub fn choose(&mut self, habits: &Workload, writes: bool, unique: u64, random: &mut ChaCha8Rng) -> Request {
         if writes
             && self.retired.len() > MAX_RETIRED
@@ -90,12 +90,12 @@ impl Pairs {
         Request::checked(habits, pair, command, !writes)
     }
 
-    /// The command that deletes the oldest retired pair.
+    /// The command that deletes the oldest pair of keys that clients no longer write.
     pub fn delete_oldest(&mut self, habits: &Workload) -> Option<Request> {
         Some(Request::checked(habits, self.retired.pop_front()?, format!("DEL {KEY_A} {KEY_B}"), false))
     }
 
-    /// Notes the outcome of a command.
+    /// Records a command's outcome, and stops using its keys if too many outcomes are unknown or their range has lost data.
     pub fn record(&mut self, call: &CollectionCall) {
         let Some(active) = self.active.iter_mut().find(|active| active.pair == call.pair) else { return };
         active.unknown += u32::from(call.came == CallOutcome::Unknown && !call.is_read);
@@ -130,7 +130,7 @@ impl Request {
         Self { key: key(habits, "pair", pair), pair: Some(pair), command, is_read }
     }
 
-    /// The command with the real keys.
+    /// The command's arguments, with the placeholders `A` and `B` replaced by the real key names.
     pub fn arguments(&self) -> Vec<Bytes> {
         let argument = |word: &str| match word {
             KEY_A => self.key.clone(),
@@ -140,14 +140,14 @@ impl Request {
         self.command.split(' ').map(argument).collect()
     }
 
-    /// The entry for the pair's history, if it has one.
+    /// Turns the finished command into an entry for the checker. None if the history of its keys is not checked.
     pub fn finish(
         self,
         mut came: CallOutcome,
         start: (Time, Generation),
         end: (Time, Generation),
     ) -> Option<CollectionCall> {
-        // XREADGROUP replies with the name of the key.
+        // XREADGROUP replies with the key's name. Replace it with the placeholder that the reference model uses.
         if let CallOutcome::Answer(Reply::NestedMap(streams)) = &mut came {
             for (name, _) in streams {
                 match name {
@@ -169,7 +169,7 @@ fn kind(pair: u32) -> Kind {
     Kind::ALL[pair as usize % Kind::ALL.len()]
 }
 
-/// The first key of a pair. Its hash tag keeps the second key in the same slot.
+/// The name of the first key of a pair. Its hash tag keeps the second key in the same slot.
 fn key(habits: &Workload, prefix: &str, pair: u32) -> Bytes {
     habits.key_name(pair, &format!("{{{prefix}:{pair}}}"))
 }

@@ -12,29 +12,29 @@ use keyval_engine::keyspace::Kind;
 /// The number of distinct members that most commands use.
 const MEMBERS: u32 = 6;
 
-/// A bulk write adds up to this many elements.
+/// The most elements that one multi-element write adds to a collection.
 const BULK: u32 = 30;
 
-/// The length of the one long member, which exceeds the simulator's small chunks.
+/// The length of the one long member. It exceeds the small chunk sizes with which simulated meshes stream replicas.
 const LONG_MEMBER_BYTES: usize = 600;
 
-/// Partial writes to a string begin below this offset, so that it has up to three blocks.
+/// Partial writes to a string begin below this offset, so that the engine stores the string in up to three blocks.
 const STRING_BYTES: u32 = 2_000;
 
 /// An expiry that no simulated clock reaches, in Unix milliseconds.
 const FAR_FUTURE_MS: u64 = 100_000_000_000_000;
 
-/// Generates one command.
+/// Generates one random command on a pair of collection keys.
 pub(crate) struct Generator<'a> {
-    /// A number that no other command writes.
+    /// A number that no other command writes, from which this command's values are made.
     pub unique: u64,
-    /// The percentage of long values.
+    /// The percentage of written values that are padded to be long.
     pub long: u32,
     pub random: &'a mut ChaCha8Rng,
 }
 
 impl Generator<'_> {
-    /// A read that the model knows.
+    /// A random read whose reply the checker's reference model can predict.
     pub fn read(&mut self, kind: Kind) -> String {
         let (key, _) = self.keys();
         let (member, index) = (self.member(), self.below(4));
@@ -62,7 +62,7 @@ impl Generator<'_> {
         }
     }
 
-    /// A write that the model knows.
+    /// A random write whose effect the checker's reference model can predict.
     pub fn write(&mut self, kind: Kind) -> String {
         let (key, other) = self.keys();
         match (self.below(20), kind) {
@@ -78,7 +78,7 @@ impl Generator<'_> {
         }
     }
 
-    /// Any write, including those that depend on the clock or on randomness, which the model does not know.
+    /// Any random write, including those that depend on the clock or on randomness, which the reference model cannot predict.
     pub fn unchecked_write(&mut self, kind: Kind) -> String {
         let (key, other) = self.keys();
         let (member, ttl_ms) = (self.member(), 1 + self.below(4_000));
@@ -175,7 +175,7 @@ impl Generator<'_> {
         }
     }
 
-    /// The key that the command is about, which is mostly the first, and the other key.
+    /// The placeholders for the command's main key, which is usually `A`, and for the other key of the pair.
     fn keys(&mut self) -> (&'static str, &'static str) {
         if self.random.gen_ratio(3, 4) { (KEY_A, KEY_B) } else { (KEY_B, KEY_A) }
     }
@@ -195,7 +195,7 @@ impl Generator<'_> {
         String::from_utf8_lossy(&values::text(self.unique, chance(self.long, self.random))).into_owned()
     }
 
-    /// The arguments for many elements, each made from a member and a number.
+    /// The arguments of a multi-element write. `element` formats each from a member name and a number.
     fn bulk(&mut self, element: impl Fn(&str, u64) -> String) -> String {
         let numbers = 1..=u64::from(1 + self.below(BULK));
         numbers.map(|number| element(&format!("m{number}"), self.unique + number)).collect::<Vec<_>>().join(" ")

@@ -12,27 +12,28 @@ use super::teller::{Keys, multi};
 use crate::checker::{ListAccess, ListOutcome, ListTransaction};
 use crate::clock::Time;
 
-/// The number of lists in a round. The first and the last share a range.
+/// How many lists the transactions work on at a time. The first and the last are in the same range.
 pub const LISTS: usize = 4;
 
 const MAX_ACCESSES: usize = 4;
 
-/// Takes a key and an element for each access, where 0 stands for a read. It has tabs, because spaces separate arguments.
+/// A Lua script whose arguments are pairs of a key and an element to append, where 0 means a read. It uses tabs as white space, because
+/// commands are split into arguments at spaces.
 const SCRIPT: &str = "local\tr={};for\ti=1,#ARGV,2\tdo\tr[#r+1]=ARGV[i+1]=='0'and(redis.call('LRANGE',ARGV[i],0,-1))\
                       or(redis.call('RPUSH',ARGV[i],ARGV[i+1]))end;return(r)";
 
-/// One transaction or single command, command by command.
+/// A client's transaction or single command on lists, which is sent one command at a time.
 #[derive(Clone, Debug)]
 pub struct ListTask {
     /// The transaction, with the replies that have arrived so far.
     pub transaction: ListTransaction,
-    /// The remaining commands, of which the first is running.
+    /// The commands that have no reply yet. The first is in flight.
     commands: VecDeque<String>,
     is_plain: bool,
 }
 
 impl ListTask {
-    /// A single command, a `MULTI` or a script. `id` must be unique and positive.
+    /// Draws random appends and reads, sent as a single command, a `MULTI` or a script. `id` must be unique and positive.
     pub fn draw((round, id): (u64, u64), start: Time, may_write: bool, random: &mut ChaCha8Rng) -> Self {
         let count = if random.gen_ratio(1, 3) { 1 } else { random.gen_range(2..=MAX_ACCESSES) };
         let writes = may_write && random.gen_ratio(2, 3);
@@ -49,7 +50,7 @@ impl ListTask {
         task
     }
 
-    /// Reads all lists.
+    /// A transaction that reads all lists, so that the checker sees their final contents.
     pub fn audit(name: (u64, u64), start: Time) -> Self {
         Self::in_multi(name, start, (0..LISTS).map(|list| ListAccess::Read { list, elements: None }).collect())
     }
@@ -63,7 +64,7 @@ impl ListTask {
         Self { transaction, commands, is_plain: false }
     }
 
-    /// The script declares only the keys of its first accesses.
+    /// The transaction as an `EVAL` command that declares only the keys of its first `declared` accesses.
     fn script(&self, declared: usize) -> String {
         let all = || self.transaction.accesses.iter().map(|access| arguments(self.transaction.round, access));
         let keys: String = all().take(declared).map(|(key, _)| format!(" {key}")).collect();
@@ -81,7 +82,7 @@ impl ListTask {
         &self.commands[0]
     }
 
-    /// Takes the reply to that command. Returns whether the task is over.
+    /// Handles the reply to the command in flight. Returns whether the transaction has ended.
     pub fn receive(&mut self, reply: &Reply, now: Time) -> bool {
         self.commands.pop_front();
         self.transaction.outcome = match reply {
@@ -110,7 +111,7 @@ impl ListTask {
     }
 }
 
-/// The key of an access, and its element or 0.
+/// The key of the list to access, and the element to append or 0 for a read.
 fn arguments(round: u64, access: &ListAccess) -> (String, u64) {
     match *access {
         ListAccess::Append { list, element, .. } => (Keys::Round(round).list(list), element),

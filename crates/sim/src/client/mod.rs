@@ -1,9 +1,9 @@
 //! Simulated clients that generate load and record histories for the `checker` module.
 //!
 //! A client sends one command or a short pipeline to any node, waits for the replies until its timeout, pauses, and sometimes
-//! switches nodes. It writes unique values to registers and reads them, increments counters, runs other string commands on
-//! `objects`, and works on every data type (`collections`). It also expires, extends, deletes and recreates keys that have no
-//! history, which only the comparison of replicas checks.
+//! switches nodes. It writes unique values to registers (keys that get only `GET` and `SET`) and reads them, increments counters, runs
+//! other string commands on `objects`, and works on every data type (`collections`). It also expires, extends, deletes and
+//! recreates keys whose history is not recorded, which only the comparison of replicas checks.
 
 mod collections;
 pub(crate) mod commands;
@@ -30,22 +30,23 @@ use keyval_types::{Database, Generation, RangeId};
 
 pub use crate::deprecated::client::*;
 
-/// The workload of a client.
+/// The mix of commands that a simulated client sends, and their timing.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
-    /// The number of registers.
+    /// The number of registers: keys that get only `GET` and `SET`.
     pub keys: u32,
     /// Confines all keys to this many slots, so that a range holds many keys. With 0, keys have no hash tag.
     pub crowd: u32,
     /// The percentage of operations that write.
     pub writes: u32,
-    /// The percentage of operations on neither registers nor objects. Half increment counters, and half use keys without a history.
+    /// The percentage of operations that are split evenly between `INCR` on counters and commands on keys whose history is not checked.
     pub others: u32,
-    /// The percentage of the remaining operations that go to objects. The rest go to registers.
+    /// Of the operations left after `collections` and `others`, the percentage that are varied string commands. The rest are
+    /// `GET` and `SET`.
     pub objects: u32,
-    /// The percentage of operations on collections. It is drawn before `others` and `objects`.
+    /// The percentage of all operations that work on collections. The shares in `others` and `objects` apply to the rest.
     pub collections: u32,
-    /// The percentage of values that are long.
+    /// The percentage of written values that are padded to between 200 and 2,000 bytes.
     pub long: u32,
     /// The percentage of requests that pipeline several commands.
     pub batches: u32,
@@ -60,7 +61,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// A workload of registers only, without pipelining.
+    /// A workload of `GET` and `SET` only, without pipelining.
     pub const PLAIN: Self = Self {
         keys: 24,
         crowd: 0,
@@ -78,7 +79,7 @@ impl Workload {
 }
 
 impl Workload {
-    /// The key with this name. If `crowd` is set, `number` chooses its hash tag.
+    /// Builds a key name from `rest`. If `crowd` confines the keys to a few slots, `number` chooses the hash tag that is prepended.
     fn key_name(&self, number: u32, rest: &str) -> Bytes {
         Bytes::from(match self.crowd {
             0 => rest.to_string(),
@@ -93,10 +94,10 @@ impl Default for Workload {
     }
 }
 
-/// A simulated client.
+/// A simulated client, which sends random commands and records their outcomes for the checkers.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// The client's workload.
+    /// The mix of commands that the client sends, and their timing.
     pub habits: Workload,
     /// The host to which the client is connected.
     pub at: Host,
@@ -131,15 +132,15 @@ struct PendingOperation {
 
 #[derive(Clone, Debug)]
 enum OperationKind {
-    /// Writes this value to a register, or reads the register if there is no value.
+    /// Writes the value to the register (`GET`/`SET` key) with this number, or reads the register if there is no value.
     Register(u32, Option<u64>),
     /// Increments a counter.
     Counter(u32),
-    /// A command on an object.
+    /// A string command on an object: a key whose history is searched for a linearization.
     Object((u32, u32), ObjectCommand),
-    /// A command on a pair of collections.
+    /// A command on a pair of collection keys.
     Collection(collections::Request),
-    /// A command on a key without a history.
+    /// A command on a key whose history is not recorded. Only the comparison of replicas checks it.
     Other,
 }
 
@@ -151,16 +152,16 @@ enum RetryTarget {
     RetiredKey,
 }
 
-/// A finished operation, to be added to a history.
+/// A client's finished operation, to be passed to the linearizability checker for its kind of key.
 #[derive(Clone, Debug)]
 pub enum HistoryEntry {
-    /// An operation on a register.
+    /// A `GET` or `SET` on a key that gets no other commands.
     Operation(Operation),
     /// An increment of a counter.
     Counted(Increment),
-    /// A command on an object.
+    /// A string command on a key that also gets `INCR`, `APPEND` and conditional writes.
     Called(Call),
-    /// A command on a pair of collections.
+    /// A command on a pair of collection keys.
     CollectionCall(CollectionCall),
 }
 
@@ -288,7 +289,7 @@ impl Client {
         (OperationKind::Collection(request), arguments)
     }
 
-    /// Prefixes the key with its kind, so that registers, counters and other keys do not collide.
+    /// The name of the key with this number. It starts with `kind`, so that keys of different workloads do not collide.
     fn name_of(&self, kind: &str, key: u32) -> Bytes {
         self.habits.key_name(key, &format!("{kind}:{key}"))
     }
@@ -303,7 +304,7 @@ impl Client {
         self.pending.get(index)?.as_ref().map(|busy| busy.range)
     }
 
-    /// Records the outcome of the command at this position in the pipeline. Returns the entry for its history, if any.
+    /// Records the outcome of the command at this position in the pipeline. Returns the entry for the checkers, if it has one.
     pub fn record_outcome(
         &mut self,
         now: (Time, Generation),
@@ -377,7 +378,7 @@ pub(crate) fn outcome_of(outcome: &RequestOutcome) -> CallOutcome {
     }
 }
 
-/// The history entry for a register. None for a read that failed.
+/// Classifies a finished `SET` of `written`, or a `GET` if that is None, for the register checker. None for a read that failed.
 fn kind_of(written: Option<u64>, came: CallOutcome) -> Option<Kind> {
     Some(match (written, came) {
         (Some(value), CallOutcome::Answer(Reply::Simple(_))) => Kind::Wrote(value),
@@ -389,13 +390,13 @@ fn kind_of(written: Option<u64>, came: CallOutcome) -> Option<Kind> {
     })
 }
 
-/// Whether a command was refused because a node is full.
+/// Whether a command was refused because a node has reached its memory limit.
 fn is_out_of_memory(outcome: &RequestOutcome) -> bool {
     matches!(outcome, RequestOutcome::Reply(Reply::Error(error)) if error.starts_with("OOM"))
 }
 
-/// Whether an error guarantees that the command was not applied. Any other error, except a command's own, leaves the outcome
-/// unknown.
+/// Whether an error guarantees that the command was not applied. Any other error leaves the outcome unknown, unless the command itself
+/// raised it, as with `WRONGTYPE`.
 pub(crate) fn is_refusal(error: &str) -> bool {
     ["TRYAGAIN", "CLUSTERDOWN", "MOVED", "LOADING", "OOM"].iter().any(|word| error.starts_with(word))
         || error.contains("feature level")
@@ -406,12 +407,12 @@ fn is_command_error(error: &str) -> bool {
     ["ERR", "WRONGTYPE", "NOGROUP", "BUSYGROUP"].iter().any(|code| error.starts_with(code))
 }
 
-/// A random command on a key without a history. There are few such keys, so that commands interact.
+/// A random command for a key whose history is not checked. There are few such keys, so that commands interact.
 fn unchecked_command(name: &[u8], random: &mut ChaCha8Rng) -> Vec<Bytes> {
     let name = String::from_utf8_lossy(name).into_owned();
     let span = random.gen_range(1..4_000).to_string();
     let arguments = match random.gen_range(0..9) {
-        // The value is longer than the commands that modify it, so command replication sends those commands.
+        // Replication in command mode ships a command only if it is shorter than the value that it changes, so use a long value.
         0 => vec!["SET", &name, "a value that is longer than the words of the commands that change it", "PX", &span],
         1 | 8 => vec!["APPEND", &name, "+"],
         2 => vec!["DEL", &name],

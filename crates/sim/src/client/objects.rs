@@ -14,20 +14,20 @@ use super::values;
 use crate::checker::{Call, CallOutcome, ObjectCommand};
 use keyval_messages::client::Reply;
 
-/// The maximum number of objects. It is small, so that clients contend for them.
+/// The maximum number of objects (string keys under test) in use at a time. It is small, so that clients contend for them.
 pub(super) const OBJECTS: u32 = 4;
 
-/// An object moves to a new key after this many operations.
+/// Clients move on to a fresh key after this many operations, to keep each history cheap to check.
 const MAX_OPERATIONS: u32 = 40;
 
-/// An object moves to a new key after this many operations of unknown outcome.
+/// Clients move on to a fresh key after this many operations of unknown outcome, to keep each history cheap to check.
 const MAX_UNKNOWN: u32 = 3;
 
-/// The current and retired keys of all objects and collections. All clients share them.
+/// Tracks which string and collection keys the clients use now, and which they have moved on from. All clients share it.
 #[derive(Debug, Default)]
 pub struct KeyRotation {
     current: BTreeMap<u32, Era>,
-    /// The keys of past eras, oldest first. Clients no longer use them.
+    /// The string keys that clients have moved on from, oldest first.
     retired: VecDeque<(u32, u32)>,
     pub(super) collections: Pairs,
 }
@@ -37,12 +37,12 @@ struct Era {
     number: u32,
     operations: u32,
     unknown: u32,
-    /// The value that a client last observed.
+    /// The key's value as a client last observed it, which the next compare-and-swap expects.
     last_seen: Option<Bytes>,
 }
 
 impl KeyRotation {
-    /// The key for the next operation on an object. Starts a new era if the current one is used up.
+    /// The key for the next operation on an object (a string under test). Moves to a fresh key once the history is long enough.
     pub(super) fn next_key(&mut self, object: u32) -> (u32, u32) {
         let era = self.current.entry(object).or_default();
         if era.operations >= MAX_OPERATIONS || era.unknown >= MAX_UNKNOWN {
@@ -53,12 +53,12 @@ impl KeyRotation {
         (object, era.number)
     }
 
-    /// Takes the oldest retired key, which a client can delete to free memory.
+    /// Takes the oldest key that clients no longer use, which one of them can delete to free memory.
     pub(super) fn pop_retired(&mut self) -> Option<(u32, u32)> {
         self.retired.pop_front()
     }
 
-    /// Records the outcome of a call.
+    /// Updates the key's count of unknown outcomes and its last observed value from a finished call.
     pub(super) fn record(&mut self, call: &Call) {
         let Some(era) = self.current.get_mut(&call.key.0).filter(|era| era.number == call.key.1) else { return };
         era.unknown += u32::from(call.came == CallOutcome::Unknown);
@@ -85,12 +85,12 @@ impl KeyRotation {
     }
 }
 
-/// The key name of an object in an era.
+/// The key name for an object (a string under test). `era` counts how often the object has moved to a fresh key.
 pub(super) fn name((object, era): (u32, u32)) -> String {
     format!("object:{object}:{era}")
 }
 
-/// A random write to an object, with a value made from `number` and padded if `long`.
+/// A random string write, with a value made from `number` and padded if `long`.
 pub(super) fn random_write(
     object: u32,
     (number, long): (u64, bool),
@@ -133,7 +133,7 @@ mod tests {
         let side = (Time(0), Generation(0));
         let unknown =
             |key| Call { key, asked: ObjectCommand::Delete, came: CallOutcome::Unknown, start: side, end: side };
-        // Unknown outcomes on a retired key do not count.
+        // Unknown outcomes on a key that was already replaced do not count against the current key.
         [(3, 0), (3, 0), (3, 1), (3, 1)].into_iter().for_each(|key| eras.record(&unknown(key)));
         assert_eq!(eras.next_key(3), (3, 1));
         eras.record(&unknown((3, 1)));

@@ -1,7 +1,7 @@
-//! A client that moves money between accounts atomically, and audits them.
+//! The transfer client (*teller*), which moves money between accounts atomically, and audits them by reading all balances at once.
 //!
-//! A missing account holds zero and a balance may be negative, so the total is always zero, also in a range that began empty again.
-//! Where the accounts span ranges, money is also kept as *coins*: the elements of lists, each worth 1.
+//! A missing account holds zero and a balance may be negative, so the total is always zero, even after a range has restarted empty.
+//! Where the accounts span ranges, money is also kept as *coins*: the elements of lists (*purses*), each worth 1.
 
 use std::collections::VecDeque;
 
@@ -11,48 +11,49 @@ use rand_chacha::ChaCha8Rng;
 
 use super::lists::LISTS;
 
-/// Few, so that transfers conflict.
+/// The number of accounts. It is small, so that transfers conflict.
 const ACCOUNTS: usize = 3;
 
-/// Has no spaces, because they separate the arguments of a command.
+/// A Lua script that moves an amount between two accounts. It has no spaces, because commands are split into arguments at spaces.
 const SCRIPT: &str = "redis.call('SET',KEYS[1],(redis.call('GET',KEYS[1])or(0))-ARGV[1]);\
                       return(redis.call('INCRBY',KEYS[2]or(ARGV[2]),ARGV[1]))";
 
-/// The key that counts a ledger's entries. Each is announced as this name followed by its number.
+/// A counter key that some transfers increment. Each new value is published, appended to this name, to test pub/sub under faults.
 pub const LEDGER: &str = "{bank}ledger";
 
-/// Makes an entry, publishes its name, and causes a notification with that name.
+/// A Lua script that increments the `LEDGER` counter, publishes the new value, and triggers a keyspace notification that carries
+/// it too.
 const LEDGER_SCRIPT: &str = "return(function(name)redis.call('PUBLISH','entries',name);redis.call('SET',name,1);\
                              return(redis.call('DEL',name))end)(KEYS[1]..redis.call('INCR',KEYS[1]))";
 
-/// How a teller makes a transfer atomic.
+/// How a client makes a transfer between two accounts atomic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
     /// `DECRBY` and `INCRBY` inside `MULTI`.
     Increments,
     /// Reads both balances under `WATCH`, and sets them inside `MULTI`.
     Watched,
-    /// The same without `WATCH`. That is wrong, and shows that the checker notices.
+    /// Reads both balances without `WATCH`, and sets them inside `MULTI`. That is a race, and shows that the checker notices.
     Unguarded,
     /// A script reads one balance and writes both.
     Script,
-    /// Like `Increments`, with an entry in the ledger that is announced.
+    /// `DECRBY` and `INCRBY` inside `MULTI`, together with a script that increments a counter and publishes its value.
     Announced,
-    /// Like `Script`, but the second account is not declared.
+    /// A script that moves the amount, but does not declare the second account as a key.
     UndeclaredScript,
-    /// Turns 1 from an account into a coin, inside `MULTI`.
+    /// Takes 1 from an account and pushes a list element that is worth 1 (a coin), inside `MULTI`.
     Minted,
-    /// Moves a coin with `LMOVE`.
+    /// Moves a list element that is worth 1 (a coin) to another list, with `LMOVE`.
     Moved,
-    /// Adds nothing to an account, outside any transaction.
+    /// Runs `INCRBY 0` on an account, so that a write outside any transaction competes with the transfers.
     Plain,
 }
 
 impl Method {
-    /// The correct methods.
+    /// The transfer methods that must keep the total intact, for accounts in one range.
     pub const CORRECT: &[Self] = &[Self::Increments, Self::Watched, Self::Script];
 
-    /// The methods for accounts in several ranges.
+    /// The transfer methods that are used when the accounts are in different ranges.
     pub const SPANNING: &[Self] = &[
         Self::Increments,
         Self::Watched,
@@ -64,24 +65,24 @@ impl Method {
     ];
 }
 
-/// The keys that a task works on.
+/// The set of keys that a transfer or audit works on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys {
     /// Accounts in one range.
     Bank,
-    /// Accounts, purses and lists in three ranges, which only the round with this number uses.
+    /// Accounts and lists in three ranges. Clients regularly move to a fresh set of these keys (a round), which this number identifies.
     Round(u64),
 }
 
 impl Keys {
-    /// The hash tags of a round. They are in different ranges of any sharded database.
+    /// The hash tags that spread the keys over three ranges, in any sharded database.
     pub const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
 
     fn account(self, number: usize) -> String {
         self.key("account", number)
     }
 
-    /// A list of coins.
+    /// The key of a list whose elements each count as 1 in the total of all balances.
     fn purse(self, number: usize) -> String {
         self.key("purse", number)
     }
@@ -97,19 +98,19 @@ impl Keys {
         }
     }
 
-    /// All keys of a round.
+    /// The names of all account and list keys in this set, so that they can be deleted.
     pub fn all(self) -> impl Iterator<Item = String> {
         let money = (0..ACCOUNTS).flat_map(move |number| [self.account(number), self.purse(number)]);
         money.chain((0..LISTS).map(move |number| self.list(number)))
     }
 }
 
-/// The result of a teller's task.
+/// The result of a client's transfer or audit (an atomic read of all balances).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finished {
     /// A transfer was applied.
     Transfer,
-    /// A watched key changed, or a command failed.
+    /// Neither a transfer nor a read is known to have succeeded: a watched key changed, or a command failed.
     Nothing,
     /// An atomic read returned these balances.
     Audit(Vec<i64>),
@@ -125,22 +126,22 @@ struct Transfer {
 
 #[derive(Clone, Debug)]
 enum Stage {
-    /// Reads the balances of a transfer, and has these so far.
+    /// The client is reading the two balances that this transfer will overwrite, and has received these so far.
     Reading(Transfer, Vec<i64>),
     Writing,
     Auditing,
 }
 
-/// One transfer or audit, command by command.
+/// One transfer, or one audit of all balances, which a client sends one command at a time.
 #[derive(Clone, Debug)]
 pub struct Task {
     stage: Stage,
-    /// The remaining commands, of which the first is running.
+    /// The commands that have no reply yet. The first is in flight.
     commands: VecDeque<String>,
 }
 
 impl Task {
-    /// An audit, or a transfer by one of the methods.
+    /// Draws either a read of all balances, or a transfer that uses one of `methods`.
     pub fn draw(keys: Keys, methods: &[Method], random: &mut ChaCha8Rng) -> Self {
         if random.gen_ratio(1, 3) {
             return Self::audit(keys);
@@ -151,7 +152,7 @@ impl Task {
         Self::transfer(transfer, methods[random.gen_range(0..methods.len())])
     }
 
-    /// Reads all balances and counts all coins.
+    /// A transaction that reads all balances and the lengths of the lists that also hold money, so that the total can be checked.
     pub fn audit(keys: Keys) -> Self {
         let balances = (0..ACCOUNTS).map(|number| format!("GET {}", keys.account(number)));
         let coins = (0..ACCOUNTS).filter(|_| keys != Keys::Bank).map(|number| format!("LLEN {}", keys.purse(number)));
@@ -183,7 +184,7 @@ impl Task {
         Self { stage, commands }
     }
 
-    /// Whether the task may write.
+    /// Whether this is a transfer, as opposed to a read of all balances.
     pub fn writes(&self) -> bool {
         !matches!(self.stage, Stage::Auditing)
     }
@@ -193,7 +194,7 @@ impl Task {
         &self.commands[0]
     }
 
-    /// Takes the reply to that command. None if there is another.
+    /// Handles the reply to the command in flight. Returns the result, or None if more commands follow.
     pub fn receive(&mut self, reply: &Reply) -> Option<Finished> {
         self.commands.pop_front();
         match (&mut self.stage, reply) {

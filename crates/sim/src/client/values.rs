@@ -6,13 +6,13 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 
-/// The minimum and maximum length of the padding, in bytes.
+/// The minimum and maximum number of bytes that are appended to make a value long.
 const PADDING: (usize, usize) = (200, 2_000);
 
 /// Stands for a corrupt value. No client writes this number.
 const INVALID: u64 = u64::MAX;
 
-/// Encodes a number as a value.
+/// Encodes a number as a value in decimal, followed by padding if `long`.
 pub(super) fn text(number: u64, long: bool) -> Bytes {
     let mut text = number.to_string();
     if long {
@@ -21,7 +21,7 @@ pub(super) fn text(number: u64, long: bool) -> Bytes {
     Bytes::from(text)
 }
 
-/// Decodes a value. Returns `INVALID` if `text` could not have produced it.
+/// Decodes a value to its number. Returns `INVALID` if the value is truncated or otherwise corrupt.
 pub(super) fn number(bytes: &Bytes) -> u64 {
     let digits = bytes.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let number = std::str::from_utf8(&bytes[..digits]).ok().and_then(|text| text.parse().ok()).unwrap_or(INVALID);

@@ -1,7 +1,8 @@
-//! Manual control of connections for scenarios: holding one direction of a lane indefinitely, and resetting connections.
+//! Manual control of connections for scenarios: holding back the traffic of one lane (control, data or bulk) in one direction, and
+//! resetting connections.
 //!
-//! A hold models a slow network, not a cut. Connections do not time out, new ones can be opened, and held frames arrive in order on
-//! release, even if their connection broke in the meantime.
+//! A hold models a slow network, not a partition. Connections do not time out, new ones can be opened, and held frames arrive in order
+//! on release, even if their connection was closed in the meantime.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::{Break, Connection, Context, Event, Host, Network};
 use keyval_messages::peer::Lane;
 
 impl Network {
-    /// Delays all frames on `lane` from `from` to `to` until they are released.
+    /// Delays all frames from `from` to `to` on one connection lane (control, data or bulk) until `release` is called.
     pub fn hold(&mut self, from: Host, to: Host, lane: Lane) {
         self.holds.insert((from, to, lane));
         for connection in self.connections.values_mut().filter(|it| it.lane == lane) {
@@ -18,7 +19,7 @@ impl Network {
         }
     }
 
-    /// Releases all held lanes from `from` to `to`.
+    /// Delivers the frames from `from` to `to` that `hold` has delayed, and stops delaying them.
     pub fn release(&mut self, from: Host, to: Host, context: &mut Context<'_>) {
         self.holds.retain(|held| (held.0, held.1) != (from, to));
         for (id, connection) in self.connections.iter_mut() {
@@ -30,7 +31,7 @@ impl Network {
         }
     }
 
-    /// Releases all held lanes.
+    /// Delivers all frames that `hold` has delayed between any hosts, and stops delaying them.
     pub fn release_all(&mut self, context: &mut Context<'_>) {
         while let Some((from, to, _)) = self.holds.first().copied() {
             self.release(from, to, context);
@@ -48,7 +49,7 @@ impl Network {
 }
 
 impl Connection {
-    /// Schedules the arrival of delayed frames, unless a cut or a hold still blocks them.
+    /// Schedules the arrival of delayed frames, unless a partition or a scenario's `hold` still blocks them.
     pub(super) fn resume_delivery(&mut self, id: u64, way: usize, delay: Duration, context: &mut Context<'_>) {
         let to = self.ends[1 - way].host;
         let kept = &mut self.directions[way];

@@ -19,24 +19,24 @@ pub struct Host(pub usize);
 pub struct Side {
     /// The host of the process.
     pub host: Host,
-    /// The node's id.
+    /// The node that the process runs as.
     pub node: NodeId,
     /// The node's incarnation.
     pub life: Incarnation,
 }
 
-/// The delays and random failures of the network, apart from cuts.
+/// The delays and random connection resets of the simulated network. Partitions are separate.
 #[derive(Clone, Copy, Debug)]
 pub struct NetworkConditions {
     /// The minimum and the usual maximum delay of a frame.
     pub delay: (Duration, Duration),
     /// How many frames in 10,000 get an extra delay.
     pub late: u32,
-    /// The maximum extra delay.
+    /// The maximum extra delay of the few frames that are late.
     pub late_by: Duration,
-    /// How many frames in a million break their connection.
+    /// How many frames in a million cause a reset of their connection.
     pub breaks: u32,
-    /// The minimum and maximum time until a cut connection with frames in flight times out.
+    /// The minimum and maximum time until a partitioned connection with frames in flight times out.
     pub patience: (Duration, Duration),
 }
 
@@ -57,51 +57,51 @@ impl Default for NetworkConditions {
 pub enum Event {
     /// A frame reaches its receiver.
     Arrive {
-        /// The receiver.
+        /// The host at which the frame arrives.
         to: Host,
-        /// The id of the connection.
+        /// The id of the connection that carries the frame.
         connection: u64,
         /// The direction: [`TO_CALLEE`] or [`TO_CALLER`].
         way: usize,
     },
-    /// One end notices that a connection has broken.
+    /// One end notices that its connection was closed, reset or has timed out.
     Notice {
-        /// The host that notices.
+        /// The host that notices the end of the connection.
         host: Host,
-        /// The id of the connection.
+        /// The id of the connection that has ended.
         connection: u64,
-        /// The caller and the callee.
+        /// The process that dialled the connection, and the process that accepted it.
         ends: [Side; 2],
-        /// The connection's lane.
+        /// Whether the connection carried control, data or bulk traffic.
         lane: Lane,
     },
-    /// A dial completes or times out.
+    /// A connection attempt completes or times out.
     Dialled {
-        /// The caller's host.
+        /// The host that is dialling.
         from: Host,
-        /// The peer and lane of the link.
+        /// The node that is dialled, and the connection lane (control, data or bulk).
         link: (NodeId, Lane),
-        /// The number of the attempt.
+        /// The id of the connection attempt. The event is stale if a later attempt has started.
         attempt: u64,
         /// Whether the attempt has timed out.
         timed_out: bool,
     },
     /// The backoff after a failed dial has ended.
     Redial {
-        /// The caller's host.
+        /// The host that dials again.
         from: Host,
-        /// The peer and lane of the link.
+        /// The node to dial, and the connection lane (control, data or bulk).
         link: (NodeId, Lane),
-        /// The number of the failed attempt.
+        /// The id of the connection attempt that failed. The event is stale if a later attempt has started.
         attempt: u64,
     },
-    /// A cut connection times out, if it has frames in flight.
+    /// A connection that is blocked by a partition times out, if it has frames in flight.
     Patience {
-        /// The id of the connection.
+        /// The id of the connection that may time out.
         connection: u64,
-        /// The direction that is cut.
+        /// The direction that the partition blocks: `TO_CALLEE` or `TO_CALLER`.
         way: usize,
-        /// The id of the cut. The event is stale if that cut has healed.
+        /// The id of the partition. The event is stale if that partition has healed.
         cut: u64,
     },
 }
@@ -121,9 +121,9 @@ impl Event {
 /// The payload of a frame. Only a sample of the messages is also encoded, which tests the codec without dominating the run time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FramePayload {
-    /// The encoded frame, or empty if this message is not in the sample.
+    /// The encoded frame. Empty for most messages, because only a sample of them is run through the codec.
     pub bytes: BytesMut,
-    /// The message itself.
+    /// The message as a value, which is delivered whether or not it was also encoded.
     pub said: Option<Box<PeerMessage>>,
 }
 
@@ -132,33 +132,33 @@ pub struct FramePayload {
 pub enum Notification {
     /// A frame has arrived.
     Frame {
-        /// The receiver.
+        /// The host at which the frame has arrived.
         to: Host,
-        /// The sender.
+        /// The process that sent the frame.
         from: Side,
         /// The id of the connection, on which replies can be sent.
         connection: u64,
-        /// The connection's lane.
+        /// Whether the connection carries control, data or bulk traffic.
         lane: Lane,
-        /// The payload.
+        /// The message in the frame.
         parcel: FramePayload,
     },
-    /// An outgoing link has connected.
+    /// An outgoing connection has been established.
     Up {
-        /// The host that owns the link.
+        /// The host that dialled the connection.
         host: Host,
         /// The node at the other end.
         peer: NodeId,
-        /// The link's lane.
+        /// Whether the connection carries control, data or bulk traffic.
         lane: Lane,
     },
-    /// An outgoing link has broken.
+    /// An outgoing connection was closed, reset or has timed out.
     Down {
-        /// The host that owns the link.
+        /// The host that had dialled the connection.
         host: Host,
         /// The node at the other end.
         peer: NodeId,
-        /// The link's lane.
+        /// Whether the connection carried control, data or bulk traffic.
         lane: Lane,
     },
     /// An incoming connection has passed its handshake.
@@ -167,27 +167,27 @@ pub enum Notification {
         host: Host,
         /// The process that dialled.
         caller: Side,
-        /// The connection's lane.
+        /// Whether the connection carries control, data or bulk traffic.
         lane: Lane,
     },
-    /// The newest incoming connection from a peer has broken.
+    /// The newest incoming connection from a peer was closed, reset or has timed out.
     HungUp {
         /// The host that had accepted the connection.
         host: Host,
         /// The process that had dialled.
         caller: Side,
-        /// The connection's lane.
+        /// Whether the connection carried control, data or bulk traffic.
         lane: Lane,
     },
-    /// A dial has failed.
+    /// An attempt to connect to a peer has failed.
     Unreached {
-        /// The caller's host.
+        /// The host that dialled.
         host: Host,
         /// The node that was dialled.
         peer: NodeId,
-        /// The link's lane.
+        /// Whether the connection was meant for control, data or bulk traffic.
         lane: Lane,
-        /// Whether this was the first attempt after a break.
+        /// Whether this was the first attempt to reconnect after an established connection was lost.
         after_break: bool,
         /// Whether the connection was refused because no process listens.
         port_closed: bool,
@@ -196,16 +196,16 @@ pub enum Notification {
     },
     /// Batches of forwarded client commands were dropped before any of their bytes were sent.
     NotSent {
-        /// The sender's host.
+        /// The host that tried to forward the commands.
         host: Host,
-        /// The intended receiver.
+        /// The node to which the commands should have been forwarded.
         peer: NodeId,
-        /// The ids of the batches.
+        /// The ids of the dropped batches of commands.
         carries: Vec<u64>,
     },
 }
 
-/// The result of a dial.
+/// The result of an attempt to connect to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DialResult {
     /// The handshake succeeded between this caller and this callee.
@@ -230,7 +230,7 @@ pub enum Kind {
 /// The time, output buffers and randomness for one operation on the network.
 #[derive(Debug)]
 pub struct Context<'a> {
-    /// The true time.
+    /// The current simulation time, free of any node's clock drift.
     pub now: Time,
     /// Collects the events to schedule.
     pub later: &'a mut Vec<(Time, Event)>,
@@ -240,10 +240,10 @@ pub struct Context<'a> {
     pub random: &'a mut ChaCha8Rng,
 }
 
-/// The direction from the caller to the callee.
+/// The index of a connection's direction from the side that dialled to the side that accepted.
 pub const TO_CALLEE: usize = 0;
 
-/// The direction from the callee to the caller.
+/// The index of a connection's direction from the side that accepted to the side that dialled.
 pub const TO_CALLER: usize = 1;
 
 impl NetworkConditions {

@@ -1,4 +1,4 @@
-//! Routes each effect of a machine to another machine of the process, to a peer, or to the simulator. The production `actors` route
+//! Routes each effect of a state machine to another one in the process, to a peer, or to the simulator. The production `actors` route
 //! them the same way.
 
 use std::collections::BTreeMap;
@@ -95,7 +95,7 @@ impl Node {
                 }));
             }
             heartbeat::Effect::Full(full) => self.send_to_stores(|| store::Input::Full(full.clone())),
-            // The simulator does not use progress reports. The end of a long move is also reported as an event.
+            // The simulator ignores the progress of replica transfers. The end of a long one is also reported as an event.
             heartbeat::Effect::Progress(_) => {}
             heartbeat::Effect::Note(event) => self.observe(event, out),
         }
@@ -244,7 +244,7 @@ impl Node {
         self.mail.push_back(mail);
     }
 
-    /// Splits a batch by worker, and submits each part to its store.
+    /// Splits a batch of commands by the worker that owns each range, and submits each part to that worker's store.
     pub(super) fn submit_to_stores(&mut self, source: BatchSource, requests: Vec<Request>, out: &mut Vec<Out>) {
         let from = match source {
             BatchSource::Router { .. } => self.me().0,

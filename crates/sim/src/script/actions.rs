@@ -23,7 +23,7 @@ use keyval_types::{Database, Eviction, FeatureLevel, NodeId, SLOTS, Timing, Vers
 /// The largest wall clock jump that a scenario may ask for.
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-/// Creates a simulation, without hosts yet, from the arguments of `mesh`.
+/// Creates a simulation, without hosts yet, from the arguments of the scenario command `mesh`.
 pub(super) fn mesh(arguments: &mut Arguments) -> Result<World, Box<dyn Error>> {
     let factor = arguments.number("copies", 1)?;
     let failure_timeout = arguments.key_duration("timeout")?.unwrap_or(Duration::from_millis(500));
@@ -57,7 +57,7 @@ pub(super) fn mesh(arguments: &mut Arguments) -> Result<World, Box<dyn Error>> {
     Ok(world)
 }
 
-/// Rejects settings that a real node would reject, because the machines assume validated settings.
+/// Rejects settings that a real node would reject, because the state machines assume validated settings.
 fn validate(settings: MeshSettings) -> Result<MeshSettings, Box<dyn Error>> {
     let MeshSettings { ranges, factor, min_copies, voters, timing, .. } = &settings;
     let timeouts = Duration::from_millis(100)..=Duration::from_secs(60);
@@ -88,7 +88,7 @@ pub(super) fn start_mesh(
     }
     let workers = workers(arguments)?;
     let level = feature_level(arguments)?.unwrap_or(FeatureLevel::HIGHEST);
-    // Recording observations shifts the timing that most scenarios depend on.
+    // By default nodes do not report events for the mesh's history: that traffic would shift the timing that scenarios depend on.
     world.loses_observations = match arguments.key("observations").as_deref() {
         None => true,
         Some("yes") => false,
@@ -327,7 +327,7 @@ fn new(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error
     Ok(())
 }
 
-/// `level=`: the highest feature level of the build that a node runs.
+/// Parses the option `level=`: the highest feature level that the node's simulated build supports.
 fn feature_level(arguments: &mut Arguments) -> Result<Option<FeatureLevel>, Box<dyn Error>> {
     let Some(text) = arguments.key("level") else { return Ok(None) };
     let (lowest, highest) = (FeatureLevel::BASE, FeatureLevel::HIGHEST);

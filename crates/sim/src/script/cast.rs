@@ -10,7 +10,7 @@ use goldenscript::{Argument, Command};
 use super::{Arguments, CommandResult, shows};
 use crate::world::World;
 
-/// Which node each letter stands for.
+/// The node name for each letter (A, B, C and so on) that a scenario uses as an alias.
 #[derive(Debug, Default)]
 pub(super) struct Cast(BTreeMap<char, String>);
 
@@ -28,7 +28,7 @@ impl Cast {
         Ok(format!("{}\n", assignments.join(", ")))
     }
 
-    /// Replaces the letters in a command's arguments with node names.
+    /// Replaces the alias letters (A, B, C and so on) in a command's arguments with node names.
     ///
     /// # Errors
     /// Fails if a letter is unassigned, because the scenario would otherwise silently test something else.
@@ -42,7 +42,7 @@ impl Cast {
         Ok(command)
     }
 
-    /// Replaces the letters in a text with node names. If `A` is n2, then `Ab` is n2b, the next node on that host.
+    /// Replaces the alias letters in a text with node names. If `A` is n2, then `Ab` is n2b, the next node on that host.
     pub(super) fn node<'a>(&self, text: &'a str) -> Result<Cow<'a, str>, Box<dyn Error>> {
         let mut words: Vec<Cow<str>> = text.split(' ').map(Cow::from).collect();
         for word in &mut words {

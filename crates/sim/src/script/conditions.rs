@@ -11,13 +11,13 @@ use crate::world::{Watch, WatchAction, World};
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::{MemberState, ReplicaState, Role};
 
-/// A condition whose syntax has been validated.
+/// A condition of the scenario commands `until` and `expect`, whose syntax has been validated.
 #[derive(Clone, Debug)]
 pub(super) struct Condition {
     words: Vec<String>,
 }
 
-/// Parses a condition.
+/// Validates the arguments of `until` or `expect` as a condition.
 pub(super) fn parse(words: &[String]) -> Result<Condition, Box<dyn Error>> {
     let all: Vec<&str> = words.iter().map(String::as_str).collect();
     let known = match all.as_slice() {
@@ -56,7 +56,7 @@ impl Condition {
         matches!(self.words.get(1).map(String::as_str), Some("says" | "hears" | "proposes"))
     }
 
-    /// The watch that detects the condition, if it is an event.
+    /// The breakpoint (`Watch`) that stops the run at the message or proposal that the condition names. None for other conditions.
     pub(super) fn watch(&self, world: &World) -> Option<Watch> {
         let [by, action, word, rest @ ..] = self.words.as_slice() else { return None };
         let action = match action.as_str() {
@@ -70,7 +70,7 @@ impl Condition {
         Some(Watch::new(by.clone(), action, word.clone(), after("from").or_else(|| after("to")), range))
     }
 
-    /// Whether the condition holds now. `remembered` is the state at the last `remember`.
+    /// Whether the condition holds now. `remembered` is the mesh's state when the scenario last ran `remember`.
     pub(super) fn holds(&self, world: &World, remembered: &Summary) -> bool {
         let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
         let commander = || world.commander().map(|it| world.name(it.node));

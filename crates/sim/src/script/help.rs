@@ -127,7 +127,7 @@ pub const SHOWS: &[(&str, &str)] = &[
     ("show state", "all of it, on one line"),
 ];
 
-/// The whole reference, or the entries that mention the word `about`.
+/// The help text of the scenario language: all of it, or only the entries that mention the word `about`.
 pub(super) fn help(about: Option<&str>) -> String {
     let mut output = String::new();
     for (title, table) in [("Commands", COMMANDS), ("Shows", SHOWS), ("Conditions of `until` and `expect`", CONDITIONS)]
@@ -202,7 +202,8 @@ mod tests {
             words.insert(word.to_owned());
         }
         for (index, (name, meaning)) in all.iter().enumerate() {
-            // Skip the entry for client commands, and the one that only refers to `show`.
+            // Skip the help entries that have no options to compare: the one for client commands, and the one that only refers to
+            // `show`.
             if name.contains(':') || name.ends_with("...") {
                 continue;
             }
@@ -226,7 +227,7 @@ mod tests {
         };
         for item in CONDITIONS.iter().flat_map(|(name, _)| name.split(", ")) {
             let item = item.replace(['[', ']'], "");
-            // In `n4 up, suspect`, the second item needs the node's name too.
+            // In a help entry such as `n4 up, suspect`, the second item is a condition only with the node's name in front.
             assert!(is_one(&item) || is_one(&format!("n4 {item}")), "{item}");
         }
         let listed: String = CONDITIONS.iter().map(|(name, _)| format!("{name} ")).collect();

@@ -11,7 +11,7 @@ pub struct InteractiveScenario {
     scenario: Scenario,
 }
 
-/// The result of one line.
+/// The result of running one line of a scenario.
 #[derive(Debug)]
 pub struct LineResult {
     /// The trace events that occurred while the line ran.

@@ -52,13 +52,13 @@ pub struct Scenario {
     world: Option<World>,
     /// The state of the mesh when its changes were last printed.
     seen: Summary,
-    /// The state of the mesh at the last `remember`.
+    /// The state of the mesh when the scenario last ran the command `remember`.
     remembered: Summary,
-    /// The time of the last `remember`.
+    /// When the scenario last ran the command `remember`.
     remembered_at: Time,
-    /// The text of each `[later]` command whose reply has not been printed, by request id.
+    /// The text of each client command that is tagged `[later]` (do not wait) and whose reply is not printed yet, by request id.
     pending: BTreeMap<u64, String>,
-    /// The letters that the last `cast` assigned to nodes.
+    /// The alias letters (A, B, C and so on) that the scenario's last `cast` command assigned to nodes.
     cast: Cast,
     /// The level of detail of the trace.
     keep: TraceLevel,

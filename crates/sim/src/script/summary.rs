@@ -14,7 +14,7 @@ pub(super) struct Summary {
     pub commander: Option<(String, Term)>,
     /// The highest term that any running node knows.
     pub term: Term,
-    /// The newest version that any node published.
+    /// The newest dictionary version that any node has published.
     pub version: Version,
     /// The state of each node on the roster.
     pub roster: BTreeMap<String, MemberState>,
@@ -22,7 +22,7 @@ pub(super) struct Summary {
     pub voters: BTreeSet<String>,
     /// The epoch, generation and head of each range.
     pub chains: Vec<(Epoch, Generation, Option<String>)>,
-    /// How many ranges are served this instant.
+    /// How many ranges have a head that can answer at this instant.
     pub served: usize,
     /// The exit reason of each process that exited by itself.
     pub ended: BTreeMap<String, String>,

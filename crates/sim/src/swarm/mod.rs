@@ -38,26 +38,26 @@ pub use nemesis::{Fault, all_faults};
 
 pub use crate::deprecated::swarm::*;
 
-/// The mesh must recover within this time after the last fault, except for its balance.
+/// The mesh must recover within this time after the last fault. Rebalancing has a separate deadline.
 pub const HEALED_WITHIN: Duration = Duration::from_secs(45);
 
-/// After recovery, the mesh must be balanced within this many failure timeouts. Placement keeps two nodes that could not reach each
-/// other out of the same chain for 120 of them.
+/// After recovery, the mesh must be balanced within this many failure timeouts. It must exceed 120, which is how many of them placement
+/// waits before it puts two nodes that could not reach each other in one chain.
 pub const BALANCED_WITHIN_TIMEOUTS: u32 = 160;
 
-/// Shorter runs have no ledger, so that the seeds in `tests/regress` reproduce the same runs.
+/// Runs with a shorter fault phase omit the pub/sub workload, so that the seeds in `tests/regress` still reproduce their runs.
 const MIN_FAULT_TIME_FOR_LEDGER: Duration = Duration::from_secs(10);
 
 /// How long clients only read after the mesh has recovered.
 const READ_ONLY_TIME: Duration = Duration::from_secs(3);
 
-/// The length of the quiet phase.
+/// How long the recovered mesh is left idle before its replicas are compared.
 const QUIET_TIME: Duration = Duration::from_secs(5);
 
-/// Shorter runs have no job queue, so that the seeds in `tests/regress` reproduce the same runs.
+/// Runs with a shorter fault phase omit the blocking-pop workload, so that the seeds in `tests/regress` still reproduce their runs.
 const MIN_FAULT_TIME_FOR_QUEUE: Duration = Duration::from_secs(10);
 
-/// Shorter runs have no cross-range transactions, so that the seeds in `tests/regress` reproduce the same runs.
+/// Runs with a shorter fault phase omit cross-range transactions, so that the seeds in `tests/regress` still reproduce their runs.
 const MIN_FAULT_TIME_FOR_SPANNING: Duration = Duration::from_secs(10);
 
 /// The initial mesh sizes to draw from. Repeated entries are more likely.
@@ -79,7 +79,7 @@ pub struct Options {
     pub clients: usize,
     /// Restricts the run to these faults. With None, the seed alone decides.
     pub faults: Option<Vec<Fault>>,
-    /// Whether the fault injection sites inside the machines are enabled, independently of `faults`.
+    /// Whether the fault injection points inside the state machines are enabled, independently of `faults`.
     pub sites: bool,
     /// The level of detail of the trace.
     pub keep: TraceLevel,
@@ -114,7 +114,7 @@ pub struct Outcome {
     pub faults: BTreeMap<&'static str, u64>,
     /// The numbers of client operations that succeeded and that did not.
     pub operations: (u64, u64),
-    /// The number of histories that were too expensive to check.
+    /// The number of client histories on which the linearizability search gave up, because it was too expensive.
     pub unfinished: u64,
     /// The first violated invariant, if any.
     pub violation: Option<Violation>,
@@ -152,7 +152,7 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
     }
 }
 
-/// Draws a mesh and its nemesis from the seed.
+/// Draws a mesh and its fault injector (nemesis) from the seed.
 fn random_mesh(seed: u64, options: &Options) -> (World, Nemesis) {
     let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0x5EED);
     // Draw these even if the options override them, so that the later draws stay the same.
@@ -245,7 +245,7 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
         recovery::run_quiet_phase(world, nemesis);
     }
     if world.checkers.violation().is_none() && spans {
-        // Waiting for the end of the decisions takes long.
+        // Only one run in four also waits until the transactions' commit decisions are deleted, because that takes long.
         transactions::check_released(world, one_in(4, seed ^ 0xDEC1));
     }
     if world.checkers.violation().is_none() {
@@ -263,7 +263,8 @@ fn limits(random: &mut ChaCha8Rng) -> Limits {
         backlog_bytes: *pick(random, &[200, 1 << 10, 8 << 10]),
         backlog_writes: *pick(random, &[1, 4, 64]),
         dirty_bytes: *pick(random, &[150, 600, 2 << 10]),
-        // Must exceed the longest value. A transfer restarts when this many new bytes pile up, so it would never finish.
+        // Must exceed the longest value: a replica transfer restarts when this many bytes of new writes pile up, and would never
+        // finish.
         streaming_bytes: *pick(random, &[8 << 10, 32 << 10]),
         chunk_bytes: *pick(random, &[16, 64, 512]),
         parts_a_range: *pick(random, &[1, 2, 4]),
@@ -281,7 +282,7 @@ fn limits(random: &mut ChaCha8Rng) -> Limits {
     if random.gen_ratio(1, 2) { narrow } else { wide }
 }
 
-/// Half of the meshes have archives. This has its own random stream, so that it does not shift the other draws.
+/// Draws the archive mode, which is off for half of the seeds. A separate generator keeps the run's other draws unchanged.
 fn archiving(seed: u64) -> Archiving {
     let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0xA2C);
     let behind = Archiving::Behind(Duration::from_millis(*pick(&mut random, &[200, 20])));
@@ -293,8 +294,8 @@ fn shares_archive(seed: u64) -> bool {
     ChaCha8Rng::seed_from_u64(seed ^ 0x5A1).gen_ratio(1, 2) && archiving(seed) != Archiving::Off
 }
 
-/// One mesh in four has so little memory that nodes fill up. Full nodes refuse writes rather than evict, because histories with
-/// evicted keys could not be checked. This has its own random stream.
+/// Draws the memory limit. One mesh in four has so little that nodes fill up. They then refuse writes rather than evict, because
+/// histories with evicted keys could not be checked. A separate generator keeps the run's other draws unchanged.
 fn memory(seed: u64) -> usize {
     let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0xF17);
     if random.gen_ratio(1, 4) { *pick(&mut random, &[4 << 10, 6 << 10, 10 << 10]) } else { usize::MAX }
@@ -305,8 +306,8 @@ fn collections(seed: u64) -> u32 {
     *pick(&mut ChaCha8Rng::seed_from_u64(seed ^ 0xC011), &[0, 30, 50, 80])
 }
 
-/// Gives each node its own packing threshold and sweep rate. Most are so small that nearly every collection is large, and that
-/// sweeping one takes many writes.
+/// Draws each node's size limit for compactly encoded collections, and how many elements it frees per step. Most are so small that
+/// nearly every collection is stored element by element, and that freeing a deleted one takes many writes.
 fn with_collections(seed: u64, node: usize, limits: Limits) -> Limits {
     if collections(seed) == 0 {
         return limits;
@@ -320,23 +321,23 @@ fn with_collections(seed: u64, node: usize, limits: Limits) -> Limits {
     }
 }
 
-/// One mesh in three has replica reads on. This has its own random stream.
+/// Whether replicas other than the head serve reads, as in one mesh in three. A separate generator keeps the other draws unchanged.
 fn reads_anywhere(seed: u64) -> bool {
     ChaCha8Rng::seed_from_u64(seed ^ 0x4EA).gen_ratio(1, 3)
 }
 
-/// In one mesh in five the clients use one of the first pinned databases. It has a random stream of its own.
+/// Draws the clients' database. In one mesh in five it is 1, 2 or 3, each of which is pinned to a single range.
 fn database(seed: u64) -> Database {
     let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0xDB16);
     Database::new(if random.gen_ratio(1, 5) { random.gen_range(1..=3) } else { 0 }).expect("one of the databases")
 }
 
-/// Two meshes in three have a job queue. It has a random stream of its own.
+/// Whether the run has a job queue with blocking pops, as two in three do. A separate generator keeps the other draws unchanged.
 fn has_job_queue(seed: u64) -> bool {
     ChaCha8Rng::seed_from_u64(seed ^ 0xB10C).gen_ratio(2, 3)
 }
 
-/// Every other mesh has tellers that announce their transfers. It has a random stream of its own.
+/// Whether the run has clients that publish a message with each transfer between accounts, as half of the runs do.
 fn announces(seed: u64) -> bool {
     ChaCha8Rng::seed_from_u64(seed ^ 0x9B5B).gen_ratio(1, 2)
 }
@@ -346,7 +347,7 @@ fn spans_ranges(seed: u64) -> bool {
     database(seed) == Database::ZERO && one_in(2, seed ^ 0x2FC)
 }
 
-/// A draw from a random stream of its own.
+/// True for one seed in `count`. It uses a separate generator, which keeps the run's other draws unchanged.
 fn one_in(count: u32, seed: u64) -> bool {
     ChaCha8Rng::seed_from_u64(seed).gen_ratio(1, count)
 }

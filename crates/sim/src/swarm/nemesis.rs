@@ -1,7 +1,7 @@
 //! Injects random faults during the safety phase of a run.
 //!
 //! Each seed enables its own subset of the faults. The nemesis injects one, waits, and injects the next. Most faults are undone
-//! after a while: processes restart, cuts heal and disks recover. Permanent faults are limited to what the mesh can survive, so a
+//! after a while: processes restart, partitions heal and disks recover. Permanent faults are limited to what the mesh can survive, so a
 //! majority of the voters always keeps its data directories.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,13 +23,13 @@ use keyval_messages::election::{Membership, Payload, Recovered};
 use keyval_messages::ownership::{MemberState, Order, Role};
 use keyval_types::NodeId;
 
-/// No hosts are added beyond this number.
+/// The `Join` fault adds no more hosts once the mesh has this many.
 const MAX_HOSTS: usize = 9;
 
 /// The maximum clock drift, just below what the mesh is configured to tolerate.
 const DRIFT_PPM: i64 = 49_000;
 
-/// The mean pause after a fault that is aimed at a transaction, at most. Each such fault hits only one of many steps.
+/// Caps the mean pause after a fault that targets a transaction. Each hits only one of many protocol steps, so they must be frequent.
 const MAX_TRANSACTION_PAUSE: Duration = Duration::from_secs(2);
 
 /// A kind of fault.
@@ -43,15 +43,15 @@ pub enum Fault {
     Pause,
     /// All processes are killed.
     KillAll,
-    /// The link between two nodes is cut in both directions.
+    /// Two nodes are partitioned from each other in both directions.
     Cut,
-    /// The link between two nodes is cut in one direction.
+    /// Traffic from one node to another is blocked, while the opposite direction still works.
     OneWay,
     /// A node is cut off from all others.
     Isolate,
     /// The nodes are partitioned into two groups.
     Partition,
-    /// A link is cut and healed several times in quick succession.
+    /// Traffic between two nodes is blocked and restored several times in quick succession.
     Flap,
     /// A disk syncs slowly.
     SlowDisk,
@@ -77,15 +77,15 @@ pub enum Fault {
     Blink,
     /// A process is paused for about the length of a lease.
     Lease,
-    /// The link between a replica and its successor, or the commander, is cut.
+    /// A replica is partitioned from its successor in the chain, or from the commander.
     Neighbours,
-    /// A replica transfer is disrupted at its source, its joiner or the link between them.
+    /// A replica transfer is disrupted at its source, at the new replica, or on the link between them.
     Joiner,
     /// A replica is paused until its chain has replaced it.
     WakeLate,
-    /// A head is cut off from all nodes but its successor, which is killed once another replica serves.
+    /// A head is partitioned from all nodes but its successor. The successor takes over, and is killed once another replica serves.
     Succession,
-    /// The commander and a range's only replica are partitioned from the rest, while the commander's election machine stalls.
+    /// The commander and a range's only replica are partitioned from the rest, while the commander's Raft state machine stalls.
     Enclave,
     /// An operator drains a node.
     Drain,
@@ -93,7 +93,7 @@ pub enum Fault {
     Rest,
     /// A fault hits a coordinator or a head at one step of a cross-range transaction.
     Transaction,
-    /// No fault.
+    /// Nothing is injected, which gives the mesh a period without new faults.
     Peace,
 }
 
@@ -189,7 +189,7 @@ impl FromStr for Fault {
     }
 }
 
-/// A scheduled action that ends a fault or completes it.
+/// A scheduled follow-up of a fault, such as restarting a killed process or killing one that has announced its restart.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Undo {
     Start(Host),
@@ -200,7 +200,7 @@ pub(super) enum Undo {
     End(Host),
 }
 
-/// The source of the faults of one run.
+/// The fault injector of one run, which draws the faults and later undoes them.
 #[derive(Debug)]
 pub(super) struct Nemesis {
     /// The generator for faults, separate from that of the simulation.
@@ -215,9 +215,9 @@ pub(super) struct Nemesis {
     pub(super) undo: Vec<(Time, Undo)>,
     /// The nodes that never come back, because they lost their data directory or were dropped.
     pub(super) gone: BTreeSet<NodeId>,
-    /// When the operator last dropped lost nodes.
+    /// When the simulated operator last told the mesh to drop nodes that have lost their data.
     pub(super) last_drop_order: Time,
-    /// When the operator last aborted the drains.
+    /// When the simulated operator last aborted all drains, because no drone was left to take the ranges.
     pub(super) last_abort_order: Time,
     /// How often each fault was injected, by name.
     counts: BTreeMap<&'static str, u64>,
@@ -232,7 +232,7 @@ impl Nemesis {
             faults.push(Fault::Drift);
         }
         faults.push(Fault::Peace);
-        // Replace excluded faults with `Peace` instead of removing them, so that the random draws stay aligned.
+        // Replace excluded faults with the no-op `Peace` instead of removing them, so that the seed's other draws stay the same.
         if let Some(only) = only {
             faults.iter_mut().filter(|fault| !only.contains(fault)).for_each(|fault| *fault = Fault::Peace);
         }
@@ -257,15 +257,15 @@ impl Nemesis {
         self.faults.resize(self.faults.len() * 2, if is_allowed { Fault::Transaction } else { Fault::Peace });
     }
 
-    /// Draws the clients' workload. Few registers cause contention, keys in few slots make transfers take many chunks, and long
-    /// values make commands shorter than the values that they change.
+    /// Draws the clients' workload. Few keys cause contention, keys in few slots make replica transfers take many chunks, and long
+    /// values make replication ship commands instead of values.
     pub(super) fn draw_workload(&mut self) -> Workload {
         let mut pick = |all: [u32; 4]| all[self.random.gen_range(0..4)];
         let (keys, crowd, long) = (pick([24, 24, 6, 2]), pick([0, 0, 1, 3]), pick([4, 4, 4, 40]));
         Workload { keys, crowd, long, others: 20, objects: 35, batches: 8, straight: 20, again: 50, ..Workload::PLAIN }
     }
 
-    /// Counts the injected faults, broken connections, out-of-memory errors and fired fault sites.
+    /// Counts the injected faults, lost connections, out-of-memory errors and triggered fault injection points, by name.
     pub(super) fn counts(&self, world: &World) -> BTreeMap<&'static str, u64> {
         let mut counts = self.counts.clone();
         counts.insert("broken connections", world.network.broken());
@@ -355,7 +355,7 @@ impl Nemesis {
                 let other = self.other(world, one)?;
                 self.cut(world, one, other);
                 self.cut(world, other, one);
-                // A link that stays broken makes heads move.
+                // Sometimes make the partition last, because only a long one makes the mesh move heads.
                 if self.random.gen_ratio(1, 3) {
                     self.postpone_undo(world, |undo| matches!(undo, Undo::Heal(from, to) if [(one, other), (other, one)].contains(&(from, to))));
                 }
@@ -395,7 +395,7 @@ impl Nemesis {
                 self.undo_later(world, Undo::Disk(one), Duration::from_secs(30));
             }
             Fault::BadDisk => {
-                // A node waits for a full disk, but exits on an I/O error.
+                // A node survives a full disk, so space is freed later. It exits on an I/O error, so it is restarted later.
                 let (health, undo) = match self.random.gen_ratio(1, 2) {
                     true => (Health::Full, Undo::Disk(one)),
                     false => (Health::Fails, Undo::Start(one)),
@@ -493,7 +493,7 @@ impl Nemesis {
             self.cut(world, host, other);
             self.cut(world, other, host);
         }
-        // Most partitions heal all at once.
+        // Usually restore all links of the partition at the same moment, instead of one by one.
         if self.random.gen_ratio(3, 4) && before < self.undo.len() {
             let at = self.undo[before].0;
             self.undo[before..].iter_mut().for_each(|undo| undo.0 = at);
@@ -519,7 +519,7 @@ impl Nemesis {
         let is_witness = |id: &NodeId| dictionary.roster.get(id).is_some_and(|it| it.node.role == Role::Witness);
         let leavers: BTreeSet<NodeId> = dictionary.draining_nodes().collect();
         let is_lost = |id: &NodeId| *id == node || self.gone.contains(id);
-        // Until a loss is detected, the commander may promote the lost node in place of a voter that would come back.
+        // Until the commander notices that a node is lost, it may make that node a voter in place of one that is only down for a while.
         let is_unnoticed =
             |id: &NodeId| dictionary.roster.get(id).is_some_and(|it| it.standing != MemberState::Suspect);
         let unnoticed: BTreeSet<NodeId> = self.gone.iter().copied().chain([node]).filter(is_unnoticed).collect();

@@ -78,7 +78,7 @@ fn await_balance(world: &mut World, nemesis: &mut Nemesis) -> bool {
     is_even
 }
 
-/// The consumers must empty the job queue once the producer has stopped, and must then have received all that was pushed.
+/// Stops the job queue's producer, and checks that the consumers empty the queue in time and have then received all that was pushed.
 pub(super) fn drain_job_queue(world: &mut World) {
     world.job_queue.produces = false;
     let [first, second] = world.job_queue.keys();
@@ -104,7 +104,8 @@ pub(super) fn run_quiet_phase(world: &mut World, nemesis: &mut Nemesis) {
     check_quiet(world, nemesis);
 }
 
-/// Checks a quiet mesh. With replica reads on, a new replica marks its writes clean one lease late (G26), so this waits a little.
+/// Checks that an idle mesh has converged. It waits a little first: if replicas serve reads, they mark writes as fully replicated up to
+/// one lease late after a chain has changed (guard G26 in docs/protocol.md).
 fn check_quiet(world: &mut World, nemesis: &mut Nemesis) {
     let until = world.now() + world.settings.timing.failure_timeout * 4;
     let is_unsettled =
@@ -123,7 +124,7 @@ fn check_swept(world: &mut World) {
     }
 }
 
-/// Describes orphans that should have been swept. Sweeping takes writes, so a mesh that cannot write keeps its orphans.
+/// Describes elements of deleted collections that should have been freed. Freeing takes writes, so a mesh that cannot write is excused.
 fn unswept(world: &World) -> Option<String> {
     world.orphans().filter(|_| can_write(world))
 }
@@ -244,7 +245,7 @@ fn find_problem(world: &World) -> Option<String> {
     let witnesses = alive.iter().filter(is_witness).count();
     let wanted = world.expected_voters(alive.len() - witnesses, witnesses);
     let held = seats.voters.iter().filter(|voter| alive.contains(voter)).count();
-    // A dead node may remain a voter while no learner can replace it.
+    // Require a dead voter to be replaced only if a live learner can take its place.
     let has_replacement = seats.learners.iter().any(|learner| alive.contains(learner));
     if held < wanted || (held < seats.voters.len() && has_replacement) || !seats.outgoing.is_empty() {
         return Some(format!("{wanted} of {alive:?} should vote: {seats:?}"));
@@ -331,7 +332,7 @@ mod tests {
     #[test]
     fn a_mesh_that_does_not_fill_its_chains_in_time_is_found() {
         let (mut world, mut nemesis) = world(3);
-        // Both reach the commander, but two nodes that cannot reach each other are never placed in one chain.
+        // Both nodes still reach the commander, but two nodes that cannot reach each other are never placed in one chain.
         world.cut(Host(1), Host(2));
         world.cut(Host(2), Host(1));
         world.advance(Duration::from_secs(5));
@@ -344,7 +345,7 @@ mod tests {
     fn a_mesh_that_refuses_writes_even_after_a_flush_is_found() {
         let (mut world, _) = world(1);
         world.stop_clients();
-        // One key fills a node.
+        // Set the memory limit so low that a single key exceeds it.
         world.places.iter_mut().for_each(|place| place.spec.limits.memory = 100);
         (0..3).for_each(|index| world.kill(Host(index), false));
         (0..3).for_each(|index| world.start(Host(index)));

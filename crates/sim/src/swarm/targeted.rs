@@ -1,5 +1,5 @@
-//! Targeted faults, which hit the narrow races that random faults seldom find: a joiner and its source during a transfer, a head
-//! and its successor, or a node while it is being replaced.
+//! Targeted faults, which hit the narrow races that random faults seldom find: a new replica (the joiner) and its source during a
+//! transfer, a head and its successor, or a node while it is being replaced.
 //!
 //! Each fault picks its victims from the newest dictionary, waits a bounded time for the right moment, and then strikes. It aims
 //! for moments at which two replicas are in different epochs, or a message has been sent but not acted on.
@@ -38,7 +38,7 @@ impl Nemesis {
         self.undo.push((world.now() + span, Undo::Resume(host)));
     }
 
-    /// Cuts the link between a replica and either its successor or the commander. All other links stay up.
+    /// Partitions a replica from either its successor in the chain or the commander. All other links stay up.
     pub(super) fn cut_neighbours(&mut self, world: &mut World) -> Option<()> {
         let (_, chain) = self.random_chain(world, |chain| chain.holders.len() > 1)?;
         let place = self.random.gen_range(1..chain.holders.len());
@@ -57,14 +57,15 @@ impl Nemesis {
         Some(())
     }
 
-    /// Disrupts a replica transfer at its source, its joiner, the link between them, or the commander that must promote the joiner.
+    /// Disrupts a replica transfer at its source, the new replica, the link between them, or the commander that must promote the
+    /// replica.
     pub(super) fn disrupt_join(&mut self, world: &mut World) -> Option<()> {
         let (range, source, joiner) = self.find_join(world)?;
         world.wake_clients();
         let (source, joiner) = (host_of(world, &source)?, host_of(world, &joiner)?);
         let commander = world.commander().map(|it| it.host);
         if self.random.gen_ratio(1, 2) {
-            // Stall the commander, so that it learns late that the joiner has caught up.
+            // Stall the commander, so that it learns late that the new replica has caught up.
             let busy = between(&mut self.random, (MS * 20, MS * 400));
             commander.into_iter().for_each(|host| world.stall(host, MachineId::Ownership, busy));
             world.until(MS * 200, |world| is_gated(world, source, range));
@@ -138,8 +139,9 @@ impl Nemesis {
         Some(())
     }
 
-    /// Cuts a head off from all nodes but its successor. Once the chain has dropped the head and another replica serves, kills the
-    /// successor. The third head has granted no lease to the first, whose leases may still be valid.
+    /// Causes two failovers in a row. Partitions a head from all nodes but its successor, and kills the successor once it has
+    /// taken over and another replica serves. That third head has granted no lease to the first, which may still hold valid
+    /// leases from others.
     pub(super) fn fail_over_twice(&mut self, world: &mut World) -> Option<()> {
         let (range, chain) = self.random_chain(world, |chain| chain.serving().count() > 1)?;
         let (first, second) = (chain.holders[0], chain.holders[1]);
@@ -161,7 +163,7 @@ impl Nemesis {
     }
 
     /// Partitions the commander and the only serving replica of a range from all other nodes. Also stalls the commander's election
-    /// machine, so that it notices the loss of its quorum only long after the majority has moved on.
+    /// state machine, so that it notices the loss of its quorum only long after the majority has moved on.
     pub(super) fn isolate_with_commander(&mut self, world: &mut World) -> Option<()> {
         let (_, chain) = self.random_chain(world, |chain| chain.serving().count() == 1)?;
         let replica = host_of(world, chain.serving().next()?)?;
@@ -173,7 +175,7 @@ impl Nemesis {
         Some(())
     }
 
-    /// Cuts a node off from all nodes except `but`, for `times` failure timeouts.
+    /// Partitions a node from all nodes except `but`, for `times` failure timeouts.
     fn cut_off(&mut self, world: &mut World, host: Host, but: Host, times: u32) {
         let at = world.now() + world.settings.timing.failure_timeout * times;
         for other in world.hosts().filter(|other| *other != host && *other != but).collect::<Vec<_>>() {
@@ -195,7 +197,7 @@ impl Nemesis {
             .map(|(range, chain)| (range, Chain::clone(chain)))
     }
 
-    /// A random item, preferably of a range that clients use, because the histories would not show damage to other ranges.
+    /// Picks a random item, preferably one about a range that clients use: the checkers would not see data loss in other ranges.
     fn choose_preferring_used<T: Clone>(
         &mut self,
         world: &World,
@@ -212,7 +214,7 @@ impl Nemesis {
     }
 }
 
-/// The ranges with a loading replica, each with the source and the joiner.
+/// The ranges with a transfer in progress, each with the source replica and the replica that is loading.
 fn joining(world: &World) -> impl Iterator<Item = (RangeId, Replica, Replica)> {
     let ranges = world.newest_dictionary().into_iter().flat_map(|newest| newest.ranges());
     ranges.filter_map(|(range, chain)| {

@@ -13,27 +13,28 @@ use crate::network::{Host, between};
 use crate::node::MachineId;
 use crate::world::{Teller, Watch, WatchAction, WatchHit, World};
 
-/// The requests of the protocol, each as often as it should be aimed at.
+/// The requests of the cross-range transaction protocol at which a fault can strike. Repeated entries are more likely.
 const STEPS: [&str; 12] =
     ["run", "run", "run", "validate", "prepare", "prepare", "prepare", "commit", "commit", "apply", "abort", "forget"];
 
-/// How long the nemesis waits for a request.
+/// How long the fault injector waits for the chosen transaction request to occur before it gives up.
 const STEP_WITHIN: Duration = Duration::from_secs(2);
 
-/// Locks and intents must be gone this many failure timeouts after the last transaction.
+/// All locks and intents (prepared writes) must be gone within this many failure timeouts after the last transaction.
 const UNLOCKED_WITHIN: u32 = 10;
 
-/// A head deletes a decision at the second of two checks that are 45 s apart on its own clock.
+/// The deadline for deleting all commit decisions. A head checks every 45 s, and deletes a decision the second time that it sees it.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(110);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Nemesis {
-    /// Injects a fault into the coordinator, the head or their links, just after a request was sent or has arrived.
+    /// Injects a fault into a transaction's coordinator, a participating head or their links, just after a request was sent or
+    /// received.
     pub(super) fn disrupt_transaction(&mut self, world: &mut World) -> Option<()> {
         let step = *STEPS.choose(&mut self.random)?;
         self.disrupt_step(world, step)?;
-        // Sometimes disrupt the recovery from that fault too.
+        // Sometimes also strike at the `status` request, which asks for the outcome of the interrupted transaction.
         if self.random.gen_ratio(1, 3) {
             self.disrupt_step(world, "status");
         }
@@ -67,7 +68,7 @@ impl Nemesis {
         Some(())
     }
 
-    /// Breaks the connections of two nodes, and keeps them apart for a while.
+    /// Resets the connections between two nodes, and partitions them from each other for `span`.
     fn sever(&mut self, world: &mut World, (one, other): (Host, Host), span: Duration) -> Option<()> {
         (one != other).then(|| world.reset_unlogged(one, other))?;
         for (from, to) in [(one, other), (other, one)] {
@@ -83,7 +84,8 @@ impl Nemesis {
     }
 }
 
-/// Once the clients have stopped, all locks and intents must go, and after their lifetime all decisions. Removing them takes writes.
+/// Checks that transactions leave nothing behind once the clients stop: no locks, no prepared writes and, optionally, no commit
+/// decisions. Removing those takes writes, so a mesh that cannot write is excused.
 pub(super) fn check_released(world: &mut World, waits_for_decisions: bool) {
     world.until_each(POLL_INTERVAL, HEALED_WITHIN, |world| !world.tellers.iter().any(Teller::is_busy));
     let within = world.settings.timing.failure_timeout * UNLOCKED_WITHIN;

@@ -1,4 +1,4 @@
-//! Shows the checkers each ledger entry that a store announces, together with what the replicas hold at that instant.
+//! Shows the checkers each value of the test counter (`LEDGER`) that a store publishes, with what the replicas hold at that instant.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::client::teller::LEDGER;
 const EVENTS: KeyspaceEvents = KeyspaceEvents::KEYEVENT.and(KeyspaceEvents::STRING);
 
 impl World {
-    /// Asks the commander for notifications, unless they are on.
+    /// Asks the commander to enable keyspace notifications, unless they are already on.
     pub(super) fn turn_notifications_on(&mut self) {
         let dictionary = self.newest_dictionary().filter(|it| it.feature_level() >= FeatureLevel::TRANSACTIONS);
         if dictionary.is_some_and(|dictionary| dictionary.config.keyspace_events != EVENTS)
@@ -36,7 +36,7 @@ impl World {
         }
     }
 
-    /// The fewest entries that a running replica of the newest chain has, if that chain continues the given one.
+    /// The lowest value of the test counter on any running, serving replica. None if the range may have lost writes since `chain`.
     fn shortest_ledger(&self, range: RangeId, chain: &Chain) -> Option<i64> {
         let newest = self.newest_chain(range).filter(|newest| AnnouncedEntry::continues(newest, chain))?;
         let nodes = self.places.iter().filter_map(|place| place.node.as_ref());

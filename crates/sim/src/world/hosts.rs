@@ -48,7 +48,7 @@ pub struct NodeSpec {
     pub weight: u32,
     /// The addresses to which the node sends join requests.
     pub join: Vec<String>,
-    /// Whether the node founds a mesh if none of those addresses belongs to one.
+    /// Whether the node founds a mesh if none of its join addresses belongs to one.
     pub found: bool,
     /// The number of workers, each with one store.
     pub workers: usize,
@@ -94,7 +94,7 @@ pub struct HostState {
     pub ended: Option<String>,
     /// Each peer's incarnation and the time of its last activity on a control connection.
     pub heard: BTreeMap<NodeId, (Incarnation, Time)>,
-    /// The dictionary from whose roster the links were last updated.
+    /// The dictionary from whose roster the process's outgoing connections were last updated.
     pub(super) linked: Option<Arc<Dictionary>>,
     /// When the process's timer fires. Timer events for other times are stale.
     pub(super) wake: Option<Time>,
@@ -103,7 +103,7 @@ pub struct HostState {
     /// The highest feature level of the build that is started here.
     pub(crate) feature_level: FeatureLevel,
     paused: bool,
-    /// The end of the latest pause of the process, or stall of one of its machines.
+    /// The end of the latest pause of the process, or of the latest stall of one of its state machines.
     pub(super) blocked_until: Time,
     /// The events that fell due while the process was paused.
     stashed: VecDeque<Event>,
@@ -120,7 +120,7 @@ impl HostState {
     }
 
     /// The time up to which acknowledged writes must be in the archive. None if archiving is off, or if a pause or stall kept the
-    /// process from writing. Time spent waiting for the disk does not count against the window.
+    /// process from writing. Time spent waiting for the disk does not count towards the lag that the archive mode allows.
     pub(super) fn archive_deadline(&self, now: Time) -> Option<Time> {
         let window = self.spec.limits.archiving.window()?;
         if window.is_zero() {
@@ -283,14 +283,14 @@ impl World {
         }
     }
 
-    /// Adds the fault site counts of an exited process to the totals.
+    /// Adds to the run's totals how often each fault injection point triggered in a process that has exited.
     fn count_fired(&mut self, luck: &SiteState) {
         for (site, times) in luck.fired().filter(|(_, times)| *times > 0) {
             *self.fired.entry(site.name()).or_default() += u64::from(times);
         }
     }
 
-    /// How often each fault site has fired.
+    /// How often each fault injection point inside the state machines has triggered, by name.
     pub fn fired(&self) -> BTreeMap<&'static str, u64> {
         let mut fired = self.fired.clone();
         let lives = self.places.iter().filter_map(|place| place.node.as_ref());
@@ -300,7 +300,7 @@ impl World {
         fired
     }
 
-    /// Disables the fault sites in all current and future processes.
+    /// Disables the fault injection points inside the state machines of all current and future processes.
     pub fn disable_sites(&mut self) {
         self.sites = false;
         self.places.iter_mut().filter_map(|place| place.node.as_mut()).for_each(|node| node.setup.luck.disable_all());

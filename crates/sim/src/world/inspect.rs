@@ -12,7 +12,7 @@ use keyval_machines::store::Progress;
 use keyval_messages::ownership::Chain;
 use keyval_types::{NodeId, Now, RangeId, Term};
 
-/// The current commander.
+/// Identifies the node that currently acts as commander.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommanderInfo {
     /// The commander's host.
@@ -46,7 +46,7 @@ impl World {
         self.newest.as_ref().map(|newest| &*newest.dictionary)
     }
 
-    /// The nodes that can answer for a range now. A paused process counts while its lease is valid, since it could resume.
+    /// The nodes that can answer for a range now. A paused process counts while the leases it holds are valid, since it could resume.
     pub fn active_heads(&self, range: RangeId) -> Vec<NodeId> {
         let can = |host: Host| {
             let node = self.places[host.0].node.as_ref()?;
@@ -55,7 +55,7 @@ impl World {
         self.hosts().filter_map(can).collect()
     }
 
-    /// Whether a running node can answer for every range.
+    /// Whether every range has a running node that can answer for it.
     pub fn is_served(&self) -> bool {
         self.newest_dictionary().is_some_and(|newest| self.served() == newest.chains.len())
     }
@@ -112,7 +112,7 @@ impl World {
         })
     }
 
-    /// If replica reads are on: the ranges that a node can read, including those that it heads, with its progress in each.
+    /// If replicas may serve reads: the ranges that a node can read now, as head or not, with the writes it has applied in each.
     fn reads(&self, node: &Node, heads: &[RangeId], now: Now) -> Vec<(RangeId, Progress)> {
         if self.settings.read_any.is_none() {
             return Vec::new();
@@ -183,7 +183,7 @@ impl World {
         })
     }
 
-    /// Describes a node that has locks or intents of a cross-range transaction, if there is one.
+    /// Describes a node that has locks or intents (prepared writes) of a cross-range transaction, if there is one.
     pub(crate) fn locks(&self) -> Option<String> {
         let has_locks = |node: &Node| node.stores().iter().any(|store| store.lock_holders() > 0);
         let replica = self.places.iter().find(|place| place.runs() && place.node.as_ref().is_some_and(has_locks));
@@ -191,7 +191,7 @@ impl World {
         replica.map(|place| format!("{} holds the locks of a transaction", place.name)).or_else(stored)
     }
 
-    /// Describes a serving replica that has records in a table of its ledger, if there is one.
+    /// Describes a serving replica that still stores transaction records (intents, locks or decisions) in `table`, if there is one.
     pub(crate) fn ledger_records(&self, table: Ledger) -> Option<String> {
         self.places.iter().find_map(|place| {
             let node = place.node.as_ref()?;
@@ -207,7 +207,7 @@ impl World {
         self.hosts().find(|host| self.places[host.0].node.as_ref().is_some_and(|it| it.me().0 == node))
     }
 
-    /// Runs the checks that apply only to a quiet mesh.
+    /// Runs the checks that apply only after a period without faults or writes.
     pub fn check_quiet(&mut self) {
         let views = self.views_with_digests();
         self.checkers.observe(self.queue.now(), &Fact::Quiet(&views));
@@ -215,7 +215,7 @@ impl World {
     }
 }
 
-/// Whether a node serves a range according to its store.
+/// Whether a node is a serving replica of a range, in its own version of the chain.
 fn serves(node: &Node, range: RangeId) -> bool {
     node.store_of(range).chain(range).is_some_and(|chain| is_serving(node, chain))
 }

@@ -17,30 +17,30 @@ use crate::client::outcome_of;
 use crate::clock::Time;
 use crate::network::{Host, between};
 
-/// The lists of a queue in one range, and of one that spans two.
+/// The keys of the queue's two lists: `KEYS` if they are in one range, `SPANNING_KEYS` if they are in two.
 const KEYS: [&str; 2] = ["{queue}a", "{queue}b"];
 const SPANNING_KEYS: [&str; 2] = ["{b}queue", "{d}queue"];
 
 const PUSH_TIMEOUT: Duration = Duration::from_secs(4);
 const THINK: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(400));
 
-/// A consumer stands for a session, which waits for its router however long that takes.
+/// Practically no timeout: a consumer models a server-side connection, which waits for its node's router however long that takes.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(86_400);
 
-/// The clients of the queue.
+/// The producer and the consumers of a job queue, which test blocking pops.
 #[derive(Debug, Default)]
 pub struct JobQueue {
-    /// Whether the producer starts another push. Afterwards the consumers wait without a timeout.
+    /// Whether the producer keeps pushing. Once it has stopped, the consumers block without a timeout.
     pub produces: bool,
     /// How many elements the consumers have received.
     pub delivered: u64,
-    /// How many of those came from a receipt.
+    /// How many received elements were recovered from the head's record of the pop (its receipt), because the reply was lost.
     pub recalled: u64,
-    /// Whether its lists are in different ranges, so that a coordinator runs the pops.
+    /// Whether the queue's two lists are in different ranges, so that each pop is a cross-range transaction.
     pub spans: bool,
     consumes: bool,
     consumers: Vec<Consumer>,
-    /// The element that is being pushed, and the generation in which that began.
+    /// The element that is being pushed, and the generation of the queue's ranges (which rises on data loss) when the push was sent.
     push: Option<(u64, Generation)>,
 }
 
@@ -63,7 +63,7 @@ struct Connection {
 struct Pop {
     command: BlockingCommand,
     start: (Instant, Generation),
-    /// The outstanding request, and whether it is a `RECALL`.
+    /// The id of the request in flight, and whether it is a `RECALL`, which asks for the result of a pop whose reply was lost.
     request: Option<(u64, bool)>,
 }
 
@@ -107,7 +107,7 @@ impl World {
             .for_each(|index| self.step_pop(index, Input::Interrupt(Interruption::Close)));
     }
 
-    /// Shows the checkers an event of the queue, which is made from the present generation of its ranges.
+    /// Shows the checkers an event of the queue. `event` builds it from the queue's current generation, which rises on data loss.
     pub fn report_queue_event(&mut self, event: impl FnOnce(Generation) -> QueueEvent) {
         let event = event(self.queue_generation());
         self.checkers.observe(self.queue.now(), &Fact::Queue(event));
@@ -117,7 +117,7 @@ impl World {
         self.generation_of(&self.job_queue.keys())
     }
 
-    /// The range to which pops are addressed.
+    /// The range id to which pops are sent: that of the lists, or the pseudo-range for cross-range transactions if they are in two.
     fn queue_range(&self) -> RangeId {
         if self.job_queue.spans { self.database.spanning_range() } else { self.key_map().range_of(KEYS[0].as_bytes()) }
     }
@@ -139,7 +139,7 @@ impl World {
             CallOutcome::Refused => self.report_queue_event(|_| QueueEvent::Refused(element)),
             CallOutcome::Unknown => {}
         }
-        // Bursts keep several elements in the queue.
+        // Half of the pushes follow without a pause, so that the queue often holds several elements.
         let pause = if self.random.gen_ratio(1, 2) { Duration::ZERO } else { between(&mut self.random, THINK) };
         self.later(pause, Event::Producer);
     }
@@ -244,7 +244,8 @@ impl World {
                 self.job_queue.delivered += 1;
                 self.report_queue_event(|end| QueueEvent::Popped(element, start, end));
             }
-            // A coordinator gives up sooner than a session, which recalls its pop.
+            // A pop in one range asks for its lost result until `RECALL_WINDOW` ends, so an earlier `UNCERTAIN` is a bug. A pop
+            // across ranges may give up sooner.
             Some(Reply::Error(text))
                 if text.starts_with("UNCERTAIN") && (self.job_queue.spans || now >= began_at + RECALL_WINDOW) =>
             {
@@ -256,7 +257,7 @@ impl World {
         }
     }
 
-    /// The consumer's node has stopped.
+    /// Abandons a consumer's pop because its node has stopped, and reports it as unknown if it may have taken an element.
     fn lose_pop(&mut self, index: usize) {
         if self.job_queue.consumers[index].pop.take().is_some_and(|pop| pop.command.is_in_doubt()) {
             self.report_queue_event(QueueEvent::Unknown);
@@ -298,7 +299,8 @@ mod tests {
             store.keyspace(range).expect("a replica").receipt_count()
         };
         world.start_job_queue(1);
-        // A new receipt at the tail is a pop that is replicated and not acknowledged yet.
+        // Wait for a pop that is replicated but not acknowledged yet, which shows as a new record of its result (a receipt) at
+        // the tail.
         loop {
             let before = receipts(&world);
             assert!(world.until_event(Duration::from_secs(600), |world| receipts(world) > before));

@@ -61,7 +61,7 @@ const QUEUE_SAMPLE_PERIOD: u64 = 4;
 /// Every nth snapshot also includes the digest of each replica, which reads all keys.
 const DIGEST_SAMPLE_PERIOD: u64 = 40;
 
-/// A timer fires up to this much late.
+/// The most by which a simulated timer fires late.
 const MAX_TIMER_DELAY: Duration = Duration::from_millis(1);
 
 /// A scheduled event. A `u64` after a `Host` is the id of the process that the event is meant for.
@@ -85,7 +85,7 @@ enum Event {
     JoinAnswered(Host, u64, String, Result<JoinAnswer, String>),
     /// The join request on this connection times out.
     JoinUnanswered(u64),
-    /// The request with this id reaches a process.
+    /// The client or operator request with this id reaches a process.
     Submitted(Host, u64, u64),
     /// The outcome of the request with this id reaches its sender.
     Outcome(u64, RequestOutcome),
@@ -93,13 +93,13 @@ enum Event {
     TimedOut(u64),
     /// A background client sends its next request.
     Client(usize),
-    /// A teller sends its next command.
+    /// The transfer client with this index sends its next command.
     Teller(usize),
     /// The producer of the job queue pushes an element.
     Producer,
-    /// A consumer of the job queue starts a pop, or its pop's deadline has come.
+    /// A consumer of the job queue starts a blocking pop, or the timer of its running pop fires.
     Consumer(usize),
-    /// A session withdraws its requests from the router of a process.
+    /// A blocked client cancels the requests that still wait in its node's router. The last field is the client's id.
     Withdraw(Host, u64, u64),
     /// The checkers get a snapshot of all nodes.
     Sample,
@@ -107,7 +107,7 @@ enum Event {
     Restart(Host, u64),
     /// A process without a commander asks its join addresses whether it is still a member. The duration is the current backoff.
     CheckMembership(Host, u64, Duration),
-    /// A machine's stall ends.
+    /// A stalled state machine resumes.
     Unstall(Host, u64, MachineId),
 }
 
@@ -127,7 +127,7 @@ pub struct World {
     pub settings: MeshSettings,
     /// The database that all connections select.
     pub database: Database,
-    /// See [`crate::node::Setup::loses_observations`].
+    /// Whether nodes drop the events that they report for the mesh's history. See [`crate::node::Setup::loses_observations`].
     pub loses_observations: bool,
     /// The network between the hosts.
     pub network: Network,
@@ -139,19 +139,19 @@ pub struct World {
     pub random: ChaCha8Rng,
     /// The hosts, indexed by [`Host`].
     pub places: Vec<HostState>,
-    /// The background clients.
+    /// The clients that send random commands throughout the run and record their histories.
     pub clients: Vec<Client>,
     /// The clients that make transfers between accounts.
     pub tellers: Vec<Teller>,
     /// The clients that use blocking pops.
     pub job_queue: JobQueue,
-    /// Whether fault injection sites are enabled in newly started processes.
+    /// Whether newly started processes enable the fault injection points inside their state machines.
     pub sites: bool,
-    /// The current round of the tellers whose keys span ranges.
+    /// The current round of cross-range transactions: a batch of them that works on its own fresh keys.
     round: rounds::Round,
-    /// The keys that the clients currently use for objects and collections.
+    /// The string and collection keys that the clients currently use. They rotate, so that each history stays short.
     eras: KeyRotation,
-    /// The scheduled events, and the true time.
+    /// The scheduled events, and the current simulation time.
     queue: Queue<Event>,
     /// The name of every node that has ever started.
     names: BTreeMap<NodeId, String>,
@@ -165,13 +165,14 @@ pub struct World {
     told: BTreeMap<u64, (Time, RequestOutcome)>,
     /// The newest state that any node has published.
     newest: Option<Arc<Published>>,
-    /// For each range, how many of its generations started with all acknowledged writes. The histories ignore those changes.
+    /// For each range, how often it was recovered from an archive without losing an acknowledged write. The checkers ignore those
+    /// restarts.
     seamless: BTreeMap<RangeId, u64>,
     /// The parts of the shared archive that were written by nodes that have since lost their data directory.
     orphaned_archives: Vec<Archive>,
-    /// How often each fault site fired in processes that have exited.
+    /// How often each fault injection point triggered in processes that have exited.
     fired: BTreeMap<&'static str, u64>,
-    /// The active watch, if any.
+    /// The breakpoint that stops the run at a chosen message or proposal, if one is set.
     watched: Option<Watch>,
     /// A reusable buffer for the effects that leave a process.
     out_buffer: Vec<Out>,
@@ -227,7 +228,7 @@ impl World {
         world
     }
 
-    /// Three nodes that have just started, with two replicas of each range.
+    /// A simulation of three nodes that have just started, with two replicas of each range.
     #[cfg(test)]
     pub(crate) fn of_three_nodes() -> Self {
         let mut world = Self::new(7, MeshSettings { ranges: 16, factor: 2, ..MeshSettings::default() });
@@ -239,7 +240,7 @@ impl World {
         world
     }
 
-    /// The current true time.
+    /// The current simulation time, free of any node's clock drift.
     pub fn now(&self) -> Time {
         self.queue.now()
     }
@@ -386,7 +387,7 @@ impl World {
         let place = &mut self.places[host.0];
         let Some(deadline) = place.node.as_ref().and_then(Node::deadline) else { return };
         let due = place.clock.when(deadline, now);
-        // A timer that already fires by then is good enough.
+        // Keep the scheduled timer if it fires no later than a new one might.
         if place.wake.is_some_and(|at| at <= due + MAX_TIMER_DELAY) {
             return;
         }
@@ -396,7 +397,7 @@ impl World {
         self.queue.push(at, &mut self.random, Event::Wake(host, process, at));
     }
 
-    /// Delivers an input to a machine, unless that process has exited.
+    /// Delivers an input to a state machine of the given process, unless that process has exited.
     fn deliver_to(&mut self, host: Host, process: u64, mail: MachineInput) {
         let now = self.read(host);
         let mut out = std::mem::take(&mut self.out_buffer);
@@ -406,7 +407,7 @@ impl World {
         self.apply_effects(host, out);
     }
 
-    /// Delivers an input to a machine of the host's current process.
+    /// Delivers an input to a state machine of the host's current process.
     pub fn deliver(&mut self, host: Host, mail: MachineInput) {
         let process = self.places[host.0].process;
         self.deliver_to(host, process, mail);
@@ -419,7 +420,7 @@ impl World {
         self.deliver(host, MachineInput::Election(election::Input::TimeOut));
     }
 
-    /// Stalls a machine for `span`, like an actor on a busy thread.
+    /// Stalls a state machine for `span`, like an actor on a busy thread.
     pub fn stall(&mut self, host: Host, room: MachineId, span: Duration) {
         let process = self.places[host.0].process;
         self.log(host, || format!("stalls {room:?} for {span:?}"));
@@ -486,7 +487,8 @@ impl World {
             )
         });
         self.checkers.observe(self.queue.now(), &Fact::Published { node, life, published: &published });
-        // The voters can change without a new dictionary version, and the commander learns of that first.
+        // At the same version and term, prefer the commander's state: voters can change without a new version, and it learns of
+        // that first.
         let is_newer = |old: &Arc<Published>| {
             let (old, new) = ((old.dictionary.version, old.term), (published.dictionary.version, published.term));
             old < new || old == new && published.commanding
@@ -540,7 +542,7 @@ impl World {
         place.note(now, event);
     }
 
-    /// Counts a new generation as seamless if it was recovered from an archive that has all acknowledged writes.
+    /// Counts a restart of a range (a new generation) as lossless if it was recovered from an archive that has all acknowledged writes.
     fn seamless(&mut self, range: RangeId, known: Option<&Arc<Chain>>, chain: &Chain) {
         let is_next = known.is_some_and(|known| known.generation.next() == chain.generation);
         let writes_through = self.places.iter().all(|place| place.spec.limits.archiving == Archiving::Through);
@@ -552,10 +554,11 @@ impl World {
         }
     }
 
-    /// The newest generation of a range, not counting the changes that lost no acknowledged write.
+    /// A number that rises whenever a range may have lost acknowledged writes: its generation, minus its lossless recoveries from
+    /// archives.
     pub fn generation(&self, range: RangeId) -> Generation {
         let seamless = self.seamless.get(&range).copied().unwrap_or_default();
-        // A pinned range starts in generation 1.
+        // The range of a pinned database is created on first use, in generation 1, so assume that value until it exists.
         let agreed = self.newest_chain(range).map_or(self.newest.is_some().into(), |chain| chain.generation.0);
         Generation(agreed.saturating_sub(seamless))
     }

@@ -134,7 +134,7 @@ impl World {
         }
     }
 
-    /// Tells a node that could raise the mesh's feature level what its handshake with a peer has shown.
+    /// After a handshake, reports the peer's feature level to a node that supports a higher level than the mesh uses so far.
     fn report_feature_level(&mut self, host: Host, peer: NodeId) {
         let process = |host: Host| self.places[host.0].node.as_ref();
         let (Some(local), Some(remote)) = (process(host), self.host_of(host, peer).and_then(process)) else { return };
@@ -284,7 +284,7 @@ impl World {
         })
     }
 
-    /// Opens and closes a node's links to match its roster.
+    /// Opens and closes a node's outgoing connections to match its roster.
     pub(super) fn on_roster(&mut self, host: Host, dictionary: &Arc<Dictionary>) {
         let place = &mut self.places[host.0];
         let Some((me, _)) = place.node.as_ref().map(Node::me) else { return };
@@ -424,7 +424,7 @@ impl World {
         self.later(span, Event::JoinAnswered(host, process, address, answer));
     }
 
-    /// Cuts the traffic from one host to another.
+    /// Blocks the traffic from one host to another: a one-way partition.
     pub fn cut(&mut self, from: Host, to: Host) {
         self.record(b'X', from, to.0 as u64);
         self.log_link(from, to, "is cut off from");
@@ -437,14 +437,14 @@ impl World {
         self.on_network_change(|network, context| network.reset(one, other, context));
     }
 
-    /// Heals the cut from one host to another.
+    /// Ends the one-way partition from one host to another.
     pub fn heal(&mut self, from: Host, to: Host) {
         self.record(b'H', from, to.0 as u64);
         self.log_link(from, to, "reaches again");
         self.on_network_change(|network, context| network.heal(from, to, context));
     }
 
-    /// Heals all cuts and releases all held lanes.
+    /// Ends all partitions, and delivers all frames that `hold` has delayed.
     pub fn heal_all(&mut self) {
         self.record(b'H', Host(0), u64::MAX);
         self.trace.log(self.queue.now(), None, || "all links are healed".into());
@@ -454,14 +454,14 @@ impl World {
         });
     }
 
-    /// Delays the frames on one lane from one host to another until they are released.
+    /// Delays the frames from one host to another on one connection lane (control, data or bulk) until `release` is called.
     pub fn hold(&mut self, from: Host, to: Host, lane: Lane) {
         self.record(b'L', from, (to.0 as u64) << 8 | lane as u64);
         self.log_link(from, to, "holds its messages to");
         self.network.hold(from, to, lane);
     }
 
-    /// Releases the held frames from one host to another.
+    /// Delivers the frames from one host to another that `hold` has delayed, and stops delaying them.
     pub fn release(&mut self, from: Host, to: Host) {
         self.record(b'G', from, to.0 as u64);
         self.log_link(from, to, "releases its messages to");
@@ -481,7 +481,7 @@ impl World {
     }
 }
 
-/// Takes the message out of a parcel. If it was also encoded, asserts that the bytes decode to the same message.
+/// Takes the message out of a frame's payload. If it was also encoded, asserts that the bytes decode to the same message.
 fn unpack(FramePayload { mut bytes, said }: FramePayload, lane: Lane) -> PeerMessage {
     let said = *said.expect("a message was sent");
     if !bytes.is_empty() {

@@ -39,11 +39,11 @@ pub enum RequestOutcome {
 /// The sender of a request, which receives its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requester {
-    /// A scenario or the nemesis, which polls for the outcome with [`World::take_outcome`].
+    /// A scenario or the fault injector, which polls for the outcome with [`World::take_outcome`].
     Story,
     /// The background client with this index.
     Client(usize),
-    /// A client that makes transfers.
+    /// The client with this index among those that transfer money between accounts.
     Teller(usize),
     /// The producer of the job queue.
     Producer,
@@ -57,9 +57,9 @@ pub enum Requester {
 #[derive(Clone, Debug)]
 pub(super) enum Payload {
     Commands(Vec<Vec<Bytes>>, PortKind),
-    /// Requests that the sender has planned itself. The replies to several become one array.
+    /// Commands that the sender has already turned into per-range requests for the router. The replies to several become one array.
     Requests(Vec<Request>),
-    /// One such request in the router session that the request names.
+    /// One ready-made request of a blocking command, submitted to the router under the session id that the request carries.
     InSession(Request),
     Order(Order),
     Verify(Option<RangeId>),
@@ -80,7 +80,7 @@ pub(super) struct PendingRequest {
 struct PendingCommand {
     /// Whether the sender has received the command's outcome.
     is_settled: bool,
-    /// The index of the command's first part in the batch that was submitted to the router.
+    /// A command is split into one part per range. This is the index of its first part in the batch that the router got.
     from: usize,
     /// The replies so far, one for each range that the command involves. `merge` combines them.
     parts: Vec<Option<Reply>>,
@@ -118,7 +118,7 @@ impl World {
         id
     }
 
-    /// Takes the outcome of a [`Requester::Story`] request and the time of its arrival, if it has arrived.
+    /// Takes the outcome of a request that a scenario or the fault injector sent, with its arrival time. None if it has not arrived.
     pub fn take_outcome(&mut self, id: u64) -> Option<(Time, RequestOutcome)> {
         self.told.remove(&id)
     }
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// Plans a command as requests to ranges. Returns the reply as `Err` if the command needs no range.
+    /// Splits a command into one request per range. If the command needs no range, returns its reply as `Err`.
     fn plan_command(&self, host: Host, id: u64, arguments: Vec<Bytes>) -> Result<(Vec<Request>, Option<Merge>), Reply> {
         let view = self.view_of(host).expect("only a process reads commands");
         let mut state = ConnectionState::new(id, false);
@@ -223,7 +223,7 @@ impl World {
 
     pub(super) fn on_answer(&mut self, host: Host, ticket: u64, position: u32, reply: Reply) {
         self.record(b'R', host, ticket);
-        // The client may have stopped waiting.
+        // The request is gone if the client has already timed out.
         let Some(pending) = self.requests.get_mut(&ticket) else { return };
         let position = position as usize;
         let index = pending
@@ -328,7 +328,7 @@ impl World {
         self.later(pause, Event::Client(index));
     }
 
-    /// Stops all clients and tellers after their current operations.
+    /// Stops all background and transfer clients after their current operations.
     pub fn stop_clients(&mut self) {
         self.clients.iter_mut().for_each(|client| client.works = false);
         self.tellers.iter_mut().for_each(|teller| teller.works = false);

@@ -1,8 +1,8 @@
-//! Divides the work of the tellers whose keys span ranges into rounds, each with fresh keys.
+//! Divides the cross-range transactions of the transfer clients (tellers) into *rounds*: batches that each use fresh keys.
 //!
-//! That keeps lists and histories short. It also confines a loss of data, which may tear a transaction: a round ends as soon as one of its
-//! ranges has lost acknowledged writes, and its clients' later outcomes are ignored. Any other round ends with an audit of the
-//! accounts and one of the lists, which start after its last write has ended.
+//! That keeps lists and histories short. It also confines a loss of data, which may tear a transaction: a round ends as soon as
+//! one of its ranges has lost acknowledged writes, and its clients' later outcomes are ignored. Any other round ends with one
+//! read of all accounts and one of all lists, which start after its last write has ended.
 
 use std::time::Duration;
 
@@ -17,24 +17,24 @@ use crate::client::lists::ListTask;
 use crate::client::teller::{Keys, Method, Task};
 use crate::network::Host;
 
-/// After this many tasks, a round starts no more writes.
+/// After this many transactions on one set of keys (a round), clients only read them, and then move on to fresh keys.
 const TASKS: u64 = 80;
 
 const DELETION_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The current round.
+/// The state of a round: a batch of cross-range transactions that works on its own fresh keys.
 #[derive(Debug, Default)]
 pub(super) struct Round {
     pub number: u64,
-    /// The sum of the generations of its ranges.
+    /// The sum of the generations of the keys' ranges when the round began. A different sum means that a range has lost data.
     generation: Generation,
     started: u64,
-    /// How many of its running tasks may write.
+    /// How many running transactions may write. The final reads of the keys start only when this is zero.
     writers: usize,
     has_audited_accounts: bool,
 }
 
-/// The round that a task belongs to, and its role there.
+/// Which round (batch with its own keys) a client's transaction belongs to, and whether it writes or is a final read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Assignment {
     round: u64,
@@ -43,7 +43,7 @@ pub(super) struct Assignment {
 }
 
 impl World {
-    /// Draws the next task of a teller.
+    /// Draws a client's next cross-range transaction: a random one, or a final read once the current keys get no more writes.
     pub(super) fn assign(&mut self, methods: &[Method]) -> (Work, Assignment) {
         self.end_round_after_loss();
         let (now, round, random) = (self.queue.now(), &mut self.round, &mut self.random);
@@ -65,7 +65,8 @@ impl World {
         (work, assignment)
     }
 
-    /// Notes the end of a task. Returns whether its result counts.
+    /// Records the end of a transaction. Returns false if clients have since moved on to fresh keys, so that its result must be
+    /// ignored.
     pub(super) fn complete_assignment(&mut self, assignment: Assignment, work: &Work, has_succeeded: bool) -> bool {
         self.end_round_after_loss();
         if assignment.round != self.round.number {
@@ -86,7 +87,8 @@ impl World {
         }
     }
 
-    /// Also deletes the keys of the last two rounds, because a deletion may fail.
+    /// Moves the clients on to fresh keys (a new round). Deletes the keys of the last two rounds, since the previous deletion may
+    /// have failed.
     fn start_round(&mut self) {
         let last = self.round.number;
         self.round = Round { number: last + 1, generation: self.generation_of(&Keys::TAGS), ..Round::default() };

@@ -1,4 +1,4 @@
-//! Connects tellers to the mesh. Each has the production state machine of a connection's transactions.
+//! Connects the transfer clients (tellers) to the mesh. Each runs the production state machine for a connection's `MULTI` and `WATCH`.
 
 use std::time::Duration;
 
@@ -20,20 +20,20 @@ use crate::network::{Host, between};
 
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The pause between two tasks, and between a reply and the next command of a task.
+/// The bounds of a client's pause between two transactions. `REACT` is that between a reply and the next command of a transaction.
 const THINK: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(600));
 const REACT: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(40));
 
-/// Tellers whose keys span ranges start their tasks together at this interval, so that they conflict.
+/// Clients whose keys span ranges start their transactions together at this interval, so that they conflict.
 const BURST_INTERVAL: Duration = Duration::from_millis(800);
 
-/// In this many message delays, the tasks of a burst start.
+/// Transactions that should start together are spread over this many network delays.
 const BURST_DELAYS: u32 = 8;
 
-/// Long enough for a coordinator to give up.
+/// A client's reply timeout for cross-range transactions, which is long enough for their coordinator to give up first.
 const SPANNING_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The task of a teller.
+/// What a transfer client is running: a transaction on accounts, or one on lists.
 #[derive(Debug)]
 pub(super) enum Work {
     Bank(Task),
@@ -56,17 +56,17 @@ impl Work {
     }
 }
 
-/// A client that makes transfers, and its connection.
+/// A client that transfers money between accounts, and the state of its connection.
 #[derive(Debug)]
 pub struct Teller {
-    /// Whether the teller starts another task after the current one.
+    /// Whether the client starts another transaction after the current one.
     pub works: bool,
-    /// How many of the teller's transfers were acknowledged.
+    /// How many of the client's transfers were acknowledged.
     pub transfers: u64,
-    /// How many ledger entries were announced as notifications. Only the first teller counts them.
+    /// How many keyspace notifications carried a value of the test counter. The first transfer client keeps the count for all.
     pub(super) notifications: u64,
     methods: &'static [Method],
-    /// Whether the teller's keys span ranges. Such a teller also works on lists.
+    /// Whether the client's accounts are in different ranges. Such a client also runs transactions on lists.
     spans: bool,
     at: Host,
     task: Option<Work>,
@@ -76,7 +76,7 @@ pub struct Teller {
 }
 
 impl Teller {
-    /// Whether a task is running.
+    /// Whether the client is in the middle of a transaction.
     pub fn is_busy(&self) -> bool {
         self.task.is_some()
     }
@@ -87,13 +87,13 @@ impl Teller {
 }
 
 impl World {
-    /// Starts a teller whose keys span ranges.
+    /// Starts a client that transfers money between accounts in different ranges, and runs transactions on lists.
     pub fn add_spanning_teller(&mut self, methods: &'static [Method]) {
         self.add_teller(methods);
         self.tellers.last_mut().expect("it was just added").spans = true;
     }
 
-    /// Starts a teller.
+    /// Starts a client that transfers money between accounts in one range, using one of `methods` each time.
     pub fn add_teller(&mut self, methods: &'static [Method]) {
         let (at, transaction) = (Host(0), Transaction::default());
         self.later(Duration::ZERO, Event::Teller(self.tellers.len()));
@@ -111,7 +111,7 @@ impl World {
         });
     }
 
-    /// Sends a teller's next command. Each task has a connection of its own.
+    /// Sends a transfer client's next command. Each of its transactions uses a new connection.
     pub(super) fn on_teller(&mut self, index: usize) {
         if self.tellers[index].task.is_none() && self.tellers[index].works {
             self.start_task(index);
@@ -198,7 +198,7 @@ impl World {
 
     fn finish_task(&mut self, index: usize, finished: Finished) {
         let (now, teller) = (self.now(), &mut self.tellers[index]);
-        // The connection vanishes without releasing its keys.
+        // Drop the transaction state without unwatching its keys, like a client whose connection vanishes.
         teller.transaction = Transaction::default();
         teller.transfers += u64::from(finished == Finished::Transfer);
         let (work, assignment) = (teller.task.take().expect("a task is running"), teller.assignment.take());
@@ -216,7 +216,7 @@ impl World {
     }
 }
 
-/// Whether a reply is an error that no fault explains. `CROSSSLOT` comes before a new mesh has raised its feature level.
+/// Whether a reply is an error that no fault explains. `CROSSSLOT` is expected until a new mesh has enabled cross-range transactions.
 fn is_unexpected(reply: &Reply) -> bool {
     let Reply::Error(error) = reply else { return false };
     !is_refusal(error) && !["UNCERTAIN", "EXECABORT", "CROSSSLOT"].iter().any(|code| error.starts_with(code))

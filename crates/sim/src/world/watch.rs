@@ -36,12 +36,12 @@ pub struct Watch {
     seen: Option<WatchHit>,
 }
 
-/// Where a watched event has happened.
+/// Where the message or proposal at which the run stopped has occurred.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchHit {
-    /// The node that was watched.
+    /// The host of the node that sent, received or proposed it.
     pub host: Host,
-    /// The other end of the message, or the node itself.
+    /// The node at the other end of the message. For a proposal, the proposing node itself.
     pub peer: NodeId,
     /// The range that the message is about.
     pub range: Option<RangeId>,
@@ -64,17 +64,17 @@ impl Watch {
 }
 
 impl World {
-    /// Sets or clears the active watch.
+    /// Sets or clears the breakpoint: the message or proposal at which the run should stop.
     pub fn watch(&mut self, watch: Option<Watch>) {
         self.watched = watch;
     }
 
-    /// Whether the watched event has happened.
+    /// Whether the message or proposal that the breakpoint waits for has occurred.
     pub fn has_seen(&self) -> bool {
         self.watched.as_ref().is_some_and(|watch| watch.seen.is_some())
     }
 
-    /// Lets time pass until just after an event, but for no longer than `within`.
+    /// Runs until just after the message or proposal that `watch` describes. None if it does not occur within `within`.
     pub fn wait_for(&mut self, watch: Watch, within: Duration) -> Option<WatchHit> {
         self.watch(Some(watch));
         self.until_event(within, Self::has_seen);
@@ -85,7 +85,7 @@ impl World {
         self.watch_exchange(action, ends, || name_and_range(message));
     }
 
-    /// Matches a request of a transaction coordinator against the active watch.
+    /// Checks whether a request from a transaction coordinator is the event that the run's breakpoint waits for.
     pub(super) fn watch_request(&mut self, action: WatchAction, ends: (Host, NodeId), request: &Request) {
         self.watch_exchange(action, ends, || {
             let payload: ParticipantRequest = codec::decode(&request.words[1]).expect("a coordinator has encoded it");
@@ -151,7 +151,7 @@ fn name_and_range(message: &PeerMessage) -> (String, Option<RangeId>) {
             (variant_name(message), range)
         }
         PeerMessage::Chain(frame) => match &frame.message {
-            // A `Forward` without writes gets its own name, so that a watch for `forward` stops only at real writes.
+            // A `Forward` without writes gets its own name, so that a scenario that waits for `forward` stops only at real writes.
             ChainMessage::Forward { writes, .. } if writes.is_empty() => ("comparison".into(), Some(frame.range)),
             message => (variant_name(message), Some(frame.range)),
         },

@@ -1,6 +1,6 @@
 //! The sequential specification of the commands that simulated clients send to collections. It shares no code with the engine.
 //!
-//! It knows only the forms that `client::commands` generates, and both keys of a pair have the same type.
+//! It supports only the command forms that `client::commands` generates. They work on a pair of keys, which both have the same type.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -12,10 +12,10 @@ pub(super) const NIL: &str = "nil";
 const OK: &str = "OK";
 const ERROR: &str = "ERR";
 
-/// An expiry below this, in Unix milliseconds, has passed on every clock. Clients use none that passes during a run.
+/// The model has no clock: an expiry below this, in Unix milliseconds, counts as past, and clients send no other that a run reaches.
 const PAST_MS: i64 = 1_000;
 
-/// The values of two keys.
+/// The model's state: the values of the two keys that the commands of one history work on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::checker) struct Pair([Value; 2]);
 
@@ -31,7 +31,7 @@ struct Value {
     string: Vec<u8>,
 }
 
-/// A stream with at most one group. All ids are `1-n`, and are stored as `n`.
+/// A stream with at most one consumer group. All entry ids have the form `1-n`, and are stored as `n`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Stream {
     entries: BTreeMap<i64, String>,
@@ -42,12 +42,12 @@ struct Stream {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Group {
     first_undelivered: i64,
-    /// The consumer of each pending entry.
+    /// The entries that are delivered but not acknowledged, each with the consumer that owns it.
     pending: BTreeMap<i64, String>,
 }
 
 impl Pair {
-    /// Runs a command and returns its reply, as `render` writes it.
+    /// Runs a command on the model, and returns the expected reply in the text form of `render`.
     pub fn execute(&mut self, command: &str) -> String {
         let words: Vec<&str> = command.split(' ').collect();
         match words[..] {
@@ -241,7 +241,7 @@ impl Value {
         }
     }
 
-    /// Runs a command on the stream's group. The arguments follow the group's name.
+    /// Runs a consumer group command on the stream. `arguments` are those after the group's name.
     fn group(&mut self, name: &str, arguments: &[&str]) -> String {
         match (name, &mut self.stream) {
             ("CREATE", Some(Stream { group: Some(_), .. })) => "BUSYGROUP".into(),

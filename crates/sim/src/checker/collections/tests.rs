@@ -1,4 +1,4 @@
-//! Histories that are and are not linearizable, and the model against the engine.
+//! Tests the collections checker on hand-written histories, and compares its reference model with the real engine.
 
 use bytes::Bytes;
 use rand::{Rng, SeedableRng};
@@ -14,7 +14,7 @@ fn reply(text: &str) -> CallOutcome {
     CallOutcome::Answer(Reply::text(text))
 }
 
-/// A history of commands that do not overlap.
+/// Builds a history in which each command ends before the next starts.
 fn sequential(calls: &[(&str, CallOutcome)]) -> Vec<CollectionCall> {
     let at = |time| (Time(time), Generation(1));
     let call = |((command, came), time): (&(&str, CallOutcome), u64)| CollectionCall {

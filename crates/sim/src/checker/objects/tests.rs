@@ -1,4 +1,4 @@
-//! Histories that are and are not linearizable, and the search against brute force.
+//! Tests the string-key checker on hand-written histories, and compares its search with brute force on random ones.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -48,7 +48,7 @@ fn nothing() -> CallOutcome {
 use CallOutcome::{Refused, Unknown};
 use ObjectCommand::{Append, Count, Delete, Get, Take};
 
-/// Runs the calls without overlap, and returns the index of the first that no order explains.
+/// Checks the calls as if they ran one after another, and returns the index of the first whose reply is not linearizable.
 fn first_unexplained(calls: Vec<(ObjectCommand, CallOutcome)>) -> Option<usize> {
     let times = (1..).step_by(2);
     let history: Vec<Call> =
@@ -62,14 +62,14 @@ fn first_unexplained(calls: Vec<(ObjectCommand, CallOutcome)>) -> Option<usize> 
 
 #[test]
 fn histories_that_are_not_linearizable_are_found() {
-    // A deletion is lost.
+    // Not linearizable: a value is read after its acknowledged deletion.
     assert_eq!(first_unexplained(vec![(set("a"), ok()), (Delete, number(1)), (Get, bulk("a"))]), Some(2));
     // An increment with an unknown outcome may count once or not at all, but not twice.
     assert_eq!(first_unexplained(vec![(Count, Unknown), (Count, number(2))]), None);
     assert_eq!(first_unexplained(vec![(Count, Unknown), (Count, number(1)), (Count, number(3))]), None);
     assert_eq!(first_unexplained(vec![(Count, Unknown), (Count, number(3))]), Some(1));
     assert_eq!(first_unexplained(vec![(Count, Refused), (Count, number(2))]), Some(1));
-    // Two conditional writes both find the key missing.
+    // Not linearizable: two conditional writes both find the key missing.
     let once = |value: &str| ObjectCommand::SetOnce(text(value));
     assert_eq!(first_unexplained(vec![(once("a"), number(1)), (once("b"), number(1))]), Some(1));
     assert_eq!(
@@ -79,10 +79,10 @@ fn histories_that_are_not_linearizable_are_found() {
         ]),
         Some(1)
     );
-    // A swap succeeds against a value that has been replaced.
+    // Not linearizable: a compare-and-swap succeeds against a value that has been replaced.
     assert_eq!(first_unexplained(vec![(set("a"), ok()), (swap("a", "b"), ok()), (swap("a", "c"), ok())]), Some(2));
     assert_eq!(first_unexplained(vec![(set("a"), ok()), (swap("a", "b"), ok()), (swap("a", "c"), nothing())]), None);
-    // A read returns an old value after a newer one was read.
+    // Not linearizable: a read returns an old value after a newer one was read.
     assert_eq!(
         first_unexplained(vec![(set("a"), ok()), (set("b"), ok()), (Get, bulk("b")), (Get, bulk("a"))]),
         Some(3)
@@ -95,7 +95,7 @@ fn histories_that_are_not_linearizable_are_found() {
         first_unexplained(vec![(set("a"), ok()), (set("b"), Unknown), (Get, bulk("a")), (Get, bulk("b"))]),
         None
     );
-    // A value is taken twice, or appends are reordered.
+    // Not linearizable: `GETDEL` returns the same value twice, or appends are reordered.
     assert_eq!(first_unexplained(vec![(set("a"), ok()), (Take, bulk("a")), (Take, bulk("a"))]), Some(2));
     let appended = |last: &str| vec![(Append(text("a")), number(1)), (Append(text("b")), number(2)), (Get, bulk(last))];
     assert_eq!((first_unexplained(appended("ab")), first_unexplained(appended("ba"))), (None, Some(2)));
@@ -113,9 +113,9 @@ fn a_generation_starts_empty_or_with_one_inherited_value() {
     assert!(all(&[then(Get, bulk("a"), 5), then(Get, nothing(), 7)]).is_err());
     assert!(all(&[then(Get, bulk("a"), 5), then(Get, bulk("b"), 7)]).is_err());
     assert!(all(&[then(Get, nothing(), 5), then(Get, bulk("a"), 7)]).is_err());
-    // The first generation cannot inherit a value.
+    // Before the range's first restart, the key cannot have a value that nobody wrote.
     assert!(check(&[then(Get, bulk("a"), 5)]).is_err());
-    // A write from the older generation may take effect later if its outcome is unknown or it spans the change.
+    // A write sent before the range restarted may take effect afterwards, if its outcome is unknown or its reply came afterwards.
     for early in [call(set("b"), Unknown, 3, 4), spanning(set("b"), ok(), (3, 1), (6, 2))] {
         assert_eq!(all(&[early.clone(), then(Get, nothing(), 7), then(Get, bulk("b"), 9)]), Ok(()));
         assert!(all(&[early, then(Get, bulk("b"), 7), then(Get, nothing(), 9)]).is_err());

@@ -3,7 +3,7 @@
 use super::ListOutcome::{Committed, Refused, Unknown};
 use super::*;
 
-/// A start time, an outcome and the commands.
+/// One transaction of a test history: its start time, its outcome and its commands.
 type Row = (u64, ListOutcome, Vec<ListAccess>);
 
 fn append(list: usize, element: u64) -> ListAccess {
@@ -14,12 +14,12 @@ fn read(list: usize, elements: &[u64]) -> ListAccess {
     ListAccess::Read { list, elements: Some(elements.to_vec()) }
 }
 
-/// A transaction that overlaps all others of its kind.
+/// A committed transaction that overlaps in time with all others that this function builds.
 fn concurrent(accesses: &[ListAccess]) -> Row {
     (0, Committed(Time(10)), accesses.to_vec())
 }
 
-/// A transaction that starts after those have ended.
+/// A committed transaction that starts after all those from `concurrent` have ended.
 fn later(accesses: &[ListAccess]) -> Row {
     (20, Committed(Time(30)), accesses.to_vec())
 }
