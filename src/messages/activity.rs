@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// One report from each node on the roster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Reports<T> {
-    /// Sorted by node name.
+    /// One entry per node, sorted by node name.
     pub nodes: Vec<NodeReport<T>>,
 }
 
@@ -16,7 +16,7 @@ pub struct NodeReport<T> {
     pub name: String,
     /// The node's id.
     pub id: String,
-    /// Absent if the node did not answer.
+    /// The node's report. None if the node did not answer.
     pub report: Option<T>,
     /// Why the node did not answer.
     pub error: Option<String>,
@@ -65,7 +65,7 @@ pub struct Activity {
 pub struct LatencyBucket {
     /// The bucket's inclusive upper bound.
     pub up_to_us: u64,
-    /// The number of commands in it.
+    /// The number of commands whose latency fell into this bucket.
     pub count: u64,
 }
 
@@ -81,7 +81,7 @@ pub struct RangeActivity {
 /// An entry of a node's slow log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlowCommand {
-    /// Unique on its node.
+    /// The entry's id, unique within one node's slow log.
     pub id: u64,
     /// When the command ended, in milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -98,9 +98,9 @@ pub struct SlowCommand {
 /// A node's most used and largest keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct KeyReport {
-    /// The most used first.
+    /// The most frequently used keys, in descending order of use.
     pub hot: Vec<HotKey>,
-    /// The largest first.
+    /// The keys that take the most memory, largest first.
     pub large: Vec<LargeKey>,
     /// Whether a scan for large keys is under way. `large` is then the result of the previous scan, or empty.
     #[serde(default)]
@@ -112,9 +112,9 @@ pub struct KeyReport {
 pub struct HotKey {
     /// The key's database.
     pub database: u8,
-    /// The key.
+    /// The key's name, as display text and in hexadecimal.
     pub key: KeyName,
-    /// Its recent rate, estimated from samples.
+    /// The recent rate of commands on the key, estimated from samples.
     pub commands_per_second: f64,
 }
 
@@ -123,17 +123,17 @@ pub struct HotKey {
 pub struct LargeKey {
     /// The key's database.
     pub database: u8,
-    /// The key.
+    /// The key's name, as display text and in hexadecimal.
     pub key: KeyName,
     /// Whether `key` is only the beginning of a long key.
     #[serde(default)]
     pub truncated: bool,
-    /// Its type, as `TYPE` names it.
+    /// The key's data type, as `TYPE` names it.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its estimated memory.
+    /// The estimated memory of the key and its value.
     pub bytes: u64,
-    /// The number of its elements, or the length of a string.
+    /// The number of elements in a collection, or the length of a string.
     pub length: u64,
 }
 
@@ -147,7 +147,7 @@ pub struct KeyName {
 }
 
 impl KeyName {
-    /// Both forms of a key.
+    /// Builds the escaped and the hexadecimal form of a key.
     pub fn new(key: &[u8]) -> Self {
         Self { text: escape(key), hex: key.iter().map(|byte| format!("{byte:02x}")).collect() }
     }

@@ -1,7 +1,8 @@
 //! Replication of one range between the members of its chain.
 //!
 //! Each frame carries the sender's epoch of the range. The receiver accepts it only at the same epoch, and only from a chain
-//! neighbour in the incarnation that the chain lists (G4). The sender's incarnation comes from the connection.
+//! neighbour in the incarnation that the chain lists (guard G4 in docs/protocol.md). The sender's incarnation comes from the
+//! connection.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,16 +19,17 @@ pub const MAX_COPIED_BYTES: usize = 960;
 /// A replication message for one range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChainFrame {
-    /// The range.
+    /// The range that is being replicated.
     pub range: RangeId,
     /// The sender's epoch of the range.
     pub epoch: Epoch,
-    /// The message.
+    /// The content of the frame.
     pub message: ChainMessage,
 }
 
 impl ChainFrame {
-    /// Whether the frame uses the bulk lane, as does everything streamed to a joining replica before it has caught up (G8).
+    /// Whether the frame goes over the connection for bulk data. Everything for a joining replica does until that replica has caught
+    /// up, so that it arrives in order (guard G8).
     pub fn is_bulk(&self) -> bool {
         use ChainMessage::{Chunk, ElementPiece, Piece, Records, Streamed};
         matches!(&self.message, Chunk { .. } | Piece { .. } | Streamed { .. } | Records { .. } | ElementPiece { .. })
@@ -39,16 +41,17 @@ impl ChainFrame {
 pub enum ChainMessage {
     /// To the predecessor: reports the sender's last applied write. Sent on each new link and epoch, and repeated until answered.
     Hello {
-        /// The stamp of that write, or zero for an empty copy.
+        /// The epoch and sequence number of the sender's last applied write, or zero if its copy is empty.
         applied: Stamp,
-        /// The newest transfer of this epoch that the sender has discarded, so that the predecessor starts another. Zero for none.
+        /// The number of the newest full copy that the sender has abandoned in this epoch, so that the predecessor starts another.
+        /// Zero for none.
         refused: u32,
     },
     /// To the successor: writes to apply after `previous`. With no writes, it checks that `previous` is the successor's last write.
     Forward {
-        /// The stamp of the write that precedes these.
+        /// The epoch and sequence number of the write just before `writes`.
         previous: Stamp,
-        /// The writes, in order.
+        /// The writes to apply, in sequence order.
         writes: Writes,
     },
     /// To the predecessor: the sender and all its successors have applied the writes up to `sequence`.
@@ -62,26 +65,26 @@ pub enum ChainMessage {
     /// To a joining replica: the next keys of a full copy, in the order in which the source read them. The first chunk clears the
     /// replica.
     Chunk {
-        /// The transfer's number. It counts from 1 in each epoch, so that leftovers of an earlier transfer are recognized.
+        /// Numbers the attempts to copy the range, from 1 in each epoch, so that late messages of an earlier attempt are recognized.
         streaming: u32,
-        /// The position in the transfer, from 0. Chunks, pieces and streamed writes share this counter.
+        /// This message's position in the copy, from 0. `Chunk`, `Piece` and `Streamed` messages share the counter.
         part: u32,
         /// The keys and their values.
         entries: Vec<(Bytes, Value)>,
-        /// Set in the last chunk: the stamp up to which the copy is now complete.
+        /// Set in the last chunk: the epoch and sequence number of the write up to which the copy is now complete.
         complete: Option<Stamp>,
     },
     /// To a joining replica: a piece of a value that is too large for one chunk. The last piece sets the key.
     Piece {
-        /// The transfer's number.
+        /// Which attempt to copy the range this message belongs to, counted from 1 in each epoch.
         streaming: u32,
-        /// The position in the transfer.
+        /// This message's position among the messages of the range copy, from 0.
         part: u32,
-        /// The key.
+        /// The key whose value is being sent in pieces.
         key: Bytes,
         /// The piece's offset in the value.
         offset: u64,
-        /// The piece's bytes.
+        /// The bytes of the value from `offset` on that this piece carries.
         data: Bytes,
         /// Whether this is the value's last piece.
         last: bool,
@@ -91,60 +94,62 @@ pub enum ChainMessage {
         #[serde(default)]
         size: u64,
     },
-    /// To a joining replica: writes made during the transfer. They use the same lane as the chunks, to stay in order with them (G8).
+    /// To a joining replica: writes made while the range is being copied. They use the same connection as the copy's chunks, so that
+    /// a chunk cannot overwrite a newer value (guard G8).
     Streamed {
-        /// The transfer's number.
+        /// Which attempt to copy the range this message belongs to, counted from 1 in each epoch.
         streaming: u32,
-        /// The position in the transfer.
+        /// This message's position among the messages of the range copy, from 0.
         part: u32,
-        /// The stamp of the write that precedes these.
+        /// The epoch and sequence number of the write just before `writes`.
         previous: Stamp,
-        /// The writes, in order.
+        /// The writes to apply, in sequence order.
         writes: Writes,
     },
-    /// From a joining replica: acknowledges the parts of a transfer, so that the source may send more.
+    /// From a joining replica: acknowledges messages of a range copy, so that the source may send more (flow control).
     Received {
-        /// The transfer's number.
+        /// Which attempt to copy the range is acknowledged, counted from 1 in each epoch.
         streaming: u32,
-        /// The last part applied.
+        /// The position of the last message of the copy that the joining replica has applied.
         part: u32,
     },
-    /// From a parked head to the other members: it will never serve the range again in this epoch (G21).
+    /// From a head that is handing its range over, to the other replicas: it will never serve the range again in this epoch, so the
+    /// next head need not wait for the sender's lease to expire (guard G21).
     Released,
     /// To a serving successor, for `MESH VERIFY`: report a digest of a keyspace interval to `asker`, and pass this message on. It
-    /// follows the writes sent so far, so all replicas compute their digests at the same stamp.
+    /// travels in order with the writes, so all replicas compute their digests after the same write.
     Mark {
         /// The node that compares the digests.
         asker: NodeId,
-        /// That node's id for the request.
+        /// The id that the comparing node (`asker`) gave the request.
         id: u64,
-        /// The keyspace position at which the interval starts.
+        /// The scan cursor at which the interval of keys to digest starts.
         from: u64,
-        /// The position at which the interval ends. None for the end of the keyspace.
+        /// The scan cursor at which the interval of keys to digest ends. None for the end of the keyspace.
         to: Option<u64>,
     },
     /// Like [`ChainMessage::Chunk`], for records that are not all strings. Feature level 4.
     Records {
-        /// The transfer's number.
+        /// Which attempt to copy the range this message belongs to, counted from 1 in each epoch.
         streaming: u32,
-        /// The position in the transfer.
+        /// This message's position among the messages of the range copy, from 0.
         part: u32,
-        /// One put for each record.
+        /// The copied keys or collection elements, each as the change that sets it.
         records: Vec<Change>,
-        /// In the last part: the stamp up to which the copy is complete.
+        /// Set in the last message of a copy: the epoch and sequence number of the write up to which the copy is complete.
         complete: Option<Stamp>,
     },
     /// Like [`ChainMessage::Piece`], for the value of an element. Feature level 4.
     ElementPiece {
-        /// The transfer's number.
+        /// Which attempt to copy the range this message belongs to, counted from 1 in each epoch.
         streaming: u32,
-        /// The position in the transfer.
+        /// This message's position among the messages of the range copy, from 0.
         part: u32,
-        /// The element key. Empty in all pieces but the first.
+        /// The key of the collection element whose value is being sent. Empty in all pieces but the first.
         key: Bytes,
         /// The piece's offset in the value.
         offset: u64,
-        /// The piece's bytes.
+        /// The bytes of the value from `offset` on that this piece carries.
         data: Bytes,
         /// Whether this is the value's last piece.
         last: bool,
@@ -158,7 +163,7 @@ pub enum ChainMessage {
 /// A summary of the keys that a replica has in an interval of its keyspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct IntervalDigest {
-    /// The number of keys.
+    /// The number of keys in the interval.
     pub keys: u64,
     /// The sum of the digests of each key with its value and expiry. A sum does not depend on the order of the keys.
     pub digest: u64,
@@ -175,22 +180,22 @@ impl IntervalDigest {
 /// A serving replica's summary of one keyspace interval, for `MESH VERIFY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaDigest {
-    /// The range.
+    /// The range whose keys were summarized.
     pub range: RangeId,
     /// The replica's epoch of the range.
     pub epoch: Epoch,
     /// The last write that the replica had applied.
     pub applied: Stamp,
-    /// The position at which the interval ends. None for the end of the keyspace.
+    /// The scan cursor at which the summarized interval ends. None for the end of the keyspace.
     pub to: Option<u64>,
-    /// The summary of the interval.
+    /// The number of keys in the interval, and their digest.
     pub contents: IntervalDigest,
 }
 
 /// One replicated write, as the changes that it made to a range.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Write {
-    /// The changes. Empty on the wire if `recipe` is sent instead.
+    /// The write's changes to keys. Empty on the wire if the command (`recipe`) is replicated instead.
     pub changes: Vec<Change>,
     /// The command that reproduces the changes on a replica that has all earlier writes.
     #[serde(default)]
@@ -200,7 +205,7 @@ pub struct Write {
 /// A command that a replica runs to reproduce a write of the head (command replication).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ReplicatedCommand {
-    /// Name and arguments.
+    /// The command's name and arguments.
     pub words: Vec<Bytes>,
     /// The head's wall clock when it ran the command.
     pub wall_ms: u64,
@@ -208,7 +213,7 @@ pub struct ReplicatedCommand {
     pub digest: u64,
 }
 
-/// One effect of a write. Changes are blind and idempotent: applying one needs no knowledge of the data.
+/// One effect of a write. A change is idempotent, and can be applied without reading the existing data.
 ///
 /// Keys and element keys are separate namespaces. Only the engine interprets collection values and element keys.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -221,7 +226,7 @@ pub enum Change {
     Expire(Bytes, Option<u64>),
     /// Deletes all keys and elements of the range.
     Clear,
-    /// Sets a key to a packed collection, or to the header of a large one. Feature level 4.
+    /// Sets a key to a whole small (packed) collection, or to the header of a large one. Needs feature level 4.
     PutCollection(Bytes, Value),
     /// Sets an element of a large collection. Feature level 4.
     PutElement(Bytes, Value),
@@ -229,19 +234,19 @@ pub enum Change {
     DeleteElement(Bytes),
 }
 
-/// What a stored record is.
+/// The kinds of records in a keyspace: string keys, collection keys, and elements of large collections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RecordKind {
     /// A key with a string.
     String,
-    /// A key with a packed collection, or with the header of a large one.
+    /// A key that holds a whole small (packed) collection, or the header of a large one.
     Collection,
     /// An element of a large collection.
     Element,
 }
 
 impl Change {
-    /// The change that sets a record.
+    /// Builds the `Put`, `PutCollection` or `PutElement` change that stores a record of this kind.
     pub fn put(kind: RecordKind, key: Bytes, value: Value) -> Self {
         match kind {
             RecordKind::String => Self::Put(key, value),
@@ -254,7 +259,7 @@ impl Change {
 /// A stored value with its expiry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Value {
-    /// The bytes.
+    /// A string's bytes, an encoded collection, or an element's value.
     pub data: Bytes,
     /// The expiry, in milliseconds since the Unix epoch.
     pub expires_ms: Option<u64>,
@@ -271,11 +276,11 @@ pub enum ChangeRef<'a> {
     Expire(&'a [u8], Option<u64>),
     /// Deletes all keys of the range.
     Clear,
-    /// See [`Change::PutCollection`].
+    /// Sets a key to a whole small collection or to the header of a large one, with an optional expiry.
     PutCollection(&'a [u8], DataRef<'a>, Option<u64>),
-    /// See [`Change::PutElement`].
+    /// Sets an element of a large collection, with an optional expiry.
     PutElement(&'a [u8], DataRef<'a>, Option<u64>),
-    /// See [`Change::DeleteElement`].
+    /// Deletes an element of a large collection.
     DeleteElement(&'a [u8]),
 }
 
@@ -289,7 +294,7 @@ pub enum DataRef<'a> {
 }
 
 impl<'a> ChangeRef<'a> {
-    /// The change that sets a record.
+    /// Builds the `Put`, `PutCollection` or `PutElement` change that stores a record of this kind.
     #[inline]
     pub fn put(kind: RecordKind, key: &'a [u8], data: DataRef<'a>, expires_ms: Option<u64>) -> Self {
         match kind {
@@ -309,19 +314,19 @@ impl<'a> ChangeRef<'a> {
         }
     }
 
-    /// Whether it changes an element and not a key.
+    /// Whether the change is to an element of a large collection, and not to a key.
     #[inline]
     pub fn is_element(self) -> bool {
         matches!(self, Self::PutElement(..) | Self::DeleteElement(_))
     }
 
-    /// Whether it needs feature level 4.
+    /// Whether the change involves a collection, which needs feature level 4.
     #[inline]
     pub fn needs_data_types(self) -> bool {
         self.is_element() || matches!(self, Self::PutCollection(..))
     }
 
-    /// The length of its key and value.
+    /// The total length of the change's key and value, in bytes.
     #[inline]
     pub fn data_bytes(self) -> usize {
         match self {
@@ -333,7 +338,7 @@ impl<'a> ChangeRef<'a> {
         }
     }
 
-    /// An owned copy.
+    /// Converts the borrowed change to an owned `Change`.
     pub fn to_change(self) -> Change {
         let own = Bytes::copy_from_slice;
         let value = |data: DataRef<'_>, expires_ms| Value { data: data.to_bytes(), expires_ms };
@@ -372,12 +377,12 @@ impl PartialEq for DataRef<'_> {
 }
 
 impl<'a> DataRef<'a> {
-    /// Borrows bytes so that they are copied when kept if they are at most [`MAX_COPIED_BYTES`] long, and otherwise shared.
+    /// Borrows `bytes`. A later `to_bytes` copies them if they are at most [`MAX_COPIED_BYTES`] long, and otherwise shares them.
     pub fn of(bytes: &'a Bytes) -> Self {
         if bytes.len() > MAX_COPIED_BYTES { Self::Alone(bytes) } else { Self::Among(bytes) }
     }
 
-    /// The bytes.
+    /// The value as a byte slice, whichever way it is borrowed.
     pub fn slice(self) -> &'a [u8] {
         match self {
             Self::Among(slice) => slice,

@@ -52,7 +52,7 @@ pub struct Changes {
 
 #[derive(Clone, Debug, PartialEq)]
 enum Part {
-    /// Encoded small changes.
+    /// Any number of small changes, encoded back to back.
     Small(BytesMut),
     Large(Change),
 }
@@ -75,7 +75,7 @@ impl<'a> ChangeSegment<'a> {
         }
     }
 
-    /// The encoded bytes.
+    /// The segment in its encoded form. A large change is encoded by this call.
     pub fn encoded(self) -> Cow<'a, [u8]> {
         match self {
             Self::Small(buffer) => Cow::Borrowed(buffer),
@@ -85,8 +85,8 @@ impl<'a> ChangeSegment<'a> {
 }
 
 impl Changes {
-    /// Takes all changes. A small batch is copied into the pool and this buffer is kept for reuse, which avoids an allocation
-    /// here and a deallocation on another thread.
+    /// Moves all changes out, leaving `self` empty. A small batch is copied into `pool` so that `self` can reuse its buffer, which
+    /// avoids an allocation here and a deallocation on another thread.
     pub fn take(&mut self, pool: &mut Pool) -> Self {
         if self.buffer.capacity() > MAX_KEPT_CAPACITY || !self.parts.is_empty() {
             return std::mem::take(self);
@@ -141,7 +141,7 @@ impl Changes {
         self.parts.push(Part::Large(change));
     }
 
-    /// The buffer for the next small change.
+    /// The buffer to append the next small change to. Starts a new one if the current one is full.
     #[inline]
     fn open(&mut self) -> &mut BytesMut {
         if self.buffer.len() >= BUFFER_BYTES {
@@ -263,7 +263,7 @@ fn field_count(kind: u8) -> usize {
     }
 }
 
-/// The record that a put of this kind sets.
+/// Maps the kind byte of an encoded put to the kind of record that it stores.
 #[inline]
 fn record_kind(kind: u8) -> RecordKind {
     match kind {
@@ -326,7 +326,7 @@ struct Layout {
 }
 
 impl Reader {
-    /// The next change.
+    /// Decodes the next change. None at the end of the input, or if the input is invalid.
     pub fn change(&mut self) -> Option<Change> {
         let Layout { kind, key, data, expires_ms } = self.next_layout()?;
         let key = self.bytes(key);
@@ -345,7 +345,7 @@ impl Reader {
 }
 
 impl<'a> Reader<&'a [u8]> {
-    /// The next change, borrowed from the input.
+    /// Decodes the next change, borrowing its key and value from the input.
     pub fn change_ref(&mut self) -> Option<ChangeRef<'a>> {
         let (buffer, Layout { kind, key, data, expires_ms }) = (self.input, self.next_layout()?);
         let key = &buffer[key];
@@ -375,7 +375,7 @@ impl<T: AsRef<[u8]>> Reader<T> {
         Self { input: buffer, offset }
     }
 
-    /// The current offset.
+    /// The number of input bytes before the read position.
     pub fn offset(&self) -> usize {
         self.offset
     }
@@ -385,7 +385,7 @@ impl<T: AsRef<[u8]>> Reader<T> {
         self.offset == self.input.as_ref().len()
     }
 
-    /// The next number.
+    /// Decodes the next LEB128 number. None if it is truncated or overflows a `u64`.
     pub fn number(&mut self) -> Option<u64> {
         let mut number = 0;
         for shift in (0..64).step_by(7) {

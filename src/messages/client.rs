@@ -22,8 +22,8 @@ pub struct Request {
     pub words: CommandArgs,
     /// Whether the command may change a key. If so, an unknown outcome is reported as `UNCERTAIN` instead of being retried.
     pub write: bool,
-    /// Identifies the client's session on the node that it is connected to; the router fills it in. A head that holds back one
-    /// session's commands lets those of other sessions pass.
+    /// Identifies the client's session on the node that it is connected to; the router fills it in. A head that has to delay a command
+    /// uses this to delay only that session's later commands, and not those of other clients.
     #[serde(default)]
     pub session: u64,
 }
@@ -87,13 +87,13 @@ pub enum Reply {
     Simple(std::borrow::Cow<'static, str>),
     /// An error: its code, then its message.
     Error(std::borrow::Cow<'static, str>),
-    /// An integer.
+    /// A RESP integer reply.
     Integer(i64),
     /// A bulk string.
     Bulk(Bytes),
-    /// Null.
+    /// The null reply; in RESP2 a null bulk string.
     Null,
-    /// An array.
+    /// An array of nested replies.
     Array(Vec<Reply>),
     /// A map; in RESP2 a flat array.
     Map(Vec<(Reply, Reply)>),
@@ -116,7 +116,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// `+OK`.
+    /// The simple string reply `+OK`.
     pub fn ok() -> Self {
         Self::Simple("OK".into())
     }
@@ -131,7 +131,7 @@ impl Reply {
         Self::Bulk(Bytes::from(text.into()))
     }
 
-    /// An error. `text` begins with its code.
+    /// Builds an error reply. `text` begins with the error code, such as `ERR`.
     pub fn error(text: impl Into<std::borrow::Cow<'static, str>>) -> Self {
         Self::Error(text.into())
     }
@@ -172,14 +172,14 @@ pub enum RelayMessage {
     Carry {
         /// Identifies the batch on this link. The sender never reuses it.
         id: u64,
-        /// The commands.
+        /// The forwarded commands, in the order in which to execute them.
         requests: Vec<Request>,
     },
     /// The outcomes of a batch, in the order of its commands. They may be split over several messages.
     Carried {
         /// The id of the batch.
         id: u64,
-        /// The index in the batch of the first outcome's command.
+        /// The index, within the batch, of the command that `outcomes[0]` belongs to.
         from: u32,
         /// One outcome per command.
         outcomes: Vec<Outcome>,
@@ -200,9 +200,9 @@ pub enum Outcome {
 /// Why a node did not execute a command. In every case the command had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NotApplied {
-    /// The node is not the range's head in this epoch, the newest that it knows.
+    /// The node is not the range's head. Carries the newest epoch of the range that the node knows.
     NotHead(Epoch),
-    /// The node is the head, but could not serve the command within `client.park`.
+    /// The node is the head, but could not serve the command within the waiting time that the setting `client.park` allows.
     Held,
     /// The node's queues are full.
     Busy,

@@ -18,40 +18,40 @@ pub struct RuntimeConfig {
     pub max_clients: Option<u32>,
     /// Which keyspace notifications are published.
     pub keyspace_events: KeyspaceEvents,
-    /// The other parameters, by their names in Valkey. Only those of the command logs and of latency tracking have an effect, from
-    /// feature level 7 on.
+    /// All other parameters that `CONFIG SET` accepts, by their names in Valkey. Most are only stored for `CONFIG GET`. Those of the
+    /// command logs and of latency tracking also take effect, from feature level 7 on.
     pub remembered: BTreeMap<String, String>,
 }
 
 /// A new value for one field of [`RuntimeConfig`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConfigChange {
-    /// `maxmemory`
+    /// `CONFIG SET maxmemory`: each node's memory limit in bytes. None restores the node's own setting.
     MaxMemory(Option<u64>),
-    /// `maxmemory-policy`
+    /// `CONFIG SET maxmemory-policy`: the eviction policy. None restores each node's own setting.
     Eviction(Option<Eviction>),
-    /// `timeout`
+    /// `CONFIG SET timeout`: the seconds after which an idle client is disconnected. None restores each node's own setting.
     IdleTimeout(Option<u32>),
-    /// `maxclients`
+    /// `CONFIG SET maxclients`: each node's connection limit. None restores the node's own setting.
     MaxClients(Option<u32>),
-    /// `notify-keyspace-events`
+    /// `CONFIG SET notify-keyspace-events`: which keyspace notifications are published.
     KeyspaceEvents(KeyspaceEvents),
-    /// One of [`RuntimeConfig::remembered`].
+    /// Sets a parameter that has no field of its own, and is stored as text in [`RuntimeConfig::remembered`].
     Remember {
-        /// Its name.
+        /// The parameter's name in Valkey.
         name: String,
-        /// Its value, as `CONFIG GET` reports it.
+        /// The parameter's value, as `CONFIG GET` reports it.
         value: String,
     },
 }
 
 impl RuntimeConfig {
-    /// Whether nothing is set.
+    /// Whether no parameter is overridden by `CONFIG SET`.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
-    /// This configuration after the changes.
+    /// Returns a copy of this configuration with the changes applied.
     pub fn with(&self, changes: &[ConfigChange]) -> Self {
         let mut config = self.clone();
         for change in changes.iter().cloned() {

@@ -15,7 +15,7 @@ pub use crate::deprecated::election::*;
 /// heartbeats.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ElectionMessage {
-    /// The kind of message.
+    /// Which Raft request or response this is.
     pub kind: MessageKind,
     /// The sender's term (zero for some local kinds).
     pub term: Term,
@@ -43,7 +43,7 @@ pub struct ElectionMessage {
     /// The index from which a rejecting follower suggests to continue.
     #[serde(default, skip_serializing_if = "is_default")]
     pub reject_hint: u64,
-    /// Identifies a quorum round that confirms leadership.
+    /// An opaque id that followers echo, with which the leader confirms through a quorum that it still leads (Raft's ReadIndex).
     #[serde(default, with = "bytes_as_blob", skip_serializing_if = "is_default")]
     pub context: Vec<u8>,
     /// How many nodes the sender is in contact with, as a tie-breaker in elections. Zero if not given.
@@ -57,7 +57,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl ElectionMessage {
-    /// Whether the message uses the bulk lane.
+    /// Whether the message goes over the connection for bulk data, as snapshots do so that they do not delay heartbeats.
     pub fn is_bulk(&self) -> bool {
         self.snapshot.is_some()
     }
@@ -111,7 +111,7 @@ pub struct MembershipChange {
     pub learners: Vec<NodeId>,
     /// The nodes that are removed.
     pub gone: Vec<NodeId>,
-    /// The reason, as one line for an operator.
+    /// Why the membership changes, as one line for an operator.
     pub why: String,
 }
 
@@ -127,9 +127,9 @@ impl MembershipChange {
 pub struct Snapshot {
     /// The index of the last entry that the snapshot includes.
     pub index: u64,
-    /// That entry's term.
+    /// The term of the last entry that the snapshot includes.
     pub term: Term,
-    /// The membership as of that entry.
+    /// The voters and learners as of the snapshot's last entry.
     pub seats: Membership,
     /// The encoded dictionary.
     #[serde(with = "bytes_as_blob")]
@@ -139,7 +139,7 @@ pub struct Snapshot {
 /// The Raft membership. While `outgoing` is not empty, a quorum needs a majority of both sets of voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The voters.
+    /// The nodes that vote. During joint consensus, those of the new configuration.
     pub voters: Vec<NodeId>,
     /// The nodes that receive the log but do not vote.
     pub learners: Vec<NodeId>,
@@ -169,7 +169,7 @@ pub struct HardState {
     pub commit: u64,
 }
 
-/// One atomic write to the journal. Writes become durable in the order of their numbers.
+/// One atomic write to the journal, which stores Raft's state on disk. Writes become durable in the order of their numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalWrite {
     /// Identifies the write. Consecutive writes have consecutive numbers.
@@ -186,7 +186,7 @@ pub struct JournalWrite {
 /// The contents of the journal when a node starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovered {
-    /// The hard state.
+    /// The stored term, vote and commit index.
     pub hard: HardState,
     /// The newest snapshot.
     pub snapshot: Option<Snapshot>,

@@ -40,7 +40,7 @@ pub enum EventKind {
     NodeRemoved,
     /// Voters or learners changed.
     SeatsChanged,
-    /// Chains changed.
+    /// The chains of some ranges changed their members, order or replica states.
     ChainsChanged,
     /// All replicas of some ranges were lost. The text says which data was lost.
     RangesLost,
@@ -59,19 +59,20 @@ pub enum EventKind {
 pub struct Observations {
     /// The node that observed them.
     pub observer: NodeId,
-    /// Its incarnation.
+    /// The observing node's incarnation, which differs after each restart.
     pub incarnation: Incarnation,
-    /// Oldest first.
+    /// The observed events, oldest first.
     pub events: Vec<Observation>,
 }
 
-/// One of [`Observations`].
+/// One event that a node observed locally, with its number and age. Sent in [`Observations`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
     /// Counts from 1 in each incarnation, so that a repeated observation is recorded once.
     pub sequence: u64,
-    /// How long before the enclosing message or command it happened. An age does not depend on the observer's wall clock.
+    /// How long before the enclosing message or command the event happened. Unlike a timestamp, an age does not depend on the
+    /// observer's wall clock.
     pub age_ms: u64,
-    /// What happened.
+    /// The event that the node observed.
     pub event: Event,
 }

@@ -10,14 +10,14 @@ use keyval_types::{Sequence, Slot, Stamp};
 
 pub use crate::deprecated::follow::*;
 
-/// A follower's position in a range.
+/// How far a client of `MESH FOLLOW` (a follower) has got in copying a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowPosition {
-    /// The follower has every write up to this stamp, for the keys that it has received so far.
+    /// The epoch and sequence number up to which the follower has every write, for the keys that it has received so far.
     pub applied: Stamp,
     /// The last key received, in keyspace order. None once the follower has all keys.
     pub after: Option<Bytes>,
-    /// Whether `after` is an element key. Elements follow all keys.
+    /// Whether `after` names an element of a large collection instead of a key. Elements are copied after all keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_elements: bool,
 }
@@ -31,11 +31,11 @@ pub struct FollowReply {
     pub changes: Vec<Change>,
     /// The follower's position after these changes.
     pub place: FollowPosition,
-    /// How many later writes the range already has.
+    /// The follower's lag: how many writes the range has beyond the position in this reply.
     pub behind: u64,
 }
 
-/// The position of a range's head (`MESH STAMPS`).
+/// How far a range's head has got in its writes, as `MESH STAMPS` reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeadPosition {
     /// The last write applied. All members of the chain have it.

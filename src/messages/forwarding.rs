@@ -10,52 +10,55 @@ use crate::client::Reply;
 /// The most commands in one [`CommandBatch`].
 pub const MAX_BATCH_COMMANDS: usize = 256;
 
-/// Between the node that a client is connected to and the head of its keys.
+/// A batch of commands or of replies, sent between the node that a client is connected to and the head of the commands' keys.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum BatchMessage {
-    /// To the head.
+    /// Client commands, forwarded to the node that heads their ranges.
     Commands(CommandBatch),
-    /// From the head, on the connection that brought the commands.
+    /// The head's replies, sent on the connection that brought the commands.
     Replies(BatchReplies),
 }
 
 /// Commands of one client, to be run in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandBatch {
-    /// Never used again by the sender.
+    /// Matches replies to this batch. The sender never reuses an id.
     pub id: u64,
-    /// The selected database.
+    /// The database that the client has chosen with `SELECT`.
     pub database: u8,
     /// Whether the replies are encoded in RESP3 rather than RESP2.
     pub is_resp3: bool,
-    /// Whether the sender counts the hits and misses instead of the head, because it may discard replies and read again.
+    /// Whether keyspace hits and misses are counted by the forwarding node instead of the head. The forwarding node may discard
+    /// replies and repeat the reads, which the head would count twice.
     pub counts_lookups: bool,
-    /// Complete RESP arrays, concatenated.
+    /// The commands as the client sent them: complete RESP arrays, concatenated.
     pub commands: Bytes,
 }
 
-/// What one worker of the head did with its part of a batch. It ran the first `replies.len()` commands, and none of the others.
+/// The replies of one worker thread on the head's node, which gets the commands of a batch that are for its ranges. It ran the first
+/// `replies.len()` of those, and none of the others.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct BatchReplies {
     /// The id of the batch.
     pub id: u64,
-    /// The position in the batch of each command of this part, one byte each. Empty if the part is the whole batch.
+    /// The index in the batch of each command that this worker got, one byte each. Empty if it got the whole batch.
     pub positions: Bytes,
-    /// One for each command that ran.
+    /// The reply length and statistics of each command that ran, in order.
     pub replies: Vec<ReplyInfo>,
     /// The encoded replies, concatenated.
     pub encoded: Bytes,
-    /// The other replies: errors, which the client's node counts, and long ones, which it encodes as the client reads them.
+    /// The replies that are not in `encoded`: errors, which the client's node counts, and long replies, which that node encodes only
+    /// as fast as the client reads.
     pub values: Vec<Reply>,
 }
 
 /// Describes one reply of [`BatchReplies`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplyInfo {
-    /// Its length in `encoded`, or zero for the next of `values`.
+    /// The reply's length in `BatchReplies::encoded`. Zero means that the reply is the next item of `BatchReplies::values` instead.
     pub length: u32,
     /// How long the command ran in nanoseconds, or zero if it is too cheap to time.
     pub nanos: u64,
-    /// Its hits and misses, if the sender counts them.
+    /// The command's keyspace hits and misses, if the batch set `counts_lookups`.
     pub lookups: (u32, u32),
 }

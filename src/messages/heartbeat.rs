@@ -8,7 +8,7 @@ use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
 pub use crate::deprecated::heartbeat::*;
 
-/// Identifies a lease request. It is never reused, not even by a later incarnation of the requester (G13).
+/// Identifies a lease request. It is never reused, not even by a later incarnation of the requester (guard G13 in docs/protocol.md).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaseRequestId {
     /// The requester's incarnation.
@@ -17,12 +17,12 @@ pub struct LeaseRequestId {
     pub number: u64,
 }
 
-/// The messages of the heartbeat machine, sent on the control lane.
+/// The messages for failure detection and leases. They use the control connection between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HeartbeatMessage {
     /// A heartbeat. One per interval covers all ranges that the two nodes share.
     Beacon(HeartbeatPayload),
-    /// The lease that a heartbeat requested.
+    /// Grants the lease that the receiver requested in a heartbeat.
     Grant(Grant),
     /// The commander's liveness check before it declares a node suspect. Carries an id.
     Probe(u64),
@@ -32,14 +32,14 @@ pub enum HeartbeatMessage {
     Report {
         /// The unreachable node.
         about: NodeId,
-        /// Its newest incarnation that the sender knows.
+        /// The unreachable node's newest incarnation that the sender knows.
         incarnation: Incarnation,
-        /// What the sender observed.
+        /// The symptom that makes the sender think that the node has failed.
         why: FailureReason,
     },
     /// The sender is making progress with a large value, so commands that depend on it must not time out. Needs feature level 3.
     Transferring {
-        /// For how long, unless it is repeated.
+        /// For how many milliseconds the receiver should keep waiting, unless the sender repeats this message.
         for_ms: u32,
     },
 }
@@ -50,15 +50,15 @@ pub const ARCHIVE_FAILED: &str = "ArchiveFailed";
 /// A heartbeat, which also requests leases and carries the sender's health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeartbeatPayload {
-    /// The newest term that the sender's own election machine knows. A term learnt from heartbeats is never relayed, or stale
+    /// The newest Raft term that the sender has learnt through Raft itself. A term learnt from heartbeats is never relayed, or stale
     /// information could circulate forever.
     pub term: Term,
-    /// The commander of that term, if the election machine knows it.
+    /// The commander (Raft leader) of `term`, if the sender has learnt of it through Raft.
     pub commander: Option<NodeId>,
     /// The dictionary version the sender has adopted.
     pub version: Version,
-    /// Requests the receiver's leases: for all ranges that the sender heads and the receiver is a member of, and, if the receiver is
-    /// commander, for those in which the sender is the only Serving member.
+    /// Asks the receiver to grant leases to the sender: for all ranges that the sender heads and the receiver replicates, and, if the
+    /// receiver is the commander, also for those of which the sender is the only serving replica.
     pub ask: LeaseRequestId,
     /// How many nodes the sender is in contact with, including itself. Elections prefer the better connected candidate.
     pub hears: u16,
@@ -71,13 +71,14 @@ pub struct HeartbeatPayload {
     /// From the commander: the progress of rebalancing, while ranges are moving.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
-    /// The memory level of the sender's fullest store, in thousandths of its limit. 0 if there is no limit.
+    /// The memory use of the sender's fullest store (one per worker thread), in thousandths of its limit. 0 if there is no limit.
     #[serde(default)]
     pub filled: u16,
     /// From the commander: the health problems that some other nodes have reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others_ailing: Vec<(NodeId, Vec<String>)>,
-    /// The level of each store, if the sender has several and one is full. If empty, `filled` applies to all the sender's ranges.
+    /// The memory use of each of the sender's stores (one per worker thread), if it has several and one is full. If empty, `filled`
+    /// applies to all the sender's ranges.
     #[serde(default, skip_serializing_if = "MemoryLevels::is_empty")]
     pub stores: MemoryLevels,
     /// The sender's wall clock, in milliseconds since the Unix epoch. Sent from feature level 7.
@@ -88,33 +89,34 @@ pub struct HeartbeatPayload {
     pub skewed_clocks: Vec<(NodeId, i64)>,
 }
 
-/// The memory levels of a node's stores, by worker, in thousandths of each store's limit. A store that has room is listed as 0.
+/// The memory use of each store (one per worker thread) of a node, in thousandths of the store's limit. One that has room is
+/// listed as 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MemoryLevels(pub Vec<u16>);
 
-/// The nodes that have a full store, with their memory levels.
+/// The nodes on which a worker's store has reached its memory limit, with the memory use of their stores.
 pub type FullNodes = BTreeMap<NodeId, MemoryLevels>;
 
 impl MemoryLevels {
-    /// Whether no level is listed.
+    /// Whether the list has no store's memory level.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The level of the fullest store.
+    /// The memory use of the fullest store, in thousandths of its limit.
     pub fn highest(&self) -> u16 {
         self.0.iter().copied().max().unwrap_or_default()
     }
 
-    /// The level of the store that holds a range.
+    /// The memory use of the store that holds this range, in thousandths of its limit.
     pub fn of(&self, range: RangeId) -> u16 {
         if self.is_empty() { 0 } else { self.0[range.worker(self.0.len())] }
     }
 }
 
 impl From<u16> for MemoryLevels {
-    /// The levels of a node with a single store.
+    /// Builds the list of memory levels for a node with a single store.
     fn from(level: u16) -> Self {
         Self(vec![level])
     }
@@ -159,11 +161,11 @@ impl Progress {
 /// A lease grant. It covers every range that the receiver heads and whose chain has not changed after `version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// The request that this grants. The lease starts when the request was sent.
+    /// The lease request that is granted. The holder counts the lease from when it sent that request.
     pub ask: LeaseRequestId,
     /// The grantor's dictionary version.
     pub version: Version,
-    /// The term, if the grantor is commander and a quorum confirmed that after the request arrived.
+    /// Set if the grantor grants as the commander: its term, which a quorum confirmed after the lease request arrived.
     pub commanding: Option<Term>,
     /// Whether the grantor promises, as a member of the receiver's chains, not to take over as their head during the lease.
     pub as_member: bool,

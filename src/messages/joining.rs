@@ -10,7 +10,7 @@ use keyval_types::{MeshId, NodeId, Term};
 pub enum JoinMessage {
     /// The request to join the receiver's mesh.
     Ask(NodeDescriptor),
-    /// The reply.
+    /// The reply to a request to join.
     Answer(JoinAnswer),
 }
 
@@ -21,10 +21,10 @@ pub enum JoinAnswer {
     Admitted {
         /// The mesh's id.
         mesh: MeshId,
-        /// The mesh's settings.
+        /// The mesh-wide settings, on which all nodes must agree.
         settings: MeshSettings,
     },
-    /// A redirect to the commander.
+    /// The contacted node is not the commander, and redirects the requester to it.
     Elsewhere {
         /// The commander's peer address, as `host:port`.
         peer: String,
@@ -36,13 +36,13 @@ pub enum JoinAnswer {
         /// The mesh's id.
         mesh: MeshId,
     },
-    /// The sender is not in a mesh either.
+    /// The contacted node belongs to no mesh, so it cannot admit the requester.
     NoMesh,
     /// The requester can never join with this id or these settings. Carries the reason.
     Refused(String),
-    /// The sender is not in a mesh either, and will found one if it finds none. Of two such nodes, the one with the lower id founds it.
+    /// The contacted node has no mesh yet, and will found one if it finds none. Of two such nodes, the one with the lower id founds it.
     Founding {
-        /// The sender's id.
+        /// The id of the node that intends to found a mesh.
         node: NodeId,
     },
 }

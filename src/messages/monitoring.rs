@@ -4,19 +4,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::events::Observations;
 
-/// Sent on the control lane.
+/// Events and statistics for operators, sent over the control connection between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MonitoringMessage {
     /// To the commander: add these events to the history. Repeated until the history has them.
     Observed(Observations),
-    /// To any node: send a report for a client of the sender.
+    /// Asks the receiver for its statistics, which a client of the sender has requested (`MESH TOP`, `SLOWLOG` or `HOTKEYS`).
     Request {
         /// Identifies the request at the sender.
         id: u64,
-        /// The report to send.
+        /// Which report the receiver should send back.
         request: ReportRequest,
     },
-    /// The reply to a request.
+    /// A node's statistics, in reply to `Request`.
     Report {
         /// The id of the request.
         id: u64,
@@ -25,19 +25,19 @@ pub enum MonitoringMessage {
     },
 }
 
-/// The reports of [`crate::activity`].
+/// Which of the reports in [`crate::activity`] a node is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReportRequest {
     /// The node's counters and gauges.
     Activity,
-    /// The newest entries of its slow log.
+    /// The newest entries of the node's slow log.
     SlowCommands {
         /// The most entries to report.
         count: u16,
     },
-    /// Its most used and its largest keys.
+    /// The node's most used keys and its largest keys.
     Keys {
-        /// The most keys to report of each sort.
+        /// The maximum length of each of the two lists, most used and largest keys.
         count: u16,
         /// Whether to scan for large keys even if a recent result exists.
         rescan: bool,

@@ -56,7 +56,7 @@ pub enum Order {
         /// The node to demote.
         node: NodeId,
     },
-    /// From a node that is about to restart: the mesh should not wait for it while it is down.
+    /// Sent by a node that is about to restart, so that the mesh stops depending on it and does not wait for it while it is down.
     Rest {
         /// The restarting node.
         node: NodeId,
@@ -65,37 +65,39 @@ pub enum Order {
     },
     /// Overrides the weight in a node's own settings.
     Weigh {
-        /// The node.
+        /// The node whose placement weight is overridden.
         node: NodeId,
         /// The new weight. None removes the override.
         weight: Option<u32>,
     },
     /// Overrides the zone in a node's own settings.
     Zone {
-        /// The node.
+        /// The node whose zone is overridden.
         node: NodeId,
         /// The new zone, or an empty string for no zone. None removes the override.
         zone: Option<String>,
     },
-    /// Ends a pause that has a time limit. A pause without one stays in effect until [`Order::Resume`].
+    /// Ends a write pause early if it has a time limit. A pause without a limit stays in effect until [`Order::Resume`].
     GoOn,
     /// Makes the receiving node continue alone after a majority of voters is permanently lost. It is executed locally, not by a
     /// commander.
     TakeOver {
-        /// The dictionary version that the node must have.
+        /// The takeover is refused unless the receiving node's dictionary has this version.
         version: Version,
     },
     /// Changes a mesh-wide setting.
     Configure {
         /// The setting's key, as in config/default.toml.
         key: String,
-        /// The new value, in the syntax of that file.
+        /// The new value, in the TOML syntax of config/default.toml.
         value: String,
     },
-    /// Commits a change of the scripts, or only waits for the earlier ones. The answer is their revision. Needs feature level 5.
+    /// Commits a change of the stored Lua scripts or, with None, only waits for earlier changes. The reply is the revision number
+    /// of the scripts. Needs feature level 5.
     Scripts(Option<ScriptChange>),
-    /// Commits the changes of one `CONFIG SET`. The answer is a dictionary version that has them. Needs feature level 5.
+    /// Commits the changes of one `CONFIG SET`. The reply is a dictionary version that includes them. Needs feature level 5.
     Config(Vec<ConfigChange>),
-    /// Commits a change of the users, or only asks. The answer is their revision. Needs feature level 6.
+    /// Commits a change of the ACL users, or with None changes nothing. The reply is the revision number of the users. Needs
+    /// feature level 6.
     Users(Option<keyval_acl::UserChange>),
 }

@@ -30,7 +30,7 @@ pub struct MeshSettings {
     pub mode: ReplicationMode,
     /// What to do when all replicas of a range are lost.
     pub on_total_loss: OnTotalLoss,
-    /// When a silent replica is given up as dead (G24).
+    /// When a replica that has stopped responding is presumed dead (guard G24 in docs/protocol.md).
     pub give_up: GiveUp,
     /// How long a silent node may be absent before its replicas are rebuilt elsewhere.
     #[serde(with = "keyval_types::span")]
@@ -40,7 +40,8 @@ pub struct MeshSettings {
     /// How long a node may be absent before it is removed from the roster.
     #[serde(with = "keyval_types::span")]
     pub node_expiry: Duration,
-    /// When all replicas of a range have lost it from memory and one has it in its archive: how long to wait for the others' archives.
+    /// After all replicas of a range have lost it from memory and one has found it in its archive: how long to wait for the other
+    /// replicas, whose archives may be newer.
     #[serde(with = "keyval_types::span", default = "one_minute")]
     pub wait_for_members: Duration,
     /// The dictionary version since which any serving replica may answer reads. None if only heads do.
@@ -49,7 +50,7 @@ pub struct MeshSettings {
     /// The dictionary version at which `read_any` was last turned off.
     #[serde(default)]
     pub read_any_until: Option<Version>,
-    /// Whether database 0 is pinned instead of sharded. Needs feature level 5.
+    /// Whether database 0 is pinned (kept whole in one range) instead of sharded by slot. Needs feature level 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pin_zero: bool,
 }
@@ -58,23 +59,23 @@ fn one_minute() -> Duration {
     Duration::from_secs(60)
 }
 
-/// When a replica that is silent, but not known to be dead, is given up.
+/// When a replica that has stopped responding, but is not known to have exited, is presumed dead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GiveUp {
     /// After four failure timeouts with a replication factor of one, and never with a higher one.
     ByCopies,
     /// Never: silence is not taken as proof of death.
     Never,
-    /// After this long.
+    /// The replica is presumed dead after it has been silent for this long.
     After(#[serde(with = "keyval_types::span")] Duration),
 }
 
 /// What the head sends down the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicationMode {
-    /// The resulting values.
+    /// Replicates the values that a write produced.
     Value,
-    /// The command, if it is smaller and has the same result on every replica.
+    /// Replicates the command instead of its values, if it is smaller and has the same result on every replica.
     Command,
 }
 
@@ -109,7 +110,7 @@ impl Default for MeshSettings {
 }
 
 impl MeshSettings {
-    /// How long an incarnation must be silent before it may be given up. None for never.
+    /// How long a node's process must be silent before it may be presumed dead. None for never.
     pub fn give_up_after(&self) -> Option<Duration> {
         match self.give_up {
             GiveUp::Never => None,
@@ -125,20 +126,20 @@ impl MeshSettings {
 pub enum Role {
     /// Holds data, votes, and may become commander.
     Drone,
-    /// Only votes. It holds no data and never stands for election.
+    /// A witness only votes in Raft. It holds no data and never stands for election.
     Witness,
 }
 
 /// A node's advertised addresses, each as `host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Addresses {
-    /// The peer port.
+    /// The address to which other nodes connect.
     pub peer: String,
-    /// The client port.
+    /// The address for ordinary Redis clients.
     pub client: String,
-    /// The cluster port.
+    /// The address for Redis Cluster clients.
     pub cluster: String,
-    /// The HTTP console.
+    /// The address of the HTTP console.
     pub console: String,
 }
 
@@ -157,12 +158,12 @@ pub struct NodeDescriptor {
     pub zone: String,
     /// The node's share of the data, relative to the other nodes' weights. The default is 100.
     pub weight: u32,
-    /// The node's role.
+    /// Whether the node is a drone or a witness.
     pub role: Role,
     /// Whether the node archives its ranges, and reloads them after a restart.
     #[serde(default)]
     pub archives: bool,
-    /// Whether all drones share that archive, so that any of them can load what this node stored.
+    /// Whether the node's archive is shared by all drones, so that any of them can load what this node stored.
     #[serde(default)]
     pub shares: bool,
 }
@@ -174,9 +175,10 @@ pub struct Member {
     pub index: u16,
     /// The node's description of itself at its latest admission.
     pub node: NodeDescriptor,
-    /// The node's state.
+    /// Whether the node is joining, up, suspect or draining.
     pub standing: MemberState,
-    /// The newest incarnation known to be dead (G22, G24). Chain entries for it, or for an older one, do not count as replicas.
+    /// The newest incarnation known to be dead (guards G22 and G24). Chain entries for it, or for an older one, do not count as
+    /// replicas.
     pub dead: Option<Incarnation>,
     /// Whether an operator has ordered the node to drain. The order outlasts restarts.
     #[serde(default)]
@@ -192,7 +194,7 @@ pub struct Member {
 /// An operator's overrides of a node's placement settings. Where a field is None, the node's own setting applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlacementOverrides {
-    /// The node's share of the data.
+    /// The node's share of the data, relative to the other nodes' weights.
     pub weight: Option<u32>,
     /// The node's zone, or empty for none.
     pub zone: Option<String>,
@@ -245,14 +247,14 @@ pub enum VoterPreference {
     Learns,
 }
 
-/// The state of a node on the roster. docs/protocol.md also has `gone`, for a node that has been removed from it.
+/// The state of a node on the roster. docs/protocol.md lists one more state, `gone`, for a node that was removed from the roster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MemberState {
     /// Admitted, but not yet in contact with the commander.
     Joining,
     /// In contact with the commander.
     Up,
-    /// Failed to answer a probe. Its ranges move to other nodes as far as the guards in docs/protocol.md allow.
+    /// The node failed to answer the commander's probe. Its ranges move to other nodes, as far as that is safe (docs/protocol.md).
     Suspect,
     /// Moving its ranges to other nodes before it leaves.
     Draining,
@@ -276,12 +278,12 @@ pub enum ReplicaState {
     Loading,
     /// Has every acknowledged write.
     Serving,
-    /// Serving, but to be removed once its replacement serves.
+    /// The replica still serves, but will be removed once its replacement serves.
     Leaving,
 }
 
 impl ReplicaState {
-    /// Whether the replica has every acknowledged write. Leaving counts as Serving in every guard (G19).
+    /// Whether the replica has every acknowledged write. A Leaving replica counts as Serving in all safety checks (guard G19).
     pub fn serves(self) -> bool {
         self != Self::Loading
     }
@@ -297,14 +299,14 @@ impl fmt::Display for ReplicaState {
     }
 }
 
-/// A member of a chain: one incarnation of a node (G1).
+/// A member of a chain: one incarnation of a node (guard G1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Replica {
-    /// The node.
+    /// The node that holds the replica.
     pub node: NodeId,
     /// The node's incarnation. Any other incarnation of the same node is not a member.
     pub incarnation: Incarnation,
-    /// The replica's state.
+    /// Whether the replica is loading, serving or leaving.
     pub state: ReplicaState,
 }
 
@@ -313,19 +315,19 @@ pub struct Replica {
 pub struct Chain {
     /// Rises with each change of this chain.
     pub epoch: Epoch,
-    /// Rises when the range is reinitialized after the loss of all its replicas (G23).
+    /// Rises when the range is reinitialized after the loss of all its replicas (guard G23).
     pub generation: Generation,
     /// The dictionary version of the last change.
     pub changed: Version,
-    /// Head first; at most one Loading, last.
+    /// The replicas, head first. At most one is Loading, and it comes last.
     pub holders: Vec<Replica>,
-    /// Former members whose copies may survive, the most recent first (G22). Cleared once the range is fully replicated.
+    /// Former members whose copies may survive, the most recent first (guard G22). Cleared once the range is fully replicated.
     pub former: Vec<FormerReplica>,
     /// The epoch in which the range last started empty. Earlier writes are considered lost, even if some node still has them.
     pub begun: Epoch,
-    /// The node whose copy the current generation started from, or None if it started empty. On seeing a higher generation, every
-    /// node but this one drops its copy (G22, G23). It is kept apart from `cause` because a node may skip epochs, and so miss
-    /// their causes.
+    /// The node whose surviving copy the range was last reinitialized from, or None if it restarted empty. On seeing a higher
+    /// `generation`, every other node drops its copy (guards G22 and G23). `cause` cannot carry this, because a node may skip an
+    /// epoch and never see that epoch's cause.
     pub revived: Option<NodeId>,
     /// Why the chain last changed.
     pub cause: Cause,
@@ -334,11 +336,11 @@ pub struct Chain {
 /// A former member of a chain, which may still have a copy that it does not serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerReplica {
-    /// The node.
+    /// The node that used to hold a replica.
     pub node: NodeId,
     /// The incarnation that was a member.
     pub incarnation: Incarnation,
-    /// The last epoch in which it was a Serving member.
+    /// The last epoch in which the node was a Serving member of the chain.
     pub until: Epoch,
 }
 
@@ -353,12 +355,12 @@ impl Chain {
         self.holders.iter().find(|holder| holder.node == node && holder.incarnation == incarnation)
     }
 
-    /// Whether a copy whose last write is `until` predates the range's last empty start, and so is considered lost.
+    /// Whether a copy whose last write is `until` is from before the range was last reinitialized as empty, and so must not be used.
     pub fn predates_reset(&self, until: Stamp) -> bool {
         until != Stamp::default() && until.epoch < self.begun
     }
 
-    /// The members that serve.
+    /// The replicas that have every acknowledged write: all but one that is still loading.
     pub fn serving(&self) -> impl Iterator<Item = &Replica> {
         self.holders.iter().filter(|holder| holder.state.serves())
     }
@@ -375,12 +377,12 @@ pub enum Cause {
     Lost {
         /// The lost node.
         node: NodeId,
-        /// A description of the reports, the probe and the verdict.
+        /// Why the node was judged unreachable, as text for operators: the failure reports, the probe and its result.
         evidence: String,
     },
     /// A member restarted and lost its copy.
     Restarted(NodeId),
-    /// A member's incarnation was silent so long that it was given up (G24).
+    /// A member was silent for so long that it was presumed dead (guard G24).
     Expired(NodeId),
     /// The operator dropped a node.
     Dropped(NodeId),
@@ -393,7 +395,7 @@ pub enum Cause {
         /// The new head.
         to: NodeId,
     },
-    /// A handover was cancelled.
+    /// A planned handover of the range to another head was cancelled.
     CalledOff,
     /// A Leaving replica was removed.
     Left(NodeId),
@@ -413,39 +415,40 @@ pub enum Cause {
         /// The nodes that last served the range.
         lost: Vec<NodeId>,
     },
-    /// The range of a pinned database was created.
+    /// The range was created for a pinned database, which keeps all its keys in one range.
     Created,
 }
 
-/// The commands of the Raft log, which are the only way to change the dictionary. One that names an epoch has no effect at any
-/// other (G2).
+/// The commands of the Raft log, which are the only way to change the dictionary. A command that names a chain's epoch has no effect
+/// if the chain is at another epoch (guard G2).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Add a node to the roster, or record its new incarnation and addresses.
     Admit(NodeDescriptor),
     /// Set a node's state.
     Stand {
-        /// The node.
+        /// The node whose state changes.
         node: NodeId,
-        /// Its incarnation. The command has no effect on a later one.
+        /// The node's incarnation. The command has no effect if the node has restarted since.
         incarnation: Incarnation,
-        /// The new state.
+        /// The node's new state: joining, up, suspect or draining.
         standing: MemberState,
-        /// The reason, for operators.
+        /// Why the node's state changes, as text for operators.
         evidence: String,
     },
-    /// Mark an incarnation as dead, because it certainly is or has been given up (G22, G24). This is permanent.
+    /// Permanently mark an incarnation of a node as dead, because it is known to have exited or was silent too long (guards G22
+    /// and G24).
     Bury {
-        /// The node.
+        /// The node whose incarnation is declared dead.
         node: NodeId,
         /// The dead incarnation. All earlier ones are dead too.
         incarnation: Incarnation,
-        /// [`Cause::Expired`], [`Cause::Dropped`] or [`Cause::Restarted`].
+        /// Why the incarnation is dead: [`Cause::Expired`], [`Cause::Dropped`] or [`Cause::Restarted`].
         cause: Cause,
     },
     /// Remove a node from the roster. Refused while a chain lists it, unless the listed incarnation is dead.
     Remove {
-        /// The node.
+        /// The node to remove from the roster.
         node: NodeId,
         /// The reason for the removal.
         cause: Cause,
@@ -456,63 +459,63 @@ pub enum Command {
     Configure {
         /// The setting's key, as in config/default.toml.
         key: String,
-        /// The new value, in the syntax of that file.
+        /// The new value, in the TOML syntax of config/default.toml.
         value: String,
     },
     /// Pause client writes in the whole mesh, or resume them with `None`.
     Pause(Option<Pause>),
     /// Start or cancel the drain of a node.
     Drain {
-        /// The node, in any incarnation.
+        /// The node whose drain starts or is cancelled. The command applies even if the node has restarted.
         node: NodeId,
         /// True starts the drain, and false cancels it.
         drains: bool,
     },
     /// Record an operator's choice of whether a node is a voter.
     Enfranchise {
-        /// The node, in any incarnation.
+        /// The node to promote or demote. The command applies even if the node has restarted.
         node: NodeId,
-        /// The operator's choice.
+        /// Whether the operator wants the node to be a voter or a learner, or has no preference.
         franchise: VoterPreference,
     },
     /// Override a node's weight and zone.
     Assign {
-        /// The node, in any incarnation.
+        /// The node whose weight and zone are overridden. The command applies even if the node has restarted.
         node: NodeId,
-        /// The overrides, which replace all earlier ones.
+        /// The operator's weight and zone for the node, which replace all earlier overrides.
         part: PlacementOverrides,
     },
     /// Commit a higher feature level. Proposed only when every node on the roster supports it.
     RaiseFeatureLevel(FeatureLevel),
-    /// Append empty ranges for pinned databases. Needs feature level 5.
+    /// Append empty ranges for pinned databases, each of which keeps all its keys in one range. Needs feature level 5.
     CreateRanges {
-        /// The id of the first. No effect unless it is the next free one.
+        /// The id of the first new range. The command has no effect unless this is the next free range id.
         first: RangeId,
-        /// The replicas of each, head first.
+        /// The replicas of each new range, head first.
         chains: Vec<Vec<Replica>>,
     },
     /// Change the scripts or function libraries. Needs feature level 5.
     ChangeScripts {
-        /// The revision that the change was checked against. It has no effect on another.
+        /// The revision of the stored scripts that the change was validated against. The command has no effect at any other revision.
         revision: u64,
-        /// The change.
+        /// The scripts or function libraries to add or remove.
         change: ScriptChange,
     },
     /// Change parameters of `CONFIG SET`, all at once. Needs feature level 5.
     ChangeConfig(Vec<ConfigChange>),
     /// Store the key with which members authenticate each other. No effect if there is one. Needs feature level 6.
     SetPeerKey(crate::peer::PeerKey),
-    /// Change the users. Needs feature level 6.
+    /// Change the ACL users. Needs feature level 6.
     ChangeUsers(keyval_acl::UserChange),
-    /// Apply a command, and add its events and some observations to the history. From feature level 7 the election machine wraps
-    /// every proposal in this.
+    /// Apply a command with a timestamp, and add its events and those that nodes observed locally to the event history. From feature
+    /// level 7, every Raft proposal is wrapped in this.
     Timed {
         /// The commander's time at the proposal, in milliseconds since the Unix epoch.
         wall_ms: u64,
-        /// Recorded before the events of the command.
+        /// Events that nodes observed locally. They enter the event history before the events of `command`.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         observations: Vec<Observations>,
-        /// Absent if the entry only carries observations.
+        /// The wrapped dictionary command. None if the log entry only carries observed events.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         command: Option<Box<Command>>,
     },
@@ -543,13 +546,14 @@ pub struct Pause {
 /// A change of one chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetChain {
-    /// The range.
+    /// The range whose chain changes.
     pub range: RangeId,
     /// The epoch that the change was computed from.
     pub expected: Epoch,
-    /// The new members.
+    /// The chain's new replicas, head first.
     pub holders: Vec<Replica>,
-    /// Whether the range starts a new generation (G23).
+    /// Whether the range is reinitialized after losing all replicas. That raises its generation, so older copies are discarded
+    /// (guard G23).
     pub anew: bool,
     /// The reason for the change.
     pub cause: Cause,
@@ -564,7 +568,7 @@ pub enum Applied {
     Nothing(String),
 }
 
-/// The messages of the ownership machine, mostly between a node and the commander. They use the control lane.
+/// The messages about membership, orders and range placement, mostly between a node and the commander. They use the control connection.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OwnershipMessage {
     /// To the commander: admit this node, or record its new incarnation. Repeated until the roster shows it.
@@ -573,7 +577,7 @@ pub enum OwnershipMessage {
     Order {
         /// Identifies the order at the sender.
         id: u64,
-        /// The order.
+        /// What the operator wants the commander to do.
         order: Order,
     },
     /// The reply to an order, from the commander or from a node that could not forward it to one.
@@ -583,11 +587,12 @@ pub enum OwnershipMessage {
         /// The output lines for the operator, or an error message.
         result: Result<Vec<String>, String>,
     },
-    /// From the source of a transfer: the joining replica has caught up, and writes now wait for its acknowledgement (G15, G17).
+    /// To the commander, from the replica that copies a range to a joining one: the joining replica has caught up, and writes now wait
+    /// for its acknowledgement (guards G15 and G17).
     CaughtUp {
-        /// The range.
+        /// The range that was copied.
         range: RangeId,
-        /// The report is valid in this epoch only.
+        /// The range's epoch. The commander ignores the report if the chain has changed since.
         epoch: Epoch,
         /// The joining node.
         joiner: NodeId,
@@ -597,42 +602,45 @@ pub enum OwnershipMessage {
         #[serde(default)]
         bytes: u64,
     },
-    /// From a head: it has stopped ordering writes, and all earlier ones are acknowledged (G20).
+    /// From a head that is handing over: it has parked, meaning that it accepts no more writes and all earlier ones are
+    /// acknowledged (guard G20).
     Parked {
-        /// The range.
+        /// The range whose head has stopped accepting writes.
         range: RangeId,
-        /// The epoch in which the head has parked.
+        /// The range's epoch, for the rest of which the head accepts no writes.
         epoch: Epoch,
     },
-    /// To a head: stop ordering writes, in preparation for a handover (G20).
+    /// To a head: stop accepting writes (park), in preparation for handing the range over to another head (guard G20).
     Park {
-        /// The range.
+        /// The range that is about to be handed over.
         range: RangeId,
-        /// The epoch in which to park.
+        /// The range's epoch, for the rest of which the head must accept no writes.
         epoch: Epoch,
     },
-    /// From the commander, before it drops a replica: asks the receiver to confirm that it serves these ranges in these epochs (G19).
+    /// From the commander, before it drops a replica: asks the receiver to confirm that it serves these ranges in these epochs
+    /// (guard G19).
     Vouch {
         /// Identifies the request.
         id: u64,
-        /// Each range with its epoch.
+        /// The ranges to confirm, each with the epoch in which the receiver should be serving it.
         ranges: Vec<(RangeId, Epoch)>,
     },
     /// The reply to [`OwnershipMessage::Vouch`].
     Vouched {
         /// The id of the request.
         id: u64,
-        /// The ranges that this incarnation serves in the requested epoch.
+        /// The requested ranges that the sender confirms it serves, in the epochs that the commander named.
         ranges: Vec<RangeId>,
     },
-    /// From the commander, when all serving replicas of these ranges are gone: asks for the last write of the receiver's copies.
+    /// From the commander, when all serving replicas of some ranges are gone: asks how recent the receiver's leftover copies are, so
+    /// that the newest can be used.
     Recollect {
         /// Identifies the request.
         id: u64,
-        /// Each range with its epoch.
+        /// The ranges that have lost all serving replicas, each with its current epoch.
         ranges: Vec<(RangeId, Epoch)>,
     },
-    /// The reply to [`OwnershipMessage::Recollect`]. It covers the ranges whose requested epoch the sender knows.
+    /// The reply to [`OwnershipMessage::Recollect`]. It covers only the ranges for which the sender has seen the epoch in the request.
     Recollected {
         /// The id of the request.
         id: u64,
@@ -644,34 +652,36 @@ pub enum OwnershipMessage {
     Count {
         /// Identifies the request at the sender.
         id: u64,
-        /// The range.
+        /// The range whose replicas are compared.
         range: RangeId,
         /// The range's epoch.
         epoch: Epoch,
-        /// The keyspace position at which the interval starts.
+        /// The scan cursor at which the interval of keys to digest starts.
         from: u64,
     },
     /// One replica's reply to [`OwnershipMessage::Count`].
     Counted {
         /// The id of the request.
         id: u64,
-        /// The replica's summary of the interval.
+        /// The replica's key count and digest for the requested interval of the keyspace.
         counted: ReplicaDigest,
     },
-    /// To the commander: commands wait for this pinned range, which does not exist. Needs feature level 5.
+    /// To the commander: create this range of a pinned (unsharded) database, because client commands wait for it. Needs feature
+    /// level 5.
     CreateRange(RangeId),
-    /// To any node: do this for a client of the sender. Needs feature level 5.
+    /// Asks any node to perform a task, such as syncing its archive for `SAVE`, on behalf of a client of the sender. Needs
+    /// feature level 5.
     Task {
         /// Identifies the task at the sender.
         id: u64,
-        /// What to do.
+        /// The work that the receiving node should do.
         task: Task,
     },
     /// The outcome of a task.
     TaskDone {
         /// The id of the task.
         id: u64,
-        /// Why it failed, if it did.
+        /// Success, or the reason why the task failed.
         result: Result<(), String>,
     },
 }

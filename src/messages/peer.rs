@@ -22,7 +22,8 @@ pub const MAGIC: [u8; 4] = *b"KVL1";
 /// The versions of the peer protocol that this build supports, oldest and newest: one for each feature level.
 pub const PROTOCOL: (u16, u16) = (FeatureLevel::BASE.protocol_version(), FeatureLevel::HIGHEST.protocol_version());
 
-/// The class of traffic on a connection. Each lane has its own connection, so that a heartbeat never waits behind a snapshot.
+/// A class of traffic between two nodes: control, data or bulk. Each lane has its own connection, so that a heartbeat never waits
+/// behind a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Lane {
     /// Heartbeats, Raft messages and orders.
@@ -55,7 +56,7 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// The lane this message takes.
+    /// The connection lane (control, data or bulk) on which this message must be sent.
     pub fn lane(&self) -> Lane {
         match self {
             Self::Election(message) if message.is_bulk() => Lane::Bulk,
@@ -66,20 +67,21 @@ impl PeerMessage {
     }
 }
 
-/// The caller's first handshake message. No other traffic is accepted until the handshake has succeeded.
+/// The first handshake message, from the node that dialled (the caller). No other traffic is accepted until the handshake has
+/// succeeded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Greeting {
     /// The oldest and newest protocol versions that the caller supports.
     pub versions: (u16, u16),
     /// The caller's mesh. None while it asks to join one.
     pub mesh: Option<MeshId>,
-    /// The caller.
+    /// The id of the node that dialled.
     pub node: NodeId,
     /// The caller's incarnation.
     pub incarnation: Incarnation,
     /// The node that the caller expects to reach. None while it asks to join, because it knows only an address.
     pub to: Option<NodeId>,
-    /// What the connection will carry.
+    /// The class of traffic that the connection will carry: control, data or bulk.
     pub lane: Lane,
     /// Fresh random bytes, for the proof that the other side knows the mesh secret.
     pub nonce: [u8; 16],
@@ -88,7 +90,7 @@ pub struct Greeting {
     pub version: Version,
 }
 
-/// The called node's handshake messages.
+/// The handshake messages of the node that accepted the connection (the called node).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum HandshakeReply {
     /// Identifies the called node, and challenges the caller to prove that it knows the mesh secret.
@@ -97,24 +99,24 @@ pub enum HandshakeReply {
         version: u16,
         /// The mesh of the called node; none while it has none itself.
         mesh: Option<MeshId>,
-        /// The called node.
+        /// The id of the node that accepted the connection.
         node: NodeId,
         /// The called node's incarnation.
         incarnation: Incarnation,
         /// Fresh random bytes of the called side.
         nonce: [u8; 16],
-        /// Proof over both nonces and both names that the called side knows the secret.
+        /// An HMAC over both nonces and both identities, which proves that the called node knows the mesh secret.
         proof: [u8; 32],
     },
     /// The handshake has succeeded, and messages may follow.
     Welcome,
     /// The called node refuses the caller, and closes the connection.
     Refused(PeerRefusal),
-    /// Welcomes a caller that has proved a [`PeerKey`]. Sent only in reply to [`Credentials::Keyed`].
+    /// Completes the handshake with a caller that has proved that it knows a [`PeerKey`]. Sent only in reply to [`Credentials::Keyed`].
     KeyedWelcome {
-        /// The called side's proof of the same key.
+        /// An HMAC which proves that the called node knows the same peer key as the caller.
         proof: [u8; 32],
-        /// Whether the called side refuses peers that prove no key.
+        /// Whether the called node refuses peers that cannot prove that they know a peer key.
         is_required: bool,
     },
 }
@@ -127,11 +129,11 @@ pub struct Proof(pub [u8; 32]);
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Credentials {
-    /// The proof of the mesh secret alone.
+    /// Proves only that the caller knows the mesh secret, without any peer key.
     Secret(Proof),
-    /// Sent only if both sides support [`FeatureLevel::SECURITY`].
+    /// Proves that the caller knows the mesh secret and its peer keys. Sent only if both sides support [`FeatureLevel::SECURITY`].
     Keyed {
-        /// The proof of the mesh secret, which may be empty.
+        /// The proof that the caller knows the mesh secret. If none is configured, the empty secret is used.
         secret: Proof,
         /// One proof for each [`PeerKey`] that the caller has.
         keys: Vec<Proof>,
@@ -166,14 +168,14 @@ pub enum PeerRefusal {
     },
     /// The address belongs to a different node than the caller expects.
     WrongNode {
-        /// The node at this address.
+        /// The id of the node that actually answered at the dialled address.
         mine: NodeId,
     },
     /// Another running process has this node id, so a data directory was copied or is used twice.
     NodeIdInUse,
     /// The caller is not on the roster of this dictionary version.
     NotOnRoster {
-        /// The version the refusing side knows.
+        /// The dictionary version of the refusing node.
         version: Version,
         /// True if the caller was removed from the roster. It will not be admitted under this id again.
         removed: bool,

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 /// The largest block that a pool keeps, so that one very large buffer does not pin its memory.
 const MAX_BLOCK_BYTES: usize = 3 << 20;
 
-/// A buffer starts only where at least this fraction (1/16) of a block is free, so that few have to be moved as they grow.
+/// A new buffer is carved from a block only if 1/16 of the block size is still free, so that few buffers outgrow it and must be copied.
 const MIN_FREE_FRACTION: usize = 16;
 
 /// A pool of byte buffers. It allocates nothing until the first is requested.

@@ -1,27 +1,28 @@
 //! Pub/sub and cache invalidation between nodes. All of it needs feature level 5.
 //!
-//! A node sends its interests over the data connection that it has dialled, and receives what matches them over the same connection.
-//! The interests end with that connection, so both sides know when something may have been missed.
+//! A node sends its clients' subscriptions (its *interests*) over the data connection that it has dialled, and receives the matching
+//! messages over the same connection. The interests end with that connection, so both sides know when a message may have been missed.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use keyval_types::NodeId;
 
-/// What a client can listen to.
+/// The kinds of subscription that a client can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Topic {
-    /// A channel.
+    /// One pub/sub channel, as in `SUBSCRIBE`.
     Channel,
     /// The channels that match a pattern.
     Pattern,
-    /// A shard channel.
+    /// One shard channel, as in `SSUBSCRIBE`.
     ShardChannel,
-    /// Changes of the keys with a prefix.
+    /// Invalidations for all keys with a prefix, as in `CLIENT TRACKING` with `BCAST`.
     Prefix,
-    /// Changes of the keys that the client has read. Only its node knows those, so the node receives all changes. The name is empty.
+    /// Invalidations for the keys that a client has read (`CLIENT TRACKING`). Only the client's node knows which those are, so it is
+    /// sent all key changes. The subscription's name is empty.
     ReadKeys,
-    /// The commands of all nodes, for `MONITOR`. The name is empty. Needs feature level 7.
+    /// The commands that all nodes run, for `MONITOR`. The subscription's name is empty. Needs feature level 7.
     Monitor,
 }
 
@@ -31,48 +32,48 @@ impl Topic {
         [Self::Channel, Self::Pattern, Self::ShardChannel, Self::Prefix, Self::ReadKeys, Self::Monitor];
 }
 
-/// How many clients of a node listen to something.
+/// A node's subscription to one channel, pattern or key prefix, with the number of its clients that subscribe.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interest {
-    /// What the name stands for.
+    /// The kind of subscription, which determines whether `name` is a channel, a pattern or a key prefix.
     pub topic: Topic,
     /// The channel, pattern or prefix.
     pub name: Bytes,
-    /// Zero ends the interest.
+    /// How many of the node's clients subscribe. Zero cancels the node's subscription.
     pub clients: u32,
 }
 
 /// A message for the subscribers of a channel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publication {
-    /// Shard channels have names of their own, and match no pattern.
+    /// Whether the channel is a shard channel (`SPUBLISH`). Those are a separate namespace, and never match a pattern subscription.
     pub is_sharded: bool,
-    /// The channel.
+    /// The name of the channel that the message was published to.
     pub channel: Bytes,
-    /// The payload.
+    /// The message body that subscribers receive.
     pub message: Bytes,
 }
 
-/// Something that clients on any node may be listening to.
+/// What is sent to subscribed clients on any node: a pub/sub message, a cache invalidation or a `MONITOR` line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Announcement {
     /// A published message or a keyspace notification.
     Published(Publication),
-    /// One write has changed these keys.
+    /// Invalidates the keys that one write has changed, for client-side caching.
     Changed {
-        /// Each key once.
+        /// The changed keys, without duplicates.
         keys: Vec<Bytes>,
         /// The node and the id of the client that wrote, if they are known.
         writer: Option<(NodeId, u64)>,
     },
-    /// Any key may have changed.
+    /// Invalidates all client-side caches, because any key may have changed.
     Flushed,
     /// A line of `MONITOR`. Needs feature level 7.
     Command(Bytes),
 }
 
 impl Announcement {
-    /// The bytes of its names and payload.
+    /// The total length of the announcement's channel, keys and payload, in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Published(publication) => publication.channel.len() + publication.message.len(),
@@ -83,23 +84,23 @@ impl Announcement {
     }
 }
 
-/// A message between the brokers of two nodes.
+/// A pub/sub message between two nodes: subscriptions in one direction, and the matching messages in the other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PubSubMessage {
-    /// From the node that dialled.
+    /// The subscriptions of the sender's clients. Sent by the node that dialled the connection.
     Interests {
-        /// Rises with each such message of an incarnation.
+        /// Rises with each subscription update that the sending process makes, so that the receiver can confirm it.
         version: u64,
-        /// The first on a connection lists all interests. Later ones list those that have changed.
+        /// True in the first message on a connection, which lists all subscriptions. Later messages list only those that changed.
         is_complete: bool,
-        /// The interests.
+        /// The channels, patterns and key prefixes that the sender's clients subscribe to.
         interests: Vec<Interest>,
     },
-    /// The interests up to this version are in effect.
+    /// Acknowledges `Interests`: the receiver's subscription updates up to `version` are in effect on the sending node.
     Confirmed {
-        /// See [`PubSubMessage::Interests`].
+        /// The `version` of the newest [`PubSubMessage::Interests`] that has been applied.
         version: u64,
     },
-    /// What matches the receiver's interests, in order.
+    /// The published messages and invalidations that match the receiver's subscriptions, in order.
     Announce(Vec<Announcement>),
 }

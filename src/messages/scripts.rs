@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Every script and library that the mesh knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scripts {
-    /// Rises with each change.
+    /// Rises with each change to the scripts or function libraries.
     pub revision: u64,
     /// How often `SCRIPT FLUSH` has run.
     pub flushes: u64,
@@ -23,31 +23,31 @@ pub struct Scripts {
 pub struct Script {
     /// The Lua source.
     pub source: Bytes,
-    /// The revision at which `EVAL` added it. None after `SCRIPT LOAD`: such a script is never evicted.
+    /// The `Scripts::revision` at which `EVAL` cached the script. None if `SCRIPT LOAD` added it: such a script is never evicted.
     pub cached_at: Option<u64>,
 }
 
 /// A library of functions for `FCALL`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Library {
-    /// The name in its header.
+    /// The library's name, from the `#!lua name=...` line of its source.
     pub name: String,
-    /// The SHA-1 of its source.
+    /// The SHA-1 of the library's source.
     pub sha: String,
-    /// The Lua source, with the header.
+    /// The Lua source, including the `#!lua` line.
     pub source: Bytes,
-    /// The functions that it registers, by their names in lower case.
+    /// The functions that the library registers, by their names in lower case.
     pub functions: BTreeMap<String, Function>,
 }
 
 /// A function of a library.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Function {
-    /// Its name as it was registered.
+    /// The function's name, in the letter case in which it was registered.
     pub name: String,
-    /// The text for `FUNCTION LIST`.
+    /// The function's description, which `FUNCTION LIST` shows.
     pub description: Option<Bytes>,
-    /// What it declares about itself.
+    /// The flags that the function was registered with, such as `no-writes`.
     pub flags: ScriptFlags,
 }
 
@@ -60,25 +60,25 @@ pub struct ScriptFlags(u8);
 pub enum ScriptChange {
     /// Adds a script that stays until it is flushed.
     Load {
-        /// Its SHA-1.
+        /// The SHA-1 of the script's source, in lower-case hexadecimal.
         sha: String,
-        /// Its source.
+        /// The script's Lua source.
         source: Bytes,
     },
     /// Adds scripts that `EVAL` has run, and evicts the oldest such scripts to make room.
     Cache {
-        /// [`Scripts::flushes`] when they ran. They are not added after a later flush.
+        /// The value of [`Scripts::flushes`] when the scripts ran. If `SCRIPT FLUSH` has run since, they are not added.
         flushes: u64,
-        /// The SHA-1 and the source of each.
+        /// The SHA-1 and the Lua source of each script.
         scripts: Vec<(String, Bytes)>,
     },
     /// Removes all scripts.
     FlushScripts,
-    /// Adds libraries.
+    /// Adds function libraries, as `FUNCTION LOAD` and `FUNCTION RESTORE` do.
     AddLibraries {
-        /// The libraries.
+        /// The function libraries to add.
         libraries: Vec<Library>,
-        /// What happens to the existing ones.
+        /// Whether existing libraries are kept, replaced by name, or all removed first.
         policy: RestorePolicy,
     },
     /// Removes the library with this name.
@@ -88,28 +88,28 @@ pub enum ScriptChange {
 /// What happens to existing libraries when others are added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestorePolicy {
-    /// They stay, and a name that is taken is an error.
+    /// Existing libraries stay, and adding one whose name is taken is an error.
     Append,
-    /// Those with the same names are replaced.
+    /// An added library replaces the existing one with the same name.
     Replace,
-    /// All are removed.
+    /// All existing libraries are removed first.
     Flush,
 }
 
 impl Scripts {
-    /// The function with this name in lower case, and its library.
+    /// Looks up a function by its lower-case name, and returns it with its library.
     pub fn function(&self, name: &str) -> Option<(&Library, &Function)> {
         self.libraries.values().find_map(|library| Some((library, library.functions.get(name)?)))
     }
 
-    /// Whether nothing was ever stored.
+    /// Whether no script or function library was ever stored.
     pub fn is_unused(&self) -> bool {
         self.revision == 0
     }
 }
 
 impl Library {
-    /// About how many bytes it takes in the replicated state.
+    /// About how many bytes the library takes in the dictionary.
     pub fn bytes(&self) -> usize {
         const OVERHEAD: usize = 64;
         let description = |function: &Function| function.description.as_ref().map_or(0, Bytes::len);
@@ -124,16 +124,16 @@ impl ScriptFlags {
     /// The script runs even when memory is full.
     pub const ALLOW_OOM: Self = Self(1 << 1);
 
-    /// The name of each bit, lowest first.
+    /// The name of the script flag that each bit stands for, lowest bit first.
     const NAMES: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
-    /// These flags and the named one. None for an unknown name.
+    /// Returns these flags with the flag called `name` added. None if there is no such flag.
     pub fn with(self, name: &[u8]) -> Option<Self> {
         let bit = Self::NAMES.iter().position(|known| known.as_bytes() == name)?;
         Some(Self(self.0 | 1 << bit))
     }
 
-    /// Whether all of these are set.
+    /// Whether every flag in `other` is set in `self`.
     pub fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }

@@ -15,10 +15,10 @@ type EncodedChange<H> = (RangeId, Epoch, H, bool, usize);
 /// The upper limit of `mesh.ranges`, and so of the changes in one batch.
 const MAX_CHANGES: usize = 1 << 14;
 
-/// The largest cause accepted. The code that creates evidence keeps it shorter.
+/// The largest reason for a chain change that is accepted when decoding. The commander keeps its failure descriptions shorter.
 const MAX_CAUSE_BYTES: usize = 1024;
 
-/// The heap memory of a cause, in bytes.
+/// The bytes that a `Cause` has allocated for its text or its list of nodes.
 fn heap_bytes(cause: &Cause) -> usize {
     match cause {
         Cause::Lost { evidence, .. } => evidence.len(),
@@ -27,7 +27,7 @@ fn heap_bytes(cause: &Cause) -> usize {
     }
 }
 
-/// For `#[serde(with)]`.
+/// Serializes chain changes as a list of distinct causes, and the changes with indexes into it. For `#[serde(with)]`.
 pub fn serialize<S: Serializer>(changes: &[SetChain], serializer: S) -> Result<S::Ok, S::Error> {
     let mut causes: Vec<&Cause> = Vec::new();
     let mut encoded: Vec<EncodedChange<&[Replica]>> = Vec::with_capacity(changes.len());
@@ -41,7 +41,7 @@ pub fn serialize<S: Serializer>(changes: &[SetChain], serializer: S) -> Result<S
     (causes, encoded).serialize(serializer)
 }
 
-/// For `#[serde(with)]`.
+/// Deserializes chain changes, replacing each index by the cause that it refers to. For `#[serde(with)]`.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<SetChain>, D::Error> {
     let (causes, encoded): (Vec<Cause>, Vec<EncodedChange<Vec<Replica>>>) = Deserialize::deserialize(deserializer)?;
     // Each change gets its own clone of its cause, so the input's size alone does not bound the memory used.

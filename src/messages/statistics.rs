@@ -5,32 +5,32 @@ use std::str::FromStr;
 
 use crate::config::RuntimeConfig;
 
-/// Bounds the size of `INFO latencystats`, and of the dictionary.
+/// The most latency percentiles that may be configured. Bounds the size of `INFO latencystats`, and of the dictionary.
 const MAX_PERCENTILES: usize = 32;
 
-/// The parameters in effect on a node.
+/// The command log and latency tracking parameters in effect on a node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// Of the logs of slow commands, of large requests and of large replies.
+    /// The limits of the three command logs, in this order: slow commands, large requests, large replies.
     pub logs: [LogLimits; 3],
     /// An event that takes this long is recorded for `LATENCY`. Zero records none.
     pub latency_threshold_ms: u64,
     /// Whether `INFO latencystats` and `LATENCY HISTOGRAM` report anything.
     pub tracks_latency: bool,
-    /// What `INFO latencystats` reports.
+    /// The latency percentiles that `INFO latencystats` reports.
     pub percentiles: Percentiles,
 }
 
-/// What one command log keeps.
+/// The threshold and the length limit of one command log, such as the slow log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogLimits {
-    /// The least microseconds or bytes of a logged command. None logs nothing.
+    /// A command is logged if it reaches this many microseconds (slow log) or bytes (the other logs). None logs nothing.
     pub threshold: Option<u64>,
-    /// The number of entries.
+    /// The most entries that the log keeps.
     pub max_len: u64,
 }
 
-/// Numbers from 0 to 100.
+/// The latency percentiles to report, each from 0 to 100.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Percentiles(pub Vec<f64>);
 
@@ -42,25 +42,25 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The parameter for each log's [`LogLimits::threshold`].
+    /// The `CONFIG` parameter name for each command log's [`LogLimits::threshold`].
     pub const THRESHOLDS: [&str; 3] =
         ["commandlog-execution-slower-than", "commandlog-request-larger-than", "commandlog-reply-larger-than"];
-    /// The parameter for each log's [`LogLimits::max_len`].
+    /// The `CONFIG` parameter name for each command log's [`LogLimits::max_len`].
     pub const LENGTHS: [&str; 3] =
         ["commandlog-slow-execution-max-len", "commandlog-large-request-max-len", "commandlog-large-reply-max-len"];
-    /// The parameter for [`Config::latency_threshold_ms`].
+    /// The `CONFIG` parameter name for [`Config::latency_threshold_ms`].
     pub const LATENCY_THRESHOLD: &str = "latency-monitor-threshold";
-    /// The parameter for [`Config::tracks_latency`].
+    /// The `CONFIG` parameter name for [`Config::tracks_latency`].
     pub const LATENCY_TRACKING: &str = "latency-tracking";
-    /// The parameter for [`Config::percentiles`].
+    /// The `CONFIG` parameter name for [`Config::percentiles`].
     pub const PERCENTILES: &str = "latency-tracking-info-percentiles";
 
-    /// Whether a name in [`RuntimeConfig::remembered`] is one of these parameters.
+    /// Whether a `CONFIG` parameter in [`RuntimeConfig::remembered`] configures a command log or latency tracking.
     pub fn has_parameter(name: &str) -> bool {
         name.starts_with("commandlog-") || name.starts_with("latency-")
     }
 
-    /// A node's own parameters, with the values of `CONFIG SET` in their place. The value `default` replaces nothing.
+    /// Overrides a node's own parameters with those that `CONFIG SET` has set. One that is set to `default` keeps the node's value.
     pub fn with(mut self, config: &RuntimeConfig) -> Self {
         fn parsed<T: FromStr>(config: &RuntimeConfig, name: &str) -> Option<T> {
             config.remembered.get(name)?.parse().ok()
@@ -86,7 +86,7 @@ impl Default for Percentiles {
 impl FromStr for Percentiles {
     type Err = &'static str;
 
-    /// The errors are Valkey's.
+    /// Parses percentiles separated by spaces. The error messages match Valkey's.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let numbers = text.split_whitespace().take(MAX_PERCENTILES + 1).map(|number| number.parse().ok());
         match numbers.collect::<Option<Vec<f64>>>().filter(|numbers| numbers.len() <= MAX_PERCENTILES) {

@@ -33,9 +33,9 @@ pub struct Status {
     pub version: u64,
     /// The commander, if the node knows one.
     pub commander: Option<Commander>,
-    /// Counts of the nodes on the roster.
+    /// How many nodes are on the roster, in total and by state and role.
     pub nodes: NodeCounts,
-    /// Counts of the ranges.
+    /// How many ranges there are, in total and by state.
     pub ranges: RangeCounts,
     /// The progress of rebalancing, while ranges are moving.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,7 +101,7 @@ pub struct NodeCounts {
 /// Counts of the ranges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeCounts {
-    /// All ranges.
+    /// The total number of ranges.
     pub total: usize,
     /// Ranges whose head is up.
     pub served: usize,
@@ -122,7 +122,7 @@ pub struct Problem {
     pub grave: bool,
     /// A description of the problem.
     pub what: String,
-    /// What the mesh is doing about it, or what the operator should do.
+    /// What the mesh is doing about the problem, or what the operator should do.
     pub doing: String,
 }
 
@@ -159,7 +159,7 @@ pub struct NodeStatus {
     pub heads: usize,
     /// The number of ranges of which the node has a replica in any state.
     pub holds: usize,
-    /// How many of those replicas are still receiving their copy.
+    /// How many of the node's replicas are still receiving their copy.
     pub loading: usize,
     /// The node's placement weight.
     pub weight: u32,
@@ -182,23 +182,23 @@ pub struct NodeStatus {
 pub struct Map {
     /// The dictionary version that the reply reflects.
     pub version: u64,
-    /// How many sharded ranges there are.
+    /// The number of ranges that the slots are divided into, not counting those of pinned (unsharded) databases.
     pub ranges: usize,
-    /// The runs, in slot order.
+    /// The groups of adjacent ranges that have the same replicas, in slot order.
     pub runs: Vec<Run>,
-    /// The pinned databases that exist, in the order of their ranges.
+    /// The databases that keep all their keys in one range (pinned databases), in the order of their ranges.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub databases: Vec<PinnedDatabase>,
 }
 
-/// A pinned database and its replicas.
+/// A database that keeps all its keys in one range, and that range's replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinnedDatabase {
-    /// Its number.
+    /// The database's number, as in `SELECT`.
     pub database: usize,
-    /// Its range.
+    /// The id of the range that holds all keys of the database.
     pub range: u16,
-    /// Whether its head is up.
+    /// Whether the head of the database's range is up.
     pub served: bool,
     /// The replicas, head first.
     pub holders: Vec<ReplicaStatus>,
@@ -211,7 +211,7 @@ pub struct Run {
     pub slots: (u16, u16),
     /// First and last range, both included.
     pub ranges: (u16, u16),
-    /// Whether their head is up.
+    /// Whether the head of these ranges is up.
     pub served: bool,
     /// The replicas, head first.
     pub holders: Vec<ReplicaStatus>,
@@ -237,7 +237,7 @@ pub struct Location {
     pub slot: u16,
     /// The key's range.
     pub range: u16,
-    /// That range's epoch.
+    /// The current epoch of the key's range.
     pub epoch: u64,
     /// The range's generation, which rises when it is reinitialized after the loss of all replicas.
     pub generation: u64,
@@ -265,7 +265,7 @@ pub struct Head {
 /// `MESH EXPLAIN what`: the current state of a subject such as a node or a range, and the events that led to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
-    /// The subject of the query.
+    /// The node, range or other subject that `MESH EXPLAIN` was asked about.
     pub what: String,
     /// The subject's current state, as lines of text.
     pub now: Vec<String>,
@@ -289,18 +289,18 @@ pub struct WatchReply {
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventStatus {
-    /// Its number in the history. 0 while the event is `local`.
+    /// The event's number in the mesh's event history. 0 while only the queried node has the event (`local`).
     pub number: u64,
     /// Whether only the queried node has the event so far, because no commander could record it.
     #[serde(default)]
     pub local: bool,
-    /// When it happened, in milliseconds since the Unix epoch.
+    /// When the event happened, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
     /// The kind of event.
     pub kind: String,
-    /// The term in which it happened.
+    /// The Raft term in which the event happened.
     pub term: u64,
-    /// The dictionary version at which it happened.
+    /// The dictionary version at which the event happened.
     pub version: u64,
     /// The node concerned, if there is exactly one.
     pub node: Option<NodeName>,
@@ -313,7 +313,7 @@ pub struct EventStatus {
 /// The commander's reply to an order such as `MESH STEPDOWN` or `MESH DROP`. A refusal is an error reply instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderDone {
-    /// What was done, as lines of text.
+    /// What the commander did to carry out the order, as lines of text.
     pub lines: Vec<String>,
 }
 
@@ -324,7 +324,7 @@ pub struct Verification {
     pub version: u64,
     /// Whether all replicas answered and none differs.
     pub well: bool,
-    /// The number of keys on the heads of these ranges.
+    /// The number of keys in the verified ranges, as their heads count them.
     pub keys: u64,
     /// The sum of the keys' digests, in hexadecimal. It does not depend on how the keys are divided into ranges.
     #[serde(default)]
@@ -340,7 +340,7 @@ pub struct RangeComparison {
     pub range: u16,
     /// First and last slot, both included.
     pub slots: (u16, u16),
-    /// The database, if this is its pinned range.
+    /// The number of the pinned (unsharded) database that this range holds. None for a range of slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<usize>,
     /// The epoch in which the replicas were compared.
@@ -364,8 +364,8 @@ pub struct ReplicaComparison {
     pub compared: ComparisonResult,
     /// The replica's number of keys. None if it was not compared.
     pub keys: Option<u64>,
-    /// A digest of the replica's keys, values and expiries, in hexadecimal. Under concurrent writes it combines intervals that
-    /// were read at different times, but all replicas read each interval at the same stamp.
+    /// A digest of the replica's keys, values and expiries, in hexadecimal. Under concurrent writes it combines parts of the keyspace
+    /// that were read at different times, but all replicas read each part after the same write.
     pub digest: Option<String>,
 }
 
@@ -395,14 +395,14 @@ pub struct ArchiveDamage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ComparisonResult {
-    /// It matches the majority, at the same stamps.
+    /// The replica's data matches that of the majority, compared after the same writes.
     Same,
-    /// It differs from the majority or, if there are two replicas, from the head.
+    /// The replica's data differs from that of the majority or, if there are two replicas, from the head's.
     Differs,
-    /// Its node did not answer.
+    /// The replica's node did not answer.
     Silent,
-    /// It could not be compared, because another replica did not answer or the replicas never reported at the same stamp.
+    /// The replica could not be compared, because another one did not answer or they never reported after the same write.
     Unsettled,
-    /// It is still receiving its copy, and was not compared.
+    /// The replica is still receiving its copy, and was not compared.
     Loading,
 }

@@ -3,13 +3,13 @@
 use keyval_types::Version;
 use serde::{Deserialize, Serialize};
 
-/// What a node is asked to do. Doing it twice does no harm.
+/// Work that one node asks another to do for a client. Every task is idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Task {
-    /// Wait until its stores use this version of the dictionary, or a later one.
+    /// Wait until all workers of the receiving node use this version of the dictionary, or a later one.
     Adopt(Version),
-    /// Sync all changes to its archive.
+    /// Sync all changes to the receiving node's archive, for `SAVE`.
     Save,
-    /// Start a full compaction of its archive.
+    /// Start a full compaction of the receiving node's archive.
     Compact,
 }

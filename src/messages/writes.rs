@@ -1,8 +1,8 @@
 //! A compact encoding for consecutive writes of a range, as sent down a chain.
 //!
 //! Most writes make one small change. These are packed into one buffer, in the encoding of [`crate::changes`], so that neither
-//! sender nor receiver allocates for each. A write that is large, or has a [`ReplicatedCommand`], is stored *out of line* in a separate list
-//! instead.
+//! sender nor receiver allocates for each. A write that is large, or has a [`ReplicatedCommand`], is stored *out of line* in a
+//! separate list instead.
 //!
 //! Sequence numbers have no gaps, so they are not encoded. Each write is the increase of its epoch over the previous write's, its
 //! number of changes, and then the changes. A count of zero stands for the next out-of-line write.
@@ -16,7 +16,7 @@ use crate::chain::{Change, ChangeRef, ReplicatedCommand, Write};
 use crate::changes::{LARGE_CHANGE_BYTES, Reader, max_encoded_len, put_change, put_number};
 use keyval_types::{Epoch, Sequence, Stamp};
 
-/// Consecutive writes. The stamp that precedes the first is sent separately.
+/// Consecutive writes of one range, encoded. The epoch and sequence number of the write before the first are sent separately.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "UncheckedWrites")]
 pub struct Writes {
@@ -40,22 +40,22 @@ pub enum WriteRef<'a> {
     One(ChangeRef<'a>),
     /// Several encoded changes.
     Packed(&'a [u8]),
-    /// A write that is not encoded.
+    /// A write that is held as a `Write` value, and not encoded in a buffer.
     Apart(&'a Write),
 }
 
 impl Writes {
-    /// Combines a buffer that [`put_write`] has filled with its out-of-line writes.
+    /// Combines a buffer that [`put_write`] has filled with the writes that it left out of the buffer, such as large ones.
     pub fn new(text: Bytes, apart: Vec<Write>) -> Self {
         Self { text, apart }
     }
 
-    /// Validates a buffer that has no out-of-line writes. None if it is malformed.
+    /// Validates a buffer that contains all its writes inline. None if it is malformed.
     pub fn read(text: Bytes) -> Option<Self> {
         Self::try_from(UncheckedWrites { text, apart: Vec::new() }).ok()
     }
 
-    /// The encoded buffer, if there are no out-of-line writes.
+    /// The encoded buffer, if it contains all the writes. None if some are stored separately, such as large ones.
     pub fn inline_bytes(&self) -> Option<&Bytes> {
         self.apart.is_empty().then_some(&self.text)
     }
@@ -76,7 +76,7 @@ impl Writes {
         self.text.len() + apart.map(|change| max_encoded_len(change.into())).sum::<usize>()
     }
 
-    /// Iterates over the writes with their stamps, given the stamp that precedes the first.
+    /// Iterates over the writes with their stamps (epoch and sequence number), given the stamp of the write before the first.
     pub fn iter_after(&self, previous: Stamp) -> impl Iterator<Item = (Stamp, WriteRef<'_>)> {
         let mut decoder = Decoder { reader: Reader::new(&self.text), apart: self.apart.iter(), last: previous };
         std::iter::from_fn(move || (!decoder.is_at_end()).then(|| decoder.next().expect("the writes were validated")))
@@ -98,7 +98,7 @@ impl TryFrom<UncheckedWrites> for Writes {
     }
 }
 
-/// Decodes writes one by one, and computes their stamps.
+/// Decodes writes one by one, and computes the epoch and sequence number of each.
 struct Decoder<'a> {
     reader: Reader<&'a [u8]>,
     apart: Iter<'a, Write>,
@@ -146,7 +146,7 @@ impl<'a> WriteRef<'a> {
         if let Self::Apart(write) = self { write.recipe.as_ref() } else { None }
     }
 
-    /// An owned copy.
+    /// Converts the borrowed write to an owned `Write`.
     pub fn to_write(self) -> Write {
         if let Self::Apart(write) = self {
             return write.clone();
@@ -154,7 +154,7 @@ impl<'a> WriteRef<'a> {
         Write { changes: self.changes().map(ChangeRef::to_change).collect(), recipe: None }
     }
 
-    /// Whether the write is stored out of line, because it has a large change, a [`ReplicatedCommand`], or no changes.
+    /// Whether the write is stored outside the encoded buffer, because it has a large change, a [`ReplicatedCommand`], or no changes.
     pub fn is_out_of_line(self) -> bool {
         let is_large = |change: ChangeRef<'_>| change.data_bytes() >= LARGE_CHANGE_BYTES;
         match self {
@@ -194,7 +194,7 @@ pub fn put_write(text: &mut impl BufMut, epochs: u64, write: WriteRef<'_>) {
     }
 }
 
-/// The encoded changes of one inline write that [`put_write`] has encoded.
+/// Strips the epoch increase and the change count from one write that [`put_write`] encoded inline, and returns its encoded changes.
 #[inline]
 pub fn changes_of(write: &[u8]) -> &[u8] {
     let mut reader = Reader::new(write);

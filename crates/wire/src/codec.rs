@@ -1,10 +1,11 @@
 //! CBOR, the encoding of everything that a node stores or sends, except for the client protocol.
 //!
 //! serde_cbor is archived upstream (RUSTSEC-2021-0127), so only this file uses it, and only on input that [`check`] has validated. The
-//! check allocates nothing. It refuses items that are nested too deeply, lengths that exceed the input, and every form of CBOR that this
-//! encoder never writes (RFC 8949, section 3). So an unchecked length from a socket never sizes an allocation.
+//! check allocates nothing. It refuses items that are nested too deeply, lengths that exceed the input, and every form of CBOR
+//! that this encoder never writes (RFC 8949, section 3). So an unchecked length from a socket never sizes an allocation.
 //!
-//! The packed format identifies fields and variants by position, so new ones may only be added at the end. A reader skips unknown fields.
+//! The packed format identifies fields and variants by position, so new ones may only be added at the end. A reader skips unknown
+//! fields.
 
 use std::io;
 
@@ -54,8 +55,8 @@ pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Cod
     Ok((decode(&bytes[..validator.offset])?, validator.offset))
 }
 
-/// Checks without allocating that the bytes are exactly one complete item, nested at most `max_depth` deep, in the forms that [`encode`]
-/// writes.
+/// Checks without allocating that the bytes are exactly one complete item, nested at most `max_depth` deep, in the forms that
+/// [`encode`] writes.
 ///
 /// # Errors
 /// Describes the first violation and its offset.
@@ -87,7 +88,7 @@ impl Validator<'_> {
             // A byte string or a text string.
             2 | 3 => self.skip(argument),
             4 => self.items(argument, depth_left),
-            // A map has two items per pair. A count that saturates exceeds the input anyway.
+            // A map has two items per pair. If doubling the count saturates, `items` still refuses it as longer than the input.
             5 => self.items(argument.saturating_mul(2), depth_left),
             // False, true, null or a float. A float's bytes were already consumed as the argument.
             7 if (20..=22).contains(&low) || (25..=27).contains(&low) => Ok(()),

@@ -31,13 +31,14 @@ const TRUE: u8 = 0xf5;
 /// CBOR null, which encodes `None`.
 const NONE: u8 = 0xf6;
 
-/// An upper bound on the encoded size of a chunk entry without its key and value, and also on what follows the last entry.
+/// An upper bound on the encoded size of one entry in a `ChainMessage::Chunk`, without its key and value. It also bounds the fields
+/// after the last entry.
 const ENTRY_OVERHEAD: usize = 32;
 
 /// The most array items to allocate for in advance, since the declared length is untrusted.
 const MAX_PREALLOCATED_ITEMS: u64 = 256;
 
-/// The prefix of every chain message. Even the packed format encodes newtype variants by name.
+/// The first bytes of every encoded chain message. They spell out "Chain", because even packed CBOR encodes newtype variants by name.
 const CHAIN: &[u8] = b"\xa1\x65Chain\xa3\x00";
 
 /// The variant indices in `ChainMessage`.
@@ -195,7 +196,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads the stream id and the part number, which are the first two fields of a map with `fields` fields.
+    /// Reads the `streaming` and `part` numbers of a range copy message, which are the first two fields of a map with `fields` fields.
     fn part(&mut self, fields: u8) -> Option<(u32, u32)> {
         self.expect(&[MAP + fields, 0])?;
         let streaming = u32::try_from(self.number(0)?).ok()?;
@@ -286,7 +287,8 @@ impl Reader<'_> {
         if first < 24 {
             return Some(u64::from(first));
         }
-        // Fails for another major type, and for reserved or indefinite lengths.
+        // The low bits 24 to 27 mean that 1, 2, 4 or 8 bytes follow. Fail for another major type, and for reserved or indefinite
+        // lengths.
         let count = 1 << first.checked_sub(24).filter(|power| *power < 4)?;
         let from = self.offset;
         self.offset += count;

@@ -1,7 +1,8 @@
 //! Splits a peer connection into length-prefixed frames.
 //!
-//! A frame is a four-byte big-endian length followed by that many bytes of CBOR. The maximum length depends on the connection's lane. The
-//! length is untrusted: it is checked against the limit and never used to allocate, so memory grows only with the bytes received.
+//! A frame is a four-byte big-endian length followed by that many bytes of CBOR. The maximum length depends on the connection's lane
+//! (control, data or bulk). The length is untrusted: it is checked against the limit and never used to allocate, so memory grows only
+//! with the bytes received.
 
 use std::io::{self, Write};
 
@@ -26,7 +27,7 @@ pub const DATA_LIMIT: usize = (512 << 20) + (16 << 20);
 
 const PREFIX: usize = 4;
 
-/// Values of at least this size are worth an effort to avoid copying.
+/// When a value of at least this size is written, this much spare capacity is reserved too, so that the next write does not copy it.
 const LARGE: usize = 64 << 10;
 
 /// Why a frame cannot be read or written.
@@ -37,7 +38,7 @@ pub enum FrameError {
     TooLong {
         /// The declared length of an incoming frame, or the encoded length of an outgoing one.
         length: usize,
-        /// The maximum length.
+        /// The largest frame that the connection allows, in bytes.
         limit: usize,
     },
     /// The frame has length zero, which no message has.
@@ -46,12 +47,12 @@ pub enum FrameError {
     /// The frame does not decode as the expected type.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// The message arrived on the wrong lane.
+    /// The message arrived on a connection for another lane (control, data or bulk traffic).
     #[error("a message of the {said:?} lane on the {lane:?} lane")]
     WrongLane {
-        /// The lane that the message belongs on.
+        /// The connection lane (control, data or bulk) that the message belongs on.
         said: Lane,
-        /// The lane that it arrived on.
+        /// The connection lane (control, data or bulk) that the message arrived on.
         lane: Lane,
     },
 }
@@ -65,7 +66,7 @@ impl From<FrameError> for PeerRefusal {
     }
 }
 
-/// The maximum frame length on a lane.
+/// The maximum frame length on a connection of this lane (control, data or bulk).
 pub fn limit(lane: Lane) -> usize {
     match lane {
         Lane::Control => CONTROL_LIMIT,
@@ -85,7 +86,7 @@ impl Frames {
         Self { limit }
     }
 
-    /// Accepts frames up to the limit of a lane.
+    /// Accepts frames up to the size limit for this connection lane (control, data or bulk).
     pub fn of(lane: Lane) -> Self {
         Self::new(limit(lane))
     }
@@ -117,7 +118,8 @@ impl Frames {
     }
 }
 
-/// A writer that reserves spare capacity along with a large value. Otherwise the next byte would reallocate the buffer and copy the value.
+/// A writer that reserves spare capacity along with a large value. Otherwise the next byte would reallocate the buffer and copy
+/// the value.
 struct ReservingWriter<'a>(&'a mut BytesMut);
 
 impl Write for ReservingWriter<'_> {
@@ -155,10 +157,10 @@ fn push_with(limit: usize, buffer: &mut BytesMut, write: impl FnOnce(&mut BytesM
     Ok(())
 }
 
-/// Appends a message as a frame, within the limit of the message's lane.
+/// Appends a message as a frame, within the size limit of its connection lane (control, data or bulk).
 ///
 /// # Errors
-/// When it is longer than its lane allows.
+/// If the encoded message exceeds the frame limit of its connection lane.
 pub fn push_message(message: &PeerMessage, buffer: &mut BytesMut) -> Result<(), FrameError> {
     push_with(limit(message.lane()), buffer, |buffer| {
         if !fast_path::write(message, buffer) {
@@ -167,10 +169,11 @@ pub fn push_message(message: &PeerMessage, buffer: &mut BytesMut) -> Result<(), 
     })
 }
 
-/// Decodes a frame that arrived on `lane`.
+/// Decodes a frame that arrived on a connection of this lane (control, data or bulk).
 ///
 /// # Errors
-/// If the frame is not a message, or belongs on another lane. On the wrong lane it could overtake a message that it must follow.
+/// If the frame is not a message, or belongs on another connection lane. On the wrong connection it could overtake a message
+/// that it must follow.
 pub fn message(frame: &Bytes, lane: Lane) -> Result<PeerMessage, FrameError> {
     let message = fast_path::read(frame).map_or_else(|| codec::decode(frame), Ok)?;
     let expected = message.lane();
@@ -180,7 +183,7 @@ pub fn message(frame: &Bytes, lane: Lane) -> Result<PeerMessage, FrameError> {
 /// Decodes a frame from a node that has no mesh yet, which may only send join messages.
 ///
 /// # Errors
-/// When the frame holds anything else.
+/// If the frame is not a valid `JoinMessage`.
 pub fn join_message(frame: &[u8]) -> Result<JoinMessage, FrameError> {
     value(frame)
 }
@@ -188,7 +191,7 @@ pub fn join_message(frame: &[u8]) -> Result<JoinMessage, FrameError> {
 /// Decodes a frame as a `T`.
 ///
 /// # Errors
-/// When it holds anything but a `T`.
+/// If the frame is not a valid encoding of a `T`.
 pub fn value<T: DeserializeOwned>(frame: &[u8]) -> Result<T, FrameError> {
     Ok(codec::decode(frame)?)
 }

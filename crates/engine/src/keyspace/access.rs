@@ -4,15 +4,15 @@
 //! 1978): the higher it is, the less likely a use increments it, and it decays by one for each minute without use. Each replica
 //! tracks only the uses that it sees. This data is not replicated and is in no digest.
 
-/// The counter of a new key. It is above zero so that new keys are not evicted first.
+/// The LFU counter of a new key. It is above zero so that new keys are not evicted first.
 const INITIAL_COUNT: u8 = 5;
-/// How fast increments become less likely as the counter grows, like Redis's `lfu-log-factor`.
+/// How fast increments become less likely as the LFU counter grows, like Redis's `lfu-log-factor`.
 const LOG_FACTOR: u32 = 10;
-/// The counter decays by one in this many seconds without use.
+/// A key's LFU counter decays by one in this many seconds without use.
 const DECAY_S: u32 = 60;
 const CLOCK_MASK: u32 = 0x00ff_ffff;
 
-/// The counter in the top byte, and the time of the last use below it.
+/// A key's eviction data: the LFU counter in the top byte, and the time of its last use in seconds in the other three.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Access(pub u32);
 
@@ -21,7 +21,8 @@ impl Access {
         Self::pack(INITIAL_COUNT, clock)
     }
 
-    /// Of a key whose past use was elsewhere. The idle time is capped at half of the clock's period, so that it does not wrap soon.
+    /// Builds the access data from a given idle time and frequency, as `RESTORE` supplies them. The idle time is capped at half the
+    /// period of the 24-bit clock, so that it does not wrap around soon.
     pub fn restored(clock: u32, idle_seconds: u64, frequency: Option<u8>) -> Self {
         Self::pack(
             frequency.unwrap_or(INITIAL_COUNT),
@@ -33,16 +34,16 @@ impl Access {
         Self((u32::from(count) << 24) | (clock & CLOCK_MASK))
     }
 
-    /// Records and counts a use. `random` must be uniformly distributed.
+    /// Records a use of the key: updates its time, and increments the LFU counter by chance. `random` must be uniformly distributed.
     pub fn used(self, clock: u32, random: u64) -> Self {
         let count = self.frequency(clock);
         let above = u32::from(count.saturating_sub(INITIAL_COUNT));
-        // A 32-bit division is cheaper, and this runs on every read.
+        // A 32-bit division is cheaper than a 64-bit one, and this runs on every read.
         let increments = (random as u32).is_multiple_of(above * LOG_FACTOR + 1);
         Self::pack(count.saturating_add(increments.into()), clock)
     }
 
-    /// Records the time of a use without counting it.
+    /// Updates the time of the key's last use without incrementing its LFU counter.
     pub fn seen(self, clock: u32) -> Self {
         Self::pack(self.frequency(clock), clock)
     }
@@ -53,9 +54,10 @@ impl Access {
         clock.wrapping_sub(self.0) & CLOCK_MASK
     }
 
-    /// The logarithmic counter, after decay.
+    /// The key's logarithmic LFU counter, reduced by the decay since its last use.
     pub fn frequency(self, clock: u32) -> u8 {
-        // Decay counts the minute boundaries crossed. By idle time alone, a key used twice a minute would never decay.
+        // The counter loses one for each minute boundary crossed since the last use. If it lost one per full idle minute instead, a
+        // key used twice a minute would never decay.
         let passed = (clock & CLOCK_MASK) / DECAY_S;
         let last = (self.0 & CLOCK_MASK) / DECAY_S;
         let lost = if clock & CLOCK_MASK >= self.0 & CLOCK_MASK { passed - last } else { self.idle(clock) / DECAY_S };
@@ -73,7 +75,7 @@ mod tests {
         assert_eq!((access.idle(100), access.frequency(100)), (0, INITIAL_COUNT));
         assert_eq!((access.idle(160), access.frequency(160)), (60, INITIAL_COUNT - 1));
         assert_eq!((access.idle(100 + 3_600), access.frequency(100 + 3_600)), (3_600, 0));
-        // The clock wraps.
+        // Idle time and decay stay correct when the 24-bit clock wraps around.
         let access = Access::new(CLOCK_MASK);
         assert_eq!((access.idle(CLOCK_MASK + 61), access.frequency(CLOCK_MASK + 61)), (61, INITIAL_COUNT - 1));
     }

@@ -11,10 +11,10 @@ use keyval_types::prefetch;
 const MAX_PAGES: usize = 256;
 /// A branch with at most this many pages has all their headers prefetched.
 const FEW_PAGES: usize = 4;
-/// The most by which the lists of a branch grow at a time.
+/// The most entries by which a branch's vectors grow at a time, to limit their unused capacity.
 const MAX_GROWTH: usize = 16;
 
-/// Consecutive pages. A branch has at least one, and none is empty.
+/// An inner node of the keyspace's B+-tree: a run of consecutive pages (leaves). It has at least one page, and no page is empty.
 #[derive(Clone, Debug)]
 pub(super) struct Branch {
     /// The lower bound of each page's hashes.
@@ -46,25 +46,25 @@ impl Branch {
         (lows.capacity() + page_expiries.capacity()) * size_of::<u64>() + pages.capacity() * size_of::<Page>()
     }
 
-    /// The page of a key.
+    /// The index of the page that holds this key, or into which it would be inserted.
     pub fn locate(&self, hash: u64, key: &[u8], hash_of: Hash) -> usize {
-        // A page header is read next, and is usually close to the first one. Load it during the search of the bounds.
+        // The caller reads a `Page` struct next, usually one near the first in memory. Prefetch that while `lows` is searched.
         prefetch::value(&self.pages[0]);
         find_child(&self.lows, hash, |page| self.pages[page].starts_at_or_before(hash, key, hash_of))
     }
 
-    /// Prefetches the bounds that a binary search reads first.
+    /// Prefetches the entries of `lows` that a binary search for a page reads first.
     #[inline]
     pub fn prefetch_bounds(&self) {
         let quarter = self.lows.len() / 4;
         (1..4).for_each(|part| prefetch::value(&self.lows[part * quarter]));
-        // With so few pages, fetch every header instead of waiting to learn which one is needed.
+        // With so few pages, prefetch every `Page` struct instead of waiting for the search to tell which one is needed.
         if self.pages.len() <= FEW_PAGES {
             prefetch::prefix(&self.pages[0], FEW_PAGES * size_of::<Page>());
         }
     }
 
-    /// The page of a key with this hash, or a neighbour of it. Reads no key.
+    /// The index of the page for a key with this hash, found without comparing keys. If hashes collide, it may be a neighbouring page.
     #[inline]
     pub fn probable_page(&self, hash: u64) -> usize {
         self.lows.partition_point(|low| *low <= hash).saturating_sub(1)
@@ -146,12 +146,12 @@ impl Branch {
         self.pages.len() < MAX_PAGES / 4
     }
 
-    /// Whether the two branches make one that will not be split again soon.
+    /// Whether merging this branch with the next would leave enough room that the result is not split again soon.
     pub fn can_merge(&self, next: &Self) -> bool {
         self.pages.len() + next.pages.len() <= MAX_PAGES * 3 / 4
     }
 
-    /// Splits off the upper half, and returns it with its lower bound.
+    /// Moves the upper half of the pages to a new branch, and returns that branch with the lower bound of its hashes.
     pub fn split(&mut self) -> (u64, Self) {
         let half = self.pages.len() / 2;
         let right = (self.lows.split_off(half), self.page_expiries.split_off(half), self.pages.split_off(half));
@@ -213,7 +213,7 @@ pub(super) fn find_child(lows: &[u64], hash: u64, starts_at_or_before: impl Fn(u
 
 #[cfg(test)]
 impl Branch {
-    /// Asserts that the bounds and expiries agree with the pages, and that no bound is below `from`.
+    /// Asserts that the branch's hash bounds and cached expiries agree with its pages, and that no bound is below `from`.
     pub fn check(&self, from: u64) {
         assert!(from <= self.lows[0] && self.lows.is_sorted(), "{from} {:?}", self.lows);
         assert!(self.lows.len() == self.pages.len() && self.pages.len() <= MAX_PAGES);

@@ -12,7 +12,8 @@ use super::{Hint, Keyspace};
 use keyval_messages::chain::{DataRef, Value};
 
 impl Keyspace {
-    /// Puts the entries in order. Fast while each sorts after all existing keys. Long keys and values are kept without copying.
+    /// Stores the entries one after another. Fastest if each sorts after all existing keys. Long keys and values are kept without
+    /// copying.
     pub fn put_all(&mut self, entries: Vec<(Bytes, Value)>) {
         let mut entries: Vec<_> = entries.into_iter().map(|(key, value)| ((self.hash)(&key), key, value)).collect();
         let positions = entries.iter().map(|(hash, key, _)| (*hash, &key[..]));

@@ -12,10 +12,10 @@ pub struct DiscardedKeyspace {
     remaining: Amount,
 }
 
-/// A quantity of data, or a budget for work on it.
+/// A number of keys and of bytes. It measures data, or limits how much of it one step may process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
-    /// Keys, or elements of large collections.
+    /// The number of keys, counting each element of a large collection as one.
     pub keys: usize,
     /// Bytes of memory.
     pub bytes: usize,

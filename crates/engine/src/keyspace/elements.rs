@@ -18,7 +18,7 @@ impl Keyspace {
         Collection::new(stored, &self.large)
     }
 
-    /// An element of a large collection, by the key that its changes have.
+    /// Looks up an element of a large collection by its element key: the collection's id followed by the subkey.
     pub fn element(&self, element_key: &[u8]) -> Option<Element<'_>> {
         let (id, subkey) = CollectionId::split(element_key)?;
         self.large.get(id)?.get(subkey)
@@ -33,7 +33,8 @@ impl Keyspace {
         Some(self.large.get(self.peek_at(hint, key)?.collection_id()?)?.prefetch(subkey))
     }
 
-    /// The number of elements in large collections, including orphans, receipts and the ledger.
+    /// The number of elements in large collections, including those that no key refers to (orphans) and the internal records of
+    /// blocking pops and cross-range transactions.
     pub fn element_count(&self) -> usize {
         self.large.live().elements + self.orphan_count() + self.receipt_count() + self.ledger_count()
     }
@@ -49,12 +50,12 @@ impl Keyspace {
         self.large.orphaned().elements
     }
 
-    /// The memory of the orphans, which the head is about to delete.
+    /// The memory of the elements that no key refers to (orphans), which the head deletes in the background.
     pub fn orphan_bytes(&self) -> usize {
         self.large.orphaned().memory
     }
 
-    /// The memory of the elements of large collections, without orphans. It is part of [`Keyspace::bytes`].
+    /// The memory of the elements of large collections that a key refers to. It is part of [`Keyspace::bytes`].
     pub fn element_bytes(&self) -> usize {
         self.large.live().memory
     }
@@ -63,7 +64,7 @@ impl Keyspace {
         self.large.unused_id(kind)
     }
 
-    /// The write that deletes some orphans, and at least one if there is any.
+    /// Builds changes that delete elements that no key refers to (orphans), up to `limit` but at least one if any exists.
     pub fn sweep(&self, limit: Amount) -> Vec<Change> {
         self.large.sweep(limit)
     }
@@ -74,7 +75,8 @@ impl Keyspace {
         self.large.next_expiry()
     }
 
-    /// The write that deletes up to `limit` expired fields, earliest first. A hash whose fields have all expired is deleted.
+    /// Builds changes that delete up to `limit` expired hash fields, earliest first. A hash whose fields have all expired is
+    /// deleted whole.
     pub fn expire_fields(&self, wall_ms: u64, limit: usize) -> Vec<Change> {
         let mut changes = Vec::new();
         for (key, id, hash) in self.large.with_expired_fields(wall_ms) {
@@ -85,7 +87,7 @@ impl Keyspace {
             }
             let fields = hash.expired(wall_ms).take(room);
             changes.extend(fields.map(|field| Change::DeleteElement(Bytes::from(id.element_key(field)))));
-            // Writing the header marks the key as dirty.
+            // Also rewrite the hash's key with its unchanged value, so that the key counts as modified and not only its elements.
             changes.push(entry.as_change().to_change());
         }
         changes

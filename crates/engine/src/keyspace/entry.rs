@@ -16,7 +16,7 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// The key.
+    /// The key's name, borrowed from the keyspace.
     pub fn key(&self) -> &'a [u8] {
         self.key.slice()
     }
@@ -26,13 +26,13 @@ impl<'a> Entry<'a> {
         self.value.slice()
     }
 
-    /// False only for a plain string. A long string may be a collection of blocks.
+    /// Whether the value is stored as a collection. That includes a long string that is stored in blocks.
     #[inline]
     pub fn is_collection(&self) -> bool {
         self.is_collection
     }
 
-    /// The data type.
+    /// The key's data type, as `TYPE` reports it.
     #[inline]
     pub fn kind(&self) -> Kind {
         if self.is_collection { Kind::of_value(self.data()) } else { Kind::String }
@@ -52,7 +52,7 @@ impl<'a> Entry<'a> {
         self.is_collection.then(|| Stored::decode(self.data()))
     }
 
-    /// The id of a large collection.
+    /// The id of the large collection that the key holds. None for a plain string or a small (packed) collection.
     #[inline]
     pub(crate) fn collection_id(&self) -> Option<CollectionId> {
         self.stored()?.id()
@@ -85,7 +85,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// See [`Entry::still_holds`].
+/// Whether `stored` is still the value that `data` was taken from. Short values are compared by content, and long ones by address.
 pub(super) fn is_same_value(stored: DataRef<'_>, data: &Bytes) -> bool {
     match stored {
         DataRef::Among(slice) => slice == data,

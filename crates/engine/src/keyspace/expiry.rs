@@ -20,7 +20,8 @@ impl Keyspace {
     /// Up to `limit` expired keys, earliest first. The head replicates their deletion.
     pub fn expired(&self, wall_ms: u64, limit: usize) -> Vec<Bytes> {
         let mut expired = Vec::new();
-        // A best-first search, by earliest expiry.
+        // A best-first search down the tree: always expand the branch or page with the earliest expiry, so keys come out in
+        // expiry order.
         let branches = self.branches.iter().zip(0..).filter(|(branch, _)| branch.next_expiry <= wall_ms);
         let mut open: BinaryHeap<_> =
             branches.map(|(branch, at)| Reverse((branch.next_expiry, Candidate::Branch(at)))).collect();

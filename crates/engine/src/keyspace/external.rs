@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::page::capacity;
 
-/// The bookkeeping of the allocator and of a shared [`Bytes`].
+/// The estimated extra memory of each separately allocated key or value: the bookkeeping of the allocator and of a shared [`Bytes`].
 const OVERHEAD_BYTES: usize = 2 * size_of::<Bytes>();
 /// The size of a virtual memory page on most machines.
 const SYSTEM_PAGE: usize = 4 << 10;
@@ -12,11 +12,11 @@ const SYSTEM_PAGE: usize = 4 << 10;
 /// The long keys and values of one page.
 #[derive(Clone, Debug, Default)]
 pub(super) struct External {
-    /// An empty item is a free index. The last item is never empty.
+    /// The long keys and values, by index. An empty `Bytes` marks an unused index. The last item is never empty.
     items: Vec<Bytes>,
-    /// The number of free indexes.
+    /// The number of unused indexes in `items`.
     gaps: usize,
-    /// The memory of the items.
+    /// The memory of all keys and values in `items`, in bytes.
     item_bytes: usize,
 }
 
@@ -33,12 +33,12 @@ impl External {
         self.items.is_empty()
     }
 
-    /// The bytes allocated, including the list itself.
+    /// The bytes allocated for the long keys and values, and for the vector that lists them.
     pub fn memory(&self) -> usize {
         self.item_bytes + size_of::<Self>() + self.items.len() * size_of::<Bytes>()
     }
 
-    /// One item's share of `memory`.
+    /// The memory of the key or value at this index, including its entry in the list.
     pub fn memory_of(&self, index: u16) -> usize {
         item_memory(self.get(index)) + size_of::<Bytes>()
     }
@@ -83,7 +83,7 @@ impl External {
     }
 }
 
-/// The resident memory of an item. Whole pages that the allocator adds by rounding up are never touched, so they do not count.
+/// The resident memory of a long key or value. OS pages that the allocator adds by rounding up are never touched, so they do not count.
 fn item_memory(bytes: &Bytes) -> usize {
     capacity(bytes.len()).min(bytes.len().next_multiple_of(SYSTEM_PAGE)) + OVERHEAD_BYTES
 }

@@ -1,19 +1,19 @@
 //! The ledger: the records of cross-range transactions in a range.
 //!
-//! Like receipts, they are the elements of collections with reserved ids, so they are replicated, moved and archived with the keys.
+//! They are stored as the elements of collections with reserved ids, so they are replicated, moved and archived with the keys.
 //! They belong to no key: digests, scans and eviction do not see them, and a flush keeps them.
 
 use super::Keyspace;
 use super::collection::CollectionId;
 
-/// A table of the ledger.
+/// One of the three tables in which a range stores the state of cross-range transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ledger {
-    /// The prepared attempts, by their id.
+    /// The locks and changes of transactions that are prepared but not yet applied or aborted, by attempt id.
     Intents,
-    /// The keys that intents hold. The values are empty.
+    /// The keys that prepared transactions have locked. The values are empty.
     Locks,
-    /// The committed attempts whose intents may not all be applied, by their id.
+    /// The commit records of transactions that some ranges may not have applied yet, by attempt id.
     Decisions,
 }
 
@@ -26,23 +26,23 @@ impl Ledger {
 }
 
 impl Keyspace {
-    /// The value of a record.
+    /// Looks up a record by name in one of the tables of cross-range transactions.
     pub fn ledger_get(&self, table: Ledger, name: &[u8]) -> Option<&[u8]> {
         Some(self.large.get(table.id())?.get(name)?.value.slice())
     }
 
-    /// The names and values of a table.
+    /// Iterates over the names and values in one of the tables of cross-range transactions.
     pub fn ledger(&self, table: Ledger) -> impl Iterator<Item = (&[u8], &[u8])> {
         let records = self.large.get(table.id()).into_iter().flat_map(|large| large.after(None));
         records.map(|record| (record.subkey, record.value.slice()))
     }
 
-    /// Whether a table has any record.
+    /// Whether this table of cross-range transactions has any record.
     pub fn has_ledger(&self, table: Ledger) -> bool {
         self.large.get(table.id()).is_some()
     }
 
-    /// The number of records in all tables.
+    /// The number of records in all tables of cross-range transactions.
     #[inline]
     pub fn ledger_count(&self) -> usize {
         self.large.ledger().elements

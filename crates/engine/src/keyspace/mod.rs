@@ -1,8 +1,8 @@
 //! The data of one range on one replica: its keys, their values and their expiries.
 //!
 //! A keyspace changes only by applying [`Change`](keyval_messages::chain::Change)s, which are the same on every replica.
-//! [`Keyspace::get`] hides an expired key at once, but the key stays until the head replicates its deletion (docs/protocol.md,
-//! G9). So replicas hold the same data even if their clocks differ.
+//! [`Keyspace::get`] hides an expired key at once, but the key stays until the head replicates its deletion (guard G9 in
+//! docs/protocol.md). So replicas hold the same data even if their clocks differ.
 //!
 //! Keys are sorted by hash, so a scan cursor is a number: the upper bits of a hash. A scan returns every key that existed
 //! throughout, whatever else was written, and can continue on any replica.
@@ -57,7 +57,7 @@ pub use scan::{KeyChunk, Sample, ScanStep};
 /// The width of a scan cursor within a range. Together with a range number it fits the 53 bits of a JavaScript integer.
 pub const CURSOR_BITS: u32 = 38;
 
-/// A cursor is the upper bits of a hash.
+/// A key's hash is shifted right by this many bits to give its scan cursor.
 const CURSOR_SHIFT: u32 = u64::BITS - CURSOR_BITS;
 
 /// The keys of one range.
@@ -65,7 +65,8 @@ const CURSOR_SHIFT: u32 = u64::BITS - CURSOR_BITS;
 pub struct Keyspace {
     /// The lower bound of each branch's hashes.
     lows: Vec<u64>,
-    /// Up to a few thousand keys need only one branch. It is stored inline, which saves each lookup a cache miss.
+    /// The inner nodes of the B+-tree. Up to a few thousand keys need only one, which is stored inline to save each lookup a
+    /// cache miss.
     branches: SmallVec<[Branch; 1]>,
     /// The number of keys, including expired ones that are not deleted yet.
     count: usize,
@@ -79,9 +80,9 @@ pub struct Keyspace {
     list_memory: usize,
     /// The current time in seconds, for access tracking.
     clock: u32,
-    /// The number of uses so far. It seeds the random numbers, so that they are the same in every run.
+    /// Counts key accesses and random draws. It seeds the random numbers, so that they are the same in every run.
     uses: u64,
-    /// Orders the keys. Tests substitute weak hashes to force collisions.
+    /// The hash function by which keys are sorted. Tests substitute weak ones to force collisions.
     hash: Hash,
     /// The elements of large collections.
     large: LargeTable,
@@ -141,7 +142,7 @@ impl Keyspace {
         self.peek_at(self.hint(key), key)
     }
 
-    /// Like [`Keyspace::peek`], but tries the hinted location first.
+    /// Like [`Keyspace::peek`], but first tries the location that prefetching stored in `hint`.
     #[inline]
     pub fn peek_at(&self, hint: Hint, key: &[u8]) -> Option<Entry<'_>> {
         if let Some(location) = self.hinted_location(hint) {
@@ -154,7 +155,7 @@ impl Keyspace {
         Some(self.page(location).entry(location.slot))
     }
 
-    /// A hint with only the key's hash.
+    /// Hashes a key for a later lookup. The returned hint has no location yet, which prefetching can add.
     pub fn hint(&self, key: &[u8]) -> Hint {
         Hint::from_hash((self.hash)(key))
     }
@@ -289,8 +290,8 @@ impl Keyspace {
         }
     }
 
-    /// Like [`Keyspace::peek`], and records a read at `seconds`. With `counts`, it also updates the frequency, like
-    /// [`Keyspace::touch`]. Without, only the first read in each second writes to the page.
+    /// Like [`Keyspace::peek`], and records `seconds` as the key's last use. If `counts` is true, it also updates the LFU counter, like
+    /// [`Keyspace::touch`]. Otherwise only the first read in each second modifies the key's record.
     #[inline(always)]
     pub fn read(&mut self, hint: Hint, key: &[u8], seconds: u32, counts: bool) -> Option<Entry<'_>> {
         let location = self.find_hinted(hint, key).ok()?;
@@ -339,7 +340,7 @@ impl Keyspace {
         self.branches[location.branch].pages[location.page].touch(location.slot, used);
     }
 
-    /// A function that records one use at the current time.
+    /// Returns a closure that updates a key's LRU time and LFU counter for one use at the current time.
     fn record_use(&mut self) -> impl Fn(Access) -> Access + use<> {
         self.uses += 1;
         let random = XxHash3_64::oneshot_with_seed(self.uses, &[]);
@@ -388,7 +389,7 @@ impl Keyspace {
         &self.branches[location.branch].pages[location.page]
     }
 
-    /// Like `find`, but tries the hinted location first. Keys are unique, so a match there is the entry.
+    /// Like `find`, but first tries the location in `hint`. The hint may be stale, so it is used only if the key there matches.
     #[inline(always)]
     fn find_hinted(&self, hint: Hint, key: &[u8]) -> Result<Location, Location> {
         match self.hinted_location(hint) {
@@ -397,14 +398,14 @@ impl Keyspace {
         }
     }
 
-    /// The hinted location, if it holds any entry.
+    /// The location stored in `hint`, if some entry is there. That entry may have another key.
     #[inline(always)]
     fn hinted_location(&self, hint: Hint) -> Option<Location> {
         let location = hint.location();
         (location.slot < self.branches.get(location.branch)?.pages.get(location.page)?.count()).then_some(location)
     }
 
-    /// The location of a key, or as the error the location at which it would be inserted.
+    /// `Ok` with the location of a key, or `Err` with the location at which it would be inserted.
     fn find(&self, hash: u64, key: &[u8]) -> Result<Location, Location> {
         if self.branches.is_empty() {
             return Err(Location::default());

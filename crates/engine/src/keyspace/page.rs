@@ -21,13 +21,14 @@ const MAX_ENTRIES: usize = 64;
 /// A page with more bytes in use is split.
 const MAX_BYTES: usize = 4_096;
 const SLOT_BYTES: usize = 6;
-// Four of the longest inline values fit, with 32-byte keys and expiries. With three, an eighth or more of the page would be unused.
+// A page must fit four of the longest inline values, with 32-byte keys and expiries. If only three fitted, an eighth or more of the
+// page would be unused.
 const _: () = assert!(4 * (SLOT_BYTES + record::MAX_OVERHEAD_BYTES + 32 + MAX_INLINE_BYTES) <= MAX_BYTES);
 
-/// Entries in the order of their hashes, and then of their keys.
+/// A leaf of the keyspace's B+-tree. Its entries are sorted by the hash of their key, and then by the key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Page {
-    /// The slots, then the records, then free space.
+    /// A six-byte index entry (slot) for each key, then the keys' records, then free space.
     buffer: Box<[u8]>,
     /// The keys and values that are too long to be inline, if there are any.
     external: Option<Box<External>>,
@@ -93,16 +94,16 @@ impl Page {
         self.count() < MAX_ENTRIES / 4 && usize::from(self.used) < MAX_BYTES / 4
     }
 
-    /// Whether the two pages make one that will not be split again soon.
+    /// Whether merging this page with the next would leave enough room that the result is not split again soon.
     pub fn can_merge(&self, next: &Self) -> bool {
         self.count() + next.count() <= MAX_ENTRIES * 3 / 4
             && usize::from(self.used) + usize::from(next.used) <= MAX_BYTES * 3 / 4
     }
 
-    /// The slot of a key, or as the error the slot at which it would be inserted.
+    /// `Ok` with the key's index in this page, or `Err` with the index at which it would be inserted.
     #[inline]
     pub fn find(&self, hash: u64, key: &[u8], hash_of: Hash) -> Result<usize, usize> {
-        // Without this, the binary search would take its cache misses one after another.
+        // Prefetch the page's whole index, or the binary search would take its cache misses one after another.
         self.prefetch_slots();
         let upper = upper(hash);
         let first = self.first_at(upper);
@@ -116,7 +117,7 @@ impl Page {
         if next == first {
             return Err(first);
         }
-        // Other keys have the same upper half, so the whole hash decides, and then the key.
+        // The key is absent, but others share the upper half of its hash. Find its place among them by full hash, and then by key.
         Err(partition_point(first..next, |slot| self.order(slot, hash, key, hash_of) == Ordering::Less))
     }
 
@@ -125,24 +126,24 @@ impl Page {
         prefetch::prefix(&*self.buffer, self.records_start());
     }
 
-    /// Prefetches the slots and all records.
+    /// Prefetches the whole used part of the page's buffer.
     pub fn prefetch_all(&self) {
         prefetch::prefix(&*self.buffer, self.used.into());
     }
 
-    /// Prefetches the list of external keys and values. Returns whether there is one.
+    /// Prefetches the list of long keys and values that are stored outside the page. Returns whether the page has such a list.
     #[inline]
     pub fn prefetch_external(&self) -> bool {
         self.external.as_deref().map(prefetch::value).is_some()
     }
 
-    /// The value in a slot, if the slot exists and its value is external. Does not read the value's bytes.
+    /// The value of the entry at index `slot`, if it exists and is stored outside the page. Does not read the value's bytes.
     pub fn external_value(&self, slot: usize) -> Option<&Bytes> {
         let all = self.external.as_ref().filter(|_| slot < self.count())?;
         Some(all.get(external(self.record(slot).value)?))
     }
 
-    /// The slot of a key with this hash, or one close to it. Reads no key.
+    /// The index of the entry with this hash, found without comparing keys. If hashes collide, it may be a nearby entry.
     #[inline]
     pub fn probable_slot(&self, hash: u64) -> usize {
         self.first_at(upper(hash))
@@ -169,7 +170,7 @@ impl Page {
         self.entry_of(self.record(slot))
     }
 
-    /// Like `entry`, and records a read at `seconds` without counting it.
+    /// Returns the entry at index `slot`, and records `seconds` as its last use without incrementing its LFU counter.
     #[inline(always)]
     pub fn read(&mut self, slot: usize, seconds: u32) -> Entry<'_> {
         let span = self.span(slot);
@@ -190,7 +191,7 @@ impl Page {
         self.resolve(record::key(self.bytes(slot))).slice()
     }
 
-    /// An entry in its stored form.
+    /// The entry at index `slot` as it is stored, with a long key or value left as a reference to its separate allocation.
     #[inline(always)]
     pub fn record(&self, slot: usize) -> Record<'_> {
         Record::read(self.bytes(slot))
@@ -211,7 +212,7 @@ impl Page {
         record::access(self.bytes(slot))
     }
 
-    /// Updates the access data of an entry.
+    /// Updates the LRU time and LFU counter of the entry at index `slot`.
     pub fn touch(&mut self, slot: usize, used: impl Fn(Access) -> Access) {
         let at = self.records_start() + self.offset(slot);
         let bytes = &mut self.buffer[at..];
@@ -229,7 +230,7 @@ impl Page {
         inline * self.buffer.len() / usize::from(self.used) + external(key) + external(value)
     }
 
-    /// Writes a new entry before a slot.
+    /// Inserts a new entry at index `slot`, shifting the later entries.
     pub fn insert(&mut self, slot: usize, hash: u64, entry: Entry<'_>, access: Access) {
         let (key, value) = (self.store(entry.key), self.store(entry.value));
         let record = Record { access, key, value, expires_ms: entry.expires_ms, is_collection: entry.is_collection };
@@ -237,7 +238,7 @@ impl Page {
         record.write(gap);
     }
 
-    /// Replaces the value and expiry of the key in a slot.
+    /// Replaces the value and expiry of the entry at index `slot`.
     pub fn replace(&mut self, slot: usize, entry: Entry<'_>, access: Access) {
         let Entry { key, value, expires_ms, is_collection } = entry;
         let old = self.record(slot);
@@ -282,7 +283,7 @@ impl Page {
         true
     }
 
-    /// Sets or clears the expiry of the entry in a slot.
+    /// Sets or clears the expiry of the entry at index `slot`.
     pub fn expire(&mut self, slot: usize, expires_ms: Option<u64>) {
         let bytes = self.bytes(slot).to_vec();
         let record = Record { expires_ms, ..Record::read(&bytes) };
@@ -333,7 +334,7 @@ impl Page {
         self.append_from(right, 0);
     }
 
-    /// Appends copies of the entries of another page from a slot on.
+    /// Appends copies of the entries of the page `from`, starting with its entry at index `slot`.
     fn append_from(&mut self, from: &Self, slot: usize) {
         let count = from.count() - slot;
         let bytes = &from.buffer[from.records_start() + from.offset(slot)..usize::from(from.used)];
@@ -357,7 +358,8 @@ impl Page {
         }
     }
 
-    /// Takes over the external key and value of a record copied from another page, under indexes of this page.
+    /// After a record was copied from the page `from`, adds its long key or value to this page's list, and updates the record's
+    /// indexes.
     fn adopt_external(&mut self, slot: usize, from: &Self) {
         let bytes = self.bytes(slot).to_vec();
         let record = Record::read(&bytes);
@@ -429,7 +431,7 @@ impl Page {
         self.set_offset(slot, offset);
     }
 
-    /// The bytes of a record.
+    /// The encoded record of the entry at index `slot`.
     #[inline(always)]
     pub fn bytes(&self, slot: usize) -> &[u8] {
         &self.buffer[self.span(slot)]
@@ -442,7 +444,7 @@ impl Page {
         base + self.offset(slot)..until
     }
 
-    /// Makes room for a new record before a slot.
+    /// Opens a gap of `length` bytes for a new record at index `slot`, and returns the gap to be filled.
     fn make_room(&mut self, slot: usize, upper: u32, length: usize) -> &mut [u8] {
         let (base, used) = (self.records_start(), usize::from(self.used));
         let offset = if slot < self.count() { self.offset(slot) } else { used - base };

@@ -19,7 +19,7 @@ pub(super) fn prefetch_value(value: &Bytes) {
 #[derive(Clone, Copy, Debug)]
 pub struct Hint {
     pub(super) hash: u64,
-    // A `Location`, in smaller integers.
+    // The key's probable location: the fields of `Location`, in smaller integers.
     branch: u32,
     page: u16,
     slot: u16,
@@ -33,13 +33,13 @@ impl Default for Hint {
 }
 
 impl Hint {
-    /// A hint with only the key's hash.
+    /// Hashes a key for a later lookup. The returned hint has no location yet, which prefetching can add.
     #[inline]
     pub fn of(key: &[u8]) -> Self {
         Self::from_hash(order::hash(key))
     }
 
-    /// A hint whose location is invalid in every keyspace.
+    /// A hint that carries only a hash. Its location is out of bounds in every keyspace, so a lookup searches the tree.
     #[inline]
     pub(super) fn from_hash(hash: u64) -> Self {
         Self { hash, branch: u32::MAX, page: 0, slot: 0 }
@@ -61,7 +61,8 @@ pub struct KeyPrefetch<'a> {
 }
 
 impl<'a> KeyPrefetch<'a> {
-    /// Advances all keys level by level. Each step reads what the previous one prefetched, and prefetches for the next.
+    /// Descends the tree for all keys together, level by level, so that their cache misses overlap. Each step reads what the previous
+    /// one prefetched.
     #[inline]
     pub fn run(group: &mut [Option<Self>]) {
         group.iter_mut().flatten().for_each(Self::prefetch_branch);
@@ -121,7 +122,7 @@ impl<'a> KeyPrefetch<'a> {
         self.page.into_iter().for_each(Page::prefetch_slots);
     }
 
-    /// Returns whether the page has external keys or values.
+    /// Prefetches the key's record. Returns whether its page has long keys or values in separate allocations.
     #[inline(always)]
     fn prefetch_record(&mut self) -> bool {
         let Some(page) = self.page else { return false };

@@ -1,7 +1,7 @@
 //! Receipts: records of a range that belong to no key. The head keeps the results of recent blocking pops in them.
 //!
-//! They are the elements of a collection with a reserved id, so they are replicated, moved and archived like any element. They do not count
-//! in digests or in [`Keyspace::bytes`], and only the head deletes them.
+//! They are the elements of a collection with a reserved id, so they are replicated, moved and archived like any element. They do
+//! not count in digests or in [`Keyspace::bytes`], and only the head deletes them.
 
 use bytes::Bytes;
 use keyval_messages::chain::Change;
@@ -10,23 +10,23 @@ use super::Keyspace;
 use super::collection::CollectionId;
 
 impl Keyspace {
-    /// The receipt with this name.
+    /// Looks up a receipt (the stored result of a recent blocking pop) by name.
     pub fn receipt(&self, name: &[u8]) -> Option<&[u8]> {
         Some(self.large.get(CollectionId::RECEIPTS)?.get(name)?.value.slice())
     }
 
-    /// The number of receipts.
+    /// The number of receipts, which are the stored results of recent blocking pops.
     #[inline]
     pub fn receipt_count(&self) -> usize {
         self.large.receipts().elements
     }
 
-    /// The total length of their names and values.
+    /// The total length of the names and values of all receipts (stored results of recent blocking pops).
     pub fn receipt_bytes(&self) -> usize {
         self.large.receipts().data_bytes
     }
 
-    /// The deletions of the receipts whose values are selected.
+    /// Builds the changes that delete each receipt (stored result of a blocking pop) whose value satisfies `is_selected`.
     pub fn delete_receipts(&self, is_selected: impl Fn(&[u8]) -> bool) -> impl Iterator<Item = Change> {
         let receipts = self.large.get(CollectionId::RECEIPTS).into_iter().flat_map(|large| large.after(None));
         let selected = receipts.filter(move |receipt| is_selected(receipt.value.slice()));

@@ -17,24 +17,24 @@ const LONG_EXPIRY: u8 = 2;
 const KEY_EXTERNAL: u8 = 4;
 const VALUE_EXTERNAL: u8 = 8;
 const COLLECTION: u8 = 16;
-/// The position of the access data in a record.
+/// The bytes of a record that hold the key's LRU time and LFU counter.
 const ACCESS: std::ops::Range<usize> = 1..5;
 
-/// A key or value: its bytes if it is inline, or else its index among the page's external items.
+/// A key or value in a record: its bytes if it is short, or else its index in the page's list of separately allocated items.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Part<'a> {
     Inline(&'a [u8]),
     External(u16),
 }
 
-/// A decoded record.
+/// One key's record in a page, decoded: its eviction data, key, value and expiry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record<'a> {
     pub access: Access,
     pub key: Part<'a>,
     pub value: Part<'a>,
     pub expires_ms: Option<u64>,
-    /// Whether the value is a packed collection or a header, and not a plain string.
+    /// Whether the value is a whole small collection or the header of a large one, and not a plain string.
     pub is_collection: bool,
 }
 
@@ -52,7 +52,7 @@ impl<'a> Record<'a> {
         Self { access, key, value, expires_ms, is_collection: flags & COLLECTION != 0 }
     }
 
-    /// The encoded length.
+    /// The number of bytes that the record takes in its page.
     pub fn len(&self) -> usize {
         ACCESS.end + self.key.len() + self.value.len() + expiry_bytes(self.expires_ms)
     }
@@ -121,13 +121,13 @@ pub(super) fn expires_ms(bytes: &[u8]) -> Option<u64> {
     expiry(bytes[0], bytes, at).0
 }
 
-/// Decodes only the access data of the record at the start of `bytes`.
+/// Decodes only the LRU time and LFU counter of the record at the start of `bytes`.
 #[inline]
 pub(super) fn access(bytes: &[u8]) -> Access {
     Access(u32::from_le_bytes(bytes[ACCESS].try_into().expect("four bytes")))
 }
 
-/// Overwrites the access data of the record at the start of `bytes`.
+/// Overwrites the LRU time and LFU counter of the record at the start of `bytes`.
 pub(super) fn set_access(bytes: &mut [u8], access: Access) {
     bytes[ACCESS].copy_from_slice(&access.0.to_le_bytes());
 }

@@ -6,26 +6,26 @@ use keyval_messages::chain::{Change, ChangeRef, DataRef, RecordKind, Value};
 use super::Keyspace;
 use super::scan::{take_entries, to_owned_entries};
 
-/// Where a copy continues.
+/// The position after which a chunked copy of a keyspace resumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordKey {
     /// The key or element key of the last record that was copied. The record need not exist any more.
     pub key: Bytes,
-    /// Whether that record is an element.
+    /// Whether `key` names an element of a large collection instead of a key.
     pub is_element: bool,
 }
 
-/// Consecutive records.
+/// One chunk of a copy of a keyspace: consecutive keys, or consecutive elements of large collections.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Records {
-    /// One put for each record. They are all keys or all elements.
+    /// One change that sets each copied record. A chunk has only keys or only collection elements, never both.
     pub changes: Vec<Change>,
-    /// Whether no record follows.
+    /// Whether this is the last chunk of the copy.
     pub is_last: bool,
 }
 
 impl Records {
-    /// The key of the last record.
+    /// The key of this chunk's last record, after which the next chunk starts. None if the chunk is empty.
     pub fn last_key(&self) -> Option<RecordKey> {
         let last = ChangeRef::from(self.changes.last()?);
         Some(RecordKey { key: Bytes::copy_from_slice(last.key()?), is_element: last.is_element() })
@@ -51,7 +51,7 @@ impl Keyspace {
 
     fn element_records(&self, after: Option<&[u8]>, limit_bytes: usize) -> Records {
         let (mut changes, mut size, mut buffer) = (Vec::new(), 0, BytesMut::new());
-        // The short keys and values share a few allocations.
+        // Copy short keys and values into shared buffers, to avoid an allocation for each.
         let mut copy = |parts: [&[u8]; 2]| {
             if buffer.capacity() < parts[0].len() + parts[1].len() {
                 buffer = BytesMut::with_capacity(parts[0].len() + parts[1].len() + limit_bytes.min(16 << 10));
@@ -74,7 +74,7 @@ impl Keyspace {
         Records { changes, is_last: true }
     }
 
-    /// Visits the puts that make this keyspace from an empty one.
+    /// Calls `visit` with a change for each key and each collection element. Applied to an empty keyspace, they rebuild this one.
     pub fn for_each_record(&self, mut visit: impl FnMut(ChangeRef<'_>)) {
         self.as_changes().for_each(&mut visit);
         let mut key = Vec::new();

@@ -6,7 +6,7 @@ use twox_hash::XxHash3_64;
 use super::{CURSOR_BITS, CURSOR_SHIFT, Collection, Entry, Keyspace, Location, order, prefetch};
 use keyval_messages::chain::{ChangeRef, DataRef, IntervalDigest, Value};
 
-/// A step of a scan.
+/// The result of one `SCAN` step: some entries, and the cursor at which to continue.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScanStep<'a> {
     /// The entries of this step, including expired ones.
@@ -71,7 +71,7 @@ impl Keyspace {
         (contents, None)
     }
 
-    /// XXH3 (Collet) of an entry. Its expiry and its key are the seed for its value. Released backups depend on this for strings.
+    /// The XXH3 digest of an entry's expiry, key and value. It must not change for strings, because existing backups depend on it.
     fn digest_of(&self, entry: Entry<'_>) -> u64 {
         let seed = XxHash3_64::oneshot_with_seed(entry.expires_ms.unwrap_or(u64::MAX), entry.key());
         match self.collection(entry) {
@@ -153,7 +153,7 @@ impl Keyspace {
         })
     }
 
-    /// The access data and memory of a key, even if it has expired.
+    /// The idle time, LFU counter and memory of a key, even if it has expired.
     pub fn usage(&self, key: &[u8]) -> Option<Sample<'_>> {
         self.find((self.hash)(key), key).ok().map(|location| self.sample_at(location))
     }
@@ -167,7 +167,7 @@ impl Keyspace {
         Sample { entry, idle, frequency, bytes: page.memory_of(location.slot) + elements }
     }
 
-    /// One put for each key. [`Keyspace::for_each_record`] also covers the elements of large collections.
+    /// For each key, the change that sets it. [`Keyspace::for_each_record`] also covers the elements of large collections.
     pub fn as_changes(&self) -> impl Iterator<Item = ChangeRef<'_>> {
         let pages = self.branches.iter().flat_map(|branch| &branch.pages).inspect(|page| page.prefetch_all());
         let entries = pages.flat_map(|page| (0..page.count()).map(|slot| page.entry(slot)));
@@ -228,7 +228,7 @@ pub(super) fn take_entries<'a>(entries: impl Iterator<Item = Entry<'a>>, limit_b
             return (taken, false);
         }
         size += entry.key().len() + entry.data().len();
-        // The value is about to be sent, and is probably not in the cache.
+        // Prefetch a long value: it is about to be sent, and is probably not in the CPU cache.
         if let DataRef::Alone(value) = entry.value {
             prefetch::prefetch_value(value);
         }

@@ -5,17 +5,17 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{ARRAY, FALSE, MAP, Reader, TRUE, put_bytes, put_number};
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
 
-/// The prefix of both batch messages.
+/// The first bytes of every encoded `PeerMessage::Batch`.
 pub(super) const BATCH: &[u8] = b"\xa1\x65Batch\xa1";
 
-/// The name of each variant, and the start of its first field.
+/// The CBOR bytes that begin each `BatchMessage` variant: its name, its map header and the key of its first field.
 const COMMANDS: &[u8] = b"\x68Commands\xa5\x00";
 const REPLIES: &[u8] = b"\x67Replies\xa5\x00";
 
 /// The fields that follow the length in most `ReplyInfo`s: zero time and zero lookups.
 const NO_COST: &[u8] = &[1, 0, 2, ARRAY + 2, 0, 0];
 
-/// The last field of `BatchReplies`, when `values` is empty.
+/// The encoding of the last field of `BatchReplies`, `values`, when it is empty.
 const NO_VALUES: &[u8] = &[4, ARRAY];
 
 /// Reads a frame that begins with [`BATCH`]. The message shares the frame's memory.
@@ -28,7 +28,7 @@ pub(super) fn read(frame: &Bytes) -> Option<BatchMessage> {
     reader.is_at_end().then_some(message)
 }
 
-/// Appends a message, unless it has replies that are not encoded.
+/// Appends the encoding of a message. Returns false, without writing, if it has replies that are not already RESP bytes.
 pub(super) fn write(message: &BatchMessage, buffer: &mut BytesMut) -> bool {
     match message {
         BatchMessage::Commands(batch) => put_command_batch(buffer, batch),

@@ -7,14 +7,14 @@ use crate::codec;
 use keyval_messages::client::{CommandArgsVec, Outcome, RelayMessage, Reply, Request};
 use keyval_types::RangeId;
 
-/// The prefix of every relay message.
+/// The first bytes of every encoded `PeerMessage::Relay`.
 pub(super) const RELAY: &[u8] = b"\xa1\x65Relay\xa1";
 
 /// The variant indices in `RelayMessage`.
 const CARRY: u8 = 0;
 const CARRIED: u8 = 1;
 
-/// The prefix of `Outcome::Replied`, followed by the most common replies.
+/// The CBOR prefix of `Outcome::Replied`. The constants below it encode the most common replies that follow that prefix.
 const REPLIED: &[u8] = b"\xa1\x67Replied";
 const OK: &[u8] = b"\xa1\x66Simple\x62OK";
 const INTEGER: &[u8] = b"\xa1\x67Integer";
@@ -131,7 +131,8 @@ impl Reader<'_> {
     fn outcome(&mut self) -> Option<Outcome> {
         self.expect(REPLIED)?;
         let reply = match () {
-            // The value is copied, because it may wait for a slow client and is accounted to that client alone.
+            // Copy the value out of the frame: it may wait for a slow client, and would keep the whole frame alive while only its
+            // own size counts against that client.
             () if self.consume(BULK) => Reply::Bulk(Bytes::copy_from_slice(&self.bytes[self.span()?])),
             () if self.consume(OK) => Reply::ok(),
             () if self.consume(NULL) => Reply::Null,

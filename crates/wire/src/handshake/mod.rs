@@ -1,19 +1,20 @@
 //! The peer handshake, which identifies and authenticates the other end of a connection.
 //!
-//! Both sides first send four magic bytes. The caller then sends a greeting: its protocol versions, mesh, node id and incarnation, the node
-//! that it expects, the lane, and a nonce. The called side checks the greeting and replies with a challenge: its own identity, a nonce, and
-//! a proof that it knows the mesh secret. The caller verifies that, sends its own proof, and receives a welcome.
+//! Both sides first send four magic bytes. The caller then sends a greeting: its protocol versions, mesh, node id and
+//! incarnation, the node that it expects, the lane, and a nonce. The called side checks the greeting and replies with a
+//! challenge: its own identity, a nonce, and a proof that it knows the mesh secret. The caller verifies that, sends its own
+//! proof, and receives a welcome.
 //!
 //! A proof is an HMAC-SHA256 (RFC 2104) over the fields of both sides, with a label for each direction so that it cannot be reflected.
-//! Without a secret the key is empty and the flow is the same. Messages after the handshake are not signed, so an attacker who can modify
-//! packets between two nodes can impersonate either.
+//! Without a secret the key is empty and the flow is the same. Messages after the handshake are not signed, so an attacker who
+//! can modify packets between two nodes can impersonate either.
 //!
 //! From feature level 6 the caller also proves each [`PeerKey`] that it has, and the called side then proves the one that they share.
 //! The caller goes first, so that an unknown caller gets nothing against which to test password guesses.
 //!
-//! Each kind of mismatch has its own refusal, which is sent to the other side and logged by both. No other message is accepted before the
-//! welcome. [`Caller`] and [`Called`] consume and produce bytes, and have no socket, clock or randomness. The actor supplies fresh nonces,
-//! enforces [`TIME_LIMIT`], and after a refusal flushes the output and closes the connection.
+//! Each kind of mismatch has its own refusal, which is sent to the other side and logged by both. No other message is accepted
+//! before the welcome. [`Caller`] and [`Called`] consume and produce bytes, and have no socket, clock or randomness. The actor
+//! supplies fresh nonces, enforces [`TIME_LIMIT`], and after a refusal flushes the output and closes the connection.
 //!
 //! The greeting and the answers have the same format in all protocol versions, so any two nodes can report that they share no version.
 
@@ -40,7 +41,7 @@ pub const TIME_LIMIT: Duration = Duration::from_secs(2);
 /// Fresh random bytes, new for each connection.
 pub type Nonce = [u8; 16];
 
-/// The local state that a handshake is checked against. Its owner rebuilds it whenever the dictionary changes.
+/// This node's identity, secrets and roster, which a handshake is checked against. It is rebuilt whenever the dictionary changes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LocalState {
     /// The oldest and the newest protocol version that this node supports.
@@ -53,16 +54,16 @@ pub struct LocalState {
     pub incarnation: Incarnation,
     /// `mesh.secret`; empty when none is set.
     pub secret: Vec<u8>,
-    /// The peer keys that this node proves and accepts.
+    /// The authentication keys that this node proves it knows, and accepts from peers.
     pub keys: Vec<PeerKey>,
-    /// Whether a peer that proves none of `keys` is refused.
+    /// Whether a peer is refused unless it proves that it knows one of `keys`.
     pub requires_key: bool,
     /// The version of the dictionary that `roster` comes from.
     pub version: Version,
     /// The roster members with their listed incarnations. `None` while this node has no dictionary. Any node of the same mesh is then
     /// accepted, since only a peer can supply the dictionary.
     pub roster: Option<BTreeMap<NodeId, Incarnation>>,
-    /// Nodes that were removed.
+    /// The nodes that were removed from the roster.
     pub gone: BTreeSet<NodeId>,
     /// Those of `gone` that were removed because they were absent, and not by an operator.
     pub expired: BTreeSet<NodeId>,
@@ -80,13 +81,13 @@ pub struct Peer {
     pub incarnation: Incarnation,
     /// The peer's mesh, if it has joined one.
     pub mesh: Option<MeshId>,
-    /// The lane of this connection.
+    /// The class of traffic that this connection carries: control, data or bulk.
     pub lane: Lane,
     /// The negotiated protocol version.
     pub version: u16,
     /// Whether the caller has no mesh yet. The connection may then carry only [`keyval_messages::joining::JoinMessage`].
     pub joining: bool,
-    /// Whether both sides have proved the same peer key.
+    /// Whether both sides have proved that they know the same `PeerKey`.
     pub shares_key: bool,
     /// Whether the called side has told the caller that it requires a peer key.
     pub requires_key: bool,
@@ -95,9 +96,9 @@ pub struct Peer {
 /// The side that refused a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// This node.
+    /// This node refused the peer.
     Ours,
-    /// The peer, which sent its refusal.
+    /// The peer refused this node, and sent the reason.
     Theirs,
 }
 
@@ -125,7 +126,7 @@ impl From<PeerRefusal> for Refused {
     }
 }
 
-/// The side that dialled.
+/// The handshake state of the node that dialled the connection.
 #[derive(Debug)]
 pub struct Caller {
     greeting: Greeting,
@@ -136,13 +137,13 @@ pub struct Caller {
 enum CallerState {
     Magic,
     Challenge,
-    /// With the called side's nonce.
+    /// Waiting for the final welcome. Holds the peer's identity and the nonce from its challenge.
     Welcome(Peer, Nonce),
 }
 
 impl Caller {
-    /// Starts a handshake, and appends the magic bytes and the greeting to `output`. `to` is the node that the roster lists at the dialled
-    /// address, or `None` if only the address is known.
+    /// Starts a handshake, and appends the magic bytes and the greeting to `output`. `to` is the node that the roster lists at
+    /// the dialled address, or `None` if only the address is known.
     pub fn new(known: &LocalState, to: Option<NodeId>, lane: Lane, nonce: Nonce, output: &mut BytesMut) -> Self {
         let greeting = Greeting {
             versions: known.versions,
@@ -159,11 +160,11 @@ impl Caller {
         Self { greeting, state: CallerState::Magic }
     }
 
-    /// Consumes received bytes from `input`, and appends the bytes to send to `output`. Returns the peer once its welcome has arrived. Any
-    /// bytes after the welcome stay in `input`.
+    /// Consumes received bytes from `input`, and appends the bytes to send to `output`. Returns the peer once its welcome has
+    /// arrived. Any bytes after the welcome stay in `input`.
     ///
     /// # Errors
-    /// When either side refuses.
+    /// If this node or the peer refuses the handshake.
     pub fn receive(
         &mut self,
         known: &LocalState,
@@ -245,7 +246,7 @@ impl Caller {
     }
 }
 
-/// The side that was called.
+/// The handshake state of the node that accepted the connection.
 #[derive(Debug)]
 pub struct Called {
     nonce: Nonce,
@@ -260,7 +261,7 @@ enum CalledState {
 }
 
 impl Called {
-    /// Waits for a greeting.
+    /// Starts the accepting side of a handshake, which waits for the dialling node's greeting.
     pub fn new(nonce: Nonce) -> Self {
         Self { nonce, state: CalledState::Magic }
     }
@@ -268,8 +269,8 @@ impl Called {
     /// Consumes received bytes from `input`, and appends the bytes to send to `output`. Returns the peer once it is authenticated.
     ///
     /// # Errors
-    /// When either side refuses. `output` then holds the refusal as a frame. If the magic bytes were wrong, it holds an error line that a
-    /// person or a Redis client can read.
+    /// When either side refuses. `output` then holds the refusal as a frame. If the magic bytes were wrong, it holds an error
+    /// line that a person or a Redis client can read.
     pub fn receive(
         &mut self,
         known: &LocalState,
@@ -309,7 +310,7 @@ impl Called {
                     let Some(credentials) = take(input)? else { return Ok(None) };
                     let transcript = self.transcript(known, greeting, *version);
                     let key = known.authenticate(&transcript, credentials)?;
-                    // Check again, because the caller may have been removed since its greeting.
+                    // Check the greeting again, because the caller may have been removed from the roster since it arrived.
                     known.check_greeting(greeting)?;
                     let keyed_welcome = |key: PeerKey| HandshakeReply::KeyedWelcome {
                         proof: transcript.proof(&key.0, Direction::FromCalled),
@@ -347,7 +348,7 @@ impl Called {
 }
 
 impl LocalState {
-    /// Checks a caller's proofs, and returns the peer key that both sides have.
+    /// Verifies the dialling node's proofs of the mesh secret and of its peer keys. Returns a key that both sides know, if any.
     fn authenticate(
         &self,
         transcript: &Transcript<'_>,
@@ -367,7 +368,7 @@ impl LocalState {
     fn check_greeting(&self, greeting: &Greeting) -> Result<(), PeerRefusal> {
         // A node that dials a host name with many addresses may reach itself.
         let is_self = (greeting.node, greeting.incarnation) == (self.node, self.incarnation);
-        // Any member tells a removed node of its removal, because the nodes that it tries to reach may all be gone too.
+        // Tell a removed node of its removal even if it meant to reach another node, because all nodes that it knows may be gone too.
         let is_same_mesh = greeting.mesh.is_some() && greeting.mesh == self.mesh;
         if !is_self && is_same_mesh && self.gone.contains(&greeting.node) {
             return Err(self.removed(greeting));
@@ -398,15 +399,16 @@ impl LocalState {
 
     fn check_listed(&self, greeting: &Greeting) -> Result<(), PeerRefusal> {
         let Some(roster) = &self.roster else { return Ok(()) };
-        // A caller with a newer dictionary may have been admitted in it, and may be the node that brings this one up to date.
+        // Accept a caller with a newer dictionary: it may have joined in a version that this node lacks, and may be the only node that
+        // can bring this one up to date.
         if roster.contains_key(&greeting.node) || greeting.version > self.version {
             return Ok(());
         }
         Err(PeerRefusal::NotOnRoster { version: self.version, removed: false })
     }
 
-    /// Refuses a second process with the same node id: one with an older incarnation than the roster lists, one whose incarnation differs
-    /// from that of a connected process, or one with this node's own id.
+    /// Refuses a second process with the same node id: one with an older incarnation than the roster lists, one whose incarnation
+    /// differs from that of a connected process, or one with this node's own id.
     fn check_incarnation(&self, node: NodeId, incarnation: Incarnation) -> Result<(), PeerRefusal> {
         let listed = self.roster.as_ref().and_then(|roster| roster.get(&node));
         let stale = listed.is_some_and(|listed| *listed > incarnation);
@@ -416,7 +418,7 @@ impl LocalState {
 }
 
 impl fmt::Debug for LocalState {
-    // The secret stays out of logs.
+    // Omits the mesh secret and the peer keys, so that they never appear in logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Known")
             .field("mesh", &self.mesh)

@@ -10,7 +10,8 @@ use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId};
 /// Makes each password guess against a recorded proof cost tens of milliseconds.
 const PBKDF2_ROUNDS: u32 = 100_000;
 
-/// The peer key of nodes that have this client password. The salt is fixed, because a joining node knows nothing else of the mesh.
+/// Derives the key with which nodes authenticate each other from the client password. The salt is fixed, because a joining node knows
+/// nothing else of the mesh.
 pub fn key_of_password(password: &[u8]) -> PeerKey {
     let mut key = [0; 32];
     pbkdf2::pbkdf2::<Hmac<Sha256>>(password, b"keyval peer key", PBKDF2_ROUNDS, &mut key)
@@ -29,7 +30,7 @@ pub(super) enum Direction {
 pub(super) struct Transcript<'a> {
     pub greeting: &'a Greeting,
     pub version: u16,
-    /// This field and the following ones describe the called side.
+    /// This field and the following ones describe the node that accepted the connection.
     pub mesh: Option<MeshId>,
     pub node: NodeId,
     pub incarnation: Incarnation,
@@ -41,12 +42,12 @@ impl Transcript<'_> {
         self.mac(secret, direction).finalize().into_bytes().into()
     }
 
-    /// Compares in constant time.
+    /// Whether `proof` is the HMAC of this handshake under `secret`. Compares in constant time.
     pub(super) fn proves(&self, secret: &[u8], direction: Direction, proof: &[u8; 32]) -> bool {
         self.mac(secret, direction).verify_slice(proof).is_ok()
     }
 
-    /// The caller's proofs, in a form that the negotiated version can read.
+    /// The dialling node's proofs of the secret and of its peer keys. The keys are left out if the negotiated version predates them.
     pub(super) fn credentials(&self, secret: &[u8], keys: &[PeerKey]) -> Credentials {
         let prove = |key: &[u8]| Proof(self.proof(key, Direction::FromCaller));
         if keys.is_empty() || self.version < FeatureLevel::SECURITY.protocol_version() {
@@ -55,7 +56,7 @@ impl Transcript<'_> {
         Credentials::Keyed { secret: prove(secret), keys: keys.iter().map(|key| prove(&key.0)).collect() }
     }
 
-    /// The first of `keys` that one of `proofs` proves.
+    /// The first of `keys` for which `proofs` contains a valid HMAC, which shows that the other side knows that key.
     pub(super) fn proven_key(&self, keys: &[PeerKey], direction: Direction, proofs: &[Proof]) -> Option<PeerKey> {
         keys.iter().copied().find(|key| proofs.iter().any(|proof| self.proves(&key.0, direction, &proof.0)))
     }

@@ -180,7 +180,7 @@ fn a_second_process_with_the_same_id_is_refused() {
     };
     let older = LocalState { incarnation: Incarnation(4), ..known(A) };
     let newer = LocalState { incarnation: Incarnation(6), ..known(A) };
-    // The roster lists a newer incarnation.
+    // A caller is refused if the roster lists a newer incarnation of its node.
     in_use(older, known(B));
     // A newer incarnation is refused while the old one is connected. Otherwise it is a normal restart.
     in_use(newer.clone(), LocalState { living: BTreeMap::from([(A, Incarnation(5))]), ..known(B) });
@@ -207,7 +207,7 @@ fn a_node_that_is_not_on_the_roster_is_refused() {
     assert_eq!(why, PeerRefusal::WrongNode { mine: B }, "an id of another mesh");
     // A removed node cannot join again under the same id.
     assert_eq!(refused_by_called(handshake(&without_mesh(c), &after_drop, None, Lane::Control)), removed);
-    // A caller with a newer dictionary may have been admitted in it.
+    // An unlisted caller is accepted if its dictionary is newer, because it may have joined in that version.
     let newer = LocalState { version: Version(10), ..known(c) };
     assert!(matches!(handshake(&newer, &known(B), Some(B), Lane::Data).called, Ok(Some(_))));
     // A node without a dictionary accepts any node of its mesh.
@@ -240,7 +240,7 @@ fn a_wrong_secret_is_refused() {
     assert_eq!(take::<HandshakeReply>(&mut output), Ok(Some(HandshakeReply::Refused(PeerRefusal::BadSecret))));
 }
 
-/// A node without a mesh secret.
+/// The handshake state of a node that has peer keys but no mesh secret.
 fn keyed(node: NodeId, keys: &[u8], requires_key: bool) -> LocalState {
     LocalState {
         secret: Vec::new(),
@@ -322,7 +322,7 @@ fn messages_out_of_order_are_refused() {
     let mut bytes = after_magic(&greeting());
     send(&probe, &mut bytes);
     assert_eq!(answer_to(&bytes).0, unexpected);
-    // A node without a mesh may only use the control lane.
+    // A node that has not joined a mesh may only open a control connection, not a data or bulk one.
     let why = refused_by_called(handshake(&without_mesh(A), &known(B), None, Lane::Data));
     assert_eq!(why, PeerRefusal::Unexpected);
 }

@@ -7,7 +7,8 @@
 //! | value of a header | kind with the top bit set, id, metadata |
 //! | key of a large collection's element | id, subkey |
 //!
-//! An id is eight bytes: a big-endian serial number, then the kind. So a replica can index an element before it has the header.
+//! An id is eight bytes: a big-endian serial number, then the kind. Because every element key includes the kind, a replica can index an
+//! element before it has the collection's header.
 //! Decoding never panics: a damaged value reads as a shorter or empty collection.
 
 use keyval_messages::chain::DataRef;
@@ -21,20 +22,20 @@ const HEADER_BIT: u8 = 0x80;
 pub enum Kind {
     /// A plain string, or a long string that is stored as a collection of blocks.
     String = 0,
-    /// A list.
+    /// A Redis list, as created by `LPUSH`.
     List = 1,
-    /// A set.
+    /// A Redis set, as created by `SADD`.
     Set = 2,
-    /// A sorted set.
+    /// A Redis sorted set, as created by `ZADD`.
     SortedSet = 3,
-    /// A hash.
+    /// A Redis hash, as created by `HSET`.
     Hash = 4,
-    /// A stream.
+    /// A Redis stream, as created by `XADD`.
     Stream = 5,
 }
 
 impl Kind {
-    /// Every kind.
+    /// Every data type, indexed by its stored code.
     pub const ALL: [Self; 6] = [Self::String, Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream];
 
     /// The name that `TYPE` replies with.
@@ -47,28 +48,29 @@ impl Kind {
         Self::ALL.get(usize::from(code)).copied().unwrap_or(Self::String)
     }
 
-    /// The kind of a packed collection or of a header.
+    /// Reads the data type from the first byte of a collection key's stored value.
     #[inline]
     pub(in crate::keyspace) fn of_value(value: &[u8]) -> Self {
         Self::from_code(value.first().map_or(0, |first| first & !HEADER_BIT))
     }
 }
 
-/// Names the elements of one large collection within its range.
+/// Identifies a large collection within its range. The keys of all its elements begin with this id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CollectionId(u64);
 
 impl CollectionId {
-    /// Holds the receipts.
+    /// The reserved collection that holds receipts: the results of recent blocking pops, kept in case a reply is lost.
     pub const RECEIPTS: Self = Self::reserved(0);
 
-    /// Above any id that a range will ever use, and below the placeholders.
+    /// An id above any that a range will ever assign, and below the placeholder ids of collections that do not exist yet.
     pub const HIGH: Self = Self(1 << 62 | Kind::Hash as u64);
 
     /// The bit that marks a placeholder, which stands for a collection that does not exist yet.
     const PLACEHOLDER: u64 = 1 << 63;
 
-    /// A hash that belongs to no key. It has the serial number 0, and `number` in the upper half of the kind's byte.
+    /// The id of an internal hash that belongs to no key. It has the serial number 0, and `number` in the upper half of the
+    /// kind's byte.
     pub const fn reserved(number: u8) -> Self {
         Self((number as u64) << 4 | Kind::Hash as u64)
     }
@@ -87,7 +89,7 @@ impl CollectionId {
         Self(Self::PLACEHOLDER | number << 8 | kind as u64)
     }
 
-    /// The id of a placeholder, if number 0 stands for the serial number `base`. None for any other id.
+    /// Turns a placeholder id into a real one, by adding `base` to its serial number. None if this id is not a placeholder.
     pub fn resolve(self, base: u64) -> Option<Self> {
         (self.0 & Self::PLACEHOLDER != 0).then(|| Self((self.0 & !Self::PLACEHOLDER).wrapping_add(base << 8)))
     }
@@ -107,7 +109,7 @@ impl CollectionId {
         self.0.to_be_bytes()
     }
 
-    /// Splits an element key into the id and the subkey.
+    /// Splits an element's key into its collection's id and its subkey (the field, member or position).
     #[inline]
     pub fn split(element_key: &[u8]) -> Option<(Self, &[u8])> {
         element_key.split_first_chunk().map(|(id, subkey)| (Self(u64::from_be_bytes(*id)), subkey))
@@ -167,7 +169,7 @@ impl<'a> Stored<'a> {
     }
 }
 
-/// Splits the first packed element off.
+/// Decodes the first element of a small collection's buffer, and returns it with the rest of the buffer.
 #[inline(always)]
 pub(super) fn read_element(elements: &[u8]) -> Option<(Element<'_>, &[u8])> {
     let (subkey_len, rest) = varint::read(elements)?;
@@ -177,7 +179,7 @@ pub(super) fn read_element(elements: &[u8]) -> Option<(Element<'_>, &[u8])> {
     Some((Element { subkey, value: DataRef::Among(value), expires_ms: None }, rest))
 }
 
-/// Appends a packed element.
+/// Appends an element to the buffer of a small (packed) collection.
 #[inline]
 pub(super) fn write_element(elements: &mut Vec<u8>, subkey: &[u8], value: &[u8]) {
     for part in [&varint::encode(subkey.len())[..], &varint::encode(value.len()), subkey, value] {

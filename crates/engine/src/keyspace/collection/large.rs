@@ -15,9 +15,9 @@ const CURSOR_SHIFT: u32 = 16;
 #[derive(Clone, Debug)]
 pub(in crate::keyspace) struct Large {
     kind: Kind,
-    /// In the order of the subkeys, or of their hashes.
+    /// Lists, streams and strings keep their elements sorted by subkey. The other types sort them by the subkey's hash.
     elements: Tree,
-    /// The members of a sorted set by score, or the expiring fields of a hash by expiry.
+    /// A secondary index: the members of a sorted set by score, or the expiring fields of a hash by expiry.
     index: Option<Box<Tree>>,
     totals: Totals,
 }
@@ -170,14 +170,15 @@ impl Large {
         }
     }
 
-    /// The elements that follow a subkey in an order that depends on the subkeys alone. That subkey need not exist.
+    /// The elements after `subkey`, or all with None, in storage order, which depends only on the subkeys. `subkey` need not exist.
     pub fn after(&self, subkey: Option<&[u8]>) -> impl DoubleEndedIterator<Item = Element<'_>> + use<'_> {
         let last = subkey.map(|subkey| self.position(subkey));
         let first = last.map_or(0, |last| self.elements.partition_point(|position| position <= last));
         self.elements.range(first..usize::MAX).map(Element::from)
     }
 
-    /// One step of a cursor scan. Elements with the same cursor are returned together.
+    /// One step of `HSCAN`, `SSCAN` or `ZSCAN`: the next cursor and about `count` elements. Elements whose hashes map to the same
+    /// cursor are returned together.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<Element<'_>>) {
         let first = self.elements.partition_point(|position| position.order >> CURSOR_SHIFT < cursor);
         let (mut elements, mut last) = (Vec::new(), None);
@@ -192,7 +193,7 @@ impl Large {
         (0, elements)
     }
 
-    /// When the first field expires.
+    /// The earliest expiry among the fields of this hash, in Unix milliseconds.
     #[inline]
     pub fn next_expiry(&self) -> Option<u64> {
         self.by_expiry()?.range(0..1).next().map(|record| record.position().order)
@@ -209,18 +210,19 @@ impl Large {
         records.take_while(move |record| record.position().order <= wall_ms).map(|record| record.key)
     }
 
-    /// The number of records in the elements and the index.
+    /// The number of records in the element tree and in the secondary index together.
     pub fn records(&self) -> usize {
         self.elements.len() + self.index.as_deref().map_or(0, Tree::len)
     }
 
-    /// Frees a few records. Returns their number and their memory, or None if none is left. Only for a collection that is being discarded.
+    /// Frees a few records. Returns their number and their memory, or None if none is left. Only for a collection that is being
+    /// discarded.
     pub fn free_some(&mut self) -> Option<(usize, usize)> {
         self.index.as_deref_mut().and_then(Tree::free_leaf).or_else(|| self.elements.free_leaf())
     }
 }
 
-/// Where an element sorts in the index, if it belongs there.
+/// An element's sort key in the secondary index: a sorted set member's score, or a hash field's expiry. None if it is not indexed.
 #[inline]
 fn index_order(kind: Kind, element: Element<'_>) -> Option<u64> {
     match kind {

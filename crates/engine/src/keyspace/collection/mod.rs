@@ -31,7 +31,7 @@ pub use tree::ElementPrefetch;
 /// One element of a collection.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Element<'a> {
-    /// The field, member, position or id.
+    /// What identifies the element in its collection: a hash field, a set member, a position or a stream entry's id.
     pub subkey: &'a [u8],
     /// The value. Empty in a set, and the encoded score in a sorted set.
     pub value: DataRef<'a>,
@@ -40,7 +40,7 @@ pub struct Element<'a> {
 }
 
 impl Element<'_> {
-    /// Whether the value is still the one that was copied or shared as `data`, without comparing a long value.
+    /// Whether the element's value is unchanged since `data` was taken from it. A long value is compared by address, not by content.
     pub fn still_holds(&self, data: &Bytes) -> bool {
         super::entry::is_same_value(self.value, data)
     }
@@ -76,7 +76,7 @@ impl<'a> Collection<'a> {
         }
     }
 
-    /// The data type.
+    /// The collection's data type, such as list or hash.
     #[inline]
     pub fn kind(self) -> Kind {
         self.kind
@@ -88,19 +88,19 @@ impl<'a> Collection<'a> {
         self.len
     }
 
-    /// Whether there is no element. Only streams and strings are stored like that.
+    /// Whether the collection has no elements. Only streams and strings can be stored without any.
     #[inline]
     pub fn is_empty(self) -> bool {
         self.len == 0
     }
 
-    /// Whether the elements lie in the value of the key.
+    /// Whether the collection is packed: small enough that its elements are stored inside its key's value.
     #[inline]
     pub fn is_packed(self) -> bool {
         matches!(self.body, Body::Packed(_))
     }
 
-    /// The metadata, which only the data type interprets.
+    /// The collection's metadata bytes. Storage treats them as opaque, and each data type defines their meaning.
     #[inline]
     pub fn meta(self) -> &'a [u8] {
         self.meta
@@ -123,7 +123,7 @@ impl<'a> Collection<'a> {
         }
     }
 
-    /// The elements with these ranks, as far as they exist.
+    /// The elements at these zero-based ranks. Ranks past the end are ignored.
     ///
     /// Lists, streams and strings are in the order of their subkeys, and sorted sets in the order of score and member. Hashes and sets
     /// are in insertion order while they are packed, and otherwise in the order of a hash.
@@ -142,7 +142,7 @@ impl<'a> Collection<'a> {
         self.range(0..self.len)
     }
 
-    /// The element with this rank.
+    /// The element at this zero-based position in the collection's order.
     #[inline]
     pub fn nth(self, rank: usize) -> Option<Element<'a>> {
         self.range(rank..rank.saturating_add(1)).next()
@@ -150,7 +150,8 @@ impl<'a> Collection<'a> {
 
     /// The number of leading elements for which `is_before(subkey, score)` holds. The score is empty except in a sorted set.
     ///
-    /// The predicate may also be asked about elements that were removed. Hashes and sets have no order to search.
+    /// The predicate may also be called with removed elements, which remain as B-tree separators. Hashes and sets have no order
+    /// to search.
     pub fn partition_point(self, is_before: impl Fn(&[u8], &[u8]) -> bool) -> usize {
         let score = |element: &Element<'a>| if self.kind == Kind::SortedSet { element.value.slice() } else { &[] };
         match self.body {
@@ -179,12 +180,12 @@ impl<'a> Collection<'a> {
         self.large().into_iter().flat_map(move |large| large.expired(wall_ms))
     }
 
-    /// The memory of the elements that lie outside the key's record.
+    /// The memory of a large collection's elements. Zero for a small one, whose elements are part of its key's value.
     pub(super) fn memory(self) -> usize {
         self.large().map_or(0, Large::memory)
     }
 
-    /// A digest of the kind, the metadata and the elements. It does not depend on the form or the id.
+    /// A digest of the data type, the metadata and the elements. It is the same whether the collection is stored packed or large.
     pub(super) fn digest(self) -> u64 {
         let elements = match self.body {
             Body::Packed(_) => self.iter().fold(0, |sum: u64, element| sum.wrapping_add(element.digest())),

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::format::{read_element, write_element};
 use super::{Element, Kind};
 
-/// A collection with more elements is large, however short they are.
+/// A collection with more elements than this is stored as one record per element, however short they are.
 pub(crate) const MAX_PACKED_ELEMENTS: usize = 128;
 
 /// An iterator over packed elements.
@@ -64,7 +64,7 @@ fn skip(mut elements: &[u8], count: usize) -> &[u8] {
     elements
 }
 
-/// The first element that matches, and its bytes.
+/// The first element that matches, and its byte range in `elements`.
 #[inline(always)]
 fn find_by(elements: &[u8], matches: impl Fn(&Element<'_>) -> bool) -> Option<(Element<'_>, Range<usize>)> {
     let mut rest = elements;
@@ -77,20 +77,20 @@ fn find_by(elements: &[u8], matches: impl Fn(&Element<'_>) -> bool) -> Option<(E
     }
 }
 
-/// The element with this subkey, and its bytes.
+/// The element with this subkey, and its byte range in `elements`.
 #[inline]
 pub(crate) fn find<'a>(elements: &'a [u8], subkey: &[u8]) -> Option<(Element<'a>, Range<usize>)> {
-    // Subkeys often share a prefix, so the last byte rules most of them out.
+    // Subkeys often share a prefix, so comparing the last byte first rejects most mismatches cheaply.
     find_by(elements, |element| element.subkey.last() == subkey.last() && element.subkey == subkey)
 }
 
-/// The bytes of the elements with these ranks.
+/// The byte range in `elements` of the elements at these ranks.
 pub(crate) fn span(elements: &[u8], ranks: Range<usize>) -> Range<usize> {
     let from = skip(elements, ranks.start);
     elements.len() - from.len()..elements.len() - skip(from, ranks.len()).len()
 }
 
-/// Inserts an element where the order of its kind puts it, in place of the bytes `old` if the subkey exists.
+/// Inserts an element at its place in the data type's order. If the subkey exists, `old` is the byte range of the element to replace.
 pub(crate) fn put(elements: &mut Vec<u8>, kind: Kind, old: Option<Range<usize>>, subkey: &[u8], value: &[u8]) {
     if let Some(old) = old.clone() {
         elements.drain(old);

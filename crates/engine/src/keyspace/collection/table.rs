@@ -20,15 +20,15 @@ use crate::keyspace::Amount;
 pub(in crate::keyspace) struct LargeTable {
     collections: BTreeMap<CollectionId, Box<Owned>>,
     orphans: BTreeSet<CollectionId>,
-    /// The collections that have a key and expiring fields, by their first expiry.
+    /// The hashes that belong to a key and have expiring fields, sorted by their earliest field expiry.
     by_expiry: BTreeSet<(u64, CollectionId)>,
-    /// The first of `by_expiry`, which every command checks.
+    /// The earliest expiry in `by_expiry`, cached because every command checks it.
     next_expiry: Option<u64>,
     live: Usage,
     orphaned: Usage,
-    /// The receipts have no key and are no orphans.
+    /// The size of the stored results of recent blocking pops. They belong to no key, but must not be swept as garbage.
     receipts: Usage,
-    /// The ledger's tables, which also have no key and are not orphans.
+    /// The size of the records of cross-range transactions. They belong to no key, but must not be swept as garbage.
     ledger: Usage,
 }
 
@@ -39,7 +39,7 @@ struct Owned {
     keys: SmallVec<[Box<[u8]>; 1]>,
 }
 
-/// What a group of collections holds.
+/// The total size of a group of collections: their elements, data bytes and memory.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::keyspace) struct Usage {
     pub elements: usize,
@@ -90,13 +90,13 @@ impl LargeTable {
         self.collections.is_empty()
     }
 
-    /// The collections that have a key.
+    /// The total size of the large collections that a key refers to.
     #[inline]
     pub fn live(&self) -> Usage {
         self.live
     }
 
-    /// The orphans.
+    /// The total size of the orphans: large collections that no key refers to.
     #[inline]
     pub fn orphaned(&self) -> Usage {
         self.orphaned
@@ -123,7 +123,7 @@ impl LargeTable {
         self.collections.get(&id).map(|owned| &owned.large)
     }
 
-    /// An id that no header and no element has. It may have been used before, by a collection of which nothing is left.
+    /// A collection id that nothing in the range currently uses. It may have belonged to a collection that is now completely deleted.
     pub fn unused_id(&self, kind: Kind) -> CollectionId {
         let counts = |id: &CollectionId| !(planted::is(Bug::OrphanIdReused) && self.orphans.contains(id));
         CollectionId::after(self.collections.keys().copied().rfind(counts), kind)
@@ -141,7 +141,7 @@ impl LargeTable {
         }
     }
 
-    /// Notes that the header of a key refers to another collection than before.
+    /// Records that a key now refers to the large collection `new` instead of `old`. None stands for no large collection.
     pub fn change_owner(&mut self, key: &[u8], old: Option<CollectionId>, new: Option<CollectionId>) {
         if old == new {
             return;
@@ -205,10 +205,10 @@ impl LargeTable {
         })
     }
 
-    /// The deletions of some elements of orphans, at least one if there is any.
+    /// Builds changes that delete elements of collections that no key refers to, up to `limit` but at least one if any exists.
     pub fn sweep(&self, limit: Amount) -> Vec<Change> {
         let orphans = self.orphans.iter().map(|id| (*id, &self.collections[id].large));
-        // Removing the last element of a leaf moves no other.
+        // Delete in reverse order, because removing the last element of a B-tree leaf does not shift the others.
         let elements = orphans.flat_map(|(id, large)| large.after(None).rev().map(move |element| (id, element)));
         let (mut changes, mut bytes) = (Vec::new(), 0);
         for (id, element) in elements.take(limit.keys.max(1)) {

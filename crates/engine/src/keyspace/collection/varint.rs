@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-/// An encoded length.
+/// A length encoded as LEB128, in a buffer on the stack.
 pub(super) struct Varint {
     bytes: [u8; 10],
     len: usize,
@@ -29,7 +29,7 @@ pub(super) fn encode(mut number: usize) -> Varint {
     Varint { bytes, len: len + 1 }
 }
 
-/// Splits a length of at most four bytes off the front.
+/// Decodes a LEB128 number of at most four bytes from the start of `bytes`, and returns it with the remaining bytes.
 #[inline(always)]
 pub(super) fn read(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (first, rest) = bytes.split_first()?;

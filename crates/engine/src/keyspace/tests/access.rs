@@ -32,7 +32,7 @@ fn reads_and_writes_update_the_access_data() {
     keyspace.apply(&Change::Expire(Bytes::from("k9"), Some(3)));
     assert_eq!(["k7", "k8", "k9", "k10"].map(|key| of(&keyspace, key).idle), [0, 0, 0, 130]);
     assert!(of(&keyspace, "k7").frequency > 8 && of(&keyspace, "k10").frequency < 5);
-    // Access data survives when pages split or grow.
+    // A key keeps its idle time and LFU counter when further inserts make its page grow or split.
     for number in 200..2_000 {
         keyspace.apply(&Change::Put(Bytes::from(format!("k{number}")), Value { data: Bytes::new(), expires_ms: None }));
     }

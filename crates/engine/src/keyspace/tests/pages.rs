@@ -14,7 +14,7 @@ fn one_hash(_: &[u8]) -> u64 {
 const HASHES: [Hash; 4] = [order::hash, weak_hash, close_hash, one_hash];
 
 impl Keyspace {
-    /// Asserts that the order, the counters and the bounds agree with the entries.
+    /// Asserts that the keys are sorted, and that the keyspace's counters and hash bounds agree with its entries.
     fn check(&self) {
         assert_eq!(self.lows.len(), self.branches.len());
         let (mut memory, mut count, mut last) = (0, 0, None);
@@ -28,7 +28,7 @@ impl Keyspace {
             (last, count) = (Some(here), count + 1);
         }
         assert_eq!((self.memory, self.count), (memory, count));
-        // A clone's lists have no spare capacity, so the recorded size may be larger.
+        // Cloning a keyspace drops its vectors' spare capacity but copies `list_memory`, so that may exceed the actual size.
         assert!(self.list_memory >= self.list_bytes(), "{} for {}", self.list_memory, self.list_bytes());
         assert_eq!(self.expiring, self.keys().filter(|entry| entry.expires_ms.is_some()).count());
         assert_eq!(self.next_expiry(), self.keys().filter_map(|entry| entry.expires_ms).min());
@@ -37,7 +37,7 @@ impl Keyspace {
 }
 
 fn key(number: u16) -> Bytes {
-    // Some keys are around the inline limit.
+    // Make some keys about as long as the limit above which a key is stored outside its page.
     let length = if number.is_multiple_of(97) {
         record::MAX_INLINE_BYTES - 4 + usize::from(number % 10)
     } else {
@@ -93,7 +93,7 @@ proptest! {
         check_expired(&keyspace, &model, 70, 10)?;
         check_expired(&keyspace, &model, 70, 1_000)?;
 
-        // A clone is independent, and `free` frees exactly as many keys as requested.
+        // `free` frees exactly as many keys as requested, and does not affect a clone of the keyspace.
         let before = keyspace.clone();
         let gone = usize::from(gone) % (model.len() + 2);
         let mut remains = DiscardedKeyspace::from(keyspace);
@@ -143,7 +143,7 @@ proptest! {
         };
         let keys: Vec<Bytes> = (0..400).map(key).collect();
         let hints: Vec<Hint> = keys.iter().map(near).collect();
-        // Most hints are exact. A key that was once the first of its page may be at the end of the previous one.
+        // Prefetching finds the exact location of most keys. It can be off by one page for a key that was once first in its page.
         let held: Vec<(&Hint, &Bytes)> = hints.iter().zip(&keys).filter(|(_, key)| model.contains_key(*key)).collect();
         let there = held.iter().filter(|(hint, key)| keyspace.find(hint.hash, key) == Ok(hint.location())).count();
         prop_assert!(hash > 0 || there * 10 >= held.len() * 9, "{there} of {}", held.len());

@@ -13,10 +13,11 @@ pub(super) enum Node {
     Inner(Box<Inner>),
 }
 
-/// Separator `i` is above every record of child `i`, and not above any record of child `i + 1`.
+/// An inner node of the B-tree. Separator `i` sorts after every record of child `i`, and at or before every record of child `i + 1`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inner {
-    /// The two parts of the separators. A search rarely needs the keys.
+    /// Separator `i` is the pair of `orders[i]`, a 64-bit sort prefix, and `keys[i]`. They are stored apart because a search rarely
+    /// needs the keys.
     pub orders: Vec<u64>,
     pub keys: Vec<Bytes>,
     /// The number of records below each child.
@@ -33,7 +34,8 @@ impl Default for Node {
 }
 
 impl Node {
-    /// Lets `edit` change the leaf of a position, and rebalances the nodes below this one. Returns the change in the number of records.
+    /// Calls `edit` on the leaf that covers `position`, and rebalances the nodes below this one. Returns the change in the number
+    /// of records.
     pub fn edit(&mut self, position: Position<'_>, memory: &mut usize, edit: impl FnOnce(&mut Leaf)) -> isize {
         match self {
             Self::Leaf(leaf) => {
@@ -72,7 +74,7 @@ impl Node {
         }
     }
 
-    /// Whether two siblings make a node that will not be split again soon.
+    /// Whether merging two sibling nodes would leave enough room that the result is not split again soon.
     fn can_merge(&self, next: &Self) -> bool {
         match (self, next) {
             (Self::Leaf(left), Self::Leaf(right)) => left.can_merge(right),
@@ -142,7 +144,7 @@ impl Node {
 }
 
 impl Inner {
-    /// A new root above a node that is overfull.
+    /// Splits an overfull root node, and returns a new root with the two halves as its children.
     pub fn above(node: Node, memory: &mut usize) -> Self {
         let mut root = Self { counts: vec![node.len()], children: vec![node], ..Self::default() };
         root.split_child(0, memory);
@@ -151,7 +153,7 @@ impl Inner {
 
     #[inline]
     pub fn child_of(&self, position: Position<'_>) -> usize {
-        // Lists and streams are written at their ends.
+        // Try the first and last child before a binary search, because lists and streams are mostly written at their ends.
         if self.orders.first().is_none_or(|first| position.order < *first) {
             return 0;
         }

@@ -15,7 +15,7 @@ const MAX_RECORDS: usize = 96;
 const MAX_BYTES: usize = 4_096;
 /// The memory of a leaf's own node, of its separator, and of the allocator's bookkeeping.
 const OVERHEAD_BYTES: usize = 128;
-/// Enough for a typical key and a short value.
+/// How much of a record is prefetched: enough for a typical key and a short value.
 const PREFETCHED_BYTES: usize = 48;
 
 #[derive(Clone, Debug, Default)]
@@ -29,7 +29,7 @@ pub(super) struct Leaf {
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     order: [u8; 8],
-    /// Where the record ends in `bytes`. An external record has no bytes there.
+    /// The offset in the leaf's `bytes` at which the record ends. A long record is stored separately, and takes no bytes there.
     end: u16,
 }
 
@@ -40,10 +40,10 @@ impl Slot {
     }
 }
 
-/// The records that are too long to be inline, in order.
+/// A leaf's records that are too long for its inline buffer, in order.
 #[derive(Clone, Debug, Default)]
 struct External {
-    /// One bit for each slot that is external.
+    /// Bit `i` is set if the leaf's record `i` is stored here, and not inline.
     slots: u128,
     records: Vec<ExternalRecord>,
     memory: usize,
@@ -99,7 +99,7 @@ impl Leaf {
         self.len() < MAX_RECORDS / 6 && self.bytes.len() < MAX_BYTES / 4
     }
 
-    /// Whether the two leaves make one that will not be split again soon.
+    /// Whether merging this leaf with the next would leave enough room that the result is not split again soon.
     pub fn can_merge(&self, next: &Self) -> bool {
         self.len() + next.len() <= MAX_RECORDS * 3 / 4 && self.bytes.len() + next.bytes.len() <= MAX_BYTES * 3 / 4
     }
@@ -120,10 +120,10 @@ impl Leaf {
         Record { order, key, value: DataRef::Among(value), expires_ms }
     }
 
-    /// The slot of a record, or the slot at which it would be inserted.
+    /// Binary search: `Ok` with the index of the record at `position`, or `Err` with the index at which it would be inserted.
     #[inline]
     pub fn find(&self, position: Position<'_>) -> Result<usize, usize> {
-        // Lists and streams are written at their ends.
+        // Try the first and last record before a binary search, because lists and streams are mostly written at their ends.
         if self.slots.first().is_none_or(|first| position.order < first.order()) {
             return Err(0);
         }
@@ -165,7 +165,7 @@ impl Leaf {
         prefetch::value(&self.slots[..]);
     }
 
-    /// Prefetches the start of the first record with at least this order.
+    /// Prefetches the start of the first record whose 64-bit sort prefix is at least `order`.
     #[inline]
     pub fn prefetch_record(&self, order: u64) {
         prefetch::prefix(&self.bytes[self.start(self.first_slot_from(order))..], PREFETCHED_BYTES);
@@ -233,7 +233,7 @@ impl Leaf {
         }
     }
 
-    /// The key of the first record, to be kept as a separator.
+    /// An owned copy of the first record's key, for the parent node to keep as a separator.
     pub fn first_key(&self) -> Bytes {
         match self.slots[0].end {
             0 => self.external_record(0).key.clone(),
@@ -305,7 +305,7 @@ impl Leaf {
     }
 }
 
-/// The mask of the slots before this one.
+/// A bit mask with the bits below index `slot` set.
 fn below(slot: usize) -> u128 {
     (1 << slot) - 1
 }

@@ -20,24 +20,24 @@ use inner::{Inner, Node};
 use leaf::Leaf;
 pub use prefetch::ElementPrefetch;
 
-/// Where a record sorts.
+/// A record's sort key in the tree: first the 64-bit `order`, such as a hash or a score, and then the key bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position<'a> {
     pub order: u64,
     pub key: &'a [u8],
 }
 
-/// A stored record.
+/// A borrowed view of a record in the tree.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record<'a> {
-    /// Big-endian.
+    /// The number that the record is sorted by before its key, such as a hash or a score, in big-endian bytes.
     pub order: &'a [u8; 8],
     pub key: &'a [u8],
     pub value: DataRef<'a>,
     pub expires_ms: Option<u64>,
 }
 
-/// A record to be stored.
+/// A record to insert into the tree: its sort key, value and expiry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NewRecord<'a> {
     pub position: Position<'a>,
@@ -89,7 +89,7 @@ impl Tree {
         }
     }
 
-    /// Inserts or replaces a record. `replaced` sees the old one.
+    /// Inserts or replaces a record. If one is replaced, `replaced` is first called with the old record.
     pub fn put(&mut self, record: NewRecord<'_>, replaced: impl FnOnce(Record<'_>)) {
         self.edit(record.position, |leaf| match leaf.find(record.position) {
             Ok(slot) => {
@@ -100,7 +100,7 @@ impl Tree {
         });
     }
 
-    /// Removes a record, if it exists. `removed` sees it.
+    /// Removes a record if it exists, and first calls `removed` with it.
     pub fn remove(&mut self, position: Position<'_>, removed: impl FnOnce(Record<'_>)) {
         self.edit(position, |leaf| {
             if let Ok(slot) = leaf.find(position) {
@@ -110,7 +110,8 @@ impl Tree {
         });
     }
 
-    /// The number of leading records for which `is_before` holds. It is also asked about records that were removed.
+    /// The number of leading records for which `is_before` holds. The predicate is also called with the separators of inner
+    /// nodes, which may stem from removed records.
     pub fn partition_point(&self, is_before: impl Fn(Position<'_>) -> bool) -> usize {
         let (mut node, mut rank) = (&self.root, 0);
         loop {
@@ -128,12 +129,13 @@ impl Tree {
         }
     }
 
-    /// The records with these ranks, as far as they exist.
+    /// The records at these zero-based ranks. Ranks past the end are ignored.
     pub fn range(&self, ranks: Range<usize>) -> Records<'_> {
         Records { tree: self, ranks: ranks.start..ranks.end.min(self.len), leaf: None }
     }
 
-    /// Frees the last leaf. Returns its records and its memory, or None if the tree is empty. Only for a tree that is being discarded.
+    /// Frees the last leaf, and returns its record count and memory. None if the tree is empty. Only for a tree that is being
+    /// discarded.
     pub fn free_leaf(&mut self) -> Option<(usize, usize)> {
         let leaf = pop_leaf(&mut self.root).filter(|_| self.len > 0)?;
         self.len -= leaf.len();
@@ -154,7 +156,7 @@ impl Tree {
         }
     }
 
-    /// The leaf that holds a rank, and the rank of its first record.
+    /// The leaf that holds the record at this zero-based rank, and the rank of that leaf's first record.
     fn leaf_of(&self, rank: usize) -> (&Leaf, usize) {
         let (mut node, mut ranks) = (&self.root, 0..self.len);
         loop {
@@ -170,7 +172,8 @@ impl Tree {
     }
 }
 
-/// The child that holds a rank, and the ranks of that child. Searches from the nearer end, because most reads are at an end.
+/// The index of the child that holds the record at `rank`, and the ranks that this child covers. Searches from the nearer end, because
+/// most reads are at an end of a collection.
 fn child_by_rank(counts: &[usize], Range { mut start, mut end }: Range<usize>, rank: usize) -> (usize, Range<usize>) {
     if rank - start < end - rank {
         let mut child = 0;

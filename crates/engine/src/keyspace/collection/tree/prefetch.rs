@@ -6,7 +6,7 @@ use super::inner::Node;
 use super::leaf::Leaf;
 use super::{Position, Tree};
 
-/// A walk to one record of a tree. Each step reads what the step before has prefetched.
+/// A descent through the B-tree that prefetches the path to one record. Each step reads the node that the previous step prefetched.
 #[derive(Clone, Copy, Debug)]
 pub struct ElementPrefetch<'a> {
     position: Position<'a>,
@@ -28,12 +28,12 @@ impl Tree {
 }
 
 impl ElementPrefetch<'_> {
-    /// Advances all walks in turn, until each has reached its record.
+    /// Advances the tree descents one step each in turn, so that their cache misses overlap, until each has reached its record.
     pub fn run(walks: &mut [Self]) {
         while walks.iter_mut().fold(false, |continues, walk| walk.step() | continues) {}
     }
 
-    /// Returns whether another step follows.
+    /// Prefetches the next level on the path to the record. Returns whether another step follows.
     #[inline]
     fn step(&mut self) -> bool {
         self.next = match self.next {

@@ -32,7 +32,8 @@ fn height(node: &Node) -> usize {
     }
 }
 
-/// Grows a tree to three levels and shrinks it again. Few distinct orders make the keys decide.
+/// Grows a tree to three levels and shrinks it again. The second run has only three distinct `order` values, so that most
+/// comparisons fall back to the keys.
 #[test]
 fn the_tree_behaves_like_a_sorted_map() {
     for (seed, orders) in [(1, u64::MAX), (2, 3)] {
