@@ -47,7 +47,7 @@ const CHECKSUM: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
 /// redb's page cache can be small, because the log is read once and then kept in memory.
 const CACHE_BYTES: usize = 1 << 20;
 
-/// How often a journal is read in search of a moment without a write.
+/// How many times `copy_to_memory` rereads a journal that is being written, looking for two equal reads.
 const MAX_COPY_ATTEMPTS: usize = 1000;
 
 /// Identifies a node and one run of its process.

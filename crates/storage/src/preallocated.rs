@@ -12,7 +12,7 @@ use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 use rustix::fs::{FallocateFlags, fallocate};
 
-/// Enough to move all ranges several times, with the snapshots that this causes.
+/// The space kept allocated beyond the file's end: enough for the Raft entries and snapshots of moving all ranges several times.
 const RESERVE_BYTES: u64 = 8 << 20;
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl Preallocated {
         Ok(this)
     }
 
-    /// Best effort: on a full disk, the blocks that are already allocated remain.
+    /// Allocates `RESERVE_BYTES` beyond `length`. Errors are ignored: on a full disk, the blocks already allocated remain.
     fn reserve(&self, length: u64) {
         let _ = fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, length + RESERVE_BYTES);
     }
@@ -53,7 +53,7 @@ impl StorageBackend for Preallocated {
         self.backend.read(offset, out)
     }
 
-    /// Truncating frees the reserved blocks too, so they are taken back at once.
+    /// Truncating frees the reserved blocks too, so they are allocated again at once.
     fn set_len(&self, length: u64) -> io::Result<()> {
         self.backend.set_len(length)?;
         self.reserve(length);

@@ -55,16 +55,17 @@ use store::{Fault, Files, Opener, Readers, Snapshot};
 /// The size of redb's page cache, which compaction fills. It only needs hot and dirty pages; the OS page cache holds the rest.
 const CACHE_BYTES: usize = 8 << 20;
 
-/// Size limits and thresholds, in bytes except for `sweep`.
+/// Size limits and thresholds of the archive. All are in bytes, except `sweep`, which is a count.
 #[derive(Clone, Copy, Debug)]
 struct Sizes {
-    /// The size of a log segment. Smaller ones cost more to write, larger ones more to read for a single range.
+    /// The size of a log segment, one redb value of changes. Smaller ones cost more to write, larger ones more to read for one
+    /// range.
     segment: usize,
-    /// The size of a piece of a base.
+    /// The size of one redb value of a range's base (its compacted, sorted data).
     piece: usize,
-    /// A range's tail must exceed this size before its length triggers a compaction.
+    /// A range's uncompacted changes (its log tail) must exceed this size before their size triggers a compaction.
     tail: u64,
-    /// How much of a tail one compaction takes, or the size of the range if that is larger. Bounds the memory used.
+    /// The most uncompacted changes that one compaction merges, unless the range itself is larger. Bounds the memory used.
     compaction: u64,
     /// The log must exceed this size before ranges are compacted to free its oldest appends.
     log: u64,
@@ -76,11 +77,11 @@ struct Sizes {
     wal: usize,
     /// A larger append bypasses the write-ahead log.
     wal_entry: usize,
-    /// A larger append goes to the annex, which at that size is worth the extra sync.
+    /// A larger append goes to the annex (the value log outside redb), which at that size is worth the extra sync.
     annex: usize,
 }
 
-/// Segments and pieces are sized to fill a redb page together with redb's own overhead.
+/// `segment` and `piece` are sized so that each such value fills a redb page together with redb's own overhead.
 const DEFAULT_SIZES: Sizes = Sizes {
     segment: (16 << 10) - 64,
     piece: (64 << 10) - 64,
@@ -100,21 +101,21 @@ pub struct Embedded {
     place: String,
     /// Opens the files for writing.
     open: Opener,
-    /// Opens the same files without writing to them.
+    /// Opens the same files through overlays that keep all writes in memory, to read the archive while the disk refuses writes.
     open_overlay: Option<Opener>,
     sizes: Sizes,
     readers: Readers,
     state: Mutex<State>,
 }
 
-/// At most one of the two stores is open.
+/// The open archive: writable (`opened`), or with its writes kept in memory (`overlay`). At most one of the two is set.
 #[derive(Default)]
 struct State {
     opened: Option<OpenArchive>,
     overlay: Option<OpenArchive>,
     /// The last failure of the disk, until an append succeeds.
     failure: Option<ArchiveError>,
-    /// The size of the data in memory, if it was reported.
+    /// The size of the archived data in the node's memory, once `set_live_bytes` has reported it.
     live_bytes: Option<u64>,
 }
 
@@ -207,7 +208,7 @@ impl Embedded {
         Self::new(place, sizes, open).probe(|archive| archive.with(|_| Ok(())))
     }
 
-    /// Makes the first access, during which a panic of redb means that the file is damaged.
+    /// Runs `access` as the first use of the files. A panic of redb at that point is reported as a damaged archive.
     fn probe(self, access: impl FnOnce(&Self) -> Result<(), ArchiveError>) -> Result<Self, ArchiveError> {
         let corrupt = ArchiveError::Ruined { place: self.place.clone(), what: "its pages are inconsistent".into() };
         corruption::catch_corruption(&corrupt, || access(&self)).unwrap_or(Err(corrupt.clone()))?;
@@ -229,7 +230,7 @@ impl Embedded {
         state: &mut State,
         work: impl FnOnce(&mut OpenArchive) -> Result<T, Fault>,
     ) -> Result<T, ArchiveError> {
-        // The files must not change under the readers of an overlay.
+        // Open snapshots still read the files through the in-memory overlay, so the files must not be reopened for writing yet.
         if let Some(failure) = state.failure.as_ref().filter(|_| state.overlay.is_some() && self.readers.any()) {
             return Err(failure.clone());
         }
@@ -238,7 +239,8 @@ impl Embedded {
         result.map_err(|fault| self.record_fault(state, fault))
     }
 
-    /// Runs `work`, which only reads, on a store that includes the write-ahead log. While writes fail, that is an overlay.
+    /// Runs the read-only `work` after moving the write-ahead log into redb. While the disk refuses writes, this happens in an
+    /// in-memory overlay of the files.
     fn readable<T>(&self, work: impl Fn(&mut OpenArchive) -> Result<T, Fault>) -> Result<T, ArchiveError> {
         let state = &mut *self.state();
         let settled = |opened: &mut OpenArchive| opened.checkpoint().and_then(|()| work(opened));
@@ -329,7 +331,7 @@ fn open_overlays(directory: &Path) -> Result<Files, DatabaseError> {
     Ok(Files { store, wal: Some(Box::new(overlay(Embedded::WAL)?)), annex: Arc::new(overlay(Embedded::ANNEX)?) })
 }
 
-/// Like [`open_overlays`], but a missing side file counts as the empty one that [`create_files`] would leave.
+/// Like `open_overlays`, but a missing write-ahead log or value log counts as the empty file that `create_files` would leave.
 fn open_overlays_or_empty(directory: &Path) -> Result<Files, DatabaseError> {
     let overlay = |file: &str| SideFile::open_read_only(&directory.join(file)).and_then(Overlay::new);
     let side_file = |file: &str| -> io::Result<Box<dyn StorageBackend>> {

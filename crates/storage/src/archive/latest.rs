@@ -14,23 +14,23 @@ pub struct Latest {
     pub keys: HashMap<RecordKey, NetEffect>,
 }
 
-/// Names a record. Keys and element keys are separate namespaces.
+/// Identifies a record: a key, or one element of a large collection. The two are separate namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordKey {
     /// The key or element key.
     pub bytes: Bytes,
-    /// Whether it is an element key.
+    /// Whether `bytes` names an element of a large collection rather than a key.
     pub is_element: bool,
 }
 
 /// The net effect on one record.
 #[derive(Debug)]
 pub enum NetEffect {
-    /// It is deleted.
+    /// The record is deleted.
     Deleted,
-    /// It is set.
+    /// The record is set to this value.
     Value(RecordKind, Value),
-    /// Only its expiry changed.
+    /// Only the record's expiry changed.
     Expiry(Option<u64>),
 }
 

@@ -31,8 +31,8 @@ pub trait Archive: Debug + Send + Sync {
     /// Applies the records in order, atomically and durably.
     ///
     /// # Errors
-    /// When a record's epoch is below the fence of its range ([`ArchiveError::Fenced`]), a record changes a damaged copy
-    /// ([`ArchiveError::Damaged`]), or the backend is unavailable.
+    /// When a record's epoch is below the lowest that its range accepts ([`ArchiveError::Fenced`]), a record changes a damaged
+    /// copy ([`ArchiveError::Damaged`]), or the backend is unavailable.
     fn append(&self, records: &[Record]) -> Result<(), ArchiveError>;
 
     /// Lists the stored copies without reading their keys.
@@ -146,7 +146,7 @@ pub enum ArchiveError {
     Damaged {
         /// The affected range.
         range: RangeId,
-        /// What is wrong.
+        /// A description of the corruption, for the error message.
         what: String,
     },
     /// Another process has the archive open.
@@ -157,7 +157,7 @@ pub enum ArchiveError {
         /// The archive's directory or database.
         place: String,
     },
-    /// Another version of keyval wrote it.
+    /// Another version of keyval wrote the archive, in a format that this one cannot use.
     #[error(
         "ArchiveOtherFormat: the archive at {place} has format {found}, but this version of keyval uses format {known}; start the version that wrote it"
     )]
@@ -176,7 +176,7 @@ pub enum ArchiveError {
     Ruined {
         /// The archive's directory or database.
         place: String,
-        /// What is wrong.
+        /// A description of the corruption, for the error message.
         what: String,
     },
     /// A temporary failure, such as a full disk, a failing device or an unreachable database.

@@ -14,7 +14,7 @@ use twox_hash::XxHash3_64;
 /// The size in bytes of the checksum at the start of each piece.
 pub const CHECKSUM: usize = 8;
 
-/// The location of a piece.
+/// Where a piece (a checksummed run of one range's changes) is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Location {
     /// The number of the segment that contains the piece.
@@ -25,15 +25,15 @@ pub struct Location {
     pub length: u32,
 }
 
-/// The locations of one record's pieces. Usually there is just one.
+/// Where one record's runs of changes (pieces) are stored. Usually there is just one.
 pub type Locations = SmallVec<[Location; 1]>;
 
-/// Packs changes into consecutively numbered segments.
+/// Packs changes into consecutively numbered segments, each of which is stored as one value.
 #[derive(Debug)]
 pub struct SegmentWriter {
     /// The maximum segment size in bytes. A single larger change gets a segment of its own.
     limit: usize,
-    /// A piece is closed once it has reached this many bytes.
+    /// A piece (a run of changes under one checksum) is closed once it has reached this many bytes.
     longest: usize,
     /// The number of the open segment.
     next: u64,
@@ -149,7 +149,7 @@ pub fn unseal(piece: &[u8], range: RangeId, segment: u64) -> Result<&[u8], Strin
 }
 
 fn checksum(encoded: &[u8], range: RangeId, segment: u64) -> [u8; CHECKSUM] {
-    // Any odd factor keeps ranges apart; this one spreads them over all bits.
+    // Multiplying by any odd factor gives each range its own seed. This factor spreads the range id over all bits.
     let place = (u64::from(range.0) + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ segment;
     XxHash3_64::oneshot_with_seed(place, encoded).to_le_bytes()
 }

@@ -48,7 +48,7 @@ use self::reader::{Readers, Selection};
 use self::writer::{Context, Writer};
 use super::{Archive, ArchiveError};
 
-/// How often superseded copies and orphaned rows are deleted.
+/// How often copies that another node has superseded, and key rows without a copy, are deleted.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// One node's archive in a PostgreSQL database.
@@ -60,7 +60,7 @@ pub struct Postgres {
     access: Access,
     writer: Mutex<Writer>,
     append_deadline: Deadline,
-    /// For all other work of the writer.
+    /// The statement timeout for everything on the write connection except appends.
     deadline: Deadline,
     readers: Readers,
     has_tables: AtomicBool,
@@ -107,7 +107,7 @@ impl Postgres {
         self.readers.snapshot(&self.endpoint, schema::format).map(drop)
     }
 
-    /// Marks this node's copies as no longer its own, because it has run without them.
+    /// Marks this node's stored copies as no longer current, because the node has since run without them.
     ///
     /// # Errors
     /// When the server is unavailable.
@@ -174,7 +174,8 @@ impl Archive for Postgres {
         self.write(&self.deadline, |writer, context| writer.fence(context, range, epoch))
     }
 
-    /// After a failure the cleanup waits for its next turn, so that it does not delay the retry of an append.
+    /// Runs one step of deleting obsolete rows. After a failure it waits for the next `CLEANUP_INTERVAL`, so that it does not
+    /// delay the retry of an append.
     fn compact(&self, _busy: bool) -> Result<bool, ArchiveError> {
         let mut cleanup = lock(&self.cleanup);
         let mut sweeps = std::mem::take(&mut cleanup.sweeps);
@@ -197,7 +198,7 @@ impl Archive for Postgres {
         for range in self.ranges()?.into_keys() {
             match self.read(range, &mut |_| ()) {
                 Err(ArchiveError::Damaged { range, what }) => damaged.push((range, what)),
-                // A missing range was given up meanwhile.
+                // `Missing` means that the node has dropped the range since it was listed.
                 Ok(_) | Err(ArchiveError::Missing(_)) => {}
                 Err(error) => return Err(error),
             }

@@ -13,18 +13,18 @@ use super::value::{Key, Part, Value};
 /// The longest key, value or element that a node accepts.
 const MAX_VALUE_BYTES: usize = Limits::CLIENT.word;
 
-/// Do not use it after an error.
+/// Joins the consecutive lines of an import file that belong to one key. It must not be used again after an error.
 #[derive(Default)]
 pub struct Assembler {
-    /// The parts so far of an incomplete key, joined, with the number of the last one.
+    /// The lines read so far of a key that spans several, joined into one part that has the number of the last.
     open: Option<Part>,
-    /// Its fields or members.
+    /// The fields or members seen so far in the current key, to detect duplicates.
     names: HashSet<Bytes>,
     stream: StreamChecker,
 }
 
 impl Assembler {
-    /// Returns the key that `part` completes.
+    /// Checks and adds the next line. Returns the whole key if this was its last part.
     pub fn add(&mut self, part: Part) -> Result<Option<Key>, String> {
         self.check_sequence(&part)?;
         check_key(&part.key)?;
@@ -91,7 +91,7 @@ impl Assembler {
     }
 }
 
-/// Refuses what the mesh would refuse without naming the line.
+/// Refuses an oversized key or value, or an implausible expiry. Checking here lets the error name the line of the file.
 fn check_key(key: &Key) -> Result<(), String> {
     if key.name.len() > MAX_VALUE_BYTES || key.value.blobs().any(|blob| blob.len() > MAX_VALUE_BYTES) {
         return Err(format!("a key or value must be at most {}MiB", MAX_VALUE_BYTES >> 20));
@@ -99,7 +99,7 @@ fn check_key(key: &Key) -> Result<(), String> {
     check_expiry(key.expires_ms)
 }
 
-/// Refuses times that cannot be meant.
+/// Refuses an expiry in 1970, which is most likely a TTL or a time in seconds rather than Unix milliseconds.
 fn check_expiry(expires_ms: Option<u64>) -> Result<(), String> {
     match expires_ms {
         Some(0) => Err("expires_ms 0 is a time in 1970; for no expiry, use null or -1".into()),

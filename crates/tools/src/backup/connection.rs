@@ -119,7 +119,7 @@ impl Connection {
         }
     }
 
-    /// Resets the timeout after progress was made, possibly on another connection.
+    /// Restarts the `UNAVAILABLE_TIMEOUT` clock after progress was made, possibly on another connection.
     pub fn reset_timeout(&mut self) {
         self.failing_since = None;
     }

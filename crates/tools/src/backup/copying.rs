@@ -28,11 +28,11 @@ use super::ranges::Ranges;
 const PAGES_PER_REQUEST: usize = 8;
 /// The number of ranges polled together for new writes. These replies are small.
 const POLLS_PER_REQUEST: usize = 64;
-/// The longest time between two polls of a range. A head's backlog holds only a few thousand writes.
+/// The longest time between two polls of a range. A head keeps only its last few thousand writes (its backlog) for such polls.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A range that is written faster than this is polled more often.
 const BUSY_BYTES_PER_SECOND: f64 = 64e3;
-/// The most times that a busy range is polled during the pause.
+/// The most times that a heavily written range is polled while client writes are paused.
 const MAX_POLLS_IN_PAUSE: usize = 8;
 /// The backup fails once the ranges' copies have restarted more often than this on average.
 const MAX_RESTARTS_PER_RANGE: usize = 5;
@@ -42,9 +42,9 @@ const PAUSE_CONFIRM_TIMEOUT: Duration = Duration::from_millis(800);
 const PAUSE_MS: &str = "1000";
 /// How long a range may go without replying, for example because it has no head.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of attempts at a cut.
+/// How many times the backup pauses client writes for a consistent snapshot before it gives up.
 const MAX_CUT_ATTEMPTS: u32 = 10;
-/// Writes are paused only if the heads reply within this time, multiplied by the number of the attempt.
+/// Client writes are paused only if all heads first answer within this time, multiplied by the number of the attempt.
 const MAX_HEAD_LATENCY: Duration = Duration::from_millis(200);
 
 /// Receives progress reports during a copy.
@@ -59,7 +59,7 @@ pub trait Progress {
 pub struct Cut {
     /// The last write of each range.
     stamps: Vec<Stamp>,
-    /// When the cut was taken, in Unix milliseconds.
+    /// When the snapshot was taken, in Unix milliseconds.
     pub wall_ms: u64,
     /// How long client writes were paused.
     pub paused: Duration,
@@ -79,7 +79,7 @@ pub struct Copier<'a, P> {
     last_polled: BTreeMap<RangeId, Instant>,
     /// How often the copy of a range had to restart, summed over all ranges.
     restarts: usize,
-    /// Whether a range's copy restarted after the cut, so that its state at the cut is no longer available.
+    /// Whether a range's copy restarted after the snapshot position was fixed, so that its state at that position is gone.
     lost: bool,
     bytes: u64,
 }
@@ -101,7 +101,7 @@ impl<'a, P: Progress> Copier<'a, P> {
         }
     }
 
-    /// Copies all ranges and takes a cut. On success the data file holds every range exactly as of the cut.
+    /// Copies all ranges and takes a consistent snapshot (a cut). On success the data file holds every range exactly as of it.
     ///
     /// # Errors
     /// When the mesh is unavailable for too long, or the disk fails.
@@ -138,10 +138,11 @@ impl<'a, P: Progress> Copier<'a, P> {
     fn catch_up(&mut self) -> Result<(), Failure> {
         loop {
             self.copy_all()?;
-            // The first round fetches the writes made during the copy, and the second those made during the first round.
+            // The first poll fetches the writes made during the copy, and the second those made during the first poll.
             self.follow_all()?;
             self.follow_all()?;
-            // A range that was polled too late has restarted its copy.
+            // If a range was polled so late that its head no longer had the missed writes, its copy has restarted. Then loop
+            // again.
             if self.all().all(|range| self.is_copied(range)) {
                 return Ok(());
             }
@@ -186,7 +187,8 @@ impl<'a, P: Progress> Copier<'a, P> {
         busy.chunks(POLLS_PER_REQUEST).try_for_each(|ranges| self.fetch(ranges, None).map(drop))
     }
 
-    /// Sends one `MESH FOLLOW` for each range, fetching no writes beyond `stamps` if given. Returns whether any range replied.
+    /// Sends one `MESH FOLLOW` for each range, fetching no writes beyond the positions in `stamps` if given. Returns whether any
+    /// range replied.
     fn fetch(&mut self, ranges: &[RangeId], stamps: Option<&[Stamp]>) -> Result<bool, Failure> {
         let (count, mut answered) = (self.data.ranges(), false);
         let args = |range: &RangeId| {
@@ -220,7 +222,7 @@ impl<'a, P: Progress> Copier<'a, P> {
         Ok(!self.heads()?.is_empty() && started.elapsed() <= limit)
     }
 
-    /// Pauses client writes just long enough to collect the stamps of all heads. `None` if not all heads paused in time.
+    /// Pauses client writes just long enough to learn the last write of every head. `None` if not all heads paused in time.
     fn cut(&mut self) -> Result<Option<Cut>, Failure> {
         self.follow_busy()?;
         let started = Instant::now();
@@ -232,7 +234,8 @@ impl<'a, P: Progress> Copier<'a, P> {
         }
         let stamps = self.stamps_in_pause(started + PAUSE_CONFIRM_TIMEOUT);
         let taken = if let Ok(Some(stamps)) = &stamps { self.fetch_busy(stamps) } else { Ok(()) };
-        // Resume whatever the outcome. If this command is lost, the stamps remain valid and the pause expires by itself.
+        // Resume client writes whatever the outcome. If this command is lost, the snapshot stays valid and the pause expires by
+        // itself.
         if let Err(error) = self.connection.call(&["MESH", "RESUME", "BRIEF"]) {
             self.progress.notice(&format!(
                 "could not resume client writes; they resume automatically after {PAUSE_MS} ms: {error}"
@@ -244,7 +247,7 @@ impl<'a, P: Progress> Copier<'a, P> {
         Ok(stamps?.map(|stamps| Cut { stamps, wall_ms, paused }))
     }
 
-    /// Fetches the busy ranges' writes during the pause, because their backlogs would overflow soon after writes resume.
+    /// Fetches the last writes of heavily written ranges during the pause, because their heads would discard them soon after it.
     fn fetch_busy(&mut self, stamps: &[Stamp]) -> Result<(), Failure> {
         for _ in 0..MAX_POLLS_IN_PAUSE {
             let applied = |range: &RangeId| self.data.place(*range).map(|place| place.applied);
@@ -272,14 +275,14 @@ impl<'a, P: Progress> Copier<'a, P> {
         Ok(None)
     }
 
-    /// The stamp and pause state of every head. Empty if some range cannot reply now.
+    /// Asks every head for its last write and whether it is paused. Empty if some range cannot reply now.
     fn heads(&mut self) -> Result<Vec<HeadPosition>, Failure> {
         let heads = match self.connection.call(&["MESH", "STAMPS"]) {
             Ok(Reply::Array(heads)) => heads,
             Ok(other) => return Err(Failure::BadReply(format!("{other:?}"))),
             Err(error) => return self.connection.wait(error).map(|()| Vec::new()),
         };
-        // A database may have been created since the start. Its range is then incomplete, so the cut is tried again.
+        // A database may have been created since the backup began. Its range is not copied yet, so the snapshot will be retried.
         self.data.include(heads.len());
         if heads.len() != self.data.ranges() {
             return Ok(Vec::new());
@@ -291,7 +294,8 @@ impl<'a, P: Progress> Copier<'a, P> {
         heads.into_iter().map(head).collect()
     }
 
-    /// Fetches the remaining writes up to the cut. Returns false if a range's state at the cut is no longer available.
+    /// Fetches the remaining writes up to the snapshot position `cut`. Returns false if a range's state there is no longer
+    /// available.
     fn complete(&mut self, cut: &Cut) -> Result<bool, Failure> {
         let stamp = |range: RangeId| cut.stamps[usize::from(range.0)];
         loop {
@@ -328,8 +332,8 @@ mod tests {
         fn notice(&self, _: &str) {}
     }
 
-    /// A fake head of a single range, which returns its two keys one page at a time. Its backlog overflows just before the first
-    /// pause.
+    /// A fake head of a single range, which returns its two keys one page at a time. Just before the first pause its buffer of
+    /// recent writes overflows, so the copy must restart.
     struct Head {
         applied: Sequence,
         paused: bool,

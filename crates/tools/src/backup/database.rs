@@ -41,8 +41,9 @@ impl LostMesh {
         Ok(lost)
     }
 
-    /// The archive does not record this number. It is a power of two, at most 16 pinned ranges follow, and every range has a copy even
-    /// if it is empty. That leaves a doubt between 16 and 32, which the keys settle.
+    /// Infers how many ranges share the slots, which the archive does not record. That number is a power of two, at most 16 ranges
+    /// of single-range (pinned) databases follow, and even an empty range has a copy. Only 16 and 32 remain ambiguous, and the
+    /// slots of the keys decide between them.
     fn count_sharded_ranges(&mut self) -> Result<usize, Failure> {
         let all = self.mesh.ranges.next_power_of_two().max(MIN_RANGES);
         let has_pinned = match all / 2 {
@@ -53,7 +54,7 @@ impl LostMesh {
         Ok(if has_pinned { all / 2 } else { all })
     }
 
-    /// Whether every key is in the range of its slot.
+    /// Whether every key is in the range that its slot would map to if the slots were divided among `ranges` ranges.
     fn is_sharded_over(&mut self, ranges: usize) -> Result<bool, Failure> {
         for range in (0..self.mesh.ranges as u16).map(RangeId) {
             if self.read_records(range)?.keys().any(|entry| RangeId::of_key(entry.key(), ranges) != range) {
@@ -71,12 +72,13 @@ impl LostMesh {
         self.sharded_ranges
     }
 
-    /// A range with its parts of all committed cross-range transactions.
+    /// Reads a range, and applies its share of the cross-range transactions that had committed but were not applied yet.
     pub fn read(&mut self, range: RangeId) -> Result<Keyspace, Failure> {
         let mut keyspace = self.read_records(range)?;
         let known_losses = self.losses.len();
         let resolution = intents::resolve(&mut keyspace, |primary| self.read_records(primary).ok());
-        // The loss of a primary range is listed when its own turn comes.
+        // Resolving read other ranges for their commit decisions. Drop the losses noted for those: each is listed when it is
+        // restored itself.
         self.losses.truncate(known_losses);
         if resolution.undecidable > 0 {
             let count = resolution.undecidable;
@@ -85,7 +87,8 @@ impl LostMesh {
         Ok(keyspace)
     }
 
-    /// A range without an intact copy is returned empty, so that it does not keep the others from being restored.
+    /// Reads a range as it is stored. One without an intact copy is noted in `losses` and returned empty, so that the others are
+    /// still restored.
     fn read_records(&mut self, range: RangeId) -> Result<Keyspace, Failure> {
         let mut retries = 0;
         let loss = loop {

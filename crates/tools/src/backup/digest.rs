@@ -7,7 +7,7 @@ use twox_hash::XxHash3_64;
 use super::stream::{Id, StreamItem};
 use super::value::{Element, Key, Value};
 
-/// The digest of a mesh is the wrapping sum of those of its keys.
+/// The digest of one key, with its value and expiry. The digest of a mesh is the wrapping sum of those of its keys.
 pub fn of(key: &Key) -> u64 {
     let named = Digest::expiring(key.expires_ms).bytes(&key.name);
     let typed = named.bytes(key.value.type_name().as_bytes());
@@ -26,7 +26,7 @@ pub fn of(key: &Key) -> u64 {
     .0
 }
 
-/// Each step seeds XXH3 with the digest so far.
+/// A running hash: each addition is hashed with XXH3, seeded with the result so far.
 #[derive(Clone, Copy)]
 struct Digest(u64);
 

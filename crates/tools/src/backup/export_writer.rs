@@ -73,7 +73,8 @@ impl<'a> ExportWriter<'a> {
     }
 }
 
-/// A key that `SET ... PXAT 1` has expired may not be removed yet, and an import refuses such a time.
+/// Raises expiry times to the earliest that an import accepts. An expired key, as after `SET ... PXAT 1`, may not have been
+/// deleted yet.
 fn with_importable_expiry(mut key: Key) -> Key {
     let raise = |expires_ms: &mut Option<u64>| *expires_ms = expires_ms.map(|time| time.max(EARLIEST_EXPIRY_MS));
     raise(&mut key.expires_ms);

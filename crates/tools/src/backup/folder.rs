@@ -26,10 +26,10 @@ use super::{digest, extract};
 const FORMAT: u32 = 1;
 /// The format in the manifest of a backup that has records of collections.
 const FORMAT_WITH_COLLECTIONS: u32 = 2;
-/// The format of a backup that has function libraries, or ranges of pinned databases, which follow the sharded ones.
+/// The format of a backup that has function libraries, or databases that are pinned to a range of their own.
 const FORMAT_WITH_DATABASES: u32 = 3;
-/// Release 0.1.0 has no error for a later format, but quotes a `form` that is not a number. So later manifests have this text there,
-/// and their number in `format`.
+/// Later manifests have this text in their `form` field, and the format number in `format`. Release 0.1.0 has no error for a newer
+/// format, but its parse error quotes a `form` that is not a number.
 const NOTICE_FOR_OLD_READERS: &str = "this backup needs a keyval newer than 0.1.0";
 /// The name of the data file.
 pub const DATA: &str = "ranges.data";
@@ -56,15 +56,15 @@ pub enum FolderError {
     Damaged {
         /// The file's path.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the corruption, for the error message.
         what: String,
     },
-    /// A later release wrote it.
+    /// A later release wrote the backup, in a format that this one cannot read.
     #[error("BackupTooNew: {} has format {form}, and this keyval reads formats up to {FORMAT_WITH_DATABASES}; use a newer keyval", path.display())]
     TooNew {
-        /// The manifest.
+        /// The path of the backup's manifest.
         path: PathBuf,
-        /// Its format.
+        /// The format number that the manifest names.
         form: u64,
     },
     /// The backup was interrupted, and has no manifest.
@@ -86,7 +86,7 @@ pub enum FolderError {
 pub struct Origin {
     form: u32,
     mesh: MeshId,
-    /// The number of sharded ranges.
+    /// The number of ranges that share the slots, not counting those of pinned (single-range) databases.
     ranges: u32,
 }
 
@@ -95,21 +95,21 @@ pub struct Origin {
 pub struct Manifest {
     #[serde(flatten)]
     origin: Origin,
-    /// When writes were paused for the cut, in milliseconds since 1970.
+    /// When client writes were paused for the snapshot, in Unix milliseconds.
     pub cut_ms: u64,
     /// The length of the data file in bytes.
     length: u64,
     /// The totals over all ranges.
     #[serde(flatten)]
     pub sum: Sum,
-    /// Each range as of the cut.
+    /// The last write and the digest of each range in the snapshot.
     ranges_held: Vec<Cut>,
-    /// The function libraries, read just after the cut.
+    /// The function libraries, read just after the snapshot.
     #[serde(default, skip_serializing_if = "Libraries::is_empty")]
     pub libraries: Libraries,
 }
 
-/// A range as of the cut.
+/// A range's last write and the digest of its contents, as of the backup's snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Cut {
     applied: Stamp,
@@ -119,11 +119,11 @@ struct Cut {
 /// The count, size and digest of a set of keys. The digest does not depend on how the keys are spread over ranges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sum {
-    /// Keys.
+    /// The number of keys.
     pub keys: u64,
     /// Bytes of keys and values.
     pub bytes: u64,
-    /// Of the logical content. Without collections, it equals the digest of `keyval ctl verify`.
+    /// The digest of the keys' logical content. Without collections, it equals the digest of `keyval ctl verify`.
     #[serde(with = "hexadecimal")]
     pub digest: u64,
 }
@@ -325,7 +325,7 @@ impl Data {
         Ok(origin)
     }
 
-    /// The oldest format that covers all records and these libraries.
+    /// The oldest backup format that can represent all records of the file and these function libraries.
     fn form(&self, libraries: &Libraries) -> u32 {
         if self.ranges() > self.sharded_ranges() || !libraries.is_empty() {
             return FORMAT_WITH_DATABASES;
@@ -333,17 +333,17 @@ impl Data {
         if self.ranges.iter().any(|kept| kept.has_collections) { FORMAT_WITH_COLLECTIONS } else { FORMAT }
     }
 
-    /// How many ranges there are.
+    /// The number of ranges in the backup, including those of pinned (single-range) databases.
     pub fn ranges(&self) -> usize {
         self.ranges.len()
     }
 
-    /// How many of them are sharded.
+    /// The number of ranges that share the slots, not counting those of pinned (single-range) databases.
     pub fn sharded_ranges(&self) -> usize {
         self.origin.ranges as usize
     }
 
-    /// Adds pinned ranges until there are `total` ranges, as far as a mesh can have them.
+    /// Grows the index to `total` ranges, for databases pinned to a range of their own. It stops at the most that a mesh can have.
     pub fn include(&mut self, total: usize) {
         let total = total.min(self.sharded_ranges() + Database::COUNT).max(self.ranges());
         self.ranges.resize_with(total, RangeIndex::default);
@@ -362,7 +362,7 @@ impl Data {
     /// Appends a range's reply to `MESH FOLLOW`.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// When the data file cannot be written.
     pub fn add(&mut self, range: RangeId, reply: &FollowReply) -> Result<(), FolderError> {
         let kept = &self.ranges[usize::from(range.0)];
         if !reply.anew && kept.place.as_ref() == Some(&reply.place) {
@@ -420,7 +420,7 @@ impl Data {
     /// Completes the backup: syncs the data file, then writes the manifest.
     ///
     /// # Errors
-    /// When it cannot be read or written.
+    /// When the data file cannot be read, or a file cannot be written.
     pub fn finish(&self, folder: &Path, cut_ms: u64, libraries: Libraries) -> Result<Manifest, FolderError> {
         let (mut sum, mut ranges_held) = (Sum::default(), Vec::new());
         for range in (0..self.ranges.len()).map(|range| RangeId(range as u16)) {

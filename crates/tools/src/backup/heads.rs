@@ -15,11 +15,11 @@ use super::connection::{Connection, is_transient};
 #[derive(Debug)]
 pub enum Outcome {
     Done(Reply),
-    /// It was not applied, and may succeed later.
+    /// The command was not applied, and may succeed if it is sent again later.
     NotApplied(ClientError),
-    /// It may have been applied, or may still be.
+    /// The command may have been applied, or may still be.
     Uncertain(ClientError),
-    /// It was refused permanently.
+    /// The command was refused permanently.
     Refused(ClientError),
 }
 
@@ -29,7 +29,7 @@ pub struct Heads<'a> {
     /// Whether the cluster ports can be reached from here.
     is_direct: bool,
     database: Database,
-    /// The cluster addresses of the heads of pinned databases, as far as they were looked up.
+    /// The cluster port address of the head of each pinned (single-range) database that has been looked up.
     pinned: BTreeMap<Database, String>,
     /// The connections that have selected `database`, by address.
     clients: BTreeMap<String, Client>,
@@ -40,7 +40,8 @@ pub struct Heads<'a> {
 }
 
 impl<'a> Heads<'a> {
-    /// If some node's cluster port cannot be reached from here, all commands go through `connection`.
+    /// Looks up the heads through `connection`. If some node's cluster port cannot be reached from here, all commands go to the
+    /// node of `connection` instead.
     pub fn new(connection: &'a mut Connection) -> Self {
         let (at, options) = (connection.address().to_owned(), connection.connect_options().clone());
         let addresses = cluster_addresses(&at, &options);
@@ -117,7 +118,8 @@ impl<'a> Heads<'a> {
         self.connection.wait(cause)
     }
 
-    /// While the head of a pinned database is unknown, the node of the slot forwards to it.
+    /// The node to send a command for this slot to. If the head of a single-range database is not known yet, the slot's node
+    /// forwards the command.
     fn address(&self, slot: Slot) -> String {
         let head = self.pinned.get(&self.database).cloned().or_else(|| self.slots.address_of(slot.0).1);
         head.unwrap_or_else(|| self.connection.address().to_owned())

@@ -35,22 +35,22 @@ pub enum Entry {
 
 /// The file to import.
 pub struct ImportFile<'a> {
-    /// `-` is standard input.
+    /// The file's path, or `-` for standard input.
     pub path: &'a Path,
-    /// Whether it is a CBOR sequence.
+    /// Whether the file is a CBOR sequence.
     pub cbor: bool,
     /// The limit for one line or item, in bytes.
     pub max_line: usize,
-    /// What applies to an RDB file.
+    /// The options that apply only if the file is an RDB file.
     pub rdb: &'a RdbOptions,
 }
 
 /// An open file.
 pub struct Opened {
     pub file: File,
-    /// The bytes that were read from it already.
+    /// The first bytes of the file, which were already read to detect its format.
     pub start: Vec<u8>,
-    /// Whether it is a regular file that was given by name.
+    /// Whether the input can be read a second time: it is a regular file, not a pipe or standard input.
     pub is_rereadable: bool,
 }
 
@@ -118,7 +118,7 @@ impl ImportFile<'_> {
         if self.is_stdin() { "standard input".into() } else { self.path.display().to_string() }
     }
 
-    /// Opens the file, and reads as much as tells its format.
+    /// Opens the file, and reads enough of its start to detect the format.
     fn open(&self) -> io::Result<Opened> {
         let file = match self.is_stdin() {
             true => File::from(io::stdin().as_fd().try_clone_to_owned()?),
@@ -130,7 +130,7 @@ impl ImportFile<'_> {
         Ok(Opened { file, start, is_rereadable })
     }
 
-    /// A damaged RDB file may have only its name to show for it.
+    /// Whether this is an RDB file, by its magic bytes or, in case those are damaged, by its `.rdb` extension.
     fn is_rdb(&self, start: &[u8]) -> bool {
         let is_named_so = self.path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("rdb"));
         has_magic(start) || is_named_so && !self.cbor && !start.starts_with(b"{")
@@ -145,7 +145,7 @@ impl ImportFile<'_> {
     }
 }
 
-/// On failure, returns the first record that may not have been written, and the message.
+/// Writes all records to the mesh. On failure, returns the number of the first that may not have been written, and the message.
 fn write_all(records: impl Iterator<Item = Record>, writer: &mut Writer<'_>, unit: &str) -> Result<(), (u64, String)> {
     let unwritten =
         |first: u64| move |failure: Failure| (first, format!("{unit} {first} or a later {unit}: {failure}"));

@@ -1,7 +1,8 @@
-//! The intents of cross-range transactions in a copy of a range.
+//! The intents in a copy of a range: changes that a cross-range transaction has stored there but not applied yet.
 //!
-//! A transaction is acknowledged before its intents are applied. So a reader that ignored them would lose a part of it. A backup's cut
-//! has none (guard T13). An export waits for the mesh to resolve them, and the readers of archives resolve them here.
+//! A transaction is acknowledged before its intents are applied, so a reader that ignored them would lose a part of it. A backup's
+//! snapshot has no intents, because a paused head finishes them first (guard T13 in docs/protocol.md). An export waits for the
+//! mesh to resolve them, and the readers of archives resolve them here.
 
 use std::collections::BTreeSet;
 
@@ -11,21 +12,22 @@ use keyval_messages::cross_range::Intent;
 use keyval_types::RangeId;
 use keyval_wire::codec;
 
-/// The names of the intents.
+/// Identifies the cross-range transactions that have unapplied changes (intents) in this keyspace.
 pub fn names(keyspace: &Keyspace) -> BTreeSet<Vec<u8>> {
     keyspace.ledger(Ledger::Intents).map(|(name, _)| name.to_vec()).collect()
 }
 
-/// What became of the intents of a copy.
+/// The result of resolving the unapplied cross-range transactions (intents) in a copy of a range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Resolution {
-    /// Those that had committed.
+    /// The number of transactions that had committed, and whose changes were applied.
     pub applied: usize,
-    /// Those that are damaged, or whose primary range is not available.
+    /// The number of transactions whose stored changes are damaged, or whose commit decision is in a range that cannot be read.
     pub undecidable: usize,
 }
 
-/// Applies the intents whose primary range has their decision. `read` is called once for each primary range.
+/// Applies the stored changes (intents) of each cross-range transaction that committed. The commit decision is in the
+/// transaction's primary range, which `read` loads, once for each such range.
 pub fn resolve(keyspace: &mut Keyspace, mut read: impl FnMut(RangeId) -> Option<Keyspace>) -> Resolution {
     let decode = |(name, stored): (&[u8], &[u8])| Some((name.to_vec(), codec::decode::<Intent>(stored).ok()?));
     let mut intents: Vec<_> = keyspace.ledger(Ledger::Intents).filter_map(decode).collect();
@@ -66,7 +68,7 @@ mod tests {
         keyspace
     }
 
-    /// An intent that sets the key of its own name.
+    /// A transaction's unapplied change (intent) that sets the key `name`, with its commit decision in the range `primary`.
     fn intent(name: &'static str, primary: u16) -> (&'static str, Vec<u8>) {
         let changes = vec![Change::Put(name.into(), Value { data: "v".into(), expires_ms: None })];
         (name, codec::encode(&Intent { primary: RangeId(primary), locks: LockSet::All, changes, messages: Vec::new() }))

@@ -21,16 +21,16 @@ const MIN_READ_BYTES: usize = 1 << 20;
 /// CBOR's major type for arrays, in the top three bits of an item.
 const ARRAY: u8 = 4;
 
-/// The first byte of an array of one item.
+/// The first byte of a function library's item: a CBOR array of length 1.
 const LIBRARY: u8 = ARRAY << 5 | 1;
 
-/// The first byte of an array of six items.
+/// The first byte of a collection's item: a CBOR array of length 6.
 const COLLECTION: u8 = ARRAY << 5 | 6;
 
-/// The first byte of an array of seven items.
+/// The first byte of the item of a key outside database 0: a CBOR array of length 7.
 const WITH_DATABASE: u8 = ARRAY << 5 | 7;
 
-/// Encodes a part as an item.
+/// Encodes a key, or one part of a large collection, as a CBOR item.
 pub fn item(Part { key, number, count, database }: &Part) -> Vec<u8> {
     match &key.value {
         value if *database != Database::ZERO => {
@@ -128,14 +128,14 @@ impl<R: Read> Items<R> {
                     return parse_entry(&left[..length]).map(Some);
                 }
                 Err(error) if self.is_at_end => error.to_string(),
-                // The item may be incomplete so far.
+                // The item may just be cut off by the end of the buffer, so read more and try again.
                 Err(_) if left.len() <= self.max_item => {
                     self.read_more()?;
                     continue;
                 }
                 _ => format!("longer than {} bytes (--max-line)", self.max_item),
             };
-            // The start of the next item is unknown.
+            // After a bad item the start of the next one is unknown, so the iteration ends.
             (self.read, self.is_at_end) = (self.text.len(), true);
             return Err(why);
         }

@@ -32,7 +32,7 @@ struct OutputLine<'a> {
     expires_ms: Option<u64>,
 }
 
-/// The fields stay unparsed at first, so that a number keeps its digits and an error can name its field.
+/// A line of an import file. Its fields stay unparsed at first, so that a number keeps its digits and an error can name its field.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the fields key and value")]
 struct InputLine<'a> {
@@ -64,7 +64,7 @@ impl EncodedValue for &RawValue {
     }
 }
 
-/// Formats a part as a line, without the line break. The line is safe to print on a terminal.
+/// Formats a key, or one part of a large collection, as a JSON line without the line break. It is safe to print on a terminal.
 pub fn line(Part { key, number, count, database }: &Part) -> String {
     let line = OutputLine {
         db: Some(database.number()).filter(|number| *number > 0),
@@ -180,7 +180,7 @@ impl<R: BufRead> Iterator for Lines<R> {
     }
 }
 
-/// Recognizes other formats by the start of a line, before their possibly endless line is buffered.
+/// Rejects a file of another format by the start of a line, before a possibly endless line is buffered.
 fn check_start(start: &[u8]) -> Result<(), &'static str> {
     match start.trim_ascii_start() {
         [b'[', rest @ ..] if rest.trim_ascii_start().starts_with(b"{") || matches!(rest, b"\n" | b"\r\n") => {

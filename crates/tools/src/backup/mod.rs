@@ -72,7 +72,7 @@ use self::writing::Writer;
 /// The maximum age of a staged backup that an earlier run failed to upload. A later run takes a new backup instead.
 const MAX_STAGED_AGE: Duration = Duration::from_secs(3600);
 
-/// How long an export waits for the mesh to resolve an intent, and the pause between its checks.
+/// How long an export waits for a range's pending cross-range transactions to finish, and the pause between its checks.
 const INTENT_TIMEOUT: Duration = Duration::from_secs(60);
 const INTENT_POLL: Duration = Duration::from_millis(2);
 
@@ -98,16 +98,16 @@ pub enum Failure {
         "range {0} has not replied for a minute; check `keyval ctl explain range:{0}`. Run the command again to resume"
     )]
     RangeTimeout(RangeId),
-    /// An intent has not been resolved in time.
+    /// A cross-range transaction in this range was neither committed nor aborted in time.
     #[error("range {0} has waited a minute for the decision on a cross-range transaction; check `keyval ctl status`")]
     Undecided(RangeId),
     /// Clients write faster than the ranges can be copied.
     #[error("copying restarted too often: writes overflow the ranges' backlogs faster than they can be copied")]
     TooBusy,
-    /// Every attempt to stage a collection failed.
+    /// Every attempt to build a collection under a temporary key and rename it into place failed.
     #[error("could not write the key {key} in several attempts: {why}")]
     Staging {
-        /// Its name, quoted.
+        /// The key's name, quoted.
         key: String,
         /// What ended the last attempt.
         why: String,
@@ -172,7 +172,7 @@ pub fn target() -> impl TypedValueParser<Value = Target> {
 /// The summary of a finished command.
 #[derive(Debug, Serialize)]
 struct Done {
-    /// The time of the data, in Unix milliseconds.
+    /// The point in time that the data reflects, in Unix milliseconds.
     cut_ms: u64,
     #[serde(flatten)]
     sum: Sum,
@@ -215,7 +215,7 @@ impl ProgressLine {
         Self(bar)
     }
 
-    /// A bar that counts bytes. The result takes the position and the total.
+    /// Shows a progress bar that counts bytes. The returned function takes the bytes done and the total.
     fn of_bytes(what: &'static str) -> impl Fn(u64, u64) {
         let bar = Self::with_template(0, what, "{prefix} {bar:40} {bytes}/{total_bytes}  {bytes_per_sec}  {elapsed}");
         move |at, length| {
@@ -279,7 +279,7 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
         let (keyspace, wall_ms) = (data.read(RangeId(range as u16))?, wall_ms());
         writer.select(database_of(RangeId(range as u16), data.sharded_ranges()))?;
         for key in extract::keys(&keyspace) {
-            // What has expired is not written, and so is not in the sum.
+            // A key that has expired is neither written nor counted in `sum`.
             let Some(key) = key.without_expired(wall_ms) else {
                 writer.expired += 1;
                 continue;
@@ -425,10 +425,11 @@ fn json<T: serde::de::DeserializeOwned>(connection: &mut Connection, what: &str)
     serde_json::from_slice(&text).map_err(|error| Failure::BadReply(error.to_string()))
 }
 
-/// A range as it is at one stamp, with every transaction that was acknowledged before the call.
+/// Reads a range as of a single write, including every cross-range transaction that was acknowledged before the call.
 fn fetch(connection: &mut Connection, range: RangeId, ranges: Ranges) -> Result<Keyspace, Failure> {
     let (mut keyspace, mut place) = (Keyspace::new(), None);
-    // The intents of the first complete copy, and when that was made.
+    // The cross-range transactions that were pending when the range was first fully read, and when that was. The loop waits for
+    // them.
     let mut first = None;
     loop {
         let question = ranges.follow(range, place.as_ref(), None);

@@ -39,9 +39,9 @@ const QUICK_RETRIES: usize = 3;
 /// The location of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// In a folder.
+    /// A local directory.
     Folder(PathBuf),
-    /// In an object store.
+    /// An S3-compatible object store.
     Objects(Place),
 }
 
@@ -162,8 +162,8 @@ impl Objects {
             match self.runtime.block_on(self.store.head(&prefix.join(MANIFEST))) {
                 Ok(_) => return Err(self.exists()),
                 Err(Error::NotFound { .. }) => {}
-                // Without s3:ListBucket, a missing object gives 403. So does an existing one without s3:GetObject, which
-                // a conditional write then protects.
+                // Without s3:ListBucket, a missing object gives 403, but so does an existing one without s3:GetObject. A backup
+                // may therefore exist, so write the manifest only if there is none.
                 Err(Error::PermissionDenied { .. }) => mode = PutMode::Create,
                 Err(error) => return Err(failure(&self.place, &error)),
             }
@@ -239,7 +239,7 @@ impl Objects {
             upload.finish().await.map_err(lost)?;
             let (name, text) = (self.place.object(MANIFEST), manifest.written());
             match self.store.put_opts(&name, text.clone().into(), mode.into()).await {
-                // A retry finds the manifest of its own first attempt, if only the reply to that was lost.
+                // If only the reply to the first attempt was lost, the retry finds our own manifest, which is a success.
                 Err(Error::AlreadyExists { .. }) if self.get(&name).await.is_ok_and(|found| found == text) => Ok(()),
                 Err(Error::AlreadyExists { .. }) => Err(self.exists()),
                 written => written.map(drop).map_err(lost),

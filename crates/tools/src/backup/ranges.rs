@@ -5,7 +5,7 @@ use keyval_messages::follow::{FollowPosition, follow_command};
 use keyval_messages::status::{Map, Status};
 use keyval_types::{Database, FeatureLevel, RangeId, Sequence};
 
-/// The ranges of a mesh: the sharded ones, then those of pinned databases.
+/// How many ranges a mesh has. The `sharded` ones share the slots, and each of the rest holds one pinned database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ranges {
     pub sharded: usize,

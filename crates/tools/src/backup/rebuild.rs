@@ -16,7 +16,7 @@ pub type Command = Vec<u8>;
 
 pub type Commands<'a> = Box<dyn Iterator<Item = Command> + 'a>;
 
-/// They must be applied once each, in order.
+/// The commands that build `value` in the absent `key`. They must be applied once each, in order.
 pub fn commands(key: Bytes, value: &Value) -> Commands<'_> {
     match value {
         Value::String(_) => unreachable!("a string is written with one SET"),
@@ -33,7 +33,7 @@ fn with<'a>(start: &[&'a [u8]], arguments: impl IntoIterator<Item = &'a Blob>) -
     command(&start.iter().copied().chain(arguments).collect::<Vec<_>>())
 }
 
-/// Appends arguments that are separated by spaces.
+/// Encodes a command from the arguments in `start`, followed by the space-separated ones in `text`.
 fn with_text(start: &[&[u8]], text: &str) -> Command {
     command(&start.iter().copied().chain(text.split(' ').map(str::as_bytes)).collect::<Vec<_>>())
 }
@@ -43,7 +43,7 @@ fn add_scored(key: &[u8], members: &[Member]) -> Command {
     with(&[b"ZADD", key], &members.iter().flat_map(pair).collect::<Vec<_>>())
 }
 
-/// One command for each distinct expiry.
+/// The commands that set these hash fields: one for each distinct expiry among them.
 fn set_fields(key: &[u8], fields: &[Field]) -> Vec<Command> {
     let mut by_expiry: BTreeMap<Option<u64>, Vec<&Blob>> = BTreeMap::new();
     for field in fields {
@@ -64,7 +64,8 @@ fn whole_stream(key: Bytes, items: &[StreamItem]) -> Commands<'_> {
     build_stream(key, || stream::entries(items), stream::state(items), rest)
 }
 
-/// Calls `entries` twice, and reads each result to its end before the next call. `rest` are the items after the entries.
+/// The commands that build a stream. `entries` is called twice, and each result is read to its end before the next call. `rest`
+/// holds the stream's state, groups, consumers and pending entries.
 ///
 /// XCLAIM makes only an existing entry pending. So a pending entry that was deleted is added as a placeholder, and deleted again.
 pub fn build_stream<'a, I: Iterator<Item: Borrow<Entry>> + 'a>(
@@ -77,7 +78,7 @@ pub fn build_stream<'a, I: Iterator<Item: Borrow<Entry>> + 'a>(
     let start = if survey.entries == 0 && survey.placeholders.is_empty() { create_empty(&key) } else { Vec::new() };
     let end = remove_placeholders(&key, &survey, state);
     let (entries, for_groups) = (add_entries(key.clone(), entries(), survey.placeholders), key.clone());
-    // A group's position comes last, because the stream's state limits its `entries_read`.
+    // Each group's `ENTRIESREAD` is set last, because it is limited by the stream's `ENTRIESADDED`.
     let positions = rest.iter().filter_map(move |item| match item {
         StreamItem::Group(group) => set_entries_read(&key, group),
         _ => None,
@@ -93,7 +94,8 @@ fn create_empty(key: &[u8]) -> Vec<Command> {
 struct Survey {
     entries: usize,
     first: Option<Id>,
-    /// The pending ids that have no entry.
+    /// The ids that are pending in a group but were deleted from the stream. Each gets a temporary entry, so that XCLAIM accepts
+    /// it.
     placeholders: BTreeSet<Id>,
 }
 
@@ -111,7 +113,7 @@ impl Survey {
     }
 }
 
-/// Merges the placeholders into the entries.
+/// One XADD for each entry and each placeholder (a temporary entry for a pending id that was deleted), in the order of their ids.
 fn add_entries(
     key: Bytes,
     entries: impl Iterator<Item: Borrow<Entry>>,
@@ -150,7 +152,8 @@ fn create_groups(key: Bytes, items: &[StreamItem]) -> impl Iterator<Item = Comma
     })
 }
 
-/// Also sets the state. Leading placeholders are trimmed, because XDEL raises `max_deleted_id` and XSETID cannot reset it to 0-0.
+/// Removes the temporary entries that XCLAIM needed, then restores the stream's state with XSETID. Those before the first real
+/// entry are trimmed, because XDEL raises `max_deleted_id` and XSETID cannot reset it to 0-0.
 fn remove_placeholders(key: &[u8], survey: &Survey, state: State) -> Vec<Command> {
     let (leading, later): (Vec<Id>, Vec<Id>) =
         survey.placeholders.iter().partition(|id| survey.first.is_none_or(|first| **id < first));
@@ -161,7 +164,8 @@ fn remove_placeholders(key: &[u8], survey: &Survey, state: State) -> Vec<Command
     let names = |ids: &[Id]| ids.iter().map(Id::to_string).collect::<Vec<_>>().join(" ");
     let deletions = later.chunks(MAX_BATCH_ELEMENTS).map(|ids| with_text(&[b"XDEL", key], &names(ids)));
 
-    // XSETID refuses an id below the current `max_deleted_id`, so that may have to be lowered first.
+    // XSETID refuses a last id below the current `max_deleted_id`, which XDEL may have raised. An extra XSETID then lowers that
+    // first.
     let State { last_id, entries_added, max_deleted_id } = state;
     let ids = later.last().copied().filter(|id| *id > last_id).into_iter().chain(once(last_id));
     let set_id = |id| format!("{id} ENTRIESADDED {entries_added} MAXDELETEDID {max_deleted_id}");

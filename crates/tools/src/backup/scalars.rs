@@ -96,7 +96,7 @@ pub fn deserialize_expiry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     time.unwrap_or(Ok(None)).map_err(D::Error::custom)
 }
 
-/// A number or a boolean stands for its text, exactly as written.
+/// Parses a JSON value as a byte string. A number or a boolean stands for its text, exactly as written.
 pub fn parse_bytes(json: &RawValue) -> Result<Bytes, String> {
     const EXPECTED: &str = r#"expected a string, a number or {"hex":"..."}; to store JSON, put it in a string"#;
     let json = json.get();
@@ -120,7 +120,7 @@ pub fn parse_hex(hex: &str) -> Option<Bytes> {
     hex.as_bytes().chunks(2).map(byte).collect()
 }
 
-/// Also accepts a quoted number and a float, which is how some JSON writers emit 64-bit integers.
+/// Parses `expires_ms`. Also accepts a quoted number or a float, which is how some JSON writers emit 64-bit integers.
 pub fn parse_expiry(json: &RawValue) -> Result<Option<u64>, String> {
     let text = json.get().trim_matches('"');
     let float = || text.parse::<f64>().ok().filter(|time| time.abs() < i64::MAX as f64).map(|time| time as i64);
@@ -128,7 +128,7 @@ pub fn parse_expiry(json: &RawValue) -> Result<Option<u64>, String> {
     expiry(time.ok_or("field `expires_ms`: expected Unix time in milliseconds, null or -1")?)
 }
 
-/// The expiry that a number in a file stands for. As in the reply of PTTL, -1 is none.
+/// Interprets the `expires_ms` number of a file. As in the reply of PTTL, -1 means no expiry.
 pub fn expiry(number: i64) -> Result<Option<u64>, String> {
     match number {
         -1 => Ok(None),

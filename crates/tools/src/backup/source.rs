@@ -14,7 +14,7 @@ use super::folder::{Data, Manifest, Sum};
 use super::objects::Objects;
 use super::{Failure, ProgressLine, Target, describe_mesh};
 
-/// Where a source is, as given on the command line.
+/// Where `keyval restore` reads from, as given on the command line.
 #[derive(Clone, Debug)]
 pub enum Location {
     Backup(Target),
@@ -22,7 +22,8 @@ pub enum Location {
 }
 
 impl Location {
-    /// A database URL is checked later, because a usage error would print it with its password.
+    /// Parses the command-line argument. A database URL is validated later, because a usage error would print it with its
+    /// password.
     pub fn of(path: PathBuf) -> Result<Self, String> {
         match path.to_str().filter(|text| Database::is_url(text)) {
             Some(url) => Ok(Self::Database(Secret(url.into()))),
@@ -37,7 +38,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// `mesh` selects a mesh in a database. `connection` leads to the mesh that is restored into.
+    /// Opens the data to restore. `mesh` selects a mesh in a PostgreSQL archive, and `connection` leads to the destination mesh.
     pub fn open(location: &Location, mesh: Option<&str>, connection: &mut Connection) -> Result<Self, Failure> {
         let (data, manifest) = match location {
             Location::Database(url) => {
@@ -59,7 +60,7 @@ impl Source {
         }
     }
 
-    /// The ranges after these hold pinned databases.
+    /// The number of ranges that share the slots. Each later range holds one pinned database.
     pub fn sharded_ranges(&self) -> usize {
         match self {
             Self::Backup(data, _) => data.sharded_ranges(),
@@ -82,7 +83,8 @@ impl Source {
         }
     }
 
-    /// Returns the Unix time of the data in milliseconds. Fails if `restored` is not all that the source once had.
+    /// Returns the Unix time of the data in milliseconds. Fails if a PostgreSQL archive lacked some data; the error then cites
+    /// `restored`.
     pub fn finish(self, restored: &Sum) -> Result<u64, Failure> {
         match self {
             Self::Backup(_, manifest) => Ok(manifest.cut_ms),

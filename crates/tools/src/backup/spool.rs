@@ -1,4 +1,5 @@
-//! Holds a large collection in a temporary file, so that it can be staged, and staged again after a failover, in bounded memory.
+//! Holds a large collection in a temporary file, so that it can be written to the mesh in bounded memory, again if a failover
+//! interrupts.
 //!
 //! The file has no name, so it goes with the process. It holds the elements as the CBOR items of an export. Only the groups of a
 //! stream stay in memory.
@@ -27,9 +28,10 @@ pub struct Spool {
     /// The number of elements in the file.
     len: usize,
     has_field_expiry: bool,
-    /// The items of a stream that follow its entries.
+    /// For a stream: its state, groups, consumers and pending entries, which stay in memory.
     stream_rest: Vec<StreamItem>,
-    /// Why the file could not be read back. The collection is then too short to be renamed into place.
+    /// Why the file could not be read back. The collection written to the mesh then fails its length check, and never replaces the
+    /// key.
     read_error: RefCell<Option<String>>,
 }
 
@@ -63,7 +65,8 @@ impl Spool {
         written.map_err(|cause| self.read_error.take().map_or(cause, failure))
     }
 
-    /// Reads the file from its start. This moves the position of any earlier iterator.
+    /// Iterates over the stored batches of elements from the file's start. Any earlier iterator shares the file position, and
+    /// becomes invalid.
     fn parts(&self) -> impl Iterator<Item = Key> {
         let rewound = (&self.file).rewind().map_err(|error: io::Error| error.to_string());
         let entries = rewound.err().map(Err).into_iter().chain(items::Items::new(&self.file, usize::MAX));

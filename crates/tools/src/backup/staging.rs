@@ -34,14 +34,15 @@ const MAX_ATTEMPTS: u32 = 10;
 /// How far a node's clock may be ahead of ours.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
-/// A key whose collection can be staged, repeatedly if need be.
+/// A collection that can be written under a temporary key, several times if an attempt fails.
 pub trait Collection {
     fn name(&self) -> &Bytes;
     fn type_name(&self) -> &'static str;
     fn expires_ms(&self) -> Option<u64>;
     /// The commands that build the collection in the absent key `temporary`.
     fn commands(&self, temporary: Bytes) -> Commands<'_>;
-    /// The lengths that the complete collection can have, if the node's clock is at most `latest_ms`.
+    /// The lengths that the complete collection can have, given that hash fields may expire and the node's clock is at most
+    /// `latest_ms`.
     fn expected_length(&self, latest_ms: u64) -> RangeInclusive<usize>;
 }
 
@@ -99,10 +100,10 @@ pub struct Staging<'a> {
 
 enum Phase {
     Building,
-    /// The last batch, which ends by asking for the length.
+    /// The last batch is being sent. It ends by asking for the temporary key's length, to check that nothing is missing.
     Counting,
     Renaming,
-    /// The temporary key is deleted. Then the write fails with this, or starts again.
+    /// The temporary key is being deleted. Afterwards the write fails with this error, or starts again if there is none.
     Discarding(Option<Failure>),
 }
 
@@ -206,7 +207,7 @@ impl<'a> Staging<'a> {
 }
 
 fn temporary_name(slot: Slot) -> Bytes {
-    /// For each slot, a number that hashes to it.
+    /// For each slot, a number whose decimal text hashes to it. It is the hash tag that puts a temporary key into that slot.
     static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
         let (mut tags, mut missing) = (vec![0; usize::from(SLOTS)], SLOTS);
         for number in 1u32.. {

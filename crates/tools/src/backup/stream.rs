@@ -53,7 +53,7 @@ pub struct Group {
     pub entries_read: Option<u64>,
 }
 
-/// It has no idle times, because no command can restore them.
+/// A consumer of a group. Its idle times are left out, because no command can restore them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the field name")]
 pub struct Consumer {
@@ -104,7 +104,7 @@ pub fn entries(items: &[StreamItem]) -> impl Iterator<Item = &Entry> {
     items.iter().map_while(|item| if let StreamItem::Entry(entry) = item { Some(entry) } else { None })
 }
 
-/// The state among the items. An import file may leave it out; then nothing was ever deleted.
+/// The stream's XSETID state. If an import file leaves it out, it is derived from the entries as if none was ever deleted.
 pub fn state(items: &[StreamItem]) -> State {
     let (count, last_id) = entries(items).fold((0, Id::default()), |(count, _), entry| (count + 1, entry.id));
     match items.get(count) {
@@ -120,7 +120,7 @@ pub struct StreamChecker {
     last_entry: Id,
     has_state: bool,
     groups: HashSet<Bytes>,
-    /// Of the current group.
+    /// The consumer names seen so far in the current group.
     consumers: HashSet<Bytes>,
     pending: HashSet<Id>,
 }
@@ -176,7 +176,7 @@ fn require(condition: bool, why: impl FnOnce() -> String) -> Result<(), String> 
     if condition { Ok(()) } else { Err(why()) }
 }
 
-/// Commands take signed numbers.
+/// Refuses a number above `i64::MAX`, because the stream commands take signed integers.
 fn check_number(name: &str, number: u64) -> Result<(), String> {
     require(i64::try_from(number).is_ok(), || format!("{name} {number} is too large"))
 }

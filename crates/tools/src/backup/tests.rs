@@ -16,7 +16,7 @@ use super::value::{Key, Part, Value};
 use super::writing::Write;
 use super::{digest, extract, items, lines};
 
-/// As an export writes them.
+/// Sample keys of every type, exactly as an export writes them.
 const LINES: &[&str] = &[
     r#"{"key":"string","value":{"hex":"00ff"},"expires_ms":4102444800000}"#,
     r#"{"key":"hash","type":"hash","value":[{"field":"","value":{"hex":"80"}},{"field":"b","value":"2","expires_ms":4102444800000}]}"#,
@@ -42,7 +42,7 @@ const LINES: &[&str] = &[
         r#"{"group":{"name":"g","last_delivered_id":"5-0","entries_read":1}},{"consumer":{"name":"c"}},"#,
         r#"{"pending":{"id":"5-0","delivered_ms":1700000000000,"deliveries":1}}]}"#,
     ),
-    // XSETID has moved the stream back behind a pending entry.
+    // XSETID has lowered the stream's last id below that of a pending entry.
     concat!(
         r#"{"key":"rewound","type":"stream","value":[{"entry":{"id":"1-0","fields":["a","1"]}},"#,
         r#"{"state":{"last_id":"2-0","entries_added":2,"max_deleted_id":"2-0"}},"#,
@@ -65,7 +65,7 @@ fn samples() -> Vec<Key> {
     import(&LINES.join("\n")).unwrap()
 }
 
-/// It takes several lines and several batches.
+/// A list so long that it takes several lines in an export, and several batches to write.
 fn long_list() -> Key {
     let elements = (0..2_500).map(|number| Blob(format!("{number:060}").into())).collect();
     Key { name: "long".into(), value: Value::List(elements), expires_ms: None }
@@ -93,7 +93,7 @@ impl Engine {
         self.call(&arguments.into_iter().map(bytes).collect::<Vec<_>>())
     }
 
-    /// Returns the last step. `send` decides what becomes of each command.
+    /// Writes a key to the engine, and returns the final step. `send` runs each command, or simulates its failure.
     fn write(&mut self, key: &Key, mut send: impl FnMut(&mut Self, &[u8]) -> Outcome) -> Step {
         let mut write = Write::new(key);
         loop {
@@ -216,7 +216,7 @@ fn a_fault_at_any_command_leaves_the_key_exact_and_no_temporary_key() {
             commands += 1;
             engine.run(command)
         });
-        // A fault hits one command, or lasts beyond the end of a batch.
+        // Each kind of failure, with how many consecutive commands it hits: one, or enough to outlast a batch.
         let faults = [(rejected, 1), (rejected, 5), (lost_request, 1), (lost_reply, 1), (lost_reply, 5)];
         for (first, (fault, length)) in (1..=commands).flat_map(|first| faults.map(|fault| (first, fault))) {
             let (mut engine, mut sent) = (Engine::default(), 0);

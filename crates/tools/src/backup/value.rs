@@ -54,7 +54,7 @@ pub struct Member {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Part {
     pub key: Key,
-    /// Counted from 1.
+    /// The position of this part among those of its key, counted from 1.
     pub number: u64,
     /// How many parts the key has.
     pub count: u64,
@@ -68,7 +68,7 @@ pub trait EncodedValue {
 
 /// An element of a collection.
 pub trait Element {
-    /// The byte strings in it.
+    /// The byte strings that the element consists of, such as a hash field's name and value.
     fn blobs(&self) -> impl Iterator<Item = &Blob>;
 
     fn bytes(&self) -> usize {
@@ -121,7 +121,7 @@ impl Value {
         }
     }
 
-    /// As the TYPE command replies.
+    /// The name of the value's type, as the TYPE command replies it.
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::String(_) => "string",
@@ -185,12 +185,12 @@ impl Value {
 }
 
 impl Key {
-    /// The size of its name and of the byte strings in its value.
+    /// The size in bytes of the key's name and of the byte strings in its value.
     pub fn bytes(&self) -> usize {
         self.name.len() + self.value.blobs().map(|blob| blob.len()).sum::<usize>()
     }
 
-    /// What is left of the key at this time.
+    /// Removes the hash fields that have expired at `wall_ms`. `None` if the key itself has expired, or no field is left.
     pub fn without_expired(mut self, wall_ms: u64) -> Option<Self> {
         let is_live = |expires_ms: Option<u64>| expires_ms.is_none_or(|time| time > wall_ms);
         if let Value::Hash(fields) = &mut self.value {
@@ -202,7 +202,7 @@ impl Key {
         is_live(self.expires_ms).then_some(self)
     }
 
-    /// Splits the key into one part for each batch.
+    /// Splits the key into parts that each fit one line of an export.
     pub fn into_parts(self) -> impl Iterator<Item = Part> {
         let Self { name, value, expires_ms } = self;
         let values = value.split();

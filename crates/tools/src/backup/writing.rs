@@ -1,7 +1,8 @@
 //! Writes keys into a mesh as fast as it takes them.
 //!
-//! Keys are queued and written together, in rounds of one batch for each key. A string is one SET and a payload one RESTORE, which
-//! can be sent again when their outcome is unknown. Any other collection goes through `staging`.
+//! Keys are queued and written together: each round trip carries the next batch of commands of every key. A string is one SET and
+//! a `DUMP` payload one RESTORE, which can be sent again when their outcome is unknown. Any other collection is built under a
+//! temporary key (`staging`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,7 +58,8 @@ impl<'a> Writer<'a> {
         self.enqueue(Queued::Key(key), elements, bytes)
     }
 
-    /// Like [`Self::put`], for a value that is small enough for one command. The caller leaves out what has expired.
+    /// Like [`Self::put`], for a `DUMP` payload that is small enough for one RESTORE. The caller must leave out expired keys and
+    /// fields.
     ///
     /// # Errors
     /// As [`Self::put`].
@@ -106,7 +108,7 @@ impl<'a> Writer<'a> {
         super::libraries::load(self.heads.connection(), &[source])
     }
 
-    /// The connections, for commands other than the replacement of a key.
+    /// The connections to the heads, for commands other than the replacement of a key.
     pub fn heads(&mut self) -> &mut Heads<'a> {
         &mut self.heads
     }
@@ -130,7 +132,7 @@ impl<'a> Writer<'a> {
     }
 
     fn complete(&mut self, mut writes: Vec<Pending<'_>>) -> Result<(), Failure> {
-        // The other writes go on after a failure, so that none leaves its temporary key behind.
+        // After one key fails, the writes of the others continue, so that none leaves its temporary key behind.
         let mut failure = None;
         while !writes.is_empty() {
             if let Err(unavailable) = self.send_round(&mut writes, &mut failure) {
@@ -203,7 +205,7 @@ impl Queued {
     }
 }
 
-/// A write that has not ended.
+/// The write of one key that is still in progress, with the slot that its commands go to.
 struct Pending<'a> {
     slot: Slot,
     type_name: &'static str,
@@ -218,7 +220,7 @@ impl<'a> Pending<'a> {
 
 /// The write of one key.
 pub enum Write<'a> {
-    /// A command that can be repeated.
+    /// A single SET or RESTORE, which is safe to send again.
     Single(Command),
     Staged(Box<Staging<'a>>),
 }
@@ -256,7 +258,7 @@ impl<'a> Write<'a> {
     }
 }
 
-/// Writes can end in any order, so only the last one for each key is sent.
+/// Keeps only the last queued write of each key, because concurrent writes can finish in any order.
 fn last_of_each_key(queue: Vec<Queued>) -> Vec<Queued> {
     let mut seen = BTreeSet::new();
     let mut last: Vec<Queued> = queue.into_iter().rev().filter(|key| seen.insert(key.name().clone())).collect();

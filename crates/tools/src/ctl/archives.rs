@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::VERIFY_TIMEOUT;
 
-/// One node's result.
+/// The result of checking one node's archive.
 #[derive(Debug, Serialize)]
 pub(super) struct Checked {
     name: String,
@@ -27,7 +27,7 @@ impl Checked {
     }
 }
 
-/// Asks all nodes that hold data.
+/// Has every drone check its archive, in parallel.
 ///
 /// # Errors
 /// When the roster cannot be fetched.

@@ -18,7 +18,7 @@ use super::to_json;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Keys of the same database and bytes are the same.
+/// Identifies a key across the nodes' reports: its database and its name.
 type KeyId = (u8, String);
 
 #[derive(Debug, Args)]
@@ -51,7 +51,7 @@ struct Large {
     node: String,
 }
 
-/// Returns whether every node answered.
+/// Prints the most used and the largest keys. Returns whether every node answered.
 pub(super) fn run(
     client: &mut Client,
     options: &Options,
@@ -65,7 +65,7 @@ pub(super) fn run(
 
 /// Starts a scan for large keys on every node, and asks until each has finished or stopped answering.
 fn complete_reports(client: &mut Client) -> Result<Vec<NodeReport<KeyReport>>, ClientError> {
-    // A key that is hot in sum need not be among the first few of any node.
+    // Ask for as many keys as possible: a key whose total rate is high need not be among the first few of any single node.
     let count = MAX_REPORT_ENTRIES.to_string();
     let is_scanning = |node: &NodeReport<KeyReport>| node.report.as_ref().is_some_and(|report| report.scanning);
     let Reports { mut nodes } = client.json(&["MESH", "HOTKEYS", &count, "RESCAN"])?;
@@ -99,7 +99,7 @@ impl Keys {
         hot.sort_by(|a, b| b.key.commands_per_second.total_cmp(&a.key.commands_per_second));
         hot.truncate(count);
         large.sort_by_key(|large| (Reverse(large.key.bytes), large.key.database, large.key.key.hex.clone()));
-        // Two nodes report a key whose range moved during the scan.
+        // If a key's range moved during the scan, two nodes report that key. List it once.
         large.dedup_by(|a, b| a.key == b.key && a.node != b.node);
         large.truncate(count);
         Self { hot, large, missing }

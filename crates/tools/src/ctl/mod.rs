@@ -27,10 +27,10 @@ use serde::de::DeserializeOwned;
 
 use super::backup::{self, Failure, Target};
 
-/// The reply timeout: longer than any order takes to reach the commander and be committed.
+/// The reply timeout: longer than any administrative command takes to reach the commander and be committed.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The timeout for verification: enough to read a mesh of any size. A node that cannot verify reports that much sooner.
+/// The timeout for `verify`: enough to read a mesh of any size. A node that cannot verify replies with an error much sooner.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The pause between two polls.

@@ -2,7 +2,8 @@
 
 use keyval_messages::status::Status;
 
-/// The problems that a restart causes. Those of another node, such as `node-suspect` and `memory-full`, are left out.
+/// The status problems that a restart causes, and that readiness waits for. Problems of other nodes, such as `node-suspect` and
+/// `memory-full`, are left out.
 const CATCHING_UP: [&str; 7] =
     ["no-commander", "silenced", "seats-changing", "ranges-unserved", "too-few-copies", "few-copies", "ranges-loading"];
 

@@ -14,7 +14,7 @@ use super::{ORDER_TIMEOUT, POLL_INTERVAL};
 /// How long a node may take to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The pause before the order to take over is repeated.
+/// The pause before `MESH TAKEOVER` is sent again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A node of the roster, and the state that it reports.
@@ -23,10 +23,10 @@ pub(super) struct Survivor {
     name: String,
     id: String,
     client: String,
-    /// Its dictionary's version, and the newest term it knows.
+    /// The version of the node's dictionary, and the newest Raft term that it knows.
     version: Option<u64>,
     term: Option<u64>,
-    /// The node that it believes to be the commander.
+    /// The commander, according to this node.
     commander: Option<String>,
     /// Why the node did not reply. Such a node is considered lost.
     silent: Option<String>,
@@ -96,10 +96,11 @@ pub(super) fn take_over(version: u64, client: &mut Client, password: Option<&str
                 chosen.name
             ));
         }
-        // The order is repeated, because the node obeys only after there has been no commander for a while.
+        // The command is repeated, because the node accepts it only after there has been no commander for a while.
         match door.json(&["MESH", "TAKEOVER", &version.to_string()]) {
             Ok(said) => done = said,
-            // Taking over changes the node's version shortly before it becomes the commander.
+            // A refusal after an accepted attempt is harmless: taking over changes the node's dictionary version before it becomes
+            // the commander.
             Err(ClientError::Refused(_)) if !done.lines.is_empty() => {}
             Err(error) => return Err(error),
         }

@@ -32,7 +32,7 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
     interval.filter(|interval| allowed.contains(interval)).ok_or_else(|| "expected a duration from 100ms to 1h".into())
 }
 
-/// One interval.
+/// The rates of all nodes over one sampling interval.
 #[derive(Debug, PartialEq, Serialize)]
 struct Sample {
     wall_ms: u64,
@@ -40,26 +40,26 @@ struct Sample {
     missing: Vec<Missing>,
 }
 
-/// One node during one interval. A ratio or percentile is absent if there was nothing to measure.
+/// One node's rates over one sampling interval. A ratio or percentile is absent if there was nothing to measure.
 #[derive(Debug, PartialEq, Serialize)]
 struct Rates {
     name: String,
     commands_per_second: f64,
     errors_per_second: f64,
-    /// From 0 to 1.
+    /// The share of key lookups that found the key, from 0 to 1.
     hit_rate: Option<f64>,
     p50_us: Option<u64>,
     p99_us: Option<u64>,
     clients: u64,
     keys: u64,
     memory_used_bytes: u64,
-    /// 100 is one core.
+    /// The process's CPU use, where 100 is one full core.
     cpu_percent: f64,
     bytes_in_per_second: f64,
     bytes_out_per_second: f64,
 }
 
-/// Returns whether the last sample had every node.
+/// Prints a sample after each interval. Returns whether every node reported in the last one.
 pub(super) fn run(
     client: &mut Client,
     options: &Options,
@@ -75,7 +75,7 @@ pub(super) fn run(
         let current = client.json(&["MESH", "TOP"])?;
         let sample = Sample::between(&previous, &current, keyval_os::clock::wall_ms());
         let text = if json { to_json(&sample) } else { sample.render() };
-        // The reader has gone, as with a pipe into `head`.
+        // A write fails when standard output is closed, as with a pipe into `head`. Stop quietly.
         if writeln!(output, "{clear}{}", escape_controls(&text)).and_then(|()| output.flush()).is_err() {
             break;
         }
@@ -89,7 +89,7 @@ impl Sample {
         let rates = |node: &NodeReport<Activity>| {
             let now = node.report.as_ref()?;
             let before = previous.nodes.iter().find(|old| old.id == node.id).and_then(|old| old.report.as_ref());
-            // A node that has just started or returned is measured from its start.
+            // If the node has restarted or has no earlier sample, its rates are measured from its start.
             let before = before.filter(|before| before.uptime_ms <= now.uptime_ms);
             Some(Rates::between(&node.name, before.unwrap_or(&Activity::default()), now))
         };

@@ -15,8 +15,8 @@ use super::source::info::item;
 use super::{Error, Result, libraries};
 use crate::backup::scalars::Blob;
 
-/// The types that keyval has, each with the command for its length and the bytes that an element of a large collection takes
-/// more than in Valkey (docs/performance.md).
+/// The types that keyval has. Each comes with its length command, and with how many more bytes an element of a large collection
+/// takes in keyval than in Valkey (docs/performance.md).
 const TYPES: [(&str, &str, u64); 6] = [
     ("string", "STRLEN", 0),
     ("list", "LLEN", 40),
@@ -26,10 +26,10 @@ const TYPES: [(&str, &str, u64); 6] = [
     ("stream", "XLEN", 40),
 ];
 
-/// A collection with more elements is not packed into its key.
+/// keyval stores a larger collection as one record for each element, which takes more memory than a single packed value.
 const MAX_PACKED_ELEMENTS: u64 = 128;
 
-/// Commands that operators and replicas send, and programs do not need.
+/// Commands that only operators and replicas send. Applications do not need them, so they are not reported as unsupported.
 const ADMINISTRATIVE: &str = "acl bgrewriteaof bgsave cluster config debug failover latency memory migrate module pfdebug \
     pfselftest psync replconf replicaof restore-asking slaveof sync trimslots";
 
@@ -37,18 +37,18 @@ const ADMINISTRATIVE: &str = "acl bgrewriteaof bgsave cluster config debug failo
 struct Findings {
     source: String,
     shards: usize,
-    /// Why the source would refuse a replica.
+    /// Why the source would refuse to let the migration attach as a replica.
     replication_refused: Option<String>,
     /// Whether the source did not reveal if the user may replicate.
     replication_unknown: bool,
-    /// By database.
+    /// The number of keys in each database.
     keys: BTreeMap<u64, u64>,
     types: BTreeMap<String, u64>,
     libraries: usize,
-    /// For one replica of each key.
+    /// The estimated memory that one replica of all keys takes in keyval.
     estimated_bytes: u64,
     unsupported_types: BTreeMap<String, Examples>,
-    /// With the number of calls.
+    /// The commands that the source has run and keyval lacks, each with its number of calls.
     unsupported_commands: BTreeMap<String, u64>,
     unmapped_databases: Vec<String>,
 }
@@ -59,7 +59,7 @@ struct Examples {
     example: Blob,
 }
 
-/// Returns whether everything carries over.
+/// Inspects the source and prints the findings. Returns whether everything can be migrated.
 pub fn run(source: &mut Source, mut selection: Selection, json: bool) -> Result<bool> {
     let primaries = source.primaries();
     let mut findings = Findings { source: source.product.clone(), shards: primaries.len(), ..Findings::default() };
@@ -89,7 +89,7 @@ impl Findings {
                 *self.unsupported_commands.entry(name.to_uppercase().replace('|', " ")).or_default() += calls;
             }
         }
-        // Without arguments, PSYNC shows whether it exists and starts nothing.
+        // Without arguments, these commands start nothing, and their errors show whether the source offers them.
         for reply in source.pipeline(primary, 0, &[command(&["PSYNC"]), command(&["REPLCONF"])])? {
             match reply {
                 Reply::Error(why) if !why.contains("wrong number") => self.replication_refused = Some(why.into_owned()),
@@ -188,19 +188,20 @@ fn psync_permission(client: &mut Client) -> Result<Permission> {
     Ok(match reply {
         Reply::Error(why) if why.starts_with("NOPERM") => Permission::Denied(why.into_owned()),
         Reply::Simple(_) => Permission::Granted,
-        // Since Redis 7.0, PSYNC is refused in a transaction before the rules are checked.
+        // Since Redis 7.0, PSYNC is refused in a transaction before the ACL rules are checked, so the reply reveals nothing.
         _ => Permission::Unknown,
     })
 }
 
-/// From the replies to `MEMORY USAGE` and the length command. The length stands in where the former is forbidden.
+/// Estimates a key's memory in keyval from the replies to `MEMORY USAGE` and its length command. If the source forbids `MEMORY
+/// USAGE`, the length is used instead.
 fn estimate(replies: &[Reply], element_bytes: u64) -> u64 {
     let [usage, length] =
         [0, 1].map(|index| if let Reply::Integer(number) = replies[index] { number as u64 } else { 0 });
     usage.max(length) + if length > MAX_PACKED_ELEMENTS { length * element_bytes } else { 0 }
 }
 
-/// `name` is as in `INFO commandstats`, such as `get` or `client|list`.
+/// Whether keyval has this command, or applications do not need it. `name` is as in `INFO commandstats`, such as `client|list`.
 fn is_supported(name: &str) -> bool {
     let (name, subcommand) = name.split_once('|').map_or((name, None), |(name, subcommand)| (name, Some(subcommand)));
     let has_subcommand = |spec: &keyval_commands::Spec| {

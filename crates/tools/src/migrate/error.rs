@@ -21,7 +21,7 @@ pub enum Error {
     /// The source cannot be used at the moment.
     #[error("the source is unavailable: {0}")]
     Unavailable(String),
-    /// The source refused a command, or sent something that cannot be followed.
+    /// The source refused a command, or sent something that the migration cannot process.
     #[error("the source: {0}")]
     Source(String),
     #[error("the source forbids replication ({0})")]
@@ -54,7 +54,7 @@ impl Error {
         Self::Mesh(error.into())
     }
 
-    /// The text of a [`ClientError`] is about keyval nodes, so it is not used.
+    /// Converts an error of a connection to the source. The text of a [`ClientError`] speaks of keyval nodes, so it is not used.
     pub fn source(error: ClientError) -> Self {
         match error {
             ClientError::Io { at, error } => Self::Unavailable(format!("{at}: {error}")),
@@ -63,7 +63,7 @@ impl Error {
         }
     }
 
-    /// An error reply of the source.
+    /// Classifies an error reply of the source as temporary or permanent.
     pub fn refusal(why: &str) -> Self {
         let temporary = ["LOADING", "BUSY", "CLUSTERDOWN", "TRYAGAIN", "MASTERDOWN", "NOMASTERLINK", "MOVED", "ASK"];
         match why.split(' ').next().unwrap_or_default() {

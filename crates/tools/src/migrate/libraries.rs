@@ -18,7 +18,7 @@ pub type Code = BTreeMap<Bytes, Bytes>;
 pub struct Libraries {
     /// The libraries that the migration may overwrite and delete.
     owned: BTreeSet<Bytes>,
-    /// Whether it may overwrite the others too.
+    /// Whether the migration may also overwrite libraries outside `owned` (`--replace`).
     replace: bool,
 }
 
@@ -31,7 +31,8 @@ impl Libraries {
         libraries.claim(&theirs, &ours).map(|()| libraries)
     }
 
-    /// Takes over the names that the source uses, unless that would overwrite a user's library.
+    /// Adds the source's library names (`theirs`) to `owned`. Fails if that would overwrite a different library of the mesh
+    /// (`ours`).
     fn claim(&mut self, theirs: &Code, ours: &Code) -> Result<()> {
         let differs = |name: &Bytes| ours.get(name).is_some_and(|code| *code != theirs[name]);
         if let Some(name) = theirs.keys().find(|name| !self.replace && !self.owned.contains(*name) && differs(name)) {
@@ -78,7 +79,7 @@ fn decode(reply: Reply) -> Result<Code> {
     Ok(sources.into_iter().map(|code| (name(&code), code)).collect())
 }
 
-/// The code starts with a line like `#!lua name=mylib`.
+/// Extracts a library's name from its code, which starts with a line like `#!lua name=mylib`.
 fn name(code: &Bytes) -> Bytes {
     let is_name = |word: &&[u8]| word.get(..5).is_some_and(|start| start.eq_ignore_ascii_case(b"name="));
     let word = code.split(u8::is_ascii_whitespace).find(is_name).map_or(&[][..], |word| &word[5..]);

@@ -80,7 +80,7 @@ pub struct Arguments {
     json: bool,
 }
 
-/// What both ways of copying work with.
+/// The state that the live migration and the copy with `SCAN` both work with.
 struct Migration {
     source: Source,
     target: Target,
@@ -107,7 +107,7 @@ fn report_failure(error: &Error, json: bool) {
     complain(error);
 }
 
-/// Returns whether nothing is wrong.
+/// Runs the migration, check or verification. Returns false if a check or verification found a problem.
 fn execute(arguments: &Arguments) -> Result<bool> {
     let triggers = Triggers::install(arguments.json)?;
     let selection = Selection::new(&arguments.databases, &arguments.patterns)?;

@@ -35,11 +35,11 @@ pub struct Status {
     /// Keys that were written from snapshots or scans.
     pub keys: u64,
     pub loaded_bytes: u64,
-    /// Writes in the replication streams.
+    /// The number of writes read from the replication streams.
     pub commands: u64,
     /// How often a key was copied again instead of replayed.
     pub recopied: u64,
-    /// Since when some key has been waiting for that.
+    /// Since when some key has been waiting to be copied again.
     pub stale_since: Option<Instant>,
     pub feeds: Vec<Feed>,
 }
@@ -96,7 +96,7 @@ impl Display for Report {
 
 struct Shared {
     status: Mutex<Status>,
-    /// The line on a terminal.
+    /// The status line that is redrawn in place. `None` unless progress goes to a terminal.
     bar: Option<ProgressBar>,
     json: bool,
 }
@@ -106,7 +106,7 @@ impl Shared {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns false after the end. The lock keeps the lines in order.
+    /// Shows the current status, or returns false once the migration has ended. Holding the lock keeps the lines in order.
     fn show(&self) -> bool {
         let status = self.status();
         match &self.bar {

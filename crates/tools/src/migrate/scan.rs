@@ -1,4 +1,4 @@
-//! The copy with `SCAN` and `DUMP`, for a source that forbids replication. It misses the writes to keys that it has passed.
+//! Copies with `SCAN` and `DUMP`, for a source that forbids replication. Writes to a key after it was copied are missed.
 
 use super::progress::Phase;
 use super::store::Store;

@@ -20,9 +20,10 @@ pub struct Store<'a, 'connection> {
     writer: &'a mut Writer<'connection>,
     from: u64,
     to: Database,
-    /// The keys that the source does not have.
+    /// The keys that the source no longer has, which the next flush deletes from the mesh.
     absent: Vec<Bytes>,
-    /// Kept until they are written, so that the key that the mesh refuses can be found.
+    /// The payloads given to the writer since the last flush. They are kept to find out which key is at fault if the mesh refuses
+    /// one.
     queue: Vec<Payload>,
     queued_bytes: usize,
 }
@@ -34,7 +35,8 @@ impl<'a, 'connection> Store<'a, 'connection> {
         Ok(Self { target, writer, from, to, absent: Vec::new(), queue: Vec::new(), queued_bytes: 0 })
     }
 
-    /// `inspect` sees the value, if the key exists.
+    /// Replaces the key in the mesh with the dump, or deletes it if the source lacks it. `inspect` is called with the decoded
+    /// value.
     pub fn put(&mut self, dump: Dump, inspect: impl FnOnce(&Value)) -> Result<()> {
         let value = dump.decode().map_err(|why| Error::key(self.from, &dump.name, why))?;
         let Dump { name, payload, expires_ms } = dump;
@@ -52,7 +54,8 @@ impl<'a, 'connection> Store<'a, 'connection> {
         if self.queued_bytes > MAX_QUEUED_BYTES { self.flush() } else { Ok(()) }
     }
 
-    /// The writer skips a value that has expired, so the old one is deleted first.
+    /// Writes a value that is too large for one `RESTORE`. The old key is deleted first, because the writer skips a value that has
+    /// expired.
     fn put_large(&mut self, key: value::Key) -> Result<()> {
         let name = key.name.clone();
         self.target.delete(self.to, std::slice::from_ref(&name))?;

@@ -20,7 +20,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// None if the key does not exist at `time_ms`.
+    /// Computes the digests of a dumped key. `None` if the key does not exist, or has expired at `time_ms`.
     pub fn of(dump: &Dump, time_ms: u64) -> Result<Option<Self>, DecodeError> {
         let is_live = |expires_ms: Option<u64>| expires_ms.is_none_or(|expiry| expiry > time_ms);
         let Some(mut value) = dump.decode()?.filter(|_| is_live(dump.expires_ms)) else { return Ok(None) };
@@ -86,14 +86,16 @@ fn hash_stream(stream: &StreamSnapshot) -> u64 {
     hash((entries, id(stream.last_id), id(stream.max_deleted_id), stream.entries_added))
 }
 
-/// Leaves out what Redis does not fully replicate: delivery counts and times, read counters, and consumers without pending entries.
+/// Hashes a consumer group, without what Redis does not fully replicate: delivery counts and times, read counters, and consumers
+/// without pending entries.
 fn hash_group(group: &GroupSnapshot) -> u64 {
     let pending =
         group.consumers.iter().flat_map(|owner| owner.pending.iter().map(|entry| (&owner.name, id(entry.id))));
     hash((&group.name, id(group.last_id), hash_unordered(pending)))
 }
 
-/// The registers of a valid HyperLogLog. Its cached estimate and its encoding depend on the server.
+/// The registers of a valid HyperLogLog. Only they are compared, because the cached estimate and the encoding depend on the
+/// server.
 fn hyperloglog_registers(string: &[u8]) -> Option<Vec<u8>> {
     let (header, body) = string.split_at_checked(HYPERLOGLOG_HEADER_BYTES)?;
     let registers = match header.strip_prefix(b"HYLL")?[0] {
@@ -110,7 +112,8 @@ fn dense_registers(bytes: &[u8]) -> [u8; 4] {
     [0, 6, 12, 18].map(|shift| (bits >> shift) as u8 & 0x3f)
 }
 
-/// The opcodes are `00xxxxxx` and `01xxxxxx yyyyyyyy` for runs of zeros, and `1vvvvvxx` for a run of a value.
+/// Decodes a sparse HyperLogLog. Its opcodes are `00xxxxxx` and `01xxxxxx yyyyyyyy` for runs of zeros, and `1vvvvvxx` for a run of
+/// a value.
 fn sparse_registers(body: &[u8]) -> Option<Vec<u8>> {
     let (mut registers, mut bytes) = (Vec::new(), body.iter().map(|byte| usize::from(*byte)));
     while let Some(opcode) = bytes.next() {

@@ -69,14 +69,14 @@ impl Target {
         wall_ms() + self.clock_lead_ms
     }
 
-    /// A node that is running, for a [`Writer`](crate::backup::writing::Writer).
+    /// A connection to a node that has just answered, for a [`Writer`](crate::backup::writing::Writer).
     pub fn connection(&mut self) -> Result<Connection> {
         self.call(Database::ZERO, &["PING"])?;
         Ok(Connection::new(&self.addresses[0], self.options.password.as_deref()))
     }
 
     pub fn is_zero_pinned(&mut self) -> Result<bool> {
-        // A pinned database can be located only after its first use.
+        // A database that is pinned to its own range gets that range on first use, so use it before locating a key.
         self.call(Database::ZERO, &["DBSIZE"])?;
         let location: Location = self.retry(Database::ZERO, |client| client.json(&["MESH", "LOCATE", "key"]))?;
         Ok(self.map()?.databases.iter().any(|pinned| pinned.range == location.range))
@@ -86,14 +86,14 @@ impl Target {
         self.retry(Database::ZERO, |client| client.json(&["MESH", "MAP"]))
     }
 
-    /// The databases that the migration covers, each with its target.
+    /// The source databases that the migration covers, each with its database in the mesh.
     pub fn scope(&mut self, in_source: &BTreeSet<u64>) -> Result<Vec<(u64, Database)>> {
         let map = self.map()?;
         let pinned = map.databases.iter().filter_map(|pinned| Database::new(pinned.database as i64));
         self.selection.scope(in_source, &pinned.chain([Database::ZERO]).collect::<Vec<_>>())
     }
 
-    /// Claims the databases of [`Self::scope`]. Unless `replace`, they must have no selected key.
+    /// Reserves all databases of [`Self::scope`] for the migration. Unless `replace`, they must have no key that it would cover.
     pub fn claim_all(&mut self, in_source: &BTreeSet<u64>, replace: bool) -> Result<()> {
         for (from, to) in self.scope(in_source)? {
             if replace {
@@ -104,7 +104,8 @@ impl Target {
         Ok(())
     }
 
-    /// The database for the keys of a source database, which is claimed on its first use.
+    /// The mesh's database for a source database. The first call reserves it for the migration, and fails if it has a key that
+    /// matches `--match`.
     pub fn claim(&mut self, from: u64) -> Result<Database> {
         let to = self.selection.databases.target(from)?;
         if !self.claimed.contains(&to) {
@@ -126,14 +127,14 @@ impl Target {
         Ok(None)
     }
 
-    /// Whether a claimed database has a selected key.
+    /// Whether any database that the migration has reserved holds a key that matches `--match`.
     pub fn has_keys(&mut self) -> Result<bool> {
         self.claimed()
             .into_iter()
             .try_fold(false, |found, (_, database)| Ok(found || self.any_key(database)?.is_some()))
     }
 
-    /// Fails unless the mesh serves every claimed database.
+    /// Fails unless the mesh serves every database that the migration has reserved.
     pub fn check_available(&mut self) -> Result<()> {
         self.claimed().into_iter().try_for_each(|(_, database)| self.call(database, &["DBSIZE"]).map(drop))
     }
@@ -147,17 +148,17 @@ impl Target {
         Error::Input(format!("database {to} of the mesh already has keys, such as {key}; {advice}"))
     }
 
-    /// The claimed databases of the mesh, each after its source database.
+    /// The databases that the migration has reserved, as pairs of the source's number and the mesh's database.
     pub fn claimed(&self) -> Vec<(u64, Database)> {
         self.selection.databases.pairs().filter(|(_, to)| self.claimed.contains(to)).collect()
     }
 
-    /// Deletes the selected keys of every claimed database.
+    /// Deletes the keys that match `--match` from every database that the migration has reserved.
     pub fn clear_all(&mut self) -> Result<()> {
         self.claimed().into_iter().try_for_each(|(_, database)| self.clear(database))
     }
 
-    /// Deletes the selected keys of a database.
+    /// Deletes the keys that match `--match` from a database of the mesh.
     pub fn clear(&mut self, database: Database) -> Result<()> {
         match self.selection.patterns.is_all() {
             true => self.write(database, &["FLUSHDB"]),
@@ -170,7 +171,7 @@ impl Target {
         if keys.is_empty() { Ok(()) } else { self.write(database, &arguments) }
     }
 
-    /// Visits the selected keys of a database in pages.
+    /// Visits the keys of a database of the mesh that match `--match`, a page at a time.
     pub fn scan(
         &mut self,
         database: Database,
@@ -183,7 +184,7 @@ impl Target {
         Ok(())
     }
 
-    /// Reads keys, and keeps what `reduce` makes of each.
+    /// Dumps keys of the mesh. Each dump is passed through `reduce` as it arrives, so that only the results stay in memory.
     pub fn dump<T>(&mut self, database: Database, keys: &[Bytes], reduce: impl Fn(Dump) -> T) -> Result<Vec<T>> {
         let commands = keys.iter().flat_map(|key| [&b"DUMP"[..], b"PEXPIRETIME"].map(|name| command(&[name, key])));
         let commands = commands.collect::<Vec<_>>().concat();

@@ -12,9 +12,9 @@ use super::{Error, Result, report_failure};
 /// Who asked for the cut-over.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Requester {
-    /// A signal or a flag. A script learns of a failure from the exit code.
+    /// SIGUSR1 or `--cut-over`. A script learns of a failed cut-over from the exit code.
     Script,
-    /// A line on the terminal. A person can try again.
+    /// `cutover` typed on the terminal. After a failed cut-over, the person can try again.
     Terminal,
 }
 
@@ -73,7 +73,8 @@ impl Triggers {
         self.by_script.store(true, Ordering::Relaxed);
     }
 
-    /// A script's request stays, so that it outlasts a restart of the copy.
+    /// Who has asked for the cut-over, if anyone. A terminal's request is consumed; a script's stays, so that it outlasts a
+    /// restart of the copy.
     pub fn cut_over_request(&self) -> Option<Requester> {
         match self.by_script.load(Ordering::Relaxed) {
             true => Some(Requester::Script),
@@ -82,7 +83,8 @@ impl Triggers {
     }
 }
 
-/// Reading the terminal would stop such a job. After the name, `stat` has the process group third and the terminal's group sixth.
+/// Whether this process is a background job, which reading the terminal would stop. In `/proc/self/stat`, the third field after
+/// the name is the process group, and the sixth the terminal's foreground group.
 fn is_background_job() -> bool {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();

@@ -16,10 +16,10 @@ use super::target::Target;
 use super::{Result, libraries};
 use crate::backup::scalars::Blob;
 
-/// Further differences are only counted.
+/// The most differences that are listed. Further ones are only counted.
 const MAX_LISTED: u64 = 1_000;
 
-/// For a source that reports only the time to live.
+/// How far expiry times may differ if the source reports only a key's remaining TTL, as before Redis 7.0.
 const INEXACT_EXPIRY_TOLERANCE_MS: u64 = 2_000;
 
 type Summarized = Result<Option<Summary>, DecodeError>;
@@ -30,7 +30,7 @@ struct Comparison {
     differences: u64,
 }
 
-/// Returns whether the sides are equal.
+/// Compares the source with the mesh and prints the differences. Returns whether there are none.
 pub fn run(source: &mut Source, target: &mut Target, json: bool) -> Result<bool> {
     let mut comparison = Comparison { json, keys: 0, differences: 0 };
     let patterns = target.selection.patterns.clone();
@@ -58,7 +58,8 @@ pub fn run(source: &mut Source, target: &mut Target, json: bool) -> Result<bool>
 }
 
 impl Comparison {
-    /// Keys that differ are read a second time, because they may have expired between the two reads.
+    /// Compares a page of keys. Those that differ are read a second time, because they may have expired between the reads of the
+    /// two sides.
     fn compare(
         &mut self,
         source: &mut Source,

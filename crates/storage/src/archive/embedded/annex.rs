@@ -21,11 +21,11 @@ pub const BLOCK: u64 = 16 << 10;
 /// This bit in a segment number marks a segment in the annex. The lower bits are its block index, which limits the file to 128 GiB.
 const IN_ANNEX: u64 = 1 << (SEGMENT_BITS - 1);
 
-/// The annex file and its allocation map.
+/// The value log file, and the map of which parts of it are in use.
 #[derive(Debug)]
 pub struct Annex {
     file: Arc<dyn StorageBackend>,
-    /// The byte ranges in use, each with the number of its append, sorted by offset.
+    /// The byte ranges in use, sorted by offset, each with the number of the append that wrote it.
     extents: Vec<(Range<u64>, u64)>,
 }
 
@@ -70,7 +70,7 @@ impl Annex {
         self.file.sync_data()
     }
 
-    /// Marks the extent of a committed append as used, given the append's last piece.
+    /// Marks the bytes of a committed append as used. `last` locates the append's last run of changes, and so the extent's end.
     pub fn mark_used(&mut self, last: Location) {
         let Some(start) = start_of(last.segment) else { return };
         let place = self.extents.partition_point(|(extent, _)| extent.start < start);

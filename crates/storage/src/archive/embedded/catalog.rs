@@ -24,7 +24,7 @@ const BUSY_FACTOR: u64 = 4;
 /// The number of low bits in a segment number that index the segment within its append.
 pub const SEGMENT_BITS: u32 = 24;
 
-/// The number of an append's first segment.
+/// The number of an append's first log segment. The append's number forms the high bits.
 pub fn first_segment(append: u64) -> u64 {
     append << SEGMENT_BITS
 }
@@ -39,10 +39,10 @@ pub fn append_of(segment: u64) -> u64 {
     segment >> SEGMENT_BITS
 }
 
-/// The mask of the bits that number a base's pieces. The higher bits hold the range.
+/// The low bits of a key in the `bases` table, which number the pieces of a range's compacted data. The high bits hold the range.
 pub const BASE_PIECE_MASK: u64 = (1 << 48) - 1;
 
-/// The piece numbers reserved for a range's bases.
+/// The keys of the `bases` table that are reserved for this range's compacted data.
 pub fn bases(range: RangeId) -> RangeInclusive<u64> {
     let first = u64::from(range.0) << 48;
     first..=first | BASE_PIECE_MASK
@@ -56,7 +56,7 @@ pub struct RangeUpdate {
     pub reset: bool,
     pub fence: Epoch,
     pub copy: Option<ArchivedCopy>,
-    /// Where the changes are.
+    /// Where in the log this append's changes to the range are stored.
     pub pieces: Locations,
 }
 
@@ -69,12 +69,12 @@ pub struct RangeState {
     pub copy: Option<ArchivedCopy>,
     /// The compacted data, up to and including the append `compacted_through`.
     pub base: Base,
-    /// The last append that the base and the range's row in the `entries` table reflect.
+    /// The number of the last append that is included in `base` and in the range's row in the `entries` table.
     pub compacted_through: u64,
-    /// The locations of the changes appended since, oldest first.
+    /// The log locations of the changes appended since the last compaction, oldest first.
     pub tail: Vec<Location>,
     pub tail_bytes: u64,
-    /// The part of `tail_bytes` that was written by the append that reset the range.
+    /// The part of `tail_bytes` that comes from the append that last rewrote the range from scratch.
     pub reset_bytes: u64,
     /// The description of the corruption, if the copy is known to be damaged.
     pub damage: Option<String>,
@@ -92,7 +92,7 @@ pub struct Base {
 }
 
 impl Base {
-    /// An empty base whose first piece will have this number.
+    /// An empty base (sorted run) whose first redb value will have the key `first`.
     pub fn before(first: u64) -> Self {
         Self { first, end: first, bytes: 0, is_legacy: false }
     }
@@ -101,9 +101,9 @@ impl Base {
 /// An append that is still in the log.
 #[derive(Clone, Copy, Debug, Default)]
 struct Append {
-    /// The number of its pieces that some range's tail still refers to.
+    /// How many uncompacted runs of changes still refer to this append. At 0 it can be deleted.
     needed: usize,
-    /// The total bytes appended before it.
+    /// The total size of all earlier appends, in bytes.
     before: u64,
 }
 
@@ -112,7 +112,7 @@ struct Append {
 pub enum Waste {
     /// An append that no range needs any more.
     Log(RangeInclusive<u64>),
-    /// Pieces of bases.
+    /// Keys of the `bases` table: compacted data that has been replaced.
     Bases(RangeInclusive<u64>),
 }
 
@@ -183,7 +183,8 @@ impl Catalog {
             let bytes = pieces.iter().map(|piece| u64::from(piece.length)).sum::<u64>();
             stored.tail_bytes += bytes;
             stored.reset_bytes += if reset { bytes } else { 0 };
-            // An update without changes gets an empty piece, which keeps its metadata in the log until the range is compacted.
+            // An update that changes no key gets an empty location, so that its header stays in the log until the range is
+            // compacted.
             let placeholder = Location { segment: first_segment(append), from: 0, length: 0 };
             let pieces = if pieces.is_empty() { [placeholder].into() } else { pieces };
             self.appends.entry(append).or_default().needed += pieces.len();
@@ -219,7 +220,7 @@ impl Catalog {
     /// log is several times the size of all copies. Replicas rewrite small copies from memory before that (`keyval_machines::chain`).
     pub fn due_for_compaction(&self, sizes: &Sizes, busy: bool) -> Vec<RangeId> {
         let times = if busy { BUSY_FACTOR } else { 1 };
-        // Fast path, as this runs after every append: no tail is longer than the log.
+        // Fast path, as this runs after every append: no range can have more uncompacted bytes than the whole log.
         if self.log_bytes() <= sizes.tail.min(sizes.log) * times {
             return Vec::new();
         }
@@ -253,7 +254,8 @@ impl Catalog {
             .collect()
     }
 
-    /// Switches a range to a new durable base, which includes the first `pieces` pieces of its tail.
+    /// Switches a range to its newly written base (sorted run), and releases the first `pieces` log entries that were merged into
+    /// it.
     pub fn finish_compaction(&mut self, range: RangeId, base: Base, pieces: usize) {
         let stored = self.ranges.entry(range);
         stored.compacted_through = stored.last_append_of(pieces);
@@ -263,14 +265,15 @@ impl Catalog {
         let gone: Vec<Location> = stored.tail.drain(..pieces).collect();
         stored.tail_bytes -= gone.iter().map(|piece| u64::from(piece.length)).sum::<u64>();
         stored.base = base;
-        // The append that reset the range, if any, was at the start of the tail and is now in the base.
+        // The append that reset the range, if any, was the oldest uncompacted one, so `base.bytes` now counts its bytes.
         stored.reset_bytes = 0;
         release(&gone, &mut self.appends, &mut self.waste);
     }
 }
 
 impl RangeState {
-    /// The state of a range seen for the first time. It counts as damaged until an update resets it, as its first update should.
+    /// The state of a range seen for the first time. Its first update must be a reset; until one arrives, the range counts as
+    /// damaged.
     fn uninitialized(range: RangeId) -> Self {
         let first = *bases(range).start();
         let damage = Some("its first write is missing".into());
@@ -282,7 +285,8 @@ impl RangeState {
         self.base.bytes + self.reset_bytes
     }
 
-    /// A prefix of the tail of about `most` bytes. It never splits an append, because replay skips or applies an append as a whole.
+    /// The range's oldest uncompacted changes, about `most` bytes of them. An append is never split, because replay skips or
+    /// applies it as a whole.
     pub fn tail_prefix(&self, most: u64) -> &[Location] {
         let mut bytes = 0;
         let appends = self.tail.chunk_by(|one, next| append_of(one.segment) == append_of(next.segment));
@@ -310,12 +314,12 @@ impl RangeState {
         self.damage = None;
     }
 
-    /// The last append that is compacted once the first `pieces` pieces of the tail are.
+    /// The value that `compacted_through` takes once the first `pieces` entries of `tail` are compacted.
     fn last_append_of(&self, pieces: usize) -> u64 {
         self.tail[..pieces].last().map_or(self.compacted_through, |last| append_of(last.segment))
     }
 
-    /// Encodes the range's row for the `entries` table, given a base that includes the first `pieces` pieces of the tail.
+    /// Encodes the range's row for the `entries` table, given a `base` that includes the first `pieces` entries of `self.tail`.
     pub fn write(&self, encoded: &mut Vec<u8>, base: Base, pieces: usize) {
         put_number(encoded, self.fence.0);
         put_copy(encoded, self.copy);

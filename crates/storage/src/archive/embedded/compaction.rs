@@ -20,19 +20,19 @@ use super::store::{Fault, Snapshot, damaged};
 #[derive(Debug)]
 pub struct Compaction {
     pub range: RangeId,
-    /// The range's base when the compaction started.
+    /// The range's base (its compacted, sorted data) when the compaction started.
     old: Base,
-    /// The pieces of the tail that are being compacted.
+    /// The log locations of the changes that are being merged into the base.
     tail: Vec<Location>,
     /// How many pieces of `tail` have been read.
     read: usize,
-    /// The changes read from the tail.
+    /// The logged changes that have been read from `tail` so far.
     tail_changes: SortedChanges,
-    /// The next piece of the old base.
+    /// The redb key of the next piece of the old base to read.
     next: u64,
     /// The key hash that the merge has reached in the old base.
     hash: u64,
-    /// The tail's net effect on the keys with that hash, sorted by key.
+    /// The net effect of the logged changes on each key whose hash is `hash`, sorted by key.
     pending: Vec<(RecordKey, NetEffect)>,
     /// The part of the new base that is written so far.
     pub new: Base,
@@ -50,7 +50,7 @@ impl Compaction {
         Self { range, old, tail, read: 0, tail_changes, next: old.first, hash: 0, pending, new, segments }
     }
 
-    /// How many pieces of the tail the new base contains.
+    /// How many of the range's uncompacted log entries this compaction merges.
     pub fn pieces(&self) -> usize {
         self.tail.len()
     }
@@ -64,7 +64,8 @@ impl Compaction {
     pub fn step(&mut self, snapshot: &Snapshot, budget: &mut usize) -> Result<bool, Fault> {
         while *budget > 0 {
             if self.old.is_legacy && self.next < self.old.end {
-                // A base of the legacy format is not sorted by hash, so it is treated as the start of the tail.
+                // A base of the legacy format is not sorted by hash, so it cannot be merged as a stream. Sort it with the logged
+                // changes, as the oldest of them.
                 spend(budget, self.push(snapshot.base(self.range, self.next)?)?);
                 self.next += 1;
             } else if let Some(place) = self.tail.get(self.read).copied() {
@@ -92,7 +93,7 @@ impl Compaction {
         Ok(false)
     }
 
-    /// Takes the pieces produced since the last call, for the caller to store.
+    /// Takes the finished redb values of the new base, with their keys, for the caller to store.
     pub fn take(&mut self) -> Vec<(u64, Vec<u8>)> {
         let pieces = self.segments.take_full();
         self.new.bytes += pieces.iter().map(|(_, piece)| piece.len() as u64).sum::<u64>();
@@ -106,7 +107,7 @@ impl Compaction {
         Ok(length)
     }
 
-    /// Merges one piece of the old base with the tail's changes to its keys and to new keys between them.
+    /// Merges one redb value of the old base with the logged changes to its keys, and to new keys that sort between them.
     fn merge(&mut self, encoded: &Bytes) -> Result<(), Fault> {
         let mut reader = Reader::new(&encoded[..]);
         while !reader.is_at_end() {
@@ -129,7 +130,7 @@ impl Compaction {
         Ok(())
     }
 
-    /// Writes the tail's keys that sort before `hash`, and makes those with exactly this hash pending.
+    /// Writes the changed keys whose hash is below `hash` to the new base, and loads those with exactly this hash into `pending`.
     fn advance_to(&mut self, hash: u64) {
         while self.hash < hash {
             self.write_pending();
@@ -143,7 +144,7 @@ impl Compaction {
         }
     }
 
-    /// Takes the pending change of this key, so that it is not written a second time.
+    /// Takes this key's change from `pending`, leaving a deletion in its place so that the key is not written a second time.
     fn take_pending(&mut self, key: &[u8], is_element: bool) -> Option<(Bytes, NetEffect)> {
         let place = self
             .pending
@@ -153,7 +154,7 @@ impl Compaction {
         Some((key.bytes.clone(), std::mem::replace(newest, NetEffect::Deleted)))
     }
 
-    /// Writes the pending keys, which the old base does not have. Returns their size in bytes.
+    /// Writes the keys left in `pending`, which the old base does not have, to the new base. Returns their size in bytes.
     fn write_pending(&mut self) -> usize {
         let mut bytes = 0;
         for (key, newest) in self.pending.drain(..) {

@@ -34,7 +34,7 @@ const MAX_SPARE_BYTES: usize = 4 << 20;
 /// While clients are busy, obsolete appends are deleted only once there are this many, to save transactions.
 const MIN_APPENDS_TO_DELETE: usize = 8;
 
-/// A compaction step reads the largest value and writes it again.
+/// Caps the estimate of `step_bytes`. A compaction step reads one value and writes it again, and a value is at most 512 MiB.
 const MAX_STEP_BYTES: u64 = 1 << 30;
 
 /// The archive's open files and the in-memory state that describes them.
@@ -47,7 +47,7 @@ pub struct OpenArchive {
     next: u64,
     /// The compaction that the last step left unfinished.
     compaction: Option<Compaction>,
-    /// The number of the first piece that the unfinished compaction has stored.
+    /// The first redb key that the unfinished compaction has written, so that its output can be deleted if it is abandoned.
     unfinished: Option<u64>,
     /// The checksum over the keys that redb must contain, as stored in [`META`]. See [`store::entry_key_sum`].
     key_sum: u64,
@@ -56,7 +56,7 @@ pub struct OpenArchive {
     wal_buffer: WalBuffer,
     annex: Annex,
     readers: Readers,
-    /// A reusable buffer for the next segment of the annex.
+    /// A reusable buffer for the next write to the annex (the value log).
     spare: Vec<u8>,
     /// Whether no urgent compaction work remained after the last step, and nothing has been stored since.
     is_caught_up: bool,
@@ -113,7 +113,7 @@ impl OpenArchive {
         &self.catalog.ranges
     }
 
-    /// How many bytes of changes are not in a base yet.
+    /// How many bytes of changes have not been compacted yet, including those in the write-ahead log.
     pub fn uncompacted_bytes(&self) -> u64 {
         self.catalog.ranges.values().map(|stored| stored.tail_bytes).sum::<u64>() + self.wal_buffer.bytes() as u64
     }
@@ -140,7 +140,8 @@ impl OpenArchive {
         Ok(())
     }
 
-    /// Writes the changes durably to the annex. `None` if they should go to redb instead, which may have free pages on a full disk.
+    /// Writes the changes durably to the annex (the value log). `None` if they should go to redb instead: they are small, a
+    /// snapshot is open, or the write failed. redb may still have free pages on a full disk.
     fn write_to_annex(&mut self, fragments: &[Fragment<'_>]) -> Option<Vec<RangeUpdate>> {
         let most = fragments.iter().map(|(_, encoded)| piece::CHECKSUM + encoded.max_encoded_len()).sum();
         if most <= self.sizes.annex || self.readers.any() {
@@ -175,7 +176,8 @@ impl OpenArchive {
         self.log(vec![RangeUpdate { range, reset, fence: epoch, copy, pieces: piece::Locations::new() }], Vec::new())
     }
 
-    /// Packs the changes that no reset supersedes into segments, and returns the append's header. The input must be sorted by range.
+    /// Packs the changes into log segments, skipping those that a later reset discards, and returns the append's header.
+    /// `fragments` must be sorted by range.
     fn write_all(&self, fragments: &[Fragment<'_>], segments: &mut SegmentWriter) -> Vec<RangeUpdate> {
         let ranges = fragments.chunk_by(|(one, _), (next, _)| one.range == next.range);
         let mut updates = Vec::with_capacity(ranges.clone().count());
@@ -261,7 +263,8 @@ impl OpenArchive {
         let bytes = records.iter().map(|record| record.changes.bytes()).sum::<usize>();
         if let Some(wal) = self.wal.as_mut().filter(|_| bytes <= self.sizes.wal_entry) {
             let wal_entry = WalEntry::of(records);
-            // A failed write may leave a partial entry. The transaction below takes its sequence number, so replay ignores it.
+            // A failed write may leave a partial entry. The redb transaction of `put` then takes the same sequence number, so
+            // replay ignores that entry.
             if wal.has_room(wal_entry.payload_len()) && wal.write(wal_entry).is_ok() {
                 self.wal_buffer.add(records);
                 self.wal_buffer.fences.extend(fences);
@@ -271,7 +274,8 @@ impl OpenArchive {
         self.put(records)
     }
 
-    /// Marks the new format durably before the first change that an older version would take for damage reaches any of the files.
+    /// Durably raises the stored format before the first change of a collection is written, because an older version would take
+    /// that change for corruption.
     fn raise_format(&mut self, records: &[Record]) -> Result<(), Fault> {
         if self.has_data_types || !records.iter().flat_map(|record| record.changes.segments()).any(needs_data_types) {
             return Ok(());
@@ -289,7 +293,8 @@ impl OpenArchive {
         if self.wal_buffer.is_empty() { Ok(()) } else { self.put(&[]) }
     }
 
-    /// Refuses records that are fenced or that change a damaged copy. Returns the fences that the records set.
+    /// Refuses records whose epoch is below their range's fence (its lowest accepted epoch), or that change a damaged copy.
+    /// Returns the fences that the records set.
     fn validate(&self, records: &[Record]) -> Result<Fences, Fault> {
         let mut fences = Fences::new();
         for RecordHeader { range, copy, resets } in records.iter().map(RecordHeader::of) {
@@ -381,7 +386,7 @@ impl OpenArchive {
                     RangeState { base: Base::before(end), ..RangeState::default() }
                 }
             };
-            // There may be older bases, if the process ended before they were deleted.
+            // Older compacted data of the range may remain, if the process ended before deleting it.
             if stored.base.first > *bases(range).start() {
                 self.catalog.waste.push_back(Waste::Bases(*bases(range).start()..=stored.base.first - 1));
             }
@@ -448,7 +453,8 @@ impl OpenArchive {
         Ok(more)
     }
 
-    /// The size of the largest range stands in for that of the largest value, which is not recorded.
+    /// Estimates the most bytes that the next compaction step rewrites. A step cannot split a value, and the size of the largest
+    /// value is not recorded, so the size of the largest range is used.
     pub fn step_bytes(&self, busy: bool) -> usize {
         if busy && (self.is_caught_up || self.compaction.is_none() && self.due(busy).is_empty()) {
             return 0;
@@ -457,7 +463,7 @@ impl OpenArchive {
         largest.unwrap_or(0).min(MAX_STEP_BYTES) as usize
     }
 
-    /// The bases and the log, including the gaps in the annex.
+    /// The bytes that the compacted data and the log take, including the free gaps in the value log.
     fn used_bytes(&self) -> u64 {
         self.catalog.base_bytes() + self.catalog.log_bytes().max(self.annex.end())
     }
@@ -509,7 +515,7 @@ impl OpenArchive {
             // The damage is reported once. Compaction then skips the range until it is reset.
             let what = if let ArchiveError::Damaged { what, .. } = &error { what.clone() } else { error.to_string() };
             self.catalog.ranges.entry(range).damage = Some(what);
-            // Pending fences would let further changes bypass the damage check, so clear them with a checkpoint.
+            // `validate` skips the damage check for ranges listed in `wal_buffer.fences`. A checkpoint empties that list.
             self.checkpoint()?;
             return Err(Fault::Refused(error));
         }
@@ -590,7 +596,7 @@ fn put_checkpoint(meta: &mut Table<'_, &'static str, u64>, number: u64) -> Resul
     Ok(())
 }
 
-/// Reads only the kind and the lengths of each change.
+/// Whether any of these changes requires `DATA_TYPES_FORMAT`. Reads only the kind and the lengths of each change.
 fn needs_data_types(encoded: ChangeSegment<'_>) -> bool {
     match encoded {
         ChangeSegment::Small(packed) => {
@@ -605,7 +611,7 @@ fn corrupt(what: &str) -> Fault {
     Fault::Store(redb::Error::Corrupted(what.into()))
 }
 
-/// Writes a range's row of the `entries` table. Returns what that adds to the key sum.
+/// Writes a range's row of the `entries` table. Returns what that adds to `key_sum`, the checksum over redb's keys.
 fn put_entry(
     transaction: &WriteTransaction,
     range: RangeId,

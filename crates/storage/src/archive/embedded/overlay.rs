@@ -22,7 +22,8 @@ pub struct Overlay<F> {
 #[derive(Debug)]
 struct State {
     length: u64,
-    /// How much of the underlying file has never been truncated away. Zeros follow.
+    /// How many bytes of the underlying file still show through. Truncation lowers it, and unchanged bytes beyond it read as
+    /// zeros.
     visible: u64,
     /// The changed pages, by offset.
     pages: BTreeMap<u64, Vec<u8>>,
@@ -46,7 +47,7 @@ impl<F: StorageBackend> Overlay<F> {
     }
 }
 
-/// The pages that a span of the file touches: each page's offset, and the common bytes as indices into the page and into the span.
+/// Splits a span of the file by page. Yields each page's offset, and the overlap as indices into the page and into the span.
 fn pages_of(offset: u64, length: usize) -> impl Iterator<Item = (u64, Range<usize>, Range<usize>)> {
     let end = offset + length as u64;
     (offset - offset % PAGE_BYTES..end).step_by(PAGE_BYTES as usize).map(move |page| {

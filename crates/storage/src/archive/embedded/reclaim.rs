@@ -3,7 +3,7 @@
 //! Two steps do that. A *pass* compacts every range, which empties the log and the annex and drops deleted keys. Then redb moves its
 //! pages to the front of its file and truncates it.
 
-/// Waste below this size is not worth a pass.
+/// Fewer wasted bytes than this are not worth compacting every range.
 const MIN_WASTE: u64 = 1 << 20;
 
 /// Free space in the redb file below this size is not worth moving pages.
@@ -14,16 +14,16 @@ const MAX_MOVED: u64 = 64 << 20;
 
 #[derive(Debug, Default)]
 pub struct Reclaim {
-    /// The pass in progress compacts the appends before this one.
+    /// Set while all ranges are being compacted to free space: the appends with lower numbers are to be compacted.
     pass: Option<u64>,
-    /// What the last pass left beyond the size of the live data. Another pass would not remove it either.
+    /// The bytes beyond the size of the live data that the last full compaction left. Another one would not free them either.
     residue: u64,
-    /// The content and the size on disk of the redb file after it was last shrunk.
+    /// The bytes of data in the redb file, and its size on disk, after it was last shrunk.
     shrunk: Option<(u64, u64)>,
 }
 
 impl Reclaim {
-    /// Starts a pass if `used` is half as much again as `live`. So a pass rewrites at most twice as much as it frees.
+    /// Starts compacting all ranges if `used` exceeds 1.5 times `live`. That rewrites at most twice as many bytes as it frees.
     pub fn plan_pass(&mut self, used: u64, live: u64, next_append: u64) {
         if used > (live + self.residue) * 3 / 2 + MIN_WASTE {
             self.pass.get_or_insert(next_append);
@@ -34,7 +34,7 @@ impl Reclaim {
         self.pass
     }
 
-    /// Nothing is left to compact.
+    /// Called when nothing is left to compact. Remembers how many bytes compaction could not free.
     pub fn finish_pass(&mut self, used: u64, live: u64) {
         let residue = used.saturating_sub(live);
         self.residue = if self.pass.take().is_some() { residue } else { residue.min(self.residue) };

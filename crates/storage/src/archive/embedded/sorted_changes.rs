@@ -10,7 +10,7 @@ use twox_hash::XxHash3_64;
 
 use super::super::latest::{Latest, NetEffect, RecordKey, effect};
 
-/// The sort key of a base, never 0. Changing this function changes the on-disk format.
+/// The hash by which a range's compacted keys are sorted, never 0. Changing this function changes the on-disk format.
 pub fn hash(key: &[u8]) -> u64 {
     XxHash3_64::oneshot(key) | 1
 }
@@ -22,7 +22,7 @@ pub struct SortedChanges {
     marks: Vec<Mark>,
     /// The length of the prefix of `marks` that consists of sorted runs.
     sorted: usize,
-    /// The index of the first mark that has not been taken.
+    /// The index in `marks` of the first change that `take` has not returned yet.
     next: usize,
 }
 
@@ -60,7 +60,7 @@ impl SortedChanges {
         self.marks.sort();
     }
 
-    /// The next hash.
+    /// The hash of the keys that `take` returns next, or `None` at the end.
     pub fn peek(&self) -> Option<u64> {
         self.marks.get(self.next).map(|mark| mark.hash)
     }

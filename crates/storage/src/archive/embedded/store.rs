@@ -24,10 +24,10 @@ use super::catalog::BASE_PIECE_MASK;
 /// write-ahead log. Format 2 sorted a base by key instead of by hash.
 const STRINGS_FORMAT: u64 = 5;
 
-/// The format from the first change of a collection on.
+/// The format of an archive once it has stored a collection. Release 0.1.0 cannot open it.
 pub const DATA_TYPES_FORMAT: u64 = 6;
 
-/// The first format, which had no usable key sum.
+/// The first format, whose checksum over redb's keys (see `entry_key_sum`) is not usable.
 const FIRST_FORMAT: u64 = 1;
 
 /// Named numbers:
@@ -39,9 +39,10 @@ const FIRST_FORMAT: u64 = 1;
 pub const META: TableDefinition<&str, u64> = TableDefinition::new("meta");
 /// The state of each range as of its last compaction.
 pub const ENTRIES: TableDefinition<u16, &[u8]> = TableDefinition::new("entries");
-/// Pieces of bases.
+/// The compacted data of each range (its base), split into numbered pieces.
 pub const BASES: TableDefinition<u64, &[u8]> = TableDefinition::new("bases");
-/// The appends since, in order. Each has two copies of its header, then its segments unless they are in the annex.
+/// The appends that are not compacted yet, in order. Each has two copies of its header, then its changes unless those are in the
+/// value log.
 pub const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 
 /// The file of the write-ahead log.
@@ -89,7 +90,8 @@ pub struct Snapshot {
     _reader: Weak<()>,
 }
 
-/// Counts the open snapshots, even across a reopening of the store. The annex is not versioned, so it must not change while any exist.
+/// Counts the open snapshots, even across a reopening of the store. The value log (annex) has no versions, so it must not change
+/// while any exist.
 #[derive(Clone, Debug, Default)]
 pub struct Readers(Arc<()>);
 
@@ -116,7 +118,7 @@ impl Snapshot {
         })
     }
 
-    /// Reads and verifies a piece of the log, and returns its encoded changes.
+    /// Reads and verifies one range's run of changes in the log, and returns it still encoded.
     pub fn piece(&self, range: RangeId, place: Location) -> Result<Bytes, Fault> {
         let Location { segment: number, from, length } = place;
         if length == 0 {
@@ -138,7 +140,7 @@ impl Snapshot {
         piece::unseal(piece, range, number).map(Bytes::copy_from_slice).map_err(|what| damaged(&what))
     }
 
-    /// Reads and verifies a piece of a base, and returns its encoded changes.
+    /// Reads and verifies one redb value of a range's compacted data, and returns its encoded changes.
     pub fn base(&self, range: RangeId, number: u64) -> Result<Bytes, Fault> {
         let damaged = |what: &str| damaged(range, format!("piece {number:x} of its base {what}"));
         let piece = self.bases.get(number)?.ok_or_else(|| damaged("is missing"))?;

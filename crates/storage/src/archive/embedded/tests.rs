@@ -105,7 +105,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
-    /// Holds for any interleaving of compactions and reopenings.
+    /// The two archives agree for any interleaving of appends, compactions and reopenings.
     #[test]
     fn the_embedded_archive_matches_the_in_memory_one(steps in vec(any_step(), 0..40)) {
         let (mut files, model) = (Files::default(), Memory::default());
@@ -248,7 +248,8 @@ fn a_corrupt_byte_loses_one_range_and_is_reported() {
             let Some(()) = flip(&disk, table, victim) else { break };
             let archive = disk.open().expect("opens");
             let damaged = archive.check().expect("can be read");
-            // Append headers are stored twice. A row or a piece belongs to one range, and a small segment to one or two.
+            // One corrupt value damages at most two ranges: append headers are stored twice, and only a log segment is shared by
+            // ranges.
             assert!(damaged.len() <= 2, "{table} {victim}: {damaged:?}");
             kinds[kind] += damaged.len();
             for (range, content) in &whole {

@@ -49,7 +49,7 @@ pub struct Wal {
 /// The entries found when the log is opened.
 #[derive(Debug, PartialEq)]
 pub struct Replay {
-    /// Their records, in order. `None` if an entry is unreadable, which makes the later ones useless.
+    /// The records of the entries, in order. `None` if an entry is unreadable, which makes the later ones useless.
     pub records: Option<Vec<Record>>,
     /// The last sequence number in use.
     pub last: u64,

@@ -21,7 +21,7 @@ pub struct RecordHeader {
 /// A record's header with some of its encoded changes.
 pub type Fragment<'a> = (RecordHeader, ChangeSegment<'a>);
 
-/// The fences of ranges that were reset or moved to a later epoch. None of these ranges is damaged.
+/// The lowest epoch still accepted for each range that was reset or moved to a later epoch. None of these ranges is damaged.
 pub type Fences = BTreeMap<RangeId, Epoch>;
 
 /// The contents of the write-ahead log.
@@ -29,7 +29,7 @@ pub type Fences = BTreeMap<RangeId, Epoch>;
 pub struct WalBuffer {
     headers: Vec<(RecordHeader, Range<usize>)>,
     encoded: Vec<u8>,
-    /// Overrides the catalog's fences for these ranges.
+    /// The lowest accepted epochs that the buffered records have set. They override those in the catalog.
     pub fences: Fences,
 }
 
@@ -43,7 +43,7 @@ impl RecordHeader {
     }
 }
 
-/// Splits a record into one or more fragments.
+/// Splits a record into its runs of encoded changes, each with the record's header. Yields at least one.
 pub fn fragments(record: &Record) -> impl Iterator<Item = Fragment<'_>> {
     // The changes of a dropped copy are irrelevant.
     let (header, mut texts) = (RecordHeader::of(record), record.changes.segments().filter(|_| record.copy.is_some()));

@@ -28,7 +28,7 @@ const UPSERT_COPIES: &str = "INSERT INTO keyval_copies (node, mesh, range, fence
         whole = EXCLUDED.whole, checksum = EXCLUDED.checksum, current = true, written = now()
     RETURNING copy, EXISTS (SELECT FROM keyval_keys WHERE copy = -keyval_copies.copy) AS has_extended_rows";
 
-/// An inserted row has no `xmax`. An overwritten one has that of this transaction, which locked it.
+/// Upserts rows, and adds the new ones to their copy's row count. `xmax` is 0 only for a row that was inserted, not overwritten.
 const PUT: &str = "WITH put AS (
         INSERT INTO keyval_keys (copy, key, value, expires, checksum) SELECT * FROM unnest($1, $2, $3, $4, $5)
         ON CONFLICT (copy, key) DO UPDATE SET value = EXCLUDED.value, expires = EXCLUDED.expires, checksum = EXCLUDED.checksum
@@ -54,7 +54,7 @@ pub struct Batch<'a>(BTreeMap<RangeId, Update<'a>>);
 #[derive(Default)]
 struct Update<'a> {
     records: Vec<&'a Record>,
-    /// The first and the last epoch among them.
+    /// The epochs of the first and the last of these records.
     epochs: Option<(Epoch, Epoch)>,
 }
 
@@ -62,12 +62,12 @@ struct Update<'a> {
 struct Plan {
     fence: Epoch,
     copy: Option<ArchivedCopy>,
-    /// `reset` says that the stored rows are deleted first.
+    /// The net changes to write. If `changes.reset` is set, the copy's stored rows are deleted first.
     changes: Latest,
 }
 
 impl Update<'_> {
-    /// Whether the result is independent of the stored rows.
+    /// Whether a record drops or clears the copy, so that the result does not depend on the stored rows.
     fn replaces_copy(&self) -> bool {
         let clears = |record: &Record| record.changes.iter().next() == Some(Change::Clear);
         self.records.iter().any(|record| record.copy.is_none() || clears(record))
@@ -85,7 +85,7 @@ impl Update<'_> {
 }
 
 impl<'a> Batch<'a> {
-    /// Fails if the epochs of a range decrease.
+    /// Groups the records by range. Fails if the epochs of a range decrease.
     pub fn new(records: &'a [Record]) -> Result<Self, ArchiveError> {
         let mut updates = BTreeMap::<RangeId, Update<'_>>::new();
         for record in records {
@@ -120,7 +120,8 @@ pub struct Append<'a> {
 impl Append<'_> {
     pub fn write(mut self, batch: &Batch<'_>) -> Result<(), Fault> {
         let plans = self.lock_and_check(batch)?;
-        // Collections exist only above feature level 3, and can arrive before this node learns of that level.
+        // Collections need format 3. A write of one proves that the mesh has committed feature level 3, even if this node has not
+        // learnt that yet.
         if !*self.is_migrated && plans.values().any(|plan| has_collections(&plan.changes)) {
             schema::migrate(self.transaction, self.node, self.mesh)?;
             *self.is_migrated = true;
@@ -144,7 +145,8 @@ impl Append<'_> {
         self.write_rows(&rows)
     }
 
-    /// Refuses a batch that is fenced, or that changes a copy which is not as this node left it.
+    /// Locks the rows of the batch's copies. Refuses a batch with an outdated epoch, or one that changes a copy which is not as
+    /// this node last wrote it.
     fn lock_and_check(&mut self, batch: &Batch<'_>) -> Result<BTreeMap<RangeId, Plan>, Fault> {
         let query = format!(
             "SELECT {COLUMNS}, fence, current FROM keyval_copies WHERE node = $1 AND range = ANY($2) FOR UPDATE"
@@ -219,7 +221,8 @@ impl Append<'_> {
         self.transaction.execute(reset, &[(&copies, Type::INT8_ARRAY)]).map(drop)
     }
 
-    /// Writes a string with a long key as a plain row if the index takes it, so that older nodes can read it.
+    /// Tries to write a string with a long key as an ordinary (format 2) row, which older nodes can read. Returns false if the key
+    /// does not fit the index.
     fn try_plain_row(&self, to: Destination, key: &RecordKey, effect: &NetEffect) -> Result<bool, Fault> {
         let (NetEffect::Value(_, value), true) = (effect, may_fit_index(&key.bytes)) else { return Ok(false) };
         self.transaction.run_script("SAVEPOINT long_key")?;
@@ -279,7 +282,7 @@ fn columns(rows: &[Row]) -> (Vec<i64>, Vec<&[u8]>, Vec<Option<i64>>) {
     rows.iter().map(|row| (row.copy, &*row.key, row.expires)).collect()
 }
 
-/// Splits rows by [`MAX_STATEMENT_BYTES`].
+/// Splits rows into groups of at most `MAX_STATEMENT_BYTES`, one for each SQL statement.
 fn statements(mut rows: &[Row]) -> impl Iterator<Item = &[Row]> {
     std::iter::from_fn(move || {
         let mut bytes = 0;

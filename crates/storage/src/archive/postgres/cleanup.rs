@@ -7,13 +7,13 @@ use super::error::Fault;
 
 const MAX_ROWS: i64 = 5_000;
 
-/// Copies that have not changed for a day, while another node has written a newer one.
+/// Deletes the copies that have not changed for a day and of which another node has written a newer, complete one.
 const DELETE_SUPERSEDED: &str = "DELETE FROM keyval_copies AS old USING keyval_copies AS new
     WHERE old.mesh = $1 AND new.mesh = $1 AND old.range = new.range AND new.whole AND new.epoch IS NOT NULL
         AND (new.applied_epoch, new.applied_sequence) > (old.applied_epoch, old.applied_sequence)
         AND old.written < now() - interval '1 day'";
 
-/// The recursion skips through the index, with one probe for each copy.
+/// Finds the copy ids that have key rows but no row in `keyval_copies`. The recursion takes one index probe for each id.
 const FIND_ORPHANS: &str = "WITH RECURSIVE used (id) AS (
         SELECT min(copy) FROM keyval_keys
         UNION ALL SELECT (SELECT min(copy) FROM keyval_keys WHERE copy > id) FROM used WHERE id IS NOT NULL)
@@ -22,7 +22,7 @@ const FIND_ORPHANS: &str = "WITH RECURSIVE used (id) AS (
 const DELETE_SOME: &str =
     "DELETE FROM keyval_keys WHERE ctid = ANY(ARRAY(SELECT ctid FROM keyval_keys WHERE copy = ANY($1) LIMIT $2))";
 
-/// Returns the key at which to continue, if the page was full.
+/// Deletes up to `$3` rows of a copy, in key order. Returns the key at which to continue, if there may be more.
 const DELETE_PAGE: &str =
     "WITH page AS (SELECT ctid, key FROM keyval_keys WHERE copy = $1 AND key >= $2 ORDER BY key LIMIT $3),
         deleted AS (DELETE FROM keyval_keys WHERE ctid = ANY(ARRAY(SELECT ctid FROM page)))
@@ -48,7 +48,8 @@ impl Sweep {
 
 /// Deletes all rows that have one of these values in the `copy` column.
 pub fn delete_rows(transaction: &Transaction<'_>, copies: &[i64]) -> Result<(), Fault> {
-    // Usually one statement is enough. Repeating it would pass over the deleted rows again each time.
+    // Usually one `DELETE_SOME` is enough. Repeating it would rescan the deleted rows each time, so the rest is deleted in key
+    // order.
     if copies.is_empty()
         || transaction.execute(DELETE_SOME, &[(&copies, Type::INT8_ARRAY), (&MAX_ROWS, Type::INT8)])? < MAX_ROWS as u64
     {
@@ -63,7 +64,7 @@ pub fn delete_rows(transaction: &Transaction<'_>, copies: &[i64]) -> Result<(), 
     Ok(())
 }
 
-/// Deletes the superseded copies of a mesh. Returns a sweep for all rows whose copy is gone, in any mesh.
+/// Deletes the superseded copies of a mesh. Returns the pending deletions of all key rows whose copy is gone, in any mesh.
 pub fn start(transaction: &Transaction<'_>, mesh: &str) -> Result<Vec<Sweep>, Fault> {
     transaction.execute(DELETE_SUPERSEDED, &[(&mesh, Type::TEXT)])?;
     Ok(transaction.query(FIND_ORPHANS, &[])?.iter().map(|row| Sweep::new(row.get(0))).collect())

@@ -21,10 +21,10 @@ use super::error::Fault;
 /// The usual limit for one statement. It replaces the role's `statement_timeout`.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Bounds the limit at about 40 minutes.
+/// The statement timeout doubles after each timeout, at most this many times: to about 40 minutes.
 const MAX_DOUBLINGS: u32 = 8;
 
-/// How much longer than the limit the client waits, so that a live server reports the timeout itself.
+/// How much longer than the statement timeout the client waits, so that a live server reports the timeout itself.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// How often a waiting request checks for traffic.
@@ -33,11 +33,11 @@ const TICK: Duration = Duration::from_millis(250);
 /// How long a closing connection may take to send its last message.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Index probes only: the cost of a write must not depend on the table's size or on stale statistics.
+/// Makes the planner use only index probes: the cost of a write must not depend on the table's size or on stale statistics.
 const INDEX_PLANS: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off;
     SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off;";
 
-/// `remote_apply` is the only value that is stronger than `on`.
+/// Turns `synchronous_commit` on for the transaction, unless it is `remote_apply`, the only stronger value.
 const SYNCHRONOUS_COMMIT: &str = "SELECT set_config('synchronous_commit', 'on', true)
     WHERE current_setting('synchronous_commit') <> 'remote_apply';";
 
@@ -47,8 +47,8 @@ const OPTIONAL_SETTINGS: &str = "SELECT set_config(name, '0', true)
 
 pub type Parameters<'a> = [(&'a (dyn ToSql + Sync), Type)];
 
-/// The statement limit for one kind of operation. It doubles after each timeout, so that no work is too large for it,
-/// and is reset by a success.
+/// The statement timeout for one kind of operation. It doubles after each timeout, so that even large work finishes eventually,
+/// and a success resets it.
 pub struct Deadline {
     base: Duration,
     doublings: AtomicU32,
@@ -65,7 +65,7 @@ impl Deadline {
         Self { base, doublings: AtomicU32::new(0) }
     }
 
-    /// Runs one attempt with the current limit.
+    /// Runs `work` once with the current statement timeout, and adjusts the timeout by the outcome.
     pub fn attempt<T>(&self, work: impl FnOnce(Duration) -> Result<T, Fault>) -> Result<T, Fault> {
         let doublings = self.doublings.load(Ordering::Relaxed);
         let result = work(self.base * (1 << doublings));
@@ -82,7 +82,7 @@ impl Deadline {
 
 #[derive(Clone, Copy)]
 pub enum Access {
-    /// Reads one snapshot.
+    /// A read-only transaction that sees a single snapshot.
     Read,
     Write,
     /// Writes, and waits for the disk and the synchronous standbys whatever the server's default is.
@@ -102,7 +102,7 @@ impl Executor {
         if Handle::try_current().is_err() {
             return runtime.block_on(future);
         }
-        // Runtimes cannot be nested on one thread.
+        // Block on another thread, because Tokio does not allow a runtime to be entered from within another.
         let result = thread::scope(|scope| scope.spawn(|| runtime.block_on(future)).join());
         result.unwrap_or_else(|panic| resume_unwind(panic))
     }
@@ -167,8 +167,8 @@ fn begin(access: Access, limit: Duration) -> String {
         Access::Write => ("READ COMMITTED", INDEX_PLANS, ""),
         Access::SynchronousWrite => ("READ COMMITTED", INDEX_PLANS, SYNCHRONOUS_COMMIT),
     };
-    // The lock timeout comes first, because a longer limit does not help against a lock. The idle timeout releases
-    // the locks of a client that has vanished.
+    // The lock timeout is shorter than the statement timeout, so that a wait for a lock does not double the latter. The idle
+    // timeout releases the locks of a client that has vanished.
     let (statement_ms, lock_ms, idle_ms) = (limit.as_millis(), limit.as_millis() / 2, (limit + GRACE).as_millis() * 3);
     format!(
         "BEGIN ISOLATION LEVEL {isolation}; SET LOCAL statement_timeout = {statement_ms}; SET LOCAL lock_timeout = {lock_ms};
@@ -201,7 +201,7 @@ impl Transaction<'_> {
         self.wait(self.session.client.batch_execute(statements))
     }
 
-    /// Waits for a request until no byte has moved for `max_silence`.
+    /// Waits for a request's reply. Gives up once no byte has been sent or received for `max_silence`.
     fn wait<T: Send>(&self, request: impl Future<Output = Result<T, Error>> + Send) -> Result<T, Fault> {
         let traffic = || self.session.traffic.load(Ordering::Relaxed);
         self.executor.block_on(async {

@@ -19,11 +19,11 @@ use super::error::Fault;
 /// The columns that [`range`] and [`version`] read.
 pub const COLUMNS: &str = "range, epoch, generation, applied_epoch, applied_sequence, whole, written";
 
-/// One state of a copy.
+/// Identifies one stored state of a range's copy, so that a lost commit can be detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
     pub copy: ArchivedCopy,
-    /// The time of the transaction. It tells states with equal stamps apart, such as the steps of a transfer.
+    /// When the row was written. It distinguishes states with the same last write, such as the steps of a range transfer.
     written: SystemTime,
 }
 
@@ -33,7 +33,7 @@ pub fn range(row: &Row) -> RangeId {
     RangeId(row.get::<_, i32>("range") as u16)
 }
 
-/// `None` if the node has given the range up.
+/// The version in a row of `keyval_copies`. `None` if the node has dropped its copy of the range.
 pub fn version(row: &Row) -> Option<Version> {
     let number = |column| row.get::<_, i64>(column).cast_unsigned();
     let copy = ArchivedCopy {
@@ -50,18 +50,18 @@ pub fn checksum(range: RangeId, ArchivedCopy { epoch, generation, applied, whole
     XxHash3_64::oneshot(numbers.map(u64::to_le_bytes).as_flattened()).cast_signed()
 }
 
-/// The copies that the database has of a node.
+/// Reads the versions of a node's current copies from the database.
 pub fn of_node(transaction: &Transaction<'_>, node: i64) -> Result<Versions, Fault> {
     let query = format!("SELECT {COLUMNS} FROM keyval_copies WHERE node = $1 AND current");
     let rows = transaction.query(&query, &[(&node, Type::INT8)])?;
     Ok(rows.iter().filter_map(|row| Some((range(row), version(row)?))).collect())
 }
 
-/// The versions that a node's copies must have.
+/// The versions that this node last wrote, which the database must still have unless it has lost commits.
 #[derive(Default)]
 pub struct Expected {
     committed: Versions,
-    /// The outcome of commits whose reply has not arrived. `None` is a deleted copy.
+    /// The versions of commits that were sent but not confirmed. `None` is a deleted copy.
     uncertain: BTreeMap<RangeId, Option<Version>>,
 }
 

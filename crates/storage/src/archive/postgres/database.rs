@@ -9,7 +9,7 @@ use super::reader::{self, Loaded, Readers, Selection, StoredMesh};
 use super::{schema, url};
 use crate::archive::ArchiveError;
 
-/// Needs only the `SELECT` privilege, and works on a standby.
+/// A read-only client of an archive database. It needs only the `SELECT` privilege, and works on a standby.
 pub struct Database {
     endpoint: Endpoint,
     readers: Readers,

@@ -90,7 +90,7 @@ impl Endpoint {
         timeout(limit, attempt).await.unwrap_or_else(|_| Err(format!("no connection within {limit:?}")))
     }
 
-    /// `allow` and `prefer` try the other kind of connection if the first is rejected.
+    /// Connects and logs in. With `sslmode` `allow` or `prefer`, a rejected attempt is repeated with TLS switched on or off.
     async fn log_in(&self, host: &Host, address: &Address) -> Result<Session, String> {
         let attempts: &[Encryption] = match self.options.tls.mode {
             _ if host.is_unix() => &[Encryption::Disable],

@@ -39,7 +39,7 @@ impl Fault {
         !matches!(self, Self::Refused(_))
     }
 
-    /// The error for the database at `place`.
+    /// Converts this fault into an `ArchiveError` that names the database at `place`.
     pub fn at(self, place: &str) -> ArchiveError {
         match self {
             Self::Refused(error) => error,

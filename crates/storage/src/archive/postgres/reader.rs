@@ -36,9 +36,9 @@ pub struct StoredMesh {
     pub ranges: usize,
     /// When any of its copies was last written.
     pub last_write: SystemTime,
-    /// The rows of the newest copies, as far as they are counted.
+    /// The number of rows in the newest copy of each range, summed. Copies without a stored row count are left out.
     pub rows: u64,
-    /// Whether the newest copy of some range has keys, or has not been counted.
+    /// Whether the newest copy of some range has keys, or may have some because its row count is not stored.
     pub has_keys: bool,
 }
 
@@ -46,7 +46,7 @@ pub struct StoredMesh {
 #[derive(Clone, Copy)]
 pub enum Selection<'a> {
     OfNode(i64),
-    /// The whole copies of a mesh, newest first; with `after`, only those with a later write.
+    /// The complete copies of a mesh, newest first. With `after`, only those whose last write is later than that.
     OfMesh {
         mesh: &'a str,
         after: Option<Stamp>,
@@ -68,7 +68,7 @@ pub struct Readers {
 }
 
 impl Readers {
-    /// Runs `work` on one snapshot.
+    /// Runs `work` in a read-only transaction, on an idle connection or a new one.
     pub fn snapshot<T>(
         &self,
         endpoint: &Endpoint,
@@ -79,7 +79,7 @@ impl Readers {
             let mut connection = idle.map_or_else(|| endpoint.connect(), Ok)?;
             let result = connection.transaction(Access::Read, limit, work);
             if result.as_ref().is_err_and(Fault::breaks_connection) {
-                // The others lead to the same server.
+                // The other idle connections lead to the same server, so they are probably broken too.
                 self.close();
             } else {
                 lock(&self.idle).push(connection);
@@ -95,7 +95,7 @@ impl Readers {
     }
 }
 
-/// All meshes but one, the most recently written first.
+/// All meshes except the one whose id is `except`, the most recently written first.
 pub fn meshes(transaction: &Transaction<'_>, except: &str) -> Result<Vec<StoredMesh>, Fault> {
     let mesh = |row: &tokio_postgres::Row| {
         Some(StoredMesh {
@@ -109,7 +109,8 @@ pub fn meshes(transaction: &Transaction<'_>, except: &str) -> Result<Vec<StoredM
     Ok(transaction.query(MESHES, &[(&except, Type::TEXT)])?.iter().filter_map(mesh).collect())
 }
 
-/// Reads the first intact copy of the selection. A [`Change::Clear`] follows the records of a damaged one.
+/// Passes the first intact copy of the selection to `each`. If a copy turns out to be damaged, a [`Change::Clear`] undoes its
+/// records.
 pub fn read(
     transaction: &Transaction<'_>,
     range: RangeId,
@@ -162,14 +163,15 @@ fn select(
     }
 }
 
-/// The inner error says how the copy is damaged.
+/// Passes the records of one copy to `each`. The inner error says how the copy is damaged.
 fn read_rows(
     transaction: &Transaction<'_>,
     copy: &tokio_postgres::Row,
     each: &mut dyn FnMut(Vec<Change>),
 ) -> Result<Result<(), String>, Fault> {
     let (id, written): (i64, Option<i64>) = (copy.get("copy"), copy.get("keys"));
-    // See `schema` for the marker.
+    // Rows with the negated id are those of format 3. They are outdated if the copy has both a marker row and a row count (see
+    // `schema`).
     let condition = match (copy.get("has_marker"), written) {
         (false, _) => format!("copy IN ({id}, -{id})"),
         (true, None) => format!("copy = {id} OR copy = -{id} AND key <> ''"),

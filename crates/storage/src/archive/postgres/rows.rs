@@ -27,16 +27,16 @@ use crate::archive::latest::{NetEffect, RecordKey};
 /// A key of this length always fits in an index entry, which has at most 2,704 bytes.
 const MAX_SHORT_KEY: usize = 2048;
 
-/// A longer key fits if it compresses well, but no compression gets one of this length in.
+/// A key longer than `MAX_SHORT_KEY` fits the index if it compresses well, but one longer than this never does.
 const MAX_COMPRESSED_KEY: usize = 1 << 20;
 
 /// Stands for "no expiry" in a checksum.
 pub const NO_EXPIRY: i64 = 0x5A5A_5A5A_5A5A_5A5A;
 
-/// Keeps a plain row and an extended row with the same columns from having the same checksum.
+/// Mixed into the checksum of extended (format 3) rows, so that it differs from that of an ordinary row with the same columns.
 const EXTENDED: i64 = 0x3333_3333_3333_3333;
 
-/// What an extended row holds.
+/// What the `value` column of an extended (format 3) row holds: a record's value, or a key too long for the index.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Content {
     Value(RecordKind),
@@ -60,7 +60,7 @@ const TAGS: [Tag; 7] = [
     Tag { byte: b'L', is_element: true, is_hashed: true, content: Content::Key },
 ];
 
-/// A row, without its checksum. `copy` is negative in an extended row.
+/// A row of `keyval_keys`, without its checksum. `copy` is negative in an extended (format 3) row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     pub copy: i64,
@@ -78,14 +78,14 @@ impl Row {
         Self::new(copy, key, &Value { data: Bytes::new(), expires_ms })
     }
 
-    /// The expiry is combined by XOR, so that the server can change it without reading the value.
+    /// The row's checksum. The expiry is mixed in by XOR, so that the server can update both without reading the value.
     pub fn checksum(&self) -> i64 {
         let hash = XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(&self.key), &self.value).cast_signed();
         hash ^ self.expires.unwrap_or(NO_EXPIRY) ^ if self.copy < 0 { EXTENDED } else { 0 }
     }
 }
 
-/// Whether only the server can tell if this key fits in a plain row.
+/// Whether this key fits the index only if PostgreSQL compresses it well enough, which only an attempt can show.
 pub fn may_fit_index(key: &[u8]) -> bool {
     (MAX_SHORT_KEY + 1..=MAX_COMPRESSED_KEY).contains(&key.len())
 }
@@ -98,7 +98,7 @@ pub struct Destination {
     pub has_extended_rows: bool,
 }
 
-/// Changes to rows. Deletes and expiries have no value.
+/// The rows to write, to delete, and to give a new expiry. Only those in `puts` carry a value.
 #[derive(Default)]
 pub struct RowChanges {
     pub puts: Vec<Row>,
@@ -156,7 +156,8 @@ impl RowChanges {
 /// Turns the rows of one copy, in any order, into records.
 #[derive(Default)]
 pub struct Decoder {
-    /// Long keys of which only one row has arrived, by hash and namespace.
+    /// A long key is stored in two rows, its name and its value. This holds the first row until the second arrives, by key hash
+    /// and whether it is an element.
     unpaired: HashMap<(Bytes, bool), (Content, Value)>,
 }
 

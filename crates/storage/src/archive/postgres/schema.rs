@@ -24,7 +24,7 @@ pub const FORMAT: u64 = 3;
 /// Each script produces the next format, starting from an empty database.
 const SCRIPTS: &[&str] = &[include_str!("schema.sql"), include_str!("counted.sql")];
 
-/// An SQL condition: the row of `keyval_copies` in scope has a marker.
+/// An SQL condition: this row of `keyval_copies` has a marker row, which a copy of format 2 gets with its first format 3 row.
 pub const HAS_MARKER: &str = "EXISTS (SELECT FROM keyval_keys WHERE copy = -keyval_copies.copy AND key = '')";
 
 /// The recorded format, or 0 if there are no tables.
@@ -39,7 +39,7 @@ fn read_format(transaction: &Transaction<'_>) -> Result<u64, Fault> {
     if found > FORMAT { Err(Fault::OtherFormat(found)) } else { Ok(found) }
 }
 
-/// Creates the tables unless they exist. Only that needs the `CREATE` privilege.
+/// Creates the tables unless they exist. The `CREATE` privilege is needed only if they do not.
 pub fn create(connection: &mut Connection, limit: Duration) -> Result<(), Fault> {
     if connection.transaction(Access::Read, limit, format)? >= SCRIPTS.len() as u64 {
         return Ok(());
@@ -59,7 +59,7 @@ pub fn create(connection: &mut Connection, limit: Duration) -> Result<(), Fault>
     })
 }
 
-/// Sets a copy's marker.
+/// Clears a copy's row count and inserts its marker row, so that a format 2 reader accepts the copy despite its format 3 rows.
 pub fn mark_uncounted(transaction: &Transaction<'_>, copy: i64) -> Result<(), Fault> {
     let statement = "WITH marker AS (INSERT INTO keyval_keys VALUES (-$1, '', '', NULL, 0) ON CONFLICT DO NOTHING)
         UPDATE keyval_copies SET keys = NULL WHERE copy = $1";

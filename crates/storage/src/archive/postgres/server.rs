@@ -28,7 +28,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Server {
     directory: TempDir,
     programs: PathBuf,
-    /// The server never runs as root.
+    /// The user and group ids to run the server as, if the tests run as root, which PostgreSQL refuses.
     user: Option<(u32, u32)>,
     port: u16,
     process: Option<Child>,
@@ -139,7 +139,7 @@ impl Server {
         assert!(status.expect("pg_basebackup is installed").success());
     }
 
-    /// Replaces the server by that standby, at the same address.
+    /// Replaces the server by the standby from `create_lagging_standby`, at the same address.
     pub fn promote_standby(&mut self) {
         self.stop();
         let [data, standby, failed] = ["data", "standby", "failed"].map(|name| self.directory.path().join(name));

@@ -39,7 +39,7 @@ pub fn connector(options: &TlsOptions) -> Result<MakeRustlsConnect, String> {
         }
         None => builder.with_no_client_auth(),
     };
-    // `sslnegotiation=direct` requires it.
+    // A server requires this ALPN protocol with `sslnegotiation=direct`.
     config.alpn_protocols = vec![b"postgresql".to_vec()];
     Ok(MakeRustlsConnect::new(config))
 }
@@ -79,7 +79,7 @@ impl Trust {
 
 #[derive(Debug)]
 struct Verifier {
-    /// `None` accepts any certificate.
+    /// The certificates to verify the server against. `None` accepts any certificate.
     trust: Option<Trust>,
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,

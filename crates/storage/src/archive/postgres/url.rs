@@ -28,7 +28,7 @@ pub struct Options {
     pub hosts: Vec<Host>,
     pub tls: TlsOptions,
     pub target: Target,
-    /// The remaining parameters.
+    /// All other parameters, which the driver handles itself.
     pub driver: Config,
     /// `host[:port]/database`. Data directories record it, so it must stay the same for a given string.
     pub place: String,
@@ -63,11 +63,11 @@ pub enum SslMode {
     Allow,
     Prefer,
     VerifyCa,
-    /// Also stands for `require`.
+    /// Verifies the certificate and the host name. `sslmode=require` is treated as this too.
     VerifyFull,
 }
 
-/// `target_session_attrs`.
+/// The kind of server to accept: libpq's `target_session_attrs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Any,
@@ -83,7 +83,7 @@ pub fn is_url(text: &str) -> bool {
     SCHEMES.iter().any(|scheme| text.starts_with(scheme))
 }
 
-/// `default_password` applies if the string has none.
+/// Parses a URL or `keyword=value` pairs. `default_password` applies if the text has no password.
 pub fn parse(text: &str, default_password: Option<Vec<u8>>) -> Result<Options, String> {
     let pairs = match SCHEMES.iter().find_map(|scheme| text.strip_prefix(scheme)) {
         Some(rest) => url_pairs(rest)?,
@@ -126,7 +126,7 @@ fn url_pairs(url: &str) -> Result<Pairs, String> {
     Ok(pairs)
 }
 
-/// The first `@` ends the credentials, unless it is in the value of a parameter.
+/// Splits a URL into its credentials and the rest at the first `@`, unless that `@` is in the value of a query parameter.
 fn split_credentials(url: &str) -> (&str, &str) {
     let is_in_query =
         |before: &str| before.contains('/') && before.split_once('?').is_some_and(|(_, query)| query.contains('='));
@@ -226,7 +226,7 @@ impl Parameters {
         let (mode, root_file) = match (mode, root.as_deref()) {
             (None | Some(SslMode::VerifyFull), Some("system")) => (SslMode::VerifyFull, None),
             (_, Some("system")) => return Err("sslrootcert=system needs sslmode=verify-full".into()),
-            // Anyone can get a certificate from a public CA, so it proves nothing without the host name.
+            // Without a root file the public CAs are trusted. Anyone can get a certificate from those, so check the host name too.
             (Some(SslMode::VerifyCa), None) => (SslMode::VerifyFull, None),
             (mode, file) => (mode.unwrap_or(SslMode::Prefer), file.map(PathBuf::from)),
         };

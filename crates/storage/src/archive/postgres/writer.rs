@@ -17,7 +17,7 @@ const FENCE: &str = "INSERT INTO keyval_copies AS stored (node, mesh, range, fen
     VALUES ($1, $2, $3, $4, 0, 0, 0, false, true, now())
     ON CONFLICT (node, range) DO UPDATE SET fence = greatest(stored.fence, EXCLUDED.fence)";
 
-/// What one operation needs to know.
+/// The settings that each operation on the write connection needs.
 pub struct Context<'a> {
     pub endpoint: &'a Endpoint,
     pub node: i64,
@@ -30,15 +30,15 @@ pub struct Context<'a> {
 
 #[derive(Default)]
 pub struct Writer {
-    /// `None` after a failure.
+    /// The open connection. `None` before the first use and after a failure.
     link: Option<Link>,
-    /// Read from the database on the first connection, and from then on the reference for it.
+    /// The versions that this node's copies must have. Loaded on the first connection, then kept in memory to detect lost commits.
     expected: Option<Expected>,
 }
 
 struct Link {
     connection: Connection,
-    /// Kept per connection, because the next server may not have the migration.
+    /// Whether this node's copies have format 3. Kept per connection, because a promoted standby may have lost the migration.
     is_migrated: bool,
 }
 

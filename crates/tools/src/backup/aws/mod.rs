@@ -26,7 +26,7 @@ const NO_CREDENTIALS: &str = "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECR
 pub struct Variables(BTreeMap<String, String>);
 
 impl Variables {
-    /// Those of this process.
+    /// Reads the environment variables of this process.
     pub fn of_process() -> Self {
         Self::new(
             env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))),
@@ -50,7 +50,7 @@ impl Variables {
 
 /// How to reach S3.
 pub struct Config {
-    /// Has everything but the bucket and the retries.
+    /// The S3 client's builder, fully configured except for the bucket and the retries.
     pub builder: AmazonS3Builder,
     /// The retries for requests to the store.
     pub retry: RetryConfig,
@@ -116,14 +116,15 @@ fn retry(variables: &Variables, profile: &Profile) -> Result<RetryConfig, String
             let retries = text.parse::<usize>().ok().and_then(|attempts| attempts.checked_sub(1));
             retries.ok_or_else(|| format!("AWS_MAX_ATTEMPTS or max_attempts must be at least 1, not {text:?}"))?
         }
-        // More than fit into `RETRY_FOR`.
+        // No limit on attempts: `RETRY_FOR` ends the retries before this count is reached.
         None => 10_000,
     };
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(20), base: 3.0, ..BackoffConfig::default() };
     Ok(RetryConfig { backoff, max_retries, retry_timeout: RETRY_FOR })
 }
 
-/// The library asks the instance metadata service whenever it finds no other source, so that case must be decided here.
+/// Selects the source of credentials. `object_store` falls back to the instance metadata service whenever it finds no other
+/// source, so whether that is allowed must be decided here.
 fn with_credentials(
     builder: AmazonS3Builder,
     variables: &Variables,
@@ -148,7 +149,7 @@ fn with_credentials(
     }
     match variables.flag("AWS_EC2_METADATA_DISABLED") {
         Some(true) => Err(format!("{NO_CREDENTIALS} (AWS_EC2_METADATA_DISABLED is set)")),
-        // The instance's role is for AWS. Its token is not sent to another store unless the user asks for that.
+        // The EC2 instance role's token is meant for AWS, so it is not sent to another endpoint unless the user asks for that.
         None if endpoint(&builder).is_some_and(|url| !is_aws(&url)) => Err(format!(
             "{NO_CREDENTIALS}. To use the instance's role with this endpoint, set AWS_EC2_METADATA_DISABLED=false"
         )),
@@ -156,7 +157,7 @@ fn with_credentials(
     }
 }
 
-/// `None` if the profile has no credentials.
+/// Configures the builder with the profile's credentials. `None` if the profile has none.
 fn with_profile_credentials(builder: AmazonS3Builder, profile: &Profile) -> Result<Option<AmazonS3Builder>, String> {
     let name = &profile.name;
     if profile.is_missing {

@@ -34,7 +34,7 @@ impl CredentialProcess {
         Self { command: command.to_owned(), cached: Mutex::default() }
     }
 
-    /// Errors do not quote the program's output, which holds secrets.
+    /// Runs the program and parses its output. Errors do not quote the output, which holds secrets.
     fn run(&self) -> Result<Output, String> {
         let mut shell = Command::new("/bin/sh");
         let output = shell.args(["-c", &self.command]).stdin(Stdio::inherit()).stderr(Stdio::inherit()).output();

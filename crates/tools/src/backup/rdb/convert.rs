@@ -9,7 +9,7 @@ use crate::backup::scalars::{Blob, Score};
 use crate::backup::stream::StreamItem;
 use crate::backup::value::{Field, Key, Member, Value};
 
-/// Converts one part of a value. Only the last part of a stream has a state and groups.
+/// Converts one part of an RDB value. A stream's metadata and consumer groups are kept only in its last part.
 pub fn from_rdb(part: rdb::Value, is_last: bool) -> Value {
     let field = |rdb::Field { name, value, expires_ms }| Field { field: Blob(name), value: Blob(value), expires_ms };
     let member = |(member, score)| Member { member: Blob(member), score: Score(score) };
@@ -27,7 +27,8 @@ pub fn from_rdb(part: rdb::Value, is_last: bool) -> Value {
     }
 }
 
-/// Converts the value of a key of `keyspace`. A stream is read again, because its items lack the idle times of consumers.
+/// Converts a key's value to the RDB codec's form. A stream is read from `keyspace` again, because `key` lacks its consumers' idle
+/// times.
 pub fn to_rdb(key: Key, keyspace: &Keyspace) -> rdb::Value {
     let field = |Field { field, value, expires_ms }| rdb::Field { name: field.0, value: value.0, expires_ms };
     let strings = |blobs: Vec<Blob>| blobs.into_iter().map(|blob| blob.0).collect();

@@ -38,10 +38,10 @@ pub enum DatabaseError {
     Merged { first: u64, second: u64, to: Database },
 }
 
-/// A database that is not mapped keeps its number.
+/// Maps source database numbers to databases of the mesh. One that `--db` does not name keeps its number.
 #[derive(Clone, Debug, Default)]
 pub struct DatabaseMap {
-    /// The given mappings, and those of the other databases that were asked for.
+    /// The `--db` mappings, plus each unmapped database that `target` has been called for.
     targets: BTreeMap<u64, Database>,
 }
 
@@ -57,7 +57,8 @@ impl DatabaseMap {
         Ok(map)
     }
 
-    /// The database for the keys of `source`. Ask only for a source that has keys, because it then takes up its target.
+    /// The mesh's database for the keys of `source`. Call it only for a source that has keys, because no other source can use that
+    /// target afterwards.
     pub fn target(&mut self, source: u64) -> Result<Database, DatabaseError> {
         if let Some(target) = self.targets.get(&source) {
             return Ok(*target);
@@ -66,7 +67,7 @@ impl DatabaseMap {
         self.add(source, same).map(|()| same)
     }
 
-    /// The databases that are mapped or were asked for, each with its target.
+    /// Each source database that `--db` names or that `target` was called for, with its database in the mesh.
     pub fn pairs(&self) -> impl Iterator<Item = (u64, Database)> {
         self.targets.iter().map(|(from, to)| (*from, *to))
     }

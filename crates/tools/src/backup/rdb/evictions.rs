@@ -10,10 +10,10 @@ use keyval_os::output::complain;
 use crate::backup::connection::Connection;
 use crate::backup::json;
 
-/// A node that is down or out of reach delays the import by this much.
+/// The timeout for reading a node's eviction counter. A node that is down or unreachable delays the import by this much.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A worker may publish its counters a second late.
+/// The wait before the final reading, because a worker thread may publish its counters up to a second late.
 const COUNTER_DELAY: Duration = Duration::from_millis(1200);
 
 /// The eviction counters at the start of an import.
@@ -28,7 +28,7 @@ pub struct Evictions {
 }
 
 impl Evictions {
-    /// Reads the counters. A failure does not stop the import, whose user may lack `INFO`.
+    /// Reads each drone's eviction counter. A failure does not stop the import, because the user may not be allowed to run `INFO`.
     pub fn watch(connection: &mut Connection) -> Self {
         let options = ConnectOptions { patience: TIMEOUT, ..connection.connect_options().clone() };
         let mut evictions = Self { options, before: Vec::new(), is_complete: true, may_evict: false };

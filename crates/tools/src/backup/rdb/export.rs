@@ -35,7 +35,7 @@ enum ExportError {
     Mesh(#[from] Failure),
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The format cannot hold a key.
+    /// A key cannot be represented in the chosen RDB version.
     #[error("{0}")]
     Key(String),
 }

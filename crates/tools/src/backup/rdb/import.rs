@@ -44,7 +44,7 @@ pub struct Stopped {
 
 #[derive(Debug, Serialize)]
 struct Fault {
-    /// How many bytes had been read.
+    /// How many bytes of the file had been read when the error occurred.
     offset: u64,
     #[serde(skip)]
     why: String,
@@ -80,7 +80,7 @@ pub fn import_rdb(
     Ok(())
 }
 
-/// Checks a file that can be read again, and returns its size.
+/// Validates the whole file without writing, rewinds it, and returns its size. Input that cannot be reread is not checked.
 fn check(input: &mut Opened, options: LoadOptions<'_>) -> Result<Option<u64>, Fault> {
     if !input.is_rereadable {
         return Ok(None);
@@ -121,7 +121,7 @@ fn load(
     Ok(())
 }
 
-/// Runs one pass over the input. Returns whether bytes follow the checksum, and fails if they hold more data.
+/// Runs `pass` over the RDB input. Returns whether bytes follow its final checksum, and fails if those hold more data.
 fn read<R: Read>(mut input: R, pass: impl FnOnce(&mut Reader<&mut R>) -> Result<(), LoadError>) -> Result<bool, Fault> {
     let mut reader = Reader::new(&mut input)?;
     let result = pass(&mut reader);
@@ -149,7 +149,7 @@ fn summary(Counts { keys, types, libraries, expired, unsupported, .. }: &Counts)
     )
 }
 
-/// Shows a pass on standard error.
+/// The progress bar on standard error for one read through the file.
 struct Progress {
     line: ProgressLine,
     is_aof_base: bool,

@@ -21,14 +21,15 @@ use crate::backup::spool::Spool;
 use crate::backup::writing::{Payload, Writer};
 use crate::backup::{Failure, value};
 
-/// A larger collection is written in several commands, so that it does not hold up other clients.
+/// The limits for a collection that is written with one `RESTORE`. A larger one takes several commands, so that it does not hold
+/// up other clients.
 pub const MAX_PAYLOAD_BYTES: usize = 2 << 20;
 pub const MAX_PAYLOAD_ELEMENTS: usize = 16_384;
 
 /// Progress is reported after this much input.
 const PROGRESS_BYTES: u64 = 64 << 10;
 
-/// A check names this many unsupported keys, and counts the rest.
+/// The error of `Loader::check` names this many unsupported keys, and only counts the rest.
 const MAX_LISTED_KEYS: u64 = 100;
 
 /// Selects keys by name.
@@ -50,9 +51,9 @@ pub trait Observer {
     fn progress(&mut self, offset: u64, keys: u64);
     /// Something that the user should know, such as a key that is left out.
     fn notice(&mut self, message: &str);
-    /// An aux field of the input.
+    /// Receives an auxiliary (metadata) field of the RDB input, such as `redis-ver`.
     fn aux(&mut self, name: &[u8], value: &[u8]);
-    /// A key of the input, even if it is left out, with each part of its value that is read.
+    /// Called for each key of the input, even a skipped one, with each part of its value that is read.
     fn key(&mut self, _key: &Key, _part: Option<&Value>) {}
 }
 
@@ -78,28 +79,28 @@ pub enum LoadError {
     Read(#[from] ReadError),
     #[error(transparent)]
     Database(#[from] DatabaseError),
-    /// The description of one or more keys.
+    /// The input has keys of types that keyval lacks. The text describes them.
     #[error("{0}, which keyval does not support; use --skip-unsupported to import the other keys")]
     Unsupported(String),
     #[error(transparent)]
     Write(#[from] Failure),
 }
 
-/// A record that matters to the mesh.
+/// An RDB record that the loader has to write or report.
 enum Selected {
     Key(Database, Key, Value),
     Library(Bytes),
-    /// The description of a key.
+    /// A key of a type that keyval lacks, described for the user.
     Unsupported(String),
     Notice(String),
 }
 
-/// One pass over one input.
+/// Reads one RDB input once, either to check it or to write it to the mesh.
 pub struct Loader<'a> {
     options: LoadOptions<'a>,
     observer: &'a mut dyn Observer,
     counts: Counts,
-    /// Slots whose keys are an incomplete copy of another node's.
+    /// Slots that the file's server was still importing from another cluster node, so that its keys in them are incomplete.
     foreign_slots: Vec<RangeInclusive<u64>>,
     reported_offset: u64,
 }
@@ -109,7 +110,7 @@ impl<'a> Loader<'a> {
         Self { options, observer, counts: Counts::default(), foreign_slots: Vec::new(), reported_offset: 0 }
     }
 
-    /// Reads the input to its end without writing, and fails where a load would fail because of it. Lists the unsupported keys.
+    /// Reads the input to its end without writing, and fails on any input that `load` would refuse. Lists the unsupported keys.
     pub fn check(mut self, reader: &mut Reader<impl Read>) -> Result<(), LoadError> {
         let mut first = None;
         while let Some(selected) = self.select(reader)? {
@@ -131,7 +132,8 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Writes the input to the mesh, with a writer that is new. If the input is at fault, the keys before the fault are written.
+    /// Writes the input to the mesh through `writer`, which must be unused. If the input is invalid, the keys before the error are
+    /// still written.
     pub fn load(mut self, reader: &mut Reader<impl Read>, writer: &mut Writer<'_>) -> (Counts, Result<(), LoadError>) {
         let result = match self.write_all(reader, writer) {
             Err(LoadError::Write(failure)) => Err(failure.into()),

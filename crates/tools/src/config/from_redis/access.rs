@@ -60,7 +60,8 @@ impl Conversion {
         Ok(())
     }
 
-    /// Leaves the directive to be listed, because it does not carry over to later users.
+    /// Whether `acl-pubsub-default` is `allchannels`. The directive stays in `remaining`, so that the report lists it: it does not
+    /// carry over to users created later.
     fn users_start_with_all_channels(&self) -> Result<bool, String> {
         let Some(default) = self.remaining.iter().rfind(|it| it.name == "acl-pubsub-default") else { return Ok(false) };
         Ok(default.choice(&["allchannels", "resetchannels"])? == "allchannels")
@@ -106,7 +107,7 @@ impl Conversion {
         }
     }
 
-    /// Whether the users are what `client.password` alone gives, as after `CONFIG REWRITE`.
+    /// Whether `users` is just the unrestricted default user that `client.password` already gives, as `CONFIG REWRITE` writes it.
     fn adds_nothing(&self, users: &Users) -> bool {
         let has_same_login = |user: &User| match self.report.value("client.password") {
             Some(password) => user.passwords().len() == 1 && user.accepts(&PasswordHash::of(password.as_bytes())),
@@ -136,7 +137,7 @@ impl Conversion {
     }
 }
 
-/// Passwords are replaced with their hashes.
+/// Parses `user` directives into ACL users. Passwords are replaced with their hashes.
 fn parse_users(lines: &[Directive], all_channels: bool) -> Result<Users, String> {
     let mut users = Users::new();
     for line in lines {
@@ -152,7 +153,8 @@ fn parse_users(lines: &[Directive], all_channels: bool) -> Result<Users, String>
     Ok(users)
 }
 
-/// Spells out `acl-pubsub-default allchannels`, which applies to a new user, after `reset`, and to each selector.
+/// Adds `allchannels` to ACL rules wherever `acl-pubsub-default allchannels` implies it: at the start, after `reset`, and in each
+/// selector.
 fn with_all_channels(rules: &[impl AsRef<[u8]>]) -> Vec<Vec<u8>> {
     let spell_out = |rule: &[u8]| match rule {
         [b'(', rest @ ..] => vec![[b"(allchannels ", rest].concat()],
@@ -172,7 +174,8 @@ fn file_with_all_channels(text: &[u8]) -> Vec<u8> {
     text.split(|byte| *byte == b'\n').map(convert).collect::<Vec<_>>().join(&b'\n')
 }
 
-/// Adds rules to each selector of a user's line and to its root, because any one of them could allow a command.
+/// Appends the `denials` to the main rules of a `user` line and to each of its selectors, because any one of them could allow a
+/// command.
 fn with_denials(line: &str, denials: &str) -> String {
     // The first two words are `user` and the name. No rule but a selector begins with a parenthesis.
     let name_end = line.match_indices(' ').nth(1).map_or(line.len(), |(place, _)| place);

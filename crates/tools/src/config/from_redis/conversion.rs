@@ -48,17 +48,17 @@ impl Conversion {
         self.remaining.extract_if(.., |directive| directive.name == name).collect()
     }
 
-    /// The last directive of this name, which overrides the earlier ones.
+    /// Removes all directives of this name from `remaining`, and returns the last, which overrides the others.
     pub fn take(&mut self, name: &str) -> Option<Directive> {
         self.take_all(name).pop()
     }
 
-    /// Like [`Self::take`], unless the value is empty or 0, which turns the directive off.
+    /// Like [`Self::take`], but `None` if the value is empty or 0, which turns the directive off.
     pub fn take_enabled(&mut self, name: &str) -> Option<Directive> {
         self.take(name).filter(|directive| !matches!(directive.text(), Ok("" | "0")))
     }
 
-    /// Like [`Self::take`], unless the value is `no`.
+    /// Like [`Self::take`] for a yes/no directive, but `None` if the value is `no`.
     pub fn take_yes(&mut self, name: &str) -> Result<Option<Directive>, String> {
         let Some(directive) = self.take(name) else { return Ok(None) };
         Ok(directive.is_yes()?.then_some(directive))

@@ -11,7 +11,7 @@ use super::syntax::Directive;
 const REDIS_PORT: u16 = 6379;
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const ANY_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-/// keyval accepts both families at this address.
+/// The wildcard address at which keyval accepts both IPv4 and IPv6.
 const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
 const LOCAL_PORT: &str = "Redis had no such port, so it is local.";
@@ -56,7 +56,7 @@ impl Conversion {
         }
     }
 
-    /// The one address that takes the place of Redis's list.
+    /// Picks the one listening address that replaces the list in Redis's `bind` directive.
     fn bind_address(&mut self, bind: &Directive) -> Result<IpAddr, String> {
         let addresses = bind.list()?.into_iter().map(parse_bind_address).collect::<Option<Vec<_>>>();
         let addresses =
@@ -128,7 +128,8 @@ impl Conversion {
         Ok(())
     }
 
-    /// A later name in `hosts` overrides an earlier one.
+    /// Sets `key` to the address that Redis announces. `hosts` and `port` name the directives; a later one in `hosts` overrides an
+    /// earlier one.
     fn announce(&mut self, key: &'static str, hosts: &[&str], port: &str) -> Result<(), String> {
         let mut hosts: Vec<Directive> = hosts.iter().filter_map(|name| self.take_enabled(name)).collect();
         let Some(host) = hosts.pop() else { return Ok(()) };
@@ -141,7 +142,7 @@ impl Conversion {
     }
 }
 
-/// A leading `-` marks an address that Redis skips if the host lacks it.
+/// Parses an address of `bind`. A leading `-`, with which Redis skips an address that the host lacks, is ignored.
 pub(super) fn parse_bind_address(text: &str) -> Option<IpAddr> {
     match text.strip_prefix('-').unwrap_or(text) {
         "*" => Some(ANY_IPV4),

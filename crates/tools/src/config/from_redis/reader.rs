@@ -23,7 +23,8 @@ pub(super) fn read(path: &Path) -> Result<Vec<Directive>, String> {
     };
     let text = text.map_err(|error| format!("{name}: {error}"))?;
     reader.add_file(path, &name, &text)?;
-    // An empty input is more likely a failed command in a pipe than a wish for Redis's open defaults.
+    // Refuse an empty input: it more likely comes from a failed command in a pipe than from a wish for Redis's unprotected
+    // defaults.
     if reader.directives.is_empty() { Err(format!("{name}: has no directives")) } else { Ok(reader.directives) }
 }
 
@@ -32,7 +33,7 @@ struct Reader {
     directives: Vec<Directive>,
     /// The files that are being read, outermost first.
     open_files: Vec<PathBuf>,
-    /// Redis changes its working directory as soon as it reads `dir`.
+    /// Where relative `include` paths start. Redis changes its working directory as soon as it reads `dir`.
     working_directory: PathBuf,
     files: usize,
     bytes: usize,
@@ -72,7 +73,7 @@ impl Reader {
     fn include(&mut self, directive: Directive, including: &Path) -> Result<(), String> {
         let pattern = directive.text()?;
         let find = |base: &Path| expand(base, pattern).map_err(|error| directive.error(format!("{pattern}: {error}")));
-        // The directory in which Redis was started is unknown. It is often that of the configuration.
+        // The directory in which Redis was started is unknown, so if nothing matches, try the directory of the including file.
         let mut paths = find(&self.working_directory)?;
         if paths.is_empty() {
             paths = find(including.parent().unwrap_or(Path::new("")))?;

@@ -5,7 +5,7 @@ use keyval_types::glob;
 use super::report::Verdict::{self, NoEquivalent, Review, Unnecessary};
 use super::syntax::Directive;
 
-/// A verdict, patterns of directive names, and the reason. The first match counts.
+/// For directives without a setting: the report section, patterns of directive names, and the explanation. The first match counts.
 const REASONS: &[(Verdict, &str, &str)] = &[
     (Review, "include", "No file matches this pattern here, so nothing was included."),
     (Review, "loadmodule", "keyval has no modules. docs/commands.md lists its commands."),

@@ -13,10 +13,10 @@ const COMMENT_WIDTH: usize = 110;
 /// The prefix of the comment lines that make up the ACL file.
 pub(super) const ACL_PREFIX: &str = "#acl ";
 
-/// Why a directive is listed. The lists appear in this order.
+/// Why the report lists a directive in a note. The report's sections appear in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
-    /// Access, durability or an application may be affected.
+    /// The user must review the directive, because access, durability or an application may be affected.
     Review,
     NoEquivalent,
     Unnecessary,
@@ -135,17 +135,17 @@ impl fmt::Display for Report {
     }
 }
 
-/// Leaves out the file's directory, to keep the lists short.
+/// Cites a directive as `name (file:line)`. The file's directory is left out, to keep the lists short.
 fn mention(Directive { written_name, place, .. }: &Directive) -> String {
     format!("{written_name} ({}:{})", place.file.rsplit('/').next().unwrap_or_default(), place.line)
 }
 
-/// A TOML string.
+/// Quotes and escapes text as a TOML string.
 fn quote(text: &str) -> String {
     format!("\"{}\"", escape_field(&text.replace('\\', "\\\\").replace('"', "\\\"")))
 }
 
-/// Writes wrapped lines. Escaping keeps a file name from ending the comment.
+/// Writes `text` as wrapped TOML comment lines. It is escaped, so that a line break in a file name cannot end the comment.
 fn write_comment(f: &mut fmt::Formatter<'_>, prefix: &str, text: &str) -> fmt::Result {
     let mut line = String::new();
     for word in escape_field(text).split(' ') {

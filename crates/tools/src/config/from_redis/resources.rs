@@ -65,7 +65,7 @@ impl Conversion {
         self.take_all("client-output-buffer-limit").iter().try_for_each(|limit| self.output_limit(limit))
     }
 
-    /// Returns the limit in bytes, or 0 for none.
+    /// Converts the size directive `name` to the setting `key`. Returns the directive's value in bytes, or 0 if there is no limit.
     fn size_limit(&mut self, name: &str, key: &'static str, least: usize) -> Result<usize, String> {
         let Some(limit) = self.take(name) else { return Ok(0) };
         let bytes = limit.size()?;

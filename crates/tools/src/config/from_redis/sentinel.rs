@@ -42,7 +42,7 @@ impl Conversion {
         Ok(())
     }
 
-    /// `names` ends with the name of this directive.
+    /// Converts a `sentinel monitor` directive. `names` has the primary names seen so far, ending with this directive's.
     fn monitor(&mut self, directive: &Directive, names: &[&str]) -> Result<(), String> {
         if names.iter().any(|name| name.contains(',')) {
             return Err(directive.error("sentinel.names cannot hold a name with a comma"));

@@ -4,7 +4,7 @@ use super::conversion::Conversion;
 
 impl Conversion {
     pub(super) fn statistics(&mut self) -> Result<(), String> {
-        // Each threshold with its unit, and the least value that turns it on.
+        // Each row: the Redis directive, the keyval setting, its unit, and the least value that enables the feature.
         for (name, key, unit, least) in [
             ("slowlog-log-slower-than", "commandlog.slower_than", "us", 0),
             ("latency-monitor-threshold", "latency.monitor_threshold", "ms", 1),
@@ -38,7 +38,7 @@ impl Conversion {
         self.report.convert(&percentiles, "latency.percentiles", percentiles.list()?.join(" "))
     }
 
-    /// A threshold of -1 turns the log off, which keyval does with a length of 0.
+    /// Converts the size threshold of a command log. Redis turns the log off with -1, and keyval with a length of 0.
     fn size_threshold(&mut self, name: &str, key: &'static str, length_key: &'static str) -> Result<(), String> {
         let Some(threshold) = self.take(name) else { return Ok(()) };
         match threshold.text()? {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Old names, and Valkey's, with the name that the conversion uses.
+/// Parts of directive names that are old or specific to Valkey, each with the spelling that the conversion uses.
 const ALIASES: [(&str, &str); 8] = [
     ("slave", "replica"),
     ("ziplist", "listpack"),
@@ -30,16 +30,16 @@ impl fmt::Display for Place {
 /// One line of configuration. Errors never repeat its arguments, which may be passwords.
 #[derive(Clone, Debug)]
 pub(super) struct Directive {
-    /// In lower case, with aliases resolved.
+    /// The directive's name in lower case, with aliases resolved.
     pub name: String,
-    /// In lower case, as the file has it.
+    /// The directive's name in lower case, with the file's own spelling, for messages.
     pub written_name: String,
     pub arguments: Vec<Vec<u8>>,
     pub place: Place,
 }
 
 impl Directive {
-    /// None for a comment or a blank line.
+    /// Parses one line. `None` for a comment or a blank line.
     pub fn parse(line: &[u8], place: Place) -> Result<Option<Self>, String> {
         if line.trim_ascii().starts_with(b"#") {
             return Ok(None);
@@ -75,7 +75,7 @@ impl Directive {
         Ok(self.texts()?.into_iter().flat_map(str::split_whitespace).collect())
     }
 
-    /// The only argument.
+    /// The directive's single argument. Fails if it has none or several.
     pub fn text(&self) -> Result<&str, String> {
         match self.texts()?[..] {
             [text] => Ok(text),

@@ -1,7 +1,7 @@
 //! The end of a live migration.
 //!
-//! It succeeds when the mesh has everything up to the source's current offsets, and no client has written a selected key for
-//! [`QUIET_TIME`] before them. The offsets themselves keep growing, with pings, messages and expiry.
+//! The cut-over succeeds when the mesh has applied everything up to the source's current replication offsets, and no client has
+//! written a selected key for [`QUIET_TIME`]. The offsets cannot show that: they keep growing with pings, messages and expiry.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,8 @@ use crate::migrate::{Error, Result};
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
 impl Follower<'_> {
-    /// `timeout` counts from when the mesh has first caught up.
+    /// Waits until the source's writes have stopped and the mesh has them all. `timeout` counts from when the mesh first catches
+    /// up.
     pub fn cut_over(&mut self, timeout: Duration) -> Result<()> {
         let mut deadline = None;
         loop {
@@ -44,7 +45,7 @@ impl Follower<'_> {
         self.target.check_available()
     }
 
-    /// Copies every key that may be wrong.
+    /// Copies every key that may be wrong in the mesh from the source again.
     fn repair(&mut self) -> Result<()> {
         self.settle();
         std::mem::take(&mut self.suspects).iter().for_each(|key| self.marks.mark(key));
@@ -55,7 +56,7 @@ impl Follower<'_> {
         }
     }
 
-    /// Applies the streams up to the offsets that the source has now.
+    /// Applies each shard's replication stream up to the offset that the source has now.
     fn catch_up(&mut self) -> Result<()> {
         for (shard, Position { replication_id, offset }) in self.positions()?.into_iter().enumerate() {
             while self.shards[shard].offset < offset && self.shards[shard].replication_id == replication_id {
@@ -68,7 +69,8 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// The current position of each shard. Fails unless the followed servers are primaries, and the only ones with keys.
+    /// The current replication position of each shard. Fails unless the followed servers are primaries, and the only ones with
+    /// keys.
     fn positions(&mut self) -> Result<Vec<Position>> {
         let addresses: Vec<String> = self.shards.iter().map(|shard| shard.feed.state().address.clone()).collect();
         let positions = addresses.iter().map(|address| self.position(address)).collect::<Result<Vec<_>>>()?;
@@ -90,7 +92,7 @@ impl Follower<'_> {
         position.ok_or_else(|| Error::CutOver(format!("{address} is no longer a primary")))
     }
 
-    /// `CLUSTER NODES` shows a slot that is leaving as `[slot->-node]`.
+    /// Whether a slot is migrating away from this primary, which `CLUSTER NODES` shows as `[slot->-node]`.
     fn is_moving_slots(&mut self, primary: &str) -> Result<bool> {
         let nodes = self.source.call(primary, 0, &["CLUSTER", "NODES"])?;
         Ok(matches!(nodes, Reply::Bulk(nodes) if String::from_utf8_lossy(&nodes).contains("->-")))

@@ -13,9 +13,10 @@ pub fn replication_ids(shards: &[Shard]) -> Vec<String> {
     shards.iter().map(|shard| shard.feed.state().received.replication_id.clone()).collect()
 }
 
-/// Fails if the source is empty, or if a primary with a new history has less than half of the keys that the mesh has of its slots.
+/// Fails if the source is empty while the mesh has keys, or if a primary with a new replication id has less than half as many keys
+/// as the mesh has for that primary's slots.
 ///
-/// `copied` has the replication ids of the mesh's data, and `shards` are in the order of the source's primaries.
+/// `copied` has the replication ids that the mesh's data came from, and `shards` are in the order of the source's primaries.
 pub fn check(migration: &mut Migration, shards: &[Shard], copied: &[String]) -> Result<()> {
     if migration.source.databases()?.is_empty() && migration.target.has_keys()? {
         return Err(Error::Source(format!("it has come back empty, {ADVICE}")));
@@ -42,7 +43,7 @@ struct Counts {
     in_mesh: usize,
 }
 
-/// The selected keys by the primary that serves their slots.
+/// Counts the migration's keys in the source and in the mesh, grouped by the source primary that serves their slots.
 fn count_keys(Migration { source, target, .. }: &mut Migration) -> Result<BTreeMap<String, Counts>> {
     let mut counts: BTreeMap<String, Counts> = BTreeMap::new();
     for database in source.databases()? {

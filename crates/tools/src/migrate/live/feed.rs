@@ -1,4 +1,4 @@
-//! What the link of a shard has received, shared with the threads that apply it and report on it.
+//! What the replication connection to one source shard has received, shared with the threads that apply it and report progress.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -14,22 +14,22 @@ pub struct Feed(Arc<Mutex<FeedState>>);
 
 #[derive(Default)]
 pub struct FeedState {
-    /// The primary that is followed.
+    /// The address of the source primary that is being replicated.
     pub address: String,
-    /// The end of the received stream. The id changes with a failover.
+    /// The end of the received replication stream. Its replication id changes with a failover.
     pub received: Position,
-    /// The offset up to which the stream has been applied or marked.
+    /// The offset up to which each command has been applied to the mesh, or has had its keys marked for copying again.
     applied: u64,
-    /// Set once it is complete, with its offset.
+    /// The RDB snapshot and its replication offset, once it has arrived completely.
     pub snapshot: Option<(File, u64)>,
     pub snapshot_bytes: u64,
     pub stream: Spool,
     /// Offsets beyond `applied`, in ascending order, each with the time at which the source was seen to have reached it.
     samples: VecDeque<(u64, Instant)>,
     pub disconnected_since: Option<Instant>,
-    /// Why the link has ended.
+    /// The error with which the replication thread has ended.
     pub failure: Option<Error>,
-    /// Tells the link to end.
+    /// Tells the replication thread to end.
     pub is_closed: bool,
 }
 
@@ -51,7 +51,7 @@ impl FeedState {
         self.samples.drain(..self.samples.partition_point(|(sample, _)| *sample <= offset));
     }
 
-    /// A new primary may lack the last writes of the old one.
+    /// Drops the lag samples beyond the received offset. After a failover, the new primary may never send those writes.
     pub fn forget_unreceived(&mut self) {
         self.samples.retain(|(offset, _)| *offset <= self.received.offset);
     }

@@ -13,17 +13,18 @@ use super::deadlines::Change;
 use super::marks::Key;
 use super::translate::Write;
 
-/// Keys and fields are held as 64-bit hashes, to bound the memory for each.
+/// The expiry time of each hash field on the source. Keys and fields are held as 64-bit hashes, to bound the memory for each.
 #[derive(Default)]
 pub struct FieldExpiry {
     hasher: RandomState,
     times: FxHashMap<u64, FxHashMap<u64, u64>>,
-    /// The key of the previous write, if that write was the expiry of fields.
+    /// The key of the previous write, if that write was an `HDEL` of expired fields.
     just_expired: Option<u64>,
 }
 
 impl FieldExpiry {
-    /// Adds the fields of a value. Other fields are kept, because a copy may be ahead of the stream.
+    /// Records the field expiry times of a copied hash. Those of fields it lacks are kept, because the copy may be newer than the
+    /// commands replayed so far.
     pub fn record(&mut self, key: &Key, value: &Value) {
         let Value::Hash(fields) = value else { return };
         let key = self.hasher.hash_one(key);
@@ -32,7 +33,8 @@ impl FieldExpiry {
         }
     }
 
-    /// Records a write. Returns whether it deletes only fields that are due at `now_ms`, or the hash that those have left empty.
+    /// Records a write. Returns whether it only deletes fields that have expired by `now_ms`, or the hash that their expiry left
+    /// empty.
     pub fn observe(&mut self, write: &Write, arguments: &[Bytes], now_ms: u64) -> bool {
         let (Some(first), Some(last)) = (write.keys.first(), write.keys.last()) else { return false };
         let (key, name) = (self.hasher.hash_one(last), &arguments[0][..]);
@@ -77,7 +79,7 @@ impl FieldExpiry {
 /// The fields whose expiry time a command sets or removes.
 fn named_fields(arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     let position = |word: &[u8]| arguments.iter().skip(2).position(|argument| argument.eq_ignore_ascii_case(word));
-    // The list follows the key, the options, `FIELDS` and the count.
+    // The list of fields follows the key, the options, `FIELDS` and the count.
     let list = || position(b"fields").map_or(arguments.len(), |options| options + 4);
     let (start, step) = match &arguments[0].to_ascii_lowercase()[..] {
         b"hdel" => (2, 1),

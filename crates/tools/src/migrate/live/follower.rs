@@ -21,7 +21,8 @@ use crate::migrate::{Error, Migration, Result};
 /// How often the source's primaries are looked up.
 const TOPOLOGY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The bounds of the pause between two rounds of copying, in which a busy key collects its marks.
+/// The bounds of the pause between two passes that copy stale keys again. A key that is written many times during it is copied
+/// once.
 const MIN_RECOPY_PAUSE: Duration = Duration::from_millis(100);
 const MAX_RECOPY_PAUSE: Duration = Duration::from_secs(2);
 
@@ -32,7 +33,7 @@ pub struct Follower<'a> {
     pub writer: Writer<'a>,
     pub shards: &'a mut [Shard],
     pub slots: Slots,
-    /// Whether the mesh's database 0 is pinned.
+    /// Whether the mesh keeps its database 0 in a single range, instead of sharding it by slot.
     pub is_zero_pinned: bool,
     pub marks: Marks,
     pub deadlines: Deadlines,
@@ -40,9 +41,9 @@ pub struct Follower<'a> {
     pub suspects: BTreeSet<Key>,
     pub libraries: &'a mut Libraries,
     pub are_libraries_stale: bool,
-    /// Commands that changed selected keys, other than by expiry.
+    /// The number of replicated commands that changed the migration's keys, other than by expiry.
     pub writes: u64,
-    /// Since when copying again has failed.
+    /// Since when every attempt to copy the stale keys from the source has failed.
     pub recopy_failing_since: Option<Instant>,
     next_recopy: Instant,
     next_topology_check: Instant,
@@ -71,7 +72,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Applies one batch of each shard, and does what else is due.
+    /// Replays one batch of each shard. When they are due, also copies stale keys again and checks the source's topology.
     pub fn step(&mut self) -> Result<()> {
         let mut is_idle = true;
         for shard in 0..self.shards.len() {
@@ -80,7 +81,7 @@ impl<'a> Follower<'a> {
         let start = Instant::now();
         if start >= self.next_recopy {
             self.recopy()?;
-            // Dumps block the source, so a slow round is followed by a long pause.
+            // `DUMP` blocks the source, so the longer the copying took, the longer the pause before the next.
             self.next_recopy = Instant::now() + (2 * start.elapsed()).clamp(MIN_RECOPY_PAUSE, MAX_RECOPY_PAUSE);
         }
         if start >= self.next_topology_check {
@@ -100,7 +101,7 @@ impl<'a> Follower<'a> {
         settle(&mut self.writer);
     }
 
-    /// Looks up the source's primaries, starting from those that the links have found.
+    /// Looks up the source's primaries, asking first the servers that the replication connections are attached to.
     pub fn rediscover(&mut self) -> Result<()> {
         for state in self.shards.iter().map(|shard| shard.feed.state()) {
             if state.disconnected_since.is_none() {
@@ -110,7 +111,8 @@ impl<'a> Follower<'a> {
         self.source.discover()
     }
 
-    /// Fails if a cluster has gained a shard. A server that does not reply is left to the links.
+    /// Fails if the source cluster has gained a shard. A server that does not reply is skipped: its replication thread handles
+    /// that.
     fn check_topology(&mut self) -> Result<()> {
         if !self.source.is_cluster || self.rediscover().is_err() {
             return Ok(());

@@ -1,7 +1,7 @@
 //! The replica's side of the replication protocol, for one shard.
 //!
-//! The link asks for a snapshot with `PSYNC ? -1`. The source sends it with a length, or between two random marks, and then every
-//! write as a command. After a break the link finds the shard's primary and asks for the rest of the stream.
+//! The link asks for a snapshot with `PSYNC ? -1`. The source sends it with a length, or between two random delimiters, and then
+//! every write as a command. After a lost connection the link finds the shard's primary and asks for the rest of the stream.
 //!
 //! It announces no port and always acknowledges offset 0. So Sentinel cannot promote it, and `WAIT` and `FAILOVER` do not count it.
 
@@ -30,9 +30,9 @@ const VALKEY_VERSION: &str = "9.1.0";
 pub struct Link {
     access: Access,
     feed: Feed,
-    /// The servers that may become the primary.
+    /// The addresses of the shard's replicas, any of which may become its primary in a failover.
     replicas: Vec<String>,
-    /// An ordinary connection to the primary.
+    /// A second, ordinary connection to the primary, for sampling its offset with `INFO`.
     probe: Option<Client>,
 }
 
@@ -86,7 +86,7 @@ impl Link {
     /// Sends `PSYNC`, and returns the line that answers it.
     fn request(&self, address: &str, replication_id: &str, offset: &str) -> Result<(Client, String)> {
         let mut client = self.access.connect(address)?;
-        // A server refuses the options that it does not know.
+        // Error replies are ignored, because a server refuses the `REPLCONF` options that it does not know.
         for option in [&["REPLCONF", "capa", "eof", "capa", "psync2"][..], &["REPLCONF", "version", VALKEY_VERSION]] {
             client.ask(option).map_err(Error::source)?;
         }
@@ -119,7 +119,8 @@ impl Link {
     fn receive_stream(&mut self, client: &mut Client) -> Result<()> {
         let (mut heard, mut probed, mut acknowledged) = (Instant::now(), Instant::now(), None::<Instant>);
         while !self.is_closed() {
-            // After a snapshot with marks, the stream starts with the first acknowledgement that the source is ready for.
+            // Acknowledge repeatedly: after a diskless snapshot, the source starts streaming at the first ACK that arrives once it
+            // is ready.
             if acknowledged.is_none_or(|time| time.elapsed() >= ACK_INTERVAL) {
                 client.send(&command(&["REPLCONF", "ACK", "0"])).map_err(Error::source)?;
                 acknowledged = Some(Instant::now());
@@ -176,7 +177,8 @@ impl Link {
         }
     }
 
-    /// Prefers a primary that continues our stream. Another is taken only if no replica with our stream is left to be promoted.
+    /// Finds the shard's primary, preferring one that continues our replication id. An unrelated primary is accepted only if no
+    /// replica with that id is left to be promoted.
     fn find_primary(&mut self) -> Result<String> {
         let (current, id) = {
             let state = self.feed.state();
@@ -241,7 +243,8 @@ fn next_line(client: &mut Client) -> Result<String> {
 /// How the end of a snapshot is recognized.
 enum Framing {
     Remaining(usize),
-    /// The source sends nothing after the mark until it is acknowledged. `tail` is the last bytes so far.
+    /// The snapshot ends with the delimiter `mark`, after which the source sends nothing until we acknowledge. `tail` holds the
+    /// last bytes received.
     Mark {
         mark: Vec<u8>,
         tail: Vec<u8>,

@@ -8,22 +8,22 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-/// A database of the source, and a name.
+/// A key of the source: its database number and its name.
 pub type Key = (u64, Bytes);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// The mesh has the value that the source had just before the command.
+    /// The mesh has the value that the source had just before the command, so the command can be replayed.
     InStep,
     Stale,
-    /// The mesh has a value that includes the command.
+    /// The key was copied after the source ran the command, so the command must be skipped.
     Ahead,
 }
 
 #[derive(Default)]
 pub struct Marks {
     stale: BTreeSet<Key>,
-    /// The shard and offset of each copy.
+    /// The copied keys that are newer than the replay, each with the shard and replication offset at which it was read.
     ahead: BTreeMap<Key, (usize, u64)>,
     stale_since: Option<Instant>,
 }
@@ -41,13 +41,13 @@ impl Marks {
     pub fn mark(&mut self, key: &Key) {
         if !self.stale.contains(key) {
             self.ahead.remove(key);
-            // The name is a slice of a whole batch, which it would keep in memory.
+            // Copy the name: it is a slice of a whole batch of commands, which it would otherwise keep in memory.
             self.stale.insert((key.0, Bytes::copy_from_slice(&key.1)));
             self.stale_since.get_or_insert_with(Instant::now);
         }
     }
 
-    /// Marks the keys that are ahead, if `filter` accepts their database and shard.
+    /// Schedules the keys whose copy is newer than the replay to be copied again, if `filter` accepts their database and shard.
     pub fn mark_ahead(&mut self, filter: impl Fn(u64, usize) -> bool) {
         let keys = self.ahead.iter().filter(|(key, (shard, _))| filter(key.0, *shard)).map(|(key, _)| key.clone());
         keys.collect::<Vec<_>>().iter().for_each(|key| self.mark(key));
@@ -61,19 +61,19 @@ impl Marks {
         }
     }
 
-    /// Forgets the copies that a shard's stream has reached.
+    /// Notes that a shard's replay has reached `offset`, so commands are replayed again for keys that were copied up to there.
     pub fn advance(&mut self, shard: usize, offset: u64) {
         self.ahead.retain(|_, (copied_from, copied_at)| *copied_from != shard || *copied_at > offset);
     }
 
-    /// The stale keys by database.
+    /// The keys that wait to be copied again, by database.
     pub fn stale(&self) -> BTreeMap<u64, Vec<Bytes>> {
         let mut keys: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
         self.stale.iter().for_each(|(database, name)| keys.entry(*database).or_default().push(name.clone()));
         keys
     }
 
-    /// None if no key is stale.
+    /// Since when some key has been waiting to be copied again. `None` if none is.
     pub fn stale_since(&self) -> Option<Instant> {
         self.stale_since
     }

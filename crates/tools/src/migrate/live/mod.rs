@@ -43,7 +43,7 @@ const STABLE: Duration = Duration::from_secs(60);
 struct Attempts<'a> {
     triggers: &'a Triggers,
     cut_over_timeout: Duration,
-    /// The replication ids of the data in the mesh. None until an attempt has written to it.
+    /// The source's replication ids that the mesh's data came from. `None` until an attempt has written to the mesh.
     copied: Option<Vec<String>>,
     following_since: Option<Instant>,
 }
@@ -106,7 +106,7 @@ impl Attempts<'_> {
         let result = self.follow(&mut follower);
         if let Err(Error::Restart(_)) = result {
             follower.settle();
-            // A failover that was followed has changed an id.
+            // Record the ids again, because a failover of the source changes a shard's replication id.
             self.copied = Some(data_loss::replication_ids(follower.shards));
         }
         result

@@ -1,4 +1,4 @@
-//! Copies the stale keys from the source again.
+//! Copies keys from the source again when their commands could not be replayed, so that they may be stale in the mesh.
 
 use std::time::{Duration, Instant};
 
@@ -12,11 +12,12 @@ use crate::migrate::{Error, Result};
 /// The most keys in one transaction on the source.
 const MAX_KEYS: usize = 500;
 
-/// How long the source may be unreadable. A link gives up sooner if the source is down.
+/// How long reading keys from the source may keep failing. If the source is down, its replication thread gives up sooner.
 const RETRY_LIMIT: Duration = Duration::from_secs(150);
 
 impl Follower<'_> {
-    /// Keys stay stale while the source is unavailable, or while a command with an unknown outcome could overwrite their copy.
+    /// Copies the stale keys from the source. This is put off while the source is unavailable, or while a command with an unknown
+    /// outcome could still overwrite a copy.
     pub fn recopy(&mut self) -> Result<()> {
         if self.writer.heads().last_uncertain.is_some_and(|time| time.elapsed() < SETTLE_TIME) {
             return Ok(());
@@ -25,7 +26,7 @@ impl Follower<'_> {
             Err(Error::Unavailable(_))
                 if self.recopy_failing_since.get_or_insert_with(Instant::now).elapsed() < RETRY_LIMIT =>
             {
-                // The next round reports it if no server replies.
+                // Ignore the error: if no server replies, the next attempt to copy reports it.
                 let _ = self.rediscover();
                 Ok(())
             }
@@ -53,7 +54,8 @@ impl Follower<'_> {
     fn recopy_keys(&mut self, database: u64, keys: &[Bytes]) -> Result<()> {
         let (mut store, mut copies) = (Store::new(self.target, &mut self.writer, database)?, Vec::new());
         let read = self.source.dump_with_position(database, keys, &mut |dump, position| {
-            // An offset means something only in a stream that is followed.
+            // Skip the key, leaving it stale, unless it came from a primary that we replicate: other offsets cannot be compared
+            // with ours.
             let Some(position) = position else { return Ok(()) };
             let shard = self.shards.iter().position(|shard| shard.replication_id == position.replication_id);
             let Some(shard) = shard else { return Ok(()) };
@@ -63,7 +65,7 @@ impl Follower<'_> {
             Ok(())
         });
         store.flush()?;
-        // A write that was repeated must not be applied again after later commands.
+        // If a write was retried, wait until its first attempt can no longer land on top of later commands.
         self.settle();
         self.progress.update(|status| status.recopied += copies.len() as u64);
         for (key, shard, offset) in copies {

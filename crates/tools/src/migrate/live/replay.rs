@@ -1,7 +1,8 @@
 //! Applies a batch of one shard's stream to the mesh.
 //!
-//! The commands are pipelined to the heads. Those of one key share a slot and so keep their order. No command is sent twice: if one
-//! is not known to have had its effect, the keys that it writes are marked, and so is whatever later commands derive from them.
+//! The commands are pipelined to the heads. Those of one key share a slot and so keep their order. No command is sent twice: if
+//! one is not known to have had its effect, the keys that it writes are copied again, and so are keys that later commands derive
+//! from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -17,16 +18,17 @@ use crate::backup::scalars::Blob;
 use crate::migrate::source::strings;
 use crate::migrate::{Error, Result};
 
-/// The writes for each database of the mesh, each with the time before which it must be applied.
+/// The writes for each database of the mesh, each with the time from which an expiry could alter its effect.
 type Batch = BTreeMap<Database, Vec<(Write, u64)>>;
 
 impl Follower<'_> {
-    /// Returns whether the stream had anything.
+    /// Applies the next batch of a shard's replication stream to the mesh. Returns whether there was any input.
     pub fn replay(&mut self, shard: usize) -> Result<bool> {
         let replication_id = self.shards[shard].replication_id.clone();
         let has_input = self.shards[shard].fill()?;
         if replication_id != self.shards[shard].replication_id {
-            // A copy from the old primary may contain writes that the new one never got.
+            // The source has failed over. Keys copied from the old primary may contain writes that the new one never got, so copy
+            // them again.
             self.marks.mark_ahead(|_, from| from == shard);
         }
         let mut batch = Batch::new();
@@ -97,7 +99,8 @@ impl Follower<'_> {
         Err(Error::Input(format!("cannot apply the command {name}{first} of database {database}: {why}")))
     }
 
-    /// Skips the write, marks its keys, or adds it to the batch.
+    /// Adds the write to the batch if it can be replayed. Otherwise schedules its keys to be copied again, unless the mesh does
+    /// not need it.
     fn plan(&mut self, shard: usize, write: Write, batch: &mut Batch) -> Result<()> {
         let offset = self.shards[shard].offset;
         let mut is_needed = false;
@@ -113,7 +116,8 @@ impl Follower<'_> {
             let deadline = self.deadlines.apply(&write.keys, write.change);
             batch.entry(self.target.claim(write.keys[0].0)?).or_default().push((write, deadline));
         } else if is_needed {
-            // The keys that are ahead are marked too, so that all are copied at one offset and are then in step together.
+            // Copy all written keys again, even those whose copy already includes this command, so that all have the same offset
+            // afterwards.
             let keys: Vec<&Key> = write.written().filter(|key| self.is_selected(key)).collect();
             keys.into_iter().for_each(|key| self.marks.mark(key));
         }
@@ -123,7 +127,8 @@ impl Follower<'_> {
     fn send(&mut self, batch: Batch) -> Result<()> {
         for (database, writes) in batch {
             let is_sharded = database == Database::ZERO && !self.is_zero_pinned;
-            // A pinned database has no slots, and all its commands must share one connection.
+            // A database that is pinned to one range allows commands across slots, so all its commands share one connection to
+            // keep their order.
             let slot = |write: &Write| if is_sharded { Slot::of_key(&write.keys[0].1) } else { Slot(0) };
             let commands: Vec<_> =
                 writes.iter().map(|(write, _)| (slot(write), write.command.as_deref().unwrap_or_default())).collect();
@@ -154,7 +159,7 @@ impl Follower<'_> {
         Ok(outage.map_or(Ok(()), |cause| self.writer.heads().wait(cause))?)
     }
 
-    /// Deletes what a shard has deleted without naming the keys.
+    /// Applies a shard's flush of one database, all databases or some slots, by deleting the matching keys from the mesh.
     fn flush(&mut self, shard: usize, database: Option<u64>, slots: Option<&[RangeInclusive<u64>]>) -> Result<()> {
         let is_flushed = |from: u64| database.is_none_or(|database| database == from);
         self.writes += 1;

@@ -11,29 +11,29 @@ use super::link::Link;
 use crate::migrate::source::Access;
 use crate::migrate::{Error, Result};
 
-/// The most that one batch takes from a shard.
+/// The most bytes of a shard's replication stream that are replayed in one batch.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// The source has applied its own limits.
+/// Parser limits that are effectively off, because the source has already applied its own to these commands.
 const LIMITS: Limits =
     Limits { words: usize::MAX, kept: usize::MAX, word: 4 << 30, inline: 64 << 10, command: usize::MAX };
 
 pub struct Shard {
     pub feed: Feed,
-    /// The id that the stream had at the last [`Self::fill`].
+    /// The stream's replication id as of the last [`Self::fill`].
     pub replication_id: String,
-    /// The offset of the end of the last command.
+    /// The replication offset just after the last parsed command.
     pub offset: u64,
     /// The database that the stream has selected.
     pub database: u64,
     parser: Parser,
     input: BytesMut,
-    /// The offset of the end of `input`.
+    /// The replication offset just after the last byte of `input`.
     input_end: u64,
 }
 
 impl Shard {
-    /// Starts the link to a primary.
+    /// Starts a thread that replicates from the primary at `address`.
     pub fn attach(access: &Access, address: String) -> Self {
         let feed = Feed::default();
         feed.state().address = address;
@@ -42,7 +42,7 @@ impl Shard {
         Self { feed, replication_id: String::new(), offset: 0, database: 0, parser, input, input_end: 0 }
     }
 
-    /// Fails if the link has ended.
+    /// Returns the error of the replication thread, if it has ended.
     pub fn check(&self) -> Result<()> {
         self.feed.state().failure.take().map_or(Ok(()), Err)
     }

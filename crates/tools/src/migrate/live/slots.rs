@@ -8,12 +8,13 @@ use keyval_types::{SLOTS, Slot};
 use crate::migrate::source::Source;
 
 pub struct Slots {
-    /// The index of each slot's shard, or None if it has moved. Empty for a single server.
+    /// The index of the source shard that owns each slot, or `None` once the slot was seen on a second shard. Empty for a single
+    /// server.
     owners: Vec<Option<usize>>,
 }
 
 impl Slots {
-    /// The shards are numbered as in [`Source::primaries`].
+    /// Records which shard owns each slot now. The shards are numbered as in [`Source::primaries`].
     pub fn new(source: &Source) -> Self {
         let primaries = source.primaries();
         let owner = |slot| primaries.iter().position(|primary| Some(primary.as_str()) == source.owner(Slot(slot)));
@@ -30,7 +31,7 @@ impl Slots {
         owner.is_some()
     }
 
-    /// None if the slot has moved.
+    /// The source shard that owns a key's slot. `None` if the slot has moved between shards.
     pub fn owner(&self, key: &[u8]) -> Option<usize> {
         self.owners.get(usize::from(Slot::of_key(key).0)).copied().unwrap_or(Some(0))
     }

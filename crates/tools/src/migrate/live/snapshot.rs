@@ -1,4 +1,4 @@
-//! Loads the snapshots of the shards, and notes the deadlines and slots of their keys.
+//! Loads the RDB snapshots of the source's shards, and notes the expiry times and slots of their keys.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -30,7 +30,7 @@ pub fn receive(shards: &mut [Shard]) -> Result<Vec<File>> {
 }
 
 impl Follower<'_> {
-    /// Replaces the claimed keys of the mesh with the snapshots.
+    /// Deletes the mesh's keys that the migration covers, and loads the snapshots in their place.
     pub fn load(&mut self, snapshots: Vec<File>) -> Result<()> {
         self.progress.enter(Phase::Loading);
         self.target.clear_all()?;
@@ -43,7 +43,8 @@ impl Follower<'_> {
         let mut reader = Reader::new(BufReader::new(file)).map_err(|error| failure(error.into()))?;
         let mut connection = self.target.connection()?;
         let mut writer = Writer::new(&mut connection);
-        // A key is loaded only into a claimed database. If the claim fails, nothing more is loaded.
+        // Before loading into a database, the migration claims it, which fails if it already has keys. That error is kept here,
+        // and stops further keys from being loaded.
         let refusal = RefCell::new(None);
         let filter = |key: &[u8]| patterns.matches(key) && refusal.borrow().is_none();
         let databases = self.target.selection.databases.clone();
@@ -73,7 +74,7 @@ struct Loading<'a, 'b> {
     shard: usize,
     refusal: &'a RefCell<Option<Error>>,
     last_key: Option<super::marks::Key>,
-    /// The progress that has been reported.
+    /// The file offset and the number of keys that have been added to the progress so far.
     offset: u64,
     keys: u64,
 }

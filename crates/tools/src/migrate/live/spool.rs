@@ -9,7 +9,7 @@ use bytes::BytesMut;
 
 use crate::backup::temporary_folder;
 
-/// A file is freed once this much of it has been read.
+/// The size at which the queue starts another file. A full file is deleted once all of it has been read.
 const SEGMENT_BYTES: u64 = if cfg!(test) { 10 } else { 256 << 20 };
 
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl Spool {
         if first.read == first.written && first.written >= SEGMENT_BYTES {
             self.segments.pop_front();
         } else if first.read == first.written {
-            // Reusing the start keeps the file in the page cache.
+            // Everything has been read, so write from the file's start again, which keeps it in the page cache.
             (first.read, first.written) = (0, 0);
         }
         Ok(count)

@@ -16,9 +16,9 @@ pub enum Action {
     Ignore,
     Select(u64),
     Write(Vec<Write>),
-    /// The source has to name the keys.
+    /// A command that keyval does not know. The source is asked which keys it touches, and those are copied again.
     Unknown,
-    /// Keys are deleted without being named. None stands for all databases, or all slots.
+    /// Keys are deleted without being named, as by `FLUSHALL`. `None` stands for all databases, or all slots.
     Flush {
         database: Option<u64>,
         slots: Option<Vec<RangeInclusive<u64>>>,
@@ -31,9 +31,9 @@ pub enum Action {
 pub struct Write {
     /// The encoded command for the mesh, or None if the written keys must be copied again.
     pub command: Option<Vec<u8>>,
-    /// Each with its database, in the order of the arguments.
+    /// The command's keys, each with its database, in the order of the arguments.
     pub keys: Vec<(u64, Bytes)>,
-    /// The keys that are only read, by their index.
+    /// The indices in `keys` of those that the command only reads.
     pub read_only: Vec<usize>,
     pub change: Change,
 }
@@ -61,7 +61,7 @@ pub fn translate(database: u64, arguments: &[Bytes]) -> Action {
         (b"ping" | b"replconf" | b"multi" | b"exec" | b"publish" | b"spublish" | b"script" | b"pfcount", _) => {
             Some(Action::Ignore)
         }
-        // The state of idempotent producers does not carry over.
+        // These commands keep Redis's state for idempotent stream producers, which is not migrated.
         (b"xcfgset" | b"xidmprecord", _) => Some(Action::Ignore),
         (b"select", [index]) => number(index).map(Action::Select),
         (b"function", _) => Some(Action::Libraries),
@@ -81,7 +81,7 @@ pub fn translate(database: u64, arguments: &[Bytes]) -> Action {
     action.unwrap_or(Action::Unknown)
 }
 
-/// The commands that become one command for each key.
+/// Translates a command such as `DEL` or `MSET` into one write for each of its keys. `None` for any other command.
 fn split(database: u64, name: &[u8], rest: &[Bytes]) -> Option<Vec<Write>> {
     let set_all = |pairs: &[Bytes], options: &[Bytes]| {
         pairs.chunks_exact(2).map(|pair| set(database, &pair[0], &pair[1], options)).collect()
@@ -104,7 +104,7 @@ fn split(database: u64, name: &[u8], rest: &[Bytes]) -> Option<Vec<Write>> {
     })
 }
 
-/// Keeps only the expiry of the options.
+/// Translates a `SET`. Of its options only the expiry is kept, because the source has already evaluated the conditions.
 fn set(database: u64, key: &Bytes, value: &[u8], options: &[Bytes]) -> Write {
     let mut options = options.iter();
     while let Some(option) = options.next() {
@@ -126,7 +126,7 @@ fn set(database: u64, key: &Bytes, value: &[u8], options: &[Bytes]) -> Write {
     Write::on(database, &[b"SET", key, value], key, Change::Replace(NEVER))
 }
 
-/// A write that keyval has. A script is not one, because it may touch any key.
+/// Translates a write command that keyval has. `None` for any other command, and for scripts, which may touch any key.
 fn known(database: u64, name: &[u8], arguments: &[Bytes]) -> Option<Vec<Write>> {
     let spec = keyval_commands::resolve(arguments).ok().filter(|spec| spec.writes() && spec.group != "scripting")?;
     let keys: Vec<_> = keyval_commands::keys(spec, arguments).map(|key| (database, key.clone())).collect();
@@ -143,7 +143,7 @@ fn is_read_only(spec: &Spec, index: usize) -> bool {
     (if index == 0 || spec.other_key_flags.is_empty() { spec.key_flags } else { spec.other_key_flags }).contains(&"RO")
 }
 
-/// None for a command that must not be replayed.
+/// How a command changes expiry times. `None` if it cannot be replayed safely, so that its keys must be copied again.
 fn expiry_change(name: &[u8], arguments: &[Bytes]) -> Option<Change> {
     match name {
         b"pexpireat" => number(&arguments[2]).map(Change::Key),
@@ -158,12 +158,13 @@ fn expiry_change(name: &[u8], arguments: &[Bytes]) -> Option<Change> {
         }
         b"hset" | b"hmset" | b"hdel" => Some(Change::BlindFields),
         b"rename" | b"renamenx" | b"copy" => Some(Change::Inherit),
-        // Redis replicates a duplicate of an idempotent producer too, which added nothing and so still has the ID `*`.
+        // Redis also replicates an idempotent `XADD` that it dropped as a duplicate. That one still has the ID `*`, and a replay
+        // would add an entry.
         b"xadd" if without_redis_options(arguments).len() < arguments.len() && arguments.contains(&"*".into()) => None,
-        // Their times are relative or inside a payload.
+        // These commands give expiry times that are relative, in seconds or inside a payload, and those are not tracked.
         b"expire" | b"pexpire" | b"expireat" | b"setex" | b"psetex" | b"getex" | b"restore" => None,
         b"hexpire" | b"hpexpire" | b"hexpireat" | b"hgetex" => None,
-        // Their results depend on unnamed keys, or on the server.
+        // The results of these commands depend on keys that they do not name, or on the server that runs them.
         b"sort" | b"geosearchstore" | b"georadius" | b"georadiusbymember" | b"spop" => None,
         _ => Some(Change::None),
     }
@@ -213,7 +214,8 @@ mod tests {
 
     use super::*;
 
-    /// The commands for the mesh, or the keys to copy again, separated by semicolons.
+    /// Translates a command line, and describes the result: the commands for the mesh, or the keys to copy again, separated by
+    /// semicolons.
     fn effect(line: &str) -> String {
         let arguments: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
         let describe = |write: &Write| match &write.command {

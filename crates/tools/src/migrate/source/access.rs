@@ -63,7 +63,7 @@ impl Access {
 }
 
 impl SourceArguments {
-    /// Returns the address of `--from` too.
+    /// Returns the source's address from `--from`, and the credentials and TLS settings for connecting to it.
     pub fn resolve(&self) -> Result<(String, Access)> {
         let endpoint = Endpoint::parse_with_port(&self.from, self.password()?.as_deref(), DEFAULT_PORT)
             .map_err(|why| Error::Input(format!("--from: {why}")))?;
@@ -90,7 +90,7 @@ impl SourceArguments {
     }
 }
 
-/// TLS errors name the flags for the mesh.
+/// Rewrites the flags in a TLS error from the mesh's (`--cacert`) to the source's (`--from-cacert`).
 fn with_source_flags(message: &str) -> String {
     let rename = |text: String, flag: &&str| text.replace(&format!("--{flag}"), &format!("--from-{flag}"));
     ["cacert", "cert", "key", "tls-name"].iter().fold(message.to_owned(), rename)

@@ -21,13 +21,13 @@ const MAX_REDIRECTIONS: usize = 5;
 /// A key as `DUMP` returns it.
 pub struct Dump {
     pub name: Bytes,
-    /// None if the key does not exist.
+    /// The serialized value. `None` if the key does not exist.
     pub payload: Option<Bytes>,
     pub expires_ms: Option<u64>,
 }
 
 impl Dump {
-    /// From the replies to `DUMP` and `PEXPIRETIME`.
+    /// Builds a dump from the replies to `DUMP` and `PEXPIRETIME`.
     pub fn new(name: Bytes, payload: Reply, expiry: &Reply) -> Self {
         match (payload, expiry) {
             (Reply::Bulk(payload), Reply::Integer(time @ -1..)) => {
@@ -42,10 +42,10 @@ impl Dump {
     }
 }
 
-/// Receives a key, and the position at which it was read if that was asked for and the server is a primary.
+/// Receives each dumped key. It also gets the replication position of the read, if that was requested and the server is a primary.
 type Visitor<'a> = &'a mut dyn FnMut(Dump, Option<&Position>) -> Result<()>;
 
-/// One transaction, or without a position one key.
+/// The keys that are read together: those of one transaction, or a single key if no replication position is needed.
 struct Request {
     keys: Vec<Bytes>,
     /// Where a redirection points, and whether it was `ASK`.
@@ -60,13 +60,13 @@ struct Reading {
 }
 
 impl Source {
-    /// Reads each key by itself.
+    /// Dumps the keys one by one, without a transaction or a replication position.
     pub fn dump(&mut self, database: u64, keys: &[Bytes], mut visit: impl FnMut(Dump) -> Result<()>) -> Result<()> {
         let reading = Reading { database, with_position: false, has_exact_expiry: self.has_exact_expiry };
         self.read(reading, keys.iter().map(|key| vec![key.clone()]), &mut |dump, _| visit(dump))
     }
 
-    /// Reads all keys at one position, or in a cluster those of each slot.
+    /// Dumps the keys in a transaction that also reads the replication position. A cluster takes one transaction for each slot.
     pub fn dump_with_position(&mut self, database: u64, keys: &[Bytes], visit: Visitor<'_>) -> Result<()> {
         let mut groups: BTreeMap<Option<Slot>, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
@@ -103,7 +103,8 @@ impl Source {
 }
 
 impl Reading {
-    /// Returns what has to be asked again. The keys of a slot that is moving may be on two nodes, so each gets its own request.
+    /// Pipelines the requests, and returns those to retry. The keys of a moving slot may be on two nodes, so each is retried
+    /// separately.
     fn exchange(self, client: &mut Client, requests: Vec<Request>, visit: Visitor<'_>) -> Result<Vec<Request>> {
         let commands: Vec<Vec<Vec<u8>>> = requests.iter().map(|request| self.commands(request)).collect();
         client.send(&commands.concat().concat()).map_err(Error::source)?;
@@ -129,7 +130,7 @@ impl Reading {
         let asking = matches!(request.redirection, Some((_, true))).then(|| command(&["ASKING"]));
         let reads = request.keys.iter().flat_map(|key| [command(&[b"DUMP", &key[..]]), command(&[expiry, key])]);
         if !self.with_position {
-            // Outside a transaction, ASKING covers one command.
+            // Outside a transaction, ASKING covers only the next command, so it precedes each read.
             return reads.flat_map(|read| asking.clone().into_iter().chain([read])).collect();
         }
         let start = [command(&["MULTI"]), command(&["INFO", "replication"])];
@@ -148,7 +149,8 @@ impl Reading {
         if let Some(Reply::Error(why)) = replies.iter().find(|reply| matches!(reply, Reply::Error(_))) {
             return Ok(Some(why.to_string()));
         }
-        // Each half of the replies ends with that of a read.
+        // The first half of the replies ends with that of `DUMP`, and the second with the expiry. Each may start with the reply to
+        // `ASKING`.
         let (expiry, payload) = (replies.remove(commands - 1), replies.remove(commands / 2 - 1));
         visit(self.dump(key, payload, &expiry), None).map(|()| None)
     }
@@ -202,7 +204,8 @@ fn receive_refusal(client: &mut Client, commands: usize) -> Result<Option<String
     for _ in 0..commands {
         let line = client.receive_line().map_err(Error::source)?;
         refusal = refusal.or(line.strip_prefix('-').map(str::to_owned));
-        // Without MULTI, the commands have run, and their replies are not lines.
+        // If MULTI was refused, the commands have run directly. Their replies span several lines, so the connection cannot be used
+        // further.
         if !line.starts_with(['+', '-', '*']) {
             return Err(Error::refusal(&refusal.unwrap_or(line)));
         }

@@ -25,7 +25,7 @@ impl Info {
         Ok(Self::parse(&client.text(&["INFO", section]).map_err(Error::source)?))
     }
 
-    /// Empty if the field is missing.
+    /// The value of an `INFO` field, or an empty string if it is missing.
     pub fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
@@ -39,7 +39,7 @@ impl Info {
         self.0.iter().filter_map(move |(name, value)| Some((name.strip_prefix(prefix)?, value.as_str())))
     }
 
-    /// None for a replica.
+    /// The server's replication id and offset. `None` if it is a replica.
     pub fn position(&self) -> Option<Position> {
         let offset = self.text("master_repl_offset").parse().ok().filter(|_| self.text("role") == "master")?;
         Some(Position { replication_id: self.text("master_replid").to_owned(), offset })

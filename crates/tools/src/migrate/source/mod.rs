@@ -24,11 +24,11 @@ const MAX_REPLICA_DEPTH: usize = 8;
 pub struct Source {
     pub access: Access,
     pub is_cluster: bool,
-    /// Its name and version, such as `Valkey 9.1.0`.
+    /// The server's name and version, such as `Valkey 9.1.0`.
     pub product: String,
-    /// Before Redis 7.0, expiry times can only be derived from `PTTL`.
+    /// Whether the source has `PEXPIRETIME`. Before Redis 7.0, expiry times can only be derived from `PTTL`.
     pub has_exact_expiry: bool,
-    /// Every server that was seen, the most promising first.
+    /// The address of every source server seen so far, in the order in which `discover` tries them.
     known: Vec<String>,
     /// The address of each slot's primary. A single server has all slots.
     owners: Vec<Option<Arc<str>>>,
@@ -162,7 +162,7 @@ impl Source {
         Ok(())
     }
 
-    /// The keys that their slots' primaries do not confirm to exist.
+    /// Filters `keys` to those that may be absent from the source: their slot's primary does not confirm them with `EXISTS`.
     pub fn doubtful(&mut self, database: u64, keys: Vec<Bytes>) -> Result<Vec<Bytes>> {
         let mut confirmed = BTreeSet::new();
         for primary in self.primaries() {
@@ -179,7 +179,8 @@ impl Source {
         Ok(keys.into_iter().filter(|key| !confirmed.contains(key)).collect())
     }
 
-    /// A connection is dropped after an error, because replies may be left in it.
+    /// Runs `work` on a pooled connection to `address`. After an error the connection is dropped, because it may hold unread
+    /// replies.
     fn with_client<T>(
         &mut self,
         address: &str,
@@ -201,12 +202,12 @@ impl Source {
     }
 }
 
-/// Servers close idle connections, which may have waited for hours.
+/// Checks an idle connection with `PING`, because it may have waited for hours and servers close idle connections.
 fn still_open((mut client, database): (Client, u64)) -> Option<(Client, u64)> {
     client.ask(&["PING"]).is_ok().then_some((client, database))
 }
 
-/// A node of `CLUSTER SLOTS`. Without a host, it is on the host that was asked.
+/// The address of a node in a `CLUSTER SLOTS` reply. A node without a host is on the host that was `asked`.
 fn node_address(node: &Reply, asked: &str) -> Option<String> {
     let Reply::Array(node) = node else { return None };
     match &node[..] {
@@ -228,10 +229,10 @@ pub fn strings(reply: Reply) -> Vec<Bytes> {
     items(reply).into_iter().filter_map(|item| if let Reply::Bulk(bytes) = item { Some(bytes) } else { None }).collect()
 }
 
-/// A `SCAN` in progress, on either side.
+/// A `SCAN` in progress, of the source or of the mesh.
 #[derive(Default)]
 pub struct Scan {
-    /// None before the first page.
+    /// The cursor of the next page. `None` before the first.
     cursor: Option<Bytes>,
 }
 

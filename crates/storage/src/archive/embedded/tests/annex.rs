@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Appends enough to go to the annex, but too little to trigger compaction. `reset` resets the range first.
+/// Appends enough to go to the annex (the value log), but too little to trigger compaction. `reset` clears the ranges first.
 fn append(archive: &Embedded, round: u64, reset: bool) -> Result<(), ArchiveError> {
     let keys = (0..8).map(|key| put(&key.to_string(), &format!("{round:020}")));
     let changes: Vec<Change> = reset.then_some(Change::Clear).into_iter().chain(keys).collect();
@@ -77,7 +77,7 @@ fn a_reader_is_unaffected_by_concurrent_writes() {
 fn appends_go_to_the_store_when_the_annex_is_full() {
     let files = Files::default();
     let archive = files.open().expect("opens");
-    // The write-ahead log now holds more than the threshold for the annex.
+    // The write-ahead log now holds so much that its replay tries to write to the value log.
     for key in ["a", "b", "c"] {
         archive.append(&[record(A, copy(1, 1), &[put(key, &"v".repeat(200))])]).expect("works");
     }

@@ -11,7 +11,7 @@ fn stored_format(files: &Files) -> u64 {
     meta.get("format").expect("works").expect("there").value()
 }
 
-/// Changes sized for the write-ahead log and for the annex, and one that is too large to be packed.
+/// Changes to collections: sized for the write-ahead log, for the value log, and too large to share a buffer with other changes.
 fn new_changes() -> Vec<Change> {
     let key = || Bytes::from_static(b"key");
     let value = |length| Value { data: vec![1; length].into(), expires_ms: None };

@@ -7,7 +7,7 @@ impl Files {
         [&self.store, &self.wal, &self.annex].into_iter().for_each(|file| file.fill(full));
     }
 
-    /// Like [`Embedded::reopen`].
+    /// Opens the archive on these simulated files as `Embedded::reopen` does on real ones.
     fn reopen(&self) -> Embedded {
         let (writable, Self { store, wal, annex }) = (self.clone(), self.clone());
         let open = move || {

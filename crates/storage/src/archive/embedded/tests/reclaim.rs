@@ -10,7 +10,7 @@ fn on_disk(directory: &Path) -> u64 {
     Embedded::FILES.iter().map(|file| directory.join(file).metadata().expect("a file").blocks() * 512).sum()
 }
 
-/// Compacts as a quiet node does, and checks the bound of docs/sizing.md and the content.
+/// Compacts as a quiet node does. Asserts that the files shrink to the limit in docs/sizing.md, and that the data is unchanged.
 fn assert_shrinks(archive: Embedded, directory: &Path, keys: u64) {
     let (live, before) = (keys * VALUE_BYTES, contents(&archive).expect("whole"));
     let bound = 3 * live + (8 << 20);
@@ -35,7 +35,7 @@ fn puts(keys: std::ops::Range<u64>, round: u64) -> impl Iterator<Item = Change> 
 
 #[test]
 fn overwrites_are_reclaimed_from_the_store_and_the_annex() {
-    // Appends of 15 keys go to the store, and larger ones to the annex.
+    // Appends of 15 keys go to redb, and larger ones to the value log.
     for keys in [15, 30] {
         let directory = tempfile::tempdir().expect("a directory");
         let archive = Embedded::open(directory.path()).expect("opens");

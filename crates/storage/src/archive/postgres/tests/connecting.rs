@@ -16,7 +16,7 @@ fn evaluate(url: &str, expression: &str) -> Result<bool, String> {
     Ok(row.unwrap().get(0))
 }
 
-/// Each case is a query string, and whether the connection is encrypted or a part of the error.
+/// Each case is a URL query string with its expected result: whether the connection is encrypted, or a part of the error message.
 #[track_caller]
 fn assert_encryption(server: &Server, cases: &[(&str, Result<bool, &str>)]) {
     for (query, expected) in cases {

@@ -17,7 +17,8 @@ fn recorded_format(server: &Server) -> i64 {
     server.value("SELECT format FROM keyval_format")
 }
 
-/// Few keys, so that changes meet: short ones, long ones that do or do not fit the index, and a very long one.
+/// A random change to one of a few keys, so that changes collide: short keys, long ones that do or do not fit the index, and a
+/// very long one.
 fn any_change(kinds: &'static [RecordKind]) -> impl Strategy<Value = Change> {
     let random = [2_048, 2_049, 3_000, 9_000].map(|length| incompressible(1, length));
     let keys = random.into_iter().chain(["".into(), "c".into(), "ca".into(), "a".into(), "a".repeat(20_000)]);
@@ -70,7 +71,8 @@ fn before_level_3_a_copy_with_an_oversized_key_stays_readable_as_format_2() {
     let plain_rows = "SELECT count(*) FROM keyval_keys JOIN keyval_copies USING (copy) WHERE keys IS NULL";
     assert_eq!((recorded_format(&server), server.value::<i64>(plain_rows)), (2, 3));
 
-    // Release 0.1.0 counts the rows when it connects. It may then delete a long key without knowing of its rows.
+    // Imitate release 0.1.0, which stores a row count when it connects. It may then delete a long key without seeing that key's
+    // format 3 rows, so those must be ignored.
     server.execute("UPDATE keyval_copies SET keys = 3");
     assert_holds(&archive, A, &fitting);
     assert_holds(&at_level_3(super::archive(&server, node)), A, &fitting);
@@ -91,7 +93,7 @@ fn nodes_stay_connected_while_another_migrates() {
     second.append(&[record(A, copy(1, 2), &changes[2..])]).unwrap();
     assert!(newest(&first, A).unwrap().1 == content_of(&changes));
 
-    // A collection proves the level to a node that has not been told.
+    // Writing a collection makes a node migrate to format 3, even if it has not been told the feature level.
     changes.push(put_kind(RecordKind::Collection, "a", "4"));
     second.append(&[record(A, copy(1, 3), &changes[3..])]).unwrap();
     assert_holds(&second, A, &changes);
@@ -162,7 +164,7 @@ fn a_small_write_to_a_large_copy_reads_few_rows() {
         archive.append(&[record(A, copy(1, 2), &[Change::Expire("s".into(), Some(1))])]).unwrap();
     };
     small_write();
-    // The statistics describe a tiny table.
+    // Analyze the table while it is tiny, then fill it, so that the planner's statistics are stale.
     server.execute(
         "ALTER TABLE keyval_keys SET (autovacuum_enabled = off); ANALYZE;
          INSERT INTO keyval_keys SELECT copy, int4send(n), '', NULL, 0
