@@ -26,16 +26,16 @@ const FILE_TEXT: &str = "This keyval node was drained. Delete this file to let i
 pub enum Wakeup {
     /// It received SIGTERM or SIGINT.
     Stopped,
-    /// The file was deleted.
+    /// `node.drained_file` was deleted, so the node may join the mesh again.
     Unmarked,
 }
 
-/// Creates the file durably.
+/// Durably creates `node.drained_file`, which keeps this node out of the mesh.
 pub fn mark(file: &Path) -> io::Result<()> {
     files::replace(file, FILE_TEXT.as_bytes(), files::USUAL)
 }
 
-/// Blocks while the file exists. Returns `None` if it does not, after making sure that a drain could create it.
+/// Blocks while `node.drained_file` exists. Returns `None` if it does not, after making sure that a later drain could create it.
 pub fn idle_while_marked(file: &Path, console: SocketAddr) -> io::Result<Option<Wakeup>> {
     if !check(file)? {
         return fs::create_dir_all(directory_of(file)?).map(|()| None);
@@ -43,7 +43,7 @@ pub fn idle_while_marked(file: &Path, console: SocketAddr) -> io::Result<Option<
     System::new().block_on(idle(file, console)).map(Some)
 }
 
-/// Whether the file exists. Fails if it does not and a drain could not create it. Changes nothing.
+/// Whether `node.drained_file` exists. Fails if it does not and a later drain could not create it. Changes nothing.
 pub fn check(file: &Path) -> io::Result<bool> {
     if !file.try_exists()? {
         return files::check_directory(&directory_of(file)?).map(|()| false);

@@ -20,7 +20,7 @@
 //! ```
 //!
 //! The control thread never handles client data, so load does not delay heartbeats or votes. Actors are not
-//! restarted: a machine that has lost its state cannot safely continue, and the mesh already handles a node that
+//! restarted: a state machine that has lost its state cannot safely continue, and the mesh already handles a node that
 //! restarts. If an actor that the node depends on stops, the process exits.
 //!
 //! A client command goes from `Session` to `Router` to `Store`, unless the session can run it on the fast path. A peer

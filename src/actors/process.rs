@@ -69,8 +69,8 @@ fn stay_away_if_drained(settings: &Settings) -> Option<ExitCode> {
     }
 }
 
-/// Binds the ports first, because a port in use means that another node may be using the data directory.
-/// A step that can fail needs its read-only form in [`preflight::check`].
+/// Opens the node's ports and files. Ports come first, because one in use means that another node may be using the data directory.
+/// Each step here that can fail needs a read-only counterpart in `preflight::check`.
 fn open(mut settings: Settings) -> Result<Resources, String> {
     settings.peer.listen = keyval_settings::peer_listen_address(&settings);
     let tls = Tls::open(&settings.tls).map_err(|error| error.to_string())?;
@@ -127,7 +127,7 @@ fn leave(node: &Node, exit: Exit) -> ExitCode {
         own_drain::forget(node);
         return exit_code;
     };
-    // The mark comes first, so that a crash cannot leave a new node without it.
+    // Create `node.drained_file` before discarding the identity. Otherwise a crash in between would let the node join as a new one.
     let marked = drained::mark(file).and_then(|()| rejoin::record_peers(data_dir, &known_peers(node)));
     let exit_code = discard_identity(data_dir, exit);
     match marked {

@@ -1,8 +1,8 @@
 //! Lets a node that was removed from the roster, or that yields to an older mesh, come back as a new node.
 //!
 //! Its journal and archive move into a subfolder, because the data directory may be a mount point. A marker file lists its former peers.
-//! A node that starts with the marker and no mesh never founds one, although its settings may be a founder's: it would
-//! serve an empty keyspace beside the real one.
+//! A node that starts with the marker and no mesh never founds one, even if its settings say so: it would serve an empty keyspace
+//! beside the real one.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -16,7 +16,7 @@ use keyval_types::NodeId;
 use crate::actors::archive::directory::{self, ARCHIVE_DIR};
 use crate::actors::state::markers::set_aside_dir;
 
-/// Holds one peer address per line.
+/// The file in the data directory that marks a node as rejoining. It lists the former peers' addresses, one per line.
 const MARKER_FILE: &str = "rejoin";
 
 /// Makes the next process in `data_dir` a new node that joins the mesh of `peers`. Returns the folder with the old files.
@@ -24,7 +24,8 @@ pub fn set_aside(data_dir: &Path, node: NodeId, peers: &[String]) -> io::Result<
     record_peers(data_dir, peers)?;
     let aside = set_aside_dir(data_dir, node);
     fs::create_dir_all(&aside)?;
-    // The journal goes first. After a crash here, the new node finds another node's archive and moves it away.
+    // Move the journal, which holds the node's id, first. After a crash here, the new node sees that the archive has another owner,
+    // and moves it away itself.
     fs::rename(data_dir.join(journal::FILE), aside.join(journal::FILE))?;
     if fs::rename(data_dir.join(ARCHIVE_DIR), aside.join(ARCHIVE_DIR)).is_err() {
         // There is no archive, or it is a mount point of its own.
@@ -61,7 +62,7 @@ pub fn adjust_settings(settings: &mut Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// Removes the marker of a node that has joined again.
+/// Removes the `rejoin` marker file, once the node has joined a mesh again.
 pub fn finish(data_dir: &Path) {
     let marker = data_dir.join(MARKER_FILE);
     if let Err(error) = fs::remove_file(&marker)

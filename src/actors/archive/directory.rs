@@ -22,7 +22,7 @@ use crate::actors::archive::reader;
 /// The archive's folder within the data directory.
 pub(crate) const ARCHIVE_DIR: &str = "archive";
 
-/// Holds the node id. For a database, `ELSEWHERE` and the database's location follow.
+/// Records the id of the node that owns the archive. If the data is in a database, `ELSEWHERE` and its location follow the id.
 const OWNER_FILE: &str = "node";
 const ELSEWHERE: &str = ", elsewhere";
 
@@ -92,8 +92,8 @@ pub fn open(settings: &Settings, journal: &Journal) -> Result<Option<Arc<dyn Arc
     Ok(Some(archive))
 }
 
-/// Opens the database, or else the embedded archive. A new archive first disowns this node's stale data in the
-/// database.
+/// Opens the database if one is configured, or else the embedded archive. Unless the archive `exists` already, rows that this
+/// node left in the database earlier are stale, so they are disowned first.
 fn open_backend(directory: &Path, database: Option<Postgres>, exists: bool) -> Result<Arc<dyn Archive>, String> {
     let Some(database) = database else {
         let opened = if exists { Embedded::reopen(directory) } else { Embedded::open(directory) };
@@ -109,7 +109,8 @@ fn open_backend(directory: &Path, database: Option<Postgres>, exists: bool) -> R
 enum Owner {
     None,
     OtherNode,
-    /// With the rest of the owner file: empty for the embedded archive, else `ELSEWHERE` and an optional location.
+    /// This node owns the archive. Holds what follows the id in the owner file: nothing for the embedded archive, else `ELSEWHERE`
+    /// and an optional database location.
     ThisNode(String),
 }
 
@@ -119,7 +120,7 @@ fn owner(directory: &Path, node: NodeId) -> std::io::Result<Owner> {
             let location = recorded.trim_end().strip_prefix(&node.to_string());
             Ok(location.map_or(Owner::OtherNode, |location| Owner::ThisNode(location.into())))
         }
-        // The folder may be an empty mount point.
+        // Without an owner file, only archive files show that the folder is in use. It may be just an empty mount point.
         Err(error) if error.kind() == ErrorKind::NotFound => {
             Ok(if Embedded::exists_in(directory) { Owner::OtherNode } else { Owner::None })
         }

@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::actors::state::archive::WriterMessage;
 
-/// A group takes no further message at this size. Some backends accept at most 1 GiB at once.
+/// A group commit takes no further writes once it has this size, because some backends accept at most 1 GiB at once.
 const MAX_GROUP_BYTES: usize = 64 << 20;
 
 /// The longest that a sync is delayed for more writers.
@@ -18,14 +18,14 @@ const MAX_DELAY: Duration = Duration::from_millis(1);
 /// A sync faster than this finishes before a worker has replied to all clients of the previous one.
 const FAST_SYNC: Duration = Duration::from_micros(600);
 
-/// After a wasted delay, this many syncs are not delayed.
+/// After a delay that brought few extra writes, this many syncs start without a delay.
 const BACKOFF_SYNCS: u32 = 16;
 
 /// The writes that one sync makes durable.
 #[derive(Debug, Default)]
 pub struct Group {
     pub records: Vec<Record>,
-    /// The last append number of each worker. Acknowledging it covers the earlier ones.
+    /// For each worker, the sequence number of its last append in this group. Acknowledging that number covers the earlier ones.
     pub last_numbers: BTreeMap<usize, u64>,
     pub flushes: Vec<oneshot::Sender<()>>,
     pub bytes: usize,
@@ -63,9 +63,9 @@ impl Group {
 /// next sync, and wait for two syncs on every write.
 #[derive(Debug, Default)]
 pub struct SyncDelay {
-    /// The estimated bytes of one write from every active client.
+    /// How many bytes are expected if every active client writes once.
     pub expected_bytes: usize,
-    /// The bytes at which the sync starts without further delay.
+    /// The sync starts without further delay once this many bytes are queued.
     target_bytes: usize,
     pub timeout: Duration,
     /// The number of upcoming syncs that are not delayed.
@@ -82,7 +82,8 @@ impl SyncDelay {
     pub fn record(&mut self, synced: usize, queued: usize, took: Duration, was_delay_wasted: bool) {
         self.backoff = if was_delay_wasted { BACKOFF_SYNCS } else { self.backoff.saturating_sub(1) };
         self.expected_bytes = synced + queued;
-        // A fast sync leaves out more clients, so that the worker has them to serve meanwhile.
+        // Wait for only 5/8 of the expected bytes if syncs are fast, and 7/8 otherwise. The worker serves the remaining clients
+        // while the sync runs.
         self.target_bytes = self.expected_bytes * if took < FAST_SYNC { 5 } else { 7 } / 8;
         self.timeout = (took * 4).min(MAX_DELAY);
     }
@@ -102,7 +103,7 @@ mod tests {
     fn a_sync_waits_for_the_clients_that_the_last_one_released() {
         let mut delay = SyncDelay::default();
         assert!(delay.is_ready(0), "no clients are known yet");
-        // Two halves of the clients alternate until one waits for the other.
+        // Half of the clients were in the last sync and half queued behind it, so the next sync waits for most of both halves.
         let ms = Duration::from_millis(1);
         delay.record(32, 32, ms, false);
         assert!(!delay.is_ready(50) && delay.is_ready(60));
@@ -112,7 +113,7 @@ mod tests {
         delay.record(64, 0, ms * 9, false);
         assert!(!delay.is_ready(32) && delay.is_ready(64));
         assert_eq!(delay.timeout, MAX_DELAY);
-        // Clients that leave cost only one wasted delay in many syncs.
+        // After a wasted delay, as when clients have disconnected, the next `BACKOFF_SYNCS` syncs start at once.
         delay.record(32, 0, ms, true);
         for _ in 0..BACKOFF_SYNCS {
             assert!(delay.is_ready(1));

@@ -1,8 +1,8 @@
 //! Watches a shared archive, which can change without this node writing to it.
 //!
-//! After a database failover, copies may be older than what this node wrote. An append notices that for its own ranges.
-//! This thread notices it for the others, and has them rewritten from memory. It also finds the keys of other meshes,
-//! for `MESH STATUS`.
+//! After a database failover, the archived ranges may be older than what this node wrote. The writer notices that only for the
+//! ranges that it appends to. This thread notices it for the others, and has them rewritten from memory. It also finds data of
+//! other meshes in the database, for `MESH STATUS`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use crate::actors::state::node::Node;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Other meshes are looked up once in this many intervals.
+/// The database is searched for data of other meshes once per this many `INTERVAL`s.
 const MESH_LOOKUP_PERIOD: u32 = 5;
 
-/// A rewrite holds a second copy of its range in memory until it is durable.
+/// Bounds memory: rewriting a range to the archive holds a second copy of the range until the write is durable.
 const MAX_CONCURRENT_REWRITES: usize = 8;
 
-/// Starts the thread if the archive is shared. It runs until the process exits.
+/// Starts the monitor thread if the archive is a shared database. The thread runs until the process exits.
 pub fn start(node: &Arc<Node>) {
     let Some(archive) = shared_archive(node) else { return };
     let node = node.clone();
@@ -33,7 +33,7 @@ pub fn start(node: &Arc<Node>) {
     thread.spawn(move || run(&node, &*archive)).expect("a thread can be spawned at startup");
 }
 
-/// The last flush of a process. It also rewrites what a shared archive has lost, while memory still has it.
+/// Flushes the archive before the process exits. Also rewrites ranges that a shared archive has lost, while they are still in memory.
 pub async fn flush_and_repair(node: &Arc<Node>) {
     flush(node).await;
     let Some(archive) = shared_archive(node) else { return };
@@ -67,9 +67,9 @@ fn run(node: &Node, archive: &dyn Archive) {
     }
 }
 
-/// Rewrites the stale copies and waits until they are durable.
+/// Rewrites the ranges of which the database has an older version than this node wrote, and waits until they are durable.
 fn repair(node: &Node, archive: &dyn Archive) {
-    // After a failover the first attempt fails on the old connection, and the second reconnects.
+    // After a database failover, the first attempt fails on the old connection, and the second reconnects.
     let stale = match archive.stale_ranges().or_else(|_| archive.stale_ranges()) {
         Ok(stale) if stale.is_empty() => return,
         Ok(stale) => stale,
@@ -86,7 +86,7 @@ fn repair(node: &Node, archive: &dyn Archive) {
     }
 }
 
-/// A mesh that has written since it was first seen is alive, and is not reported.
+/// Records, for `MESH STATUS`, the other meshes that have data in the archive and have not written since this node first saw them.
 fn find_idle_meshes(node: &Node, archive: &dyn Archive, first_seen: &mut BTreeMap<MeshId, SystemTime>) {
     match archive.other_meshes() {
         Ok(mut meshes) => {

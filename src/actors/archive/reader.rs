@@ -20,13 +20,13 @@ use super::writer::{RETRY_DELAY, rewrite_range};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
 
-/// How often [`with_retries`] retries an unavailable archive.
+/// How many times `with_retries` retries an unavailable archive.
 const MAX_RETRIES: u32 = 20;
 
 /// This many unreadable ranges in a row indicate a failed disk rather than local damage.
 const MAX_CONSECUTIVE_FAILURES: usize = 3;
 
-/// Gives a reader about a tenth of a contended CPU.
+/// The nice value of the threads that read the archive. It gives them about a tenth of a contended CPU.
 const READER_NICENESS: i32 = 10;
 
 /// Checks the whole archive while writes continue, and rewrites damaged ranges. Returns `None` without an archive.

@@ -7,7 +7,8 @@ use keyval_types::Instant;
 /// The write rate is measured over periods of at least this length.
 pub const PERIOD: Duration = Duration::from_secs(2);
 
-/// A period with fewer bytes is quiet. A trickle of writes must not keep the archive from shrinking.
+/// A period in which fewer bytes are written counts as quiet and allows a full compaction, so that a trickle of writes does not
+/// keep the archive from shrinking.
 const QUIET_BYTES: usize = 128 << 10;
 
 #[derive(Debug)]
@@ -36,7 +37,7 @@ impl WriteRate {
         self.is_compaction_due
     }
 
-    /// The next full compaction waits for another quiet period.
+    /// Records that a full compaction has finished. The next one waits for another quiet period.
     pub fn finish_compaction(&mut self) {
         self.is_compaction_due = false;
     }

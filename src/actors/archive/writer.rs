@@ -27,14 +27,14 @@ use crate::actors::state::node::Node;
 /// The pause between attempts on an unavailable archive.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// After this long without writes, urgent compaction runs.
+/// After this long without writes, the writer thread runs a compaction step.
 const SHORT_IDLE: Duration = Duration::from_millis(20);
 
 /// Under load, one compaction step runs per this many writes or bytes, so that compaction keeps pace.
 const WRITES_PER_COMPACTION: u32 = 16;
 const BYTES_PER_COMPACTION: usize = 2 << 20;
 
-/// Above this backlog, compaction takes priority over queued writes.
+/// Once this many bytes have been written since compaction last caught up, compaction takes priority over queued writes.
 const MAX_COMPACTION_BACKLOG: usize = 1 << 30;
 
 /// Under steady writes a full compaction may never finish, so one that a client asked for ends after this time.
@@ -78,11 +78,11 @@ pub async fn save(node: &Node) -> Result<(), String> {
     Ok(())
 }
 
-/// Has the writer compact the archive fully, whatever the load.
+/// Asks the writer thread to compact the archive fully, even under load.
 pub fn start_compaction(node: &Node) -> Result<(), String> {
     check_archive(node)?;
     *lock(&node.server.compact_until) = Some(node.now().instant + MAX_REQUESTED_COMPACTION);
-    // Wakes the thread.
+    // An empty flush wakes the writer thread, so that it sees the request.
     node.send_to_archive(WriterMessage::Flush(oneshot::channel().0));
     Ok(())
 }
@@ -110,7 +110,7 @@ struct Writer {
     node: Arc<Node>,
     archive: Arc<dyn Archive>,
     queue: Receiver<WriterMessage>,
-    /// The group for the next sync.
+    /// The writes collected for the next sync.
     next: Group,
     /// Set in write-through mode, where clients wait for each sync.
     delay: Option<SyncDelay>,
@@ -196,7 +196,7 @@ impl Writer {
         }
     }
 
-    /// Makes the next group durable and returns its size, or `None` after a fatal error.
+    /// Appends and syncs the collected writes, then acknowledges them. Returns their size in bytes, or `None` after a fatal error.
     fn write_group(&mut self) -> Option<usize> {
         self.next.fill(&self.queue);
         let was_delay_wasted = self.wait_for_writers();
@@ -206,7 +206,7 @@ impl Writer {
             return None;
         }
         self.node.activity.logs.record_latency(LatencyEvent::ArchiveSync, start, self.node.now());
-        // Measure before acknowledging, or the clients of this group would be counted twice.
+        // Measure the queue before acknowledging. Afterwards the acknowledged clients write again, and would be counted twice.
         self.next.fill(&self.queue);
         if let Some(delay) = &mut self.delay {
             delay.record(bytes, self.next.bytes, self.node.now().instant.since(start), was_delay_wasted);
@@ -220,7 +220,8 @@ impl Writer {
         Some(bytes)
     }
 
-    /// Waits briefly for the clients that the last sync released. Returns true if few of them came.
+    /// Delays the sync briefly, so that the clients acknowledged by the last sync can join it. Returns true if the delay was
+    /// wasted, because less than half of the expected bytes arrived.
     fn wait_for_writers(&mut self) -> bool {
         let (start, initial) = (self.node.now().instant, self.next.bytes);
         while let Some(delay) = self.delay.as_ref().filter(|delay| !delay.is_ready(self.next.bytes)) {
@@ -242,14 +243,14 @@ impl Writer {
         while let Err(error) = self.try_append(&records) {
             if let ArchiveError::Damaged { range, .. } = error {
                 tracing::error!("{error}; rewriting the range from memory");
-                // The store receives this before the acknowledgement, which therefore does not cover this range.
+                // The store gets the rewrite request before the acknowledgement, so it does not take this range's records as durable.
                 rewrite_range(&self.node, range);
                 records.retain(|record| record.range != range);
                 continue;
             }
             if let ArchiveError::Fenced { range, fence, .. } = error {
                 let copies = records.iter().filter(|record| record.range == range).filter_map(|record| record.copy);
-                // An earlier attempt stored the records although it reported an error.
+                // The fence is at these records' own epoch, so an earlier attempt stored them although it reported an error.
                 if has_failed && copies.map(|copy| copy.epoch).max() == Some(fence) {
                     break;
                 }
@@ -273,7 +274,7 @@ impl Writer {
         true
     }
 
-    /// Only the first attempt counts as progress with a large value.
+    /// Tries once to append the records. The extra time that the stall check allows for a large write ends with the first attempt.
     fn try_append(&self, records: &[Record]) -> Result<(), ArchiveError> {
         let result = if records.is_empty() { Ok(()) } else { self.archive.append(records) };
         self.node.transfers.end_archiving();
@@ -282,10 +283,10 @@ impl Writer {
 
     /// Runs one compaction step. Returns whether more remain.
     fn compact(&self, busy: bool) -> bool {
-        // A stalled disk blocks compaction too, and all queued writes behind it.
+        // Mark the archive as busy, so that a disk that stalls during compaction is noticed. It blocks all queued writes too.
         let Node { health, transfers, .. } = &*self.node;
         let now = self.node.now().instant;
-        // Even asking for the size waits for the archive's lock.
+        // Set before the step's size is known, because asking for the size can already block on the archive's lock.
         health.archive_busy_since.set(Some(now));
         health.archive_busy_since.set(Some(transfers.begin_archiving(now, self.archive.compaction_step_bytes(busy))));
         let result = self.archive.compact(busy);

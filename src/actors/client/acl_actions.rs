@@ -25,15 +25,15 @@ use super::script_orders::{send_order, uncertain};
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 
-/// The ownership machine gives up on an order before this.
+/// How long a change of users waits for the commander. Longer than the ownership state machine's own timeout for the request.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A node that cannot catch up in this time answers a query from what it knows.
+/// How long an `ACL` query waits for this node to learn the commander's latest users. After that it uses the local copy.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A subcommand and its connection.
+/// An `ACL` subcommand, with the state of the connection that sent it.
 pub(super) struct AclCommand {
     pub node: Arc<Node>,
     pub state: ConnectionState,
@@ -60,7 +60,7 @@ impl AclCommand {
         result.unwrap_or_else(|error| error)
     }
 
-    /// Computes the change again whenever that of another node came first.
+    /// Commits a change of the users. If another node's change is committed first, recomputes this one from the new users and retries.
     async fn change(&mut self) -> Result<Reply, Reply> {
         let node = self.node.clone();
         let _turn = node.users.turn.lock().await;
@@ -125,12 +125,13 @@ pub(super) async fn load_at_start(node: Arc<Node>) {
 
 async fn commit(node: &Node, revision: u64, edit: UserEdit) -> Result<(), Reply> {
     let change = UserChange { id: u64::from_le_bytes(node.environment.random()), revision, edit };
-    // The commander checks the limits too, but an edit beyond them might not fit into a frame.
+    // Check the limits on users here as well as on the commander: an oversized edit might not fit into a peer frame.
     node.known_users().with(&change).map_err(Reply::error)?;
     order(node, Some(change)).await
 }
 
-/// Sends an order, and waits until this node knows the revision in its answer.
+/// Sends a change of the users to the commander (`None` only asks for the current revision). Then waits until this node has
+/// applied the revision in the reply.
 async fn order(node: &Node, change: Option<UserChange>) -> Result<(), Reply> {
     let level = node.observed().ok_or_else(errors::joining)?.dictionary.require_feature_level(FeatureLevel::SECURITY);
     level.map_err(|why| Reply::error(format!("ERR changing users {why}")))?;

@@ -1,5 +1,5 @@
-//! Runs the `MESH` commands. Most are answered from local state. Orders wait for the commander, and a watch waits for
-//! the next event.
+//! Runs the `MESH` commands. Most are answered from local state. Those that change the mesh wait for the commander, and a watch
+//! waits for the next event.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -87,7 +87,7 @@ async fn send_order(node: Arc<Node>, order: Order) -> Reply {
     }
 }
 
-/// Needs no timeout, because the ownership machine has its own.
+/// Verifies the replicas of one range, or of all. Needs no timeout, because the ownership state machine has its own.
 async fn verify(node: Arc<Node>, range: Option<RangeId>) -> Reply {
     let (answer, result) = oneshot::channel();
     let ranges = range.map(|range| range.0..range.0 + 1);
@@ -97,7 +97,7 @@ async fn verify(node: Arc<Node>, range: Option<RangeId>) -> Reply {
     mesh::verify_reply(result.await.unwrap_or_else(|_| Err("this node is shutting down".into())))
 }
 
-/// Has no timeout, because the whole archive must be read.
+/// Checks this node's archive for damage. Has no timeout, because the whole archive must be read.
 async fn check(node: Arc<Node>) -> Reply {
     match reader::check(&node) {
         Some(checked) => mesh::check_reply(checked.await.unwrap_or_else(|_| Err("this node is shutting down".into()))),
@@ -108,7 +108,7 @@ async fn check(node: Arc<Node>) -> Reply {
 async fn watch(node: Arc<Node>, after: u64) -> Reply {
     let news = async {
         loop {
-            // Created before the check, so that no event is missed in between.
+            // Register for the notification before checking for events, so that none is missed in between.
             let recorded = node.event_recorded.notified();
             if with_view(&node, |view| mesh::has_new_events(view, after)) {
                 return;

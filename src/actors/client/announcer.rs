@@ -1,4 +1,4 @@
-//! Runs the node's [`Announcer`], and passes its notices to the gateways.
+//! Tells cluster clients when slots move: steps the `Announcer` on each dictionary change, and passes its notices to every worker.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ pub(super) async fn run(node: Arc<Node>, gateways: Vec<Recipient<Announce>>) {
     let mut announcer = Announcer::default();
     loop {
         let (changed, now) = (node.changed(), node.now().instant);
-        // A client reads the slot map after a notice, so this node must already serve the new one.
+        // A client fetches the slot map after a notice, so announce only a dictionary that this node already serves.
         for notice in node.adopted().map(|adopted| announcer.step(now, &adopted.dictionary)).unwrap_or_default() {
             gateways.iter().for_each(|gateway| deliver(gateway, Announce(notice.clone())));
         }

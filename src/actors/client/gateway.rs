@@ -47,7 +47,7 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const TLS_REQUIRED: &[u8] = b"-ERR this port requires TLS; connect with --tls or a rediss:// URL\r\n";
 
-/// A new connection for the gateway of its worker.
+/// Hands a new connection to the gateway actor of the worker that will serve it.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Accepted {
@@ -76,9 +76,9 @@ pub struct Gateway {
     router: Addr<Router>,
     sessions: BTreeMap<u64, (Arc<Client>, Addr<Session>)>,
     sweeping: bool,
-    /// The idle timeout at the last sweep.
+    /// The idle timeout setting when the sessions' deadlines were last checked, to detect a change.
     idle_timeout: Option<Duration>,
-    /// Shared by the sessions of this worker.
+    /// Encoded replies to `COMMAND` and the slot map commands, shared by the sessions of this worker.
     reply_cache: Rc<RefCell<ReplyCache>>,
 }
 
@@ -150,13 +150,13 @@ async fn listen(
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a client connection");
-                // Deliberate delay: retry delay.
+                // Deliberate delay: `accept` may keep failing, for example without free file descriptors.
                 sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
         if let Some(tls) = node.tls.clone() {
-            // Handshakes may use the file descriptors of the clients that are not connected.
+            // Allow as many TLS handshakes at once as there are unused client connections, plus the reserve for rejections.
             let free = node.server.max_clients().saturating_sub(node.clients.count());
             let permit = handshakes.admit(free + MAX_REJECTIONS).await;
             let accepting = accept_tls(node.clone(), tls, stream, from, port, gateways.clone());

@@ -1,7 +1,8 @@
-//! The actor around the routing machine (`machines::router`) and its transaction coordinator. Each worker has one, for the sessions of its thread.
+//! The actor around the routing state machine (`machines::router`) and its transaction coordinator. Each worker has one, for the
+//! sessions of its thread.
 //!
-//! A session submits the commands of one read as a batch. The machine decides which go to this node's stores and which
-//! are forwarded to other nodes. The replies that a batch gains in one turn return to the session as one message.
+//! A session submits the commands of one socket read as a batch. The state machine decides which go to this node's stores and which
+//! are forwarded to other nodes. A batch's replies are buffered until the mailbox is empty, and reach the session as one message.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -36,32 +37,32 @@ use crate::actors::store::worker::Worker;
 #[rtype(result = "()")]
 pub struct Submit {
     pub session: Addr<Session>,
-    /// The client id.
+    /// The id of the client that sent the commands.
     pub client: u64,
     pub requests: Vec<Request>,
     /// Whether to forward commands for other nodes, as the client port does, instead of replying MOVED.
     pub forwards: bool,
-    /// Whether this node may serve reads for ranges that another node heads.
+    /// Whether this node's replica may serve reads of a range whose head is another node.
     pub accepts_replica_reads: bool,
 }
 
-/// Requests on behalf of a client whose replies nobody waits for. They are not ordered with the client's commands.
+/// Fire-and-forget requests on behalf of a client, such as releasing watched keys. They are not ordered with the client's commands.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Notify {
-    /// The client id.
+    /// The id of the client on whose behalf the requests are sent.
     pub client: u64,
     pub requests: Vec<Request>,
 }
 
-/// Like [`Notify`], for requests whose replies are wanted. The channel closes after the last.
+/// Requests on behalf of a client that are not ordered with its commands. The replies go to a channel, which closes after the last.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Query {
-    /// The client id.
+    /// The id of the client on whose behalf the requests are sent.
     pub client: u64,
     pub requests: Vec<Request>,
-    /// Takes replies, each with the position of its request.
+    /// Receives the replies, each with the index of its request in `requests`.
     pub reply_to: UnboundedSender<Vec<(u32, Reply)>>,
 }
 
@@ -70,23 +71,23 @@ pub struct Query {
 #[rtype(result = "()")]
 pub struct Answers(pub Vec<(u32, Reply)>);
 
-/// The cost of a cross-range transaction. It precedes the reply to the request at this position.
+/// The statistics of a cross-range transaction, with the position of its request in the batch. Sent to the session before the reply.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Coordinated(pub u32, pub Report);
 
-/// A request of a blocking command, which names its router session itself.
+/// One request of a blocking command such as `BLPOP`. The router orders it under the session id in `request.session`.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct SubmitBlocking {
     pub request: Request,
-    /// As in [`Submit`].
+    /// Whether to forward the request if it is for another node, instead of replying MOVED.
     pub forwards: bool,
-    /// The session and its command, if they want the reply.
+    /// The session and the blocking command that wait for the reply. `None` discards the reply.
     pub reply_to: Option<(Addr<Session>, WaiterId)>,
 }
 
-/// The reply to a [`SubmitBlocking`].
+/// The reply to one request of the blocking command with this id.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct BlockingAnswer(pub WaiterId, pub Reply);
@@ -108,16 +109,16 @@ pub struct Router {
     /// This actor's address, shared so that a batch need not allocate a copy.
     reply_to: Arc<Recipient<Runs>>,
     worker: usize,
-    /// The version of the dictionary that the machine routes by.
+    /// The version of the dictionary that the routing state machine uses.
     version: Version,
     driver: Driver<Coordinator>,
     last_ticket: u64,
     pending: HashMap<u64, PendingBatch>,
-    /// Replies by ticket, buffered until the mailbox is empty.
+    /// Replies grouped by the ticket (id) of their batch, buffered until the mailbox is empty.
     answers: Vec<(u64, Vec<(u32, Reply)>)>,
-    /// Forwarded batches that no connection accepted, by peer and id.
+    /// Batches that could not be forwarded because no peer connection accepted them, as peer and batch id.
     unsent: Vec<(NodeId, u64)>,
-    /// The version of the large transfers that the machine knows.
+    /// The version of the node's list of large values in transit that was last passed to the state machine.
     transfers_version: u64,
 }
 
@@ -143,7 +144,8 @@ impl Router {
         }
     }
 
-    /// Must precede other inputs. A message could arrive too late, behind the timer of a thread that was blocked.
+    /// The input that tells the state machine which large values are in transit, if that has changed. It is polled before each step,
+    /// because on a thread that was blocked, a message could arrive after the timeout that it should have extended.
     fn changed_transfers(&mut self) -> Option<Input> {
         self.node.transfers.changed_since(&mut self.transfers_version).map(Input::LargeTransfers)
     }
@@ -177,8 +179,8 @@ impl Router {
         }
     }
 
-    /// Must run before any other input. If the machine saw the link go down first, it would report these commands as
-    /// uncertain.
+    /// Tells the state machine which forwarded batches were never sent. Must run before any other input: if the state machine saw the
+    /// link go down first, it would answer these commands with `UNCERTAIN`.
     fn report_unsent(&mut self, context: &mut Context<Self>) {
         while let Some((peer, id)) = self.unsent.pop() {
             self.step_all([Input::NotSent { peer, id }], context);
@@ -188,11 +190,12 @@ impl Router {
     fn send_to_stores(&self, ticket: u64, requests: Vec<Request>) {
         let requester = Requester::Router { router: self.reply_to.clone(), ticket };
         for (store, batch) in split(requests, self.node.workers, &requester) {
-            // A store with an older dictionary might deny being the head, so queue the batch behind its update.
+            // A store with an older dictionary might deny being the head. Run the batch inline only if the store is up to date;
+            // otherwise it goes through the mailbox, behind the dictionary update.
             let is_up_to_date = |worker: &Rc<Worker>| worker.store().version() >= self.version;
             match Worker::on_this_thread(&self.node, Some(self.worker), store).filter(is_up_to_date) {
                 Some(worker) => worker.execute_batch(batch),
-                // Bounded by the number of clients.
+                // `deliver` ignores the mailbox capacity, but the number of clients bounds the queued batches.
                 None => deliver(&self.stores[store], batch),
             }
         }
@@ -224,7 +227,7 @@ impl Handler<Notify> for Router {
 
     fn handle(&mut self, Notify { client, requests }: Notify, context: &mut Context<Self>) {
         self.last_ticket += 1;
-        // The complement of a client id is no client's id.
+        // Use the bitwise complement of the client id as the session id, so that these requests are not ordered with any client's.
         let (ticket, session) = (self.last_ticket, !client);
         self.step(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false }, context);
     }
@@ -235,7 +238,7 @@ impl Handler<Query> for Router {
 
     fn handle(&mut self, Query { client, requests, reply_to }: Query, context: &mut Context<Self>) {
         if !requests.is_empty() {
-            // The ticket is the one that `Notify` takes next.
+            // Register the reply channel under the next ticket (batch id), which the `Notify` handler assigns to these requests.
             let pending = PendingBatch { reply_to: ReplyTo::Query(reply_to), unanswered: requests.len() };
             self.pending.insert(self.last_ticket + 1, pending);
             self.handle(Notify { client, requests }, context);
@@ -278,7 +281,7 @@ impl Handler<Input> for Router {
     fn handle(&mut self, input: Input, context: &mut Context<Self>) {
         match &input {
             Input::Adopt(adoption) => self.version = adoption.published.dictionary.version,
-            // Commands still queued for the next connection were never sent, so they can go elsewhere.
+            // Commands still queued for the lost peer were never sent, so they can safely be routed elsewhere.
             Input::LinkDown(peer) => {
                 let workers = self.node.workers as u64;
                 let is_ours = |number: u64| number % workers == self.worker as u64;
@@ -305,7 +308,7 @@ impl MachineActor for Router {
         match effect {
             Effect::Local { ticket, requests } => self.send_to_stores(ticket, requests),
             Effect::Carry { to, id, requests } => {
-                // The id encodes this worker, so that the outcomes return to this router.
+                // Encode this worker's number in the batch id, so that the peer's replies are passed back to this router.
                 let number = id * self.node.workers as u64 + self.worker as u64;
                 let message = PeerMessage::Relay(RelayMessage::Carry { id: number, requests });
                 if self.node.send(to, message).is_err() {

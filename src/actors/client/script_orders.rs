@@ -1,4 +1,4 @@
-//! Has the commander commit changes of the scripts, and waits until this node knows them.
+//! Asks the commander to commit changes to the stored scripts and functions, and waits until this node has applied them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,18 +16,18 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::OrderRequest;
 use crate::actors::state::node::Node;
 
-/// The ownership machine gives up on an order before this.
+/// How long a script change waits for the commander. Longer than the ownership state machine's own timeout for the request.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A node that cannot catch up in this time answers from what it knows.
+/// How long a command waits for this node to learn the commander's latest scripts. After that it uses the local copy.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause after committing scripts of `EVAL`, and its extension for each byte. A client that sends a new script with every call
-/// thereby causes at most 100 commits and 500 KB of Raft log a second.
+/// The pause after committing scripts cached by `EVAL`; `CACHE_PAUSE_PER_BYTE` is added for each byte. A client that sends a new
+/// script with every call thereby causes at most 100 commits and 500 KB of Raft log a second.
 const CACHE_PAUSE: Duration = Duration::from_millis(10);
 const CACHE_PAUSE_PER_BYTE: Duration = Duration::from_micros(2);
 
-/// The pause after a failure to commit them.
+/// The pause before retrying a failed commit of scripts cached by `EVAL`.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Commits a change. Returns the error reply if it is refused or its outcome is unknown.
@@ -43,7 +43,7 @@ pub(super) async fn catch_up(node: &Node) {
     }
 }
 
-/// Keeps a script of `EVAL` for `EVALSHA`, and has it committed in the background.
+/// Caches a script sent with `EVAL`, so that `EVALSHA` finds it, and commits it to the dictionary in the background.
 pub(super) fn cache(node: &Arc<Node>, sha: Sha, source: Bytes, committed: &Scripts) {
     let mut uncommitted = lock(&node.scripts.uncommitted);
     uncommitted.cache.insert(sha, source, committed);
@@ -65,7 +65,7 @@ async fn commit_cache(node: Arc<Node>) {
     }
 }
 
-/// Ends the task if nothing is left.
+/// The next cached scripts to commit, and their size in bytes. If there are none, records that the background task is ending.
 fn next_batch(node: &Node) -> Option<(ScriptChange, usize)> {
     let mut uncommitted = lock(&node.scripts.uncommitted);
     let batch = uncommitted.cache.to_change();
@@ -79,14 +79,14 @@ async fn order(node: &Node, change: Option<ScriptChange>) -> Result<(), Reply> {
     Ok(())
 }
 
-/// Sends a client's order to the commander, and returns the number in the answer.
+/// Asks the commander for a change, and returns the revision or dictionary version that it replies with.
 pub(super) async fn send_order(node: &Node, order: Order) -> Result<u64, Reply> {
     let (_permit, (answer, result)) = (node.scripts.orders.acquire().await, oneshot::channel());
     if !offer(&node.actors().orders, OrderRequest { order, answer }) {
         return Err(Reply::error("TRYAGAIN this node is overloaded"));
     }
     let lines = result.await.map_err(|_| uncertain("this node is shutting down"))?.map_err(|why| {
-        // The commander's refusals are error replies. The other texts say why it was not reached.
+        // A text with an error code is the commander's refusal. Any other text says why no reply came, so the outcome is unknown.
         if why.starts_with("ERR ") || why.starts_with("TRYAGAIN ") { Reply::error(why) } else { uncertain(&why) }
     })?;
     Ok(lines.first().and_then(|line| line.parse().ok()).unwrap_or_default())

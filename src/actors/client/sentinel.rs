@@ -17,7 +17,7 @@ use crate::actors::state::sentinel::discovery_state;
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Every node announces a change to its own subscribers, as every Sentinel does.
+/// Publishes `+switch-master` whenever the primary changes. Like a real Sentinel, each node notifies only its own subscribers.
 pub(super) async fn announce_switches(node: Arc<Node>) {
     let mut announced: Option<String> = None;
     loop {
@@ -48,7 +48,7 @@ pub(super) async fn record_primary(node: Arc<Node>) {
     loop {
         let changed = node.changed();
         if let Some(change) = needed_change(&node) {
-            // The next round finds out whether it was committed.
+            // Ignore the result: the next iteration sees in the dictionary whether the change was committed.
             let _ = timeout(RECORD_TIMEOUT, send_order(&node, Order::Config(vec![change]))).await;
             sleep(RETRY_PAUSE).await; // deliberate delay: before a retry
             continue;

@@ -18,10 +18,10 @@ use crate::actors::control::tasks;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
 
-/// The ownership machine gives up on an order before this.
+/// How long `CONFIG SET` waits for the commander. Longer than the ownership state machine's own timeout for the request.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The part of an action that the reply waits for.
+/// Background work, such as a `SAVE`, that must finish before the command replies.
 pub type Pending = Pin<Box<dyn Future<Output = Result<(), Reply>>>>;
 
 pub fn start(node: &Arc<Node>, action: ServerAction) -> Option<Pending> {
@@ -43,7 +43,7 @@ pub fn start(node: &Arc<Node>, action: ServerAction) -> Option<Pending> {
         ServerAction::Compact(targets) => compact(node, targets),
         ServerAction::ShutDown => {
             node.server.shutdown_requested.notify_one();
-            // The connection closes when the process exits.
+            // `SHUTDOWN` never replies. The connection closes when the process exits.
             return Some(Box::pin(std::future::pending()));
         }
     }
@@ -58,7 +58,8 @@ async fn configure(node: Arc<Node>, changes: Vec<ConfigChange>) -> Result<(), Re
     };
     let version = timeout(COMMIT_TIMEOUT, committed).await;
     let version = version.unwrap_or_else(|_| Err(uncertain("the commander did not reply in time")))?;
-    // The client's next command may run on any node. One that does not answer in time applies the change when it catches up.
+    // Wait until the other nodes have applied the change, because the client's next command may run on any of them. A node that
+    // does not answer in time applies it when it catches up.
     let _ = tasks::run_on(&node, serving_peers(&node), Task::Adopt(version)).await;
     Ok(())
 }

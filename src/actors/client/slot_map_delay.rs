@@ -13,22 +13,22 @@ use keyval_types::{Instant, NodeId};
 
 use crate::actors::state::node::Node;
 
-/// Just under the one second after which clients give up on the reply.
+/// The longest that a slot map reply is delayed: just under the one second after which clients give up on it.
 const MAX_DELAY: Duration = Duration::from_millis(900);
 
-/// Requests beyond this many are answered without delay.
+/// While this many slot map replies are being delayed, further requests are answered at once.
 const MAX_DELAYED_REPLIES: usize = 4096;
 
-/// How often to check whether the link is back.
+/// How often a delayed slot map reply checks whether the connection to the lost head is back.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// One delayed reply.
+/// The delay of one slot map reply. It counts toward `MAX_DELAYED_REPLIES` until it is dropped.
 pub struct SlotMapDelay {
     node: Arc<Node>,
 }
 
 impl SlotMapDelay {
-    /// Returns a delay if a reply should wait now.
+    /// Returns a delay if a slot map reply should wait now, because the connection to a head has just broken.
     pub fn of(node: &Arc<Node>) -> Option<Self> {
         deadline(node)?;
         let delayed = node.lost_peers.delayed_replies.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,5 @@
-//! `/health`: 200 if this node is on the roster, knows a commander, reaches the heads and has no problem of its own. Otherwise 503, with the reasons.
+//! `/health`: 200 if this node is on the roster, knows a commander, reaches the heads and has no problem of its own. Otherwise 503,
+//! with the reasons.
 
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
@@ -27,7 +28,7 @@ fn problems(node: &Node) -> Vec<String> {
     if published.commander.is_none() {
         problems.push("no commander is known".into());
     }
-    // A broken link matters only while this node needs it to serve keys.
+    // A broken connection to a peer makes this node unhealthy only if that peer is the head of a range.
     let dictionary = &published.dictionary;
     let heads_ranges = |name: &str| {
         dictionary

@@ -17,7 +17,7 @@ use super::api::Backend;
 use crate::actors::state::node::Node;
 use crate::actors::state::users::{FAILED_LOGIN_DELAY, Knowledge};
 
-/// A user name and password. A request has them as an extension once they are verified.
+/// A user name and password from HTTP Basic authentication. Once verified, they are stored in the request's extensions.
 #[derive(Clone)]
 pub struct Credentials {
     pub name: Bytes,
@@ -51,10 +51,10 @@ fn needs_login(node: &Node) -> bool {
     !is_open || may_have_users || users.values().any(|user| !user.passwords().is_empty())
 }
 
-/// Logs a failure.
+/// Whether the credentials are valid. A failed login is logged.
 fn verify(node: &Node, Credentials { name, password }: &Credentials, request: &ServiceRequest) -> bool {
     let user = node.known_users().get(name, node.password());
-    // A user without a password would open the console to everyone.
+    // Refuse `nopass` users: they accept any password, which would open the console to everyone.
     let is_valid = user.as_ref().is_some_and(|user| user.accepts(&PasswordHash::of(password)) && !user.is_nopass());
     if !is_valid {
         let client = request.peer_addr().map_or("console".into(), |from| format!("{from} (console)"));

@@ -9,7 +9,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 /// The limit for the request line and headers.
 const MAX_HEAD_BYTES: usize = 32 << 10;
 
-/// The most input that is discarded after a refusal, so that closing does not reset the connection.
+/// After refusing oversized headers, up to this much input is read and discarded. Closing with unread input would reset the
+/// connection, and the client might not see the error.
 const MAX_DISCARDED_BYTES: u64 = 1 << 20;
 
 const TOO_LARGE: &[u8] = b"HTTP/1.1 431 Request Header Fields Too Large\r\nConnection: close\r\n\r\n\
@@ -37,7 +38,7 @@ fn find_blank_line(input: &[u8]) -> Option<usize> {
     (1..input.len()).find(|at| matches!(input[at - 1..], [b'\n', b'\n', ..] | [b'\n', b'\r', b'\n', ..]))
 }
 
-/// Browsers always send `Host`, so the default cannot help a page of another site.
+/// Adds `Host: localhost` to a request without that header. This cannot help a cross-site attack, because browsers always send one.
 fn with_host(mut input: Vec<u8>, blank_line: usize) -> Vec<u8> {
     let is_host = |line: &[u8]| line.get(..5).is_some_and(|name| name.eq_ignore_ascii_case(b"host:"));
     if !input[..blank_line].split(|byte| *byte == b'\n').any(is_host) {

@@ -32,10 +32,10 @@ use crate::io::streams::{Listener, Reader, Stream, Writer};
 const MIN_CONNECTIONS: usize = 64;
 const MAX_CONNECTIONS: usize = 1024;
 
-/// The limit for the TLS handshake and the request's headers.
+/// The timeout for the TLS handshake and the request's headers together.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The limit for the request's body, the handler and the response.
+/// The timeout for reading the request's body, running the handler and sending the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long unread input is discarded after the response, because closing at once would reset the connection.
@@ -44,7 +44,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const TLS_REQUIRED: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\nthis port requires TLS; use https://\n";
 
-/// A connection that yields the bytes already read from it first.
+/// The connection as actix-web sees it: reading yields the headers that were already received, then the rest of the socket's input.
 type Socket = Join<Chain<Cursor<Vec<u8>>, Request>, Writer>;
 
 pub struct Console {
@@ -98,7 +98,7 @@ async fn listen(backend: Data<Backend>, listener: Listener) {
     tracing::error!(%error, "cannot listen on the console port");
 }
 
-/// About half of the file descriptors that the node keeps from clients.
+/// The most console connections at once: about half of the file descriptors that are reserved for uses other than clients.
 fn connection_limit(node: &Node) -> usize {
     (node.server.client_capacity / 32).clamp(MIN_CONNECTIONS, MAX_CONNECTIONS)
 }
@@ -115,7 +115,7 @@ async fn open(node: &Node, mut stream: Stream, from: SocketAddr) -> io::Result<S
     Ok(tokio::io::join(Cursor::new(head).chain(Request { reader, connection }), writer))
 }
 
-/// The rest of a request, with the facts about its connection that handlers need.
+/// The socket's read half after the request's headers, with the connection details that handlers need.
 struct Request {
     reader: Reader,
     connection: Connection,

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use keyval_types::Instant;
 
-/// The wait after a recovery is at most 63 times the patience.
+/// Each repeated archive outage doubles the wait before the node accepts ranges again. This caps the doublings, at a wait of 63
+/// times the `patience` given to `update`.
 const MAX_RELAPSES: u32 = 6;
 
-/// Earlier outages are forgotten after this multiple of the patience.
+/// An archive outage no longer counts as a repeat after this many times the `patience` given to `update`.
 const FORGET_AFTER: u32 = 256;
 
 #[derive(Debug, Default)]
@@ -23,7 +24,7 @@ pub struct ArchiveOutage {
 }
 
 impl ArchiveOutage {
-    /// Returns whether the node should hold no ranges. `patience` is how long the archive may fail without that.
+    /// Returns whether the node should give up its ranges because of its archive. `patience` is how long the archive may fail first.
     pub fn update(&mut self, now: Instant, is_failing: bool, patience: Duration) -> bool {
         self.failing_since = is_failing.then(|| self.failing_since.unwrap_or(now));
         let is_within = |last: Option<Instant>, times: u32| last.is_some_and(|last| now.since(last) < patience * times);
@@ -47,7 +48,7 @@ mod tests {
     #[test]
     fn a_brief_failure_is_ignored_and_each_relapse_delays_the_return() {
         let (mut outage, mut now) = (ArchiveOutage::default(), Instant(0));
-        // For how many of these seconds the outage is declared.
+        // Simulates `seconds` of a failing or working archive, and returns for how many of them the node should hold no ranges.
         let mut run = |is_failing, seconds| {
             let declared = (0..seconds).filter(|_| {
                 now = now + Duration::from_secs(1);

@@ -1,7 +1,7 @@
-//! The actor around the election machine.
+//! The actor around the election state machine, which runs Raft.
 //!
-//! Journal writes go to the `JournalWriter` and the machine continues. It holds back whatever depends on a write until
-//! it receives `Persisted`.
+//! Raft journal writes go to the `JournalWriter` thread while the state machine continues. The state machine holds back whatever
+//! depends on a write until it receives `Persisted`.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub struct Election {
 }
 
 impl Election {
-    /// `machine` must have been built from the contents of `journal`.
+    /// Creates the actor and starts its journal writer. `machine` must have been built from the contents of `journal`.
     pub fn new(node: Arc<Node>, machine: election::Election, journal: Journal, me: Addr<Election>) -> Self {
         let journal_queue = JournalWriter::start(&node, journal, me.recipient());
         Self { node, driver: Driver::new(machine), journal_queue }

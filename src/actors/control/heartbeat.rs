@@ -1,4 +1,4 @@
-//! The actor around the heartbeat machine. It also checks twice per failure timeout that the workers respond.
+//! The actor around the heartbeat state machine. It also checks twice per failure timeout that the workers respond.
 //!
 //! The election and ownership actors need no such check: they share this thread, so if they hung, heartbeats would
 //! stop. An unresponsive worker is reported in the heartbeats instead.
@@ -29,7 +29,7 @@ pub struct Heartbeat {
     /// When each worker last replied to a health check.
     last_reply: Vec<Instant>,
     step_watches: Vec<StepWatch>,
-    /// What the machine last received: the number of problems, and whether a failed archive is among them.
+    /// This node's health as last reported to the state machine: the number of problems, and whether a failed archive is among them.
     reported: (usize, bool),
     archive_outage: ArchiveOutage,
 }
@@ -54,7 +54,8 @@ impl Heartbeat {
         }
     }
 
-    /// Publishes the clock offsets. A skewed node logs its own event, and the commander warns too because its clock may be the wrong one.
+    /// Publishes the nodes' clock offsets. A node with a skewed clock logs that itself. The commander logs it too, because its own
+    /// clock may be the wrong one.
     fn update_clocks(&self, now: Instant) {
         let (known, clocks) = (self.node.health.clocks.get(), self.driver.machine().clocks(now));
         for (node, offset_ms) in clocks.skewed.iter().filter(|(node, _)| !known.skewed.contains_key(node)) {
@@ -65,7 +66,7 @@ impl Heartbeat {
         self.node.health.clocks.set(clocks);
     }
 
-    /// Reports changes in this node's health to the machine, and sends the next health checks.
+    /// Reports changes in this node's health to the state machine, and sends the next health checks to the workers.
     fn check_health(&mut self, context: &mut Context<Self>) {
         let now = self.node.now().instant;
         activity::sample(&self.node);
@@ -74,7 +75,7 @@ impl Heartbeat {
         let timing = self.node.timing();
         let timeout = timing.failure_timeout * 2;
         let archive_problem = self.node.archive_problem();
-        // Moving ranges is no remedy if all nodes write to the same database.
+        // Give up ranges only for a failing local archive. Moving them does not help if all nodes share the same database.
         let is_disk_failing = archive_problem.is_some() && !self.node.me.shares;
         let has_failed = self.archive_outage.update(now, is_disk_failing, timing.voter_timeout());
         let problems: Vec<String> = self
@@ -97,7 +98,7 @@ impl Heartbeat {
             [problems.clone(), keyval_machines::links::own_problems(self.driver.machine(), now)].concat(),
         );
         self.node.health.problems.set(all);
-        // The texts contain durations, so compare only their number.
+        // The problem descriptions contain durations that change at every check, so compare only how many there are.
         if self.reported != (problems.len(), has_failed) {
             self.reported = (problems.len(), has_failed);
             self.step(Input::Ailing(problems), context);
@@ -112,7 +113,7 @@ impl Heartbeat {
         context.run_later(interval, Self::check_health);
     }
 
-    /// Keeps the commands that wait for a worker from timing out while it is in a long step.
+    /// While a worker is busy with one long operation, extends the timeouts of the commands that wait for this node.
     fn report_long_steps(&mut self, now: Instant, interval: Duration) {
         for (watch, counter) in self.step_watches.iter_mut().zip(&self.node.steps) {
             if watch.is_in_long_step(counter, now) {

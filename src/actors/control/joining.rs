@@ -1,4 +1,4 @@
-//! The actor around the joining machine. It contacts the `mesh.join` addresses until this node belongs to a mesh.
+//! The actor around the joining state machine. It contacts the `mesh.join` addresses until this node belongs to a mesh.
 //!
 //! A name may resolve to several addresses, and each is tried. If the node reaches itself, that counts as a node
 //! without a mesh.
@@ -24,7 +24,7 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::markers::Marker;
 use crate::actors::state::node::Node;
 
-/// Long enough for the commander to commit the admission before it replies.
+/// The timeout of one join request. Long enough for the commander to commit the admission before it replies.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Reports the result of joining to the supervisor.
@@ -37,7 +37,7 @@ pub enum Joined {
     Member(MeshId),
 }
 
-/// Stops once this node belongs to a mesh.
+/// The actor that joins or founds a mesh. It stops once this node belongs to one.
 pub struct Joining {
     node: Arc<Node>,
     driver: Driver<joining::Joining>,
@@ -103,9 +103,9 @@ async fn ask_all(node: Arc<Node>, address: String, joining: Addr<Joining>) {
                 {
                     Ok(JoinAnswer::NoMesh)
                 }
-                // No other address would give a different answer.
+                // A wrong secret, an incompatible version or a removal would be the same at any other address, so give up.
                 Ok(Err(error)) if is_final(&error) => {
-                    // A node can be admitted and later removed without ever having recorded its mesh.
+                    // Handle "removed" here too: a node can be admitted and later removed without ever having recorded its mesh.
                     if let Some(refusal) = error.refusal_by_peer() {
                         node.on_refusal(refusal);
                     }

@@ -1,4 +1,4 @@
-//! The thread that makes the election machine's writes durable.
+//! The thread that makes the Raft state machine's journal writes durable.
 //!
 //! It writes everything queued in one transaction with one sync, and acknowledges the highest write number. A slow disk
 //! therefore delays only what depends on a write, and no heartbeat.
@@ -54,7 +54,8 @@ impl JournalWriter {
         }
     }
 
-    /// Writes queued during the simulated latency become durable with the first, or are lost with it.
+    /// The writer's loop in simulation tests. Writes that are queued during the simulated sync latency become durable together with
+    /// the first, or are lost with it.
     #[cfg(test)]
     async fn run_simulated(mut self, simulated: Arc<dyn Simulated>) {
         while let Some(first) = self.queue.recv().await {

@@ -1,4 +1,4 @@
-//! The control plane: the actors around the joining, election, heartbeat and ownership machines. They share one thread,
+//! The control plane: the actors around the joining, election, heartbeat and ownership state machines. They share one thread,
 //! which handles no client data.
 
 mod archive_outage;

@@ -1,4 +1,5 @@
-//! The actor around the ownership machine. It passes in join requests and operators' orders, and returns the results.
+//! The actor around the ownership state machine, which assigns ranges to nodes. It passes in join requests and operators' requests,
+//! and returns the results.
 //!
 //! All queued inputs are stepped at one instant. The commander reviews its ranges at most once per interval, measured
 //! from the start of the last review. If a review outlasts the interval, stepping hundreds of inputs one by one would
@@ -34,7 +35,8 @@ pub struct Ownership {
     joins: BTreeMap<u64, oneshot::Sender<JoinAnswer>>,
     orders: BTreeMap<u64, oneshot::Sender<Result<Vec<String>, String>>>,
     verifications: BTreeMap<u64, oneshot::Sender<Result<Verification, String>>>,
-    /// For each `Vouch` in progress: how many stores have replied, and the ranges they vouched for.
+    /// For each `Vouch` query (which of these ranges does this node serve?), by id: how many stores have replied, and the ranges
+    /// that they confirmed.
     pending_vouches: BTreeMap<u64, (usize, Vec<RangeId>)>,
 }
 
@@ -60,7 +62,7 @@ impl Ownership {
         self.last_id
     }
 
-    /// Merges the stores' replies into the single one that the machine expects.
+    /// Collects one store's reply to a `Vouch` query. Once all workers have replied, passes the merged ranges to the state machine.
     fn on_vouched(&mut self, id: u64, ranges: Vec<RangeId>) {
         let Some((answered, all)) = self.pending_vouches.get_mut(&id) else { return };
         *answered += 1;

@@ -1,4 +1,4 @@
-//! Reads the last committed dictionary from the journal, without starting the election machine.
+//! Reads the last committed dictionary from the journal, without starting the Raft state machine.
 
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::election::{Payload, Recovered};
@@ -29,7 +29,8 @@ pub fn peer_addresses(journal: &Journal) -> Result<Vec<String>, String> {
     Ok(others.map(|(_, member)| member.node.addresses.peer).collect())
 }
 
-/// The stored peer key. The recorded commit index may lag, so an entry beyond it counts too.
+/// The key with which the mesh's nodes authenticate each other, as stored in the journal. Log entries beyond the stored commit
+/// index count too, because that index may lag.
 pub fn peer_key(recovered: &Recovered) -> Option<PeerKey> {
     let in_snapshot = codec::decode::<Dictionary>(&recovered.snapshot.as_ref()?.data).ok()?.peer_key;
     in_snapshot.or_else(|| {

@@ -20,13 +20,13 @@ use crate::actors::state::messages::ReportWanted;
 use crate::actors::state::node::Node;
 use crate::actors::store::large_keys;
 
-/// How long a client waits for a node that is frozen or cut off.
+/// How long to wait for another node's report, in case that node is frozen or unreachable.
 const TIMEOUT: Duration = Duration::from_millis(900);
 
-/// Bounds the arguments in a report of slow commands, which shares a connection with heartbeats.
+/// The most bytes of command arguments in one slow log report. The report shares a connection with heartbeats, and must not delay them.
 const MAX_SLOW_LOG_BYTES: usize = 256 << 10;
 
-/// Asks all nodes on the roster at once. A node that has no roster yet reports on itself.
+/// Requests a report from all nodes on the roster at once, and combines them into one reply. Without a roster, only this node reports.
 pub async fn collect(node: Arc<Node>, request: ReportRequest) -> Reply {
     let members = match node.published() {
         Some(published) => published.dictionary.roster.values().map(|member| member.node.clone()).collect(),
@@ -42,7 +42,7 @@ pub async fn collect(node: Arc<Node>, request: ReportRequest) -> Reply {
     mesh::reports_reply(request, results)
 }
 
-/// Answers another node's request.
+/// Sends this node's report (activity, slow log or keys) to the node that asked for it.
 pub async fn send_report(node: Arc<Node>, ReportWanted { from, id, request }: ReportWanted) {
     let json = own_report(&node, request).await;
     let _ = node.send(from, PeerMessage::Monitoring(MonitoringMessage::Report { id, json }));

@@ -93,7 +93,7 @@ async fn run(node: &Node, task: Task) -> Result<(), String> {
 /// Waits until every store uses this version of the dictionary, or a later one.
 pub async fn adopt(node: &Node, version: Version) {
     node.wait_until(|node| node.observed().is_some_and(|it| it.dictionary.version >= version)).await;
-    // The dictionary is ahead of this input in each store's mailbox.
+    // The new dictionary is already in each store's mailbox, so a store has applied it once it has handled this later message.
     for store in &node.actors().stores {
         let _ = store.send(store::Input::Timer).await;
     }

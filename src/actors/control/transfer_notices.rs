@@ -1,4 +1,5 @@
-//! Tells the peers while this node is busy with a large value. This runs on the control thread, because the busy worker may be blocked.
+//! Tells the peers while this node is busy with a large value, so that they extend their timeouts. This runs on the control thread,
+//! because the busy worker may be blocked.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,7 @@ pub async fn run(node: Arc<Node>) {
 }
 
 fn notify_peers(node: &Node, left: Duration) {
-    // An older node cannot decode the message.
+    // Send nothing below this feature level, because a node of an older release cannot decode the notice.
     if node.published().is_none_or(|published| published.dictionary.feature_level() < FeatureLevel::REJOINING) {
         return;
     }

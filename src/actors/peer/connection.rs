@@ -25,13 +25,13 @@ use crate::io::streams::{Reader, Stream, Writer};
 /// The read buffer returns to this size once it is empty.
 const INITIAL_BUFFER_BYTES: usize = 16 << 10;
 
-/// The capacity of the frame list that is kept between reads.
+/// The list of received replication frames keeps at most this capacity between reads.
 const RETAINED_FRAMES: usize = 512;
 
-/// Delayed ACKs are requested again after this many reads, because the kernel turns them off when idle.
+/// TCP delayed ACKs are requested again after this many reads, because the kernel turns them off on an idle connection.
 const READS_PER_DELAY_ACKS: usize = 64;
 
-/// The peer and lane of a connection.
+/// The node at the other end of a connection, and the connection's lane (control, data or bulk).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remote {
     pub node: NodeId,
@@ -47,7 +47,7 @@ pub enum CloseReason {
     Io(#[from] io::Error),
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The outbox had no space for a frame that must not be lost.
+    /// The send queue had no space for a replication or pub/sub frame, which must not be lost unnoticed.
     #[error("the send queue overflowed")]
     Overflow,
     /// The peer has restarted, was removed or has a new address.
@@ -57,7 +57,7 @@ pub enum CloseReason {
     NoKey,
     #[error("idle")]
     Idle,
-    /// A mailbox stayed full for too long.
+    /// The mailbox of the actor that should receive a message stayed full for too long.
     #[error("this node is too far behind to receive more")]
     Overloaded,
 }
@@ -98,7 +98,7 @@ async fn read(
         if let Err(reason) = dispatch(&mut buffer, &mut chain_frames, remote, dispatcher, replies).await {
             return reason;
         }
-        // Reusing the allocation keeps it in the CPU cache.
+        // Reuse the empty buffer's allocation, which keeps it in the CPU cache, unless it has grown for a large frame.
         if buffer.is_empty() && (std::mem::take(&mut has_grown) || !buffer.try_reclaim(INITIAL_BUFFER_BYTES)) {
             buffer = BytesMut::with_capacity(INITIAL_BUFFER_BYTES);
         }
@@ -121,7 +121,7 @@ async fn read(
     }
 }
 
-/// Dispatches all complete frames in order, passing consecutive chain frames together. `chain_frames` is scratch space,
+/// Dispatches all complete frames in order, passing consecutive replication frames together. `chain_frames` is scratch space,
 /// empty before and after.
 async fn dispatch(
     buffer: &mut BytesMut,
@@ -153,7 +153,7 @@ fn delivered(is_delivered: bool) -> Result<(), CloseReason> {
 #[derive(Default)]
 struct InFlight {
     frames: FrameBuffer,
-    /// The bytes that the kernel has accepted.
+    /// How many bytes of `frames` have been written to the socket.
     written: usize,
 }
 
@@ -175,7 +175,7 @@ async fn write(writer: &mut Writer, lane: Lane, node: &Node, outbox: &Outbox, in
                 continue;
             }
             node.record_progress(in_flight.frames.bytes().len());
-            // A peer that is copying a large value reads nothing meanwhile, which must not break the connection.
+            // Extend the TCP ack timeout during a large transfer: a peer that is copying a large value reads nothing meanwhile.
             if is_patient != node.has_large_transfer() {
                 is_patient = !is_patient;
                 let extra = if is_patient { MAX_ALLOWANCE } else { Duration::ZERO };

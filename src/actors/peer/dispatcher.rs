@@ -1,6 +1,6 @@
 //! Passes messages from peers to the actors that handle them.
 //!
-//! A control plane message is dropped if its mailbox is full, which those machines tolerate. A data message waits up to
+//! A control plane message is dropped if its mailbox is full, which those state machines tolerate. A data message waits up to
 //! a second for space. After that the connection is closed, so that both sides know that something is missing.
 
 use std::sync::Arc;
@@ -44,7 +44,8 @@ impl Dispatcher {
         Self { node, stores, worker }
     }
 
-    /// Reports a link change to all stores, on the same path as the connection's frames so that the order is kept.
+    /// Tells all stores that a peer connection went up or down. The notice takes the same path as that connection's frames, so that
+    /// it stays in order with them.
     pub fn notify_stores(&self, input: impl Fn() -> store::Input) {
         for (number, store) in self.node.actors().stores.iter().enumerate() {
             match Worker::on_this_thread(&self.node, self.worker, number) {
@@ -54,7 +55,8 @@ impl Dispatcher {
         }
     }
 
-    /// Reports what became of a worker's forwarded bundles, on the same path as their replies so that the order is kept.
+    /// Tells worker `sender` that commands which it forwarded to a peer were not sent, or that the connection broke. The event takes
+    /// the same path as the peer's replies, so that it stays in order with them.
     pub fn notify_sender(&self, sender: usize, event: BatchEvent) {
         match Worker::on_this_thread(&self.node, self.worker, sender) {
             Some(worker) => worker.on_batch_event(event),
@@ -128,7 +130,7 @@ impl Dispatcher {
         true
     }
 
-    /// Divides a batch among the stores, or declines it.
+    /// Splits a peer's batch of forwarded commands by worker. If that fails, replies that none has run and returns no parts.
     fn bundles_of(&self, batch: &CommandBatch, replies: &Arc<Outbox>) -> peer_bundles::Parts {
         let key_map = |database| Worker::find(&self.node, self.worker?)?.store().key_map(database);
         peer_bundles::divide(batch, replies, self.node.workers, key_map).unwrap_or_else(|| {
@@ -151,7 +153,7 @@ impl Dispatcher {
         let workers = self.node.workers;
         match message {
             RelayMessage::Carry { id, requests } => {
-                // The peer is not reading its replies fast enough, so it must retry.
+                // The peer is not reading its replies fast enough, so refuse these commands as busy, without running them.
                 if !replies.has_room() {
                     let busy = Outcome::NotApplied(NotApplied::Busy);
                     Requester::Peer { node: from.node, outbox: replies.clone(), id }

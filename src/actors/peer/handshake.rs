@@ -99,7 +99,7 @@ pub async fn connect_to_address(
 /// Authenticates the node at `address`, whichever mesh it belongs to, by connecting as a node without a mesh.
 pub async fn identify(node: &Arc<Node>, address: SocketAddr) -> Result<Peer, ConnectError> {
     let stream = open_stream(node, address).await?;
-    // The other mesh may be at a lower feature level than this node's mesh allows.
+    // Offer every protocol version of this build, because the other mesh may use one that this node's mesh no longer allows.
     let known = LocalState { mesh: None, versions: node.environment.versions(), ..node.known() };
     Ok(initiate_in_time(node, stream, known, None, Lane::Control).await?.peer)
 }
@@ -179,7 +179,7 @@ async fn respond(node: &Arc<Node>, mut stream: Stream) -> Result<Established, Co
     }
     let mut output = BytesMut::new();
     let mut input = BytesMut::with_capacity(512);
-    // Take one snapshot, because both proofs sign the state at the start of the handshake.
+    // Read the node's state once, because both sides' authentication proofs sign the state at the start of the handshake.
     let known = node.known();
     let mut called = Called::new(node.environment.random());
     loop {

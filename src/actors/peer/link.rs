@@ -1,6 +1,7 @@
-//! A link: the outbound connection of one lane to one peer. It dials, reconnects, and reports when it is up or down.
+//! A link: the outbound connection to one peer on one lane (control, data or bulk). It dials, reconnects, and reports when it is up
+//! or down.
 //!
-//! A broken connection is redialled at once. If that fails, a control link reports it to the heartbeat machine, queued
+//! A broken connection is redialled at once. If that fails, a control link reports it to the heartbeat state machine, queued
 //! commands return to the routers, and the link retries with backoff. An inbound connection from the peer cuts the
 //! backoff short. It also restarts an unanswered dial, which TCP would retry only seconds after a partition heals.
 //!
@@ -31,13 +32,13 @@ use crate::actors::store::forwarded::{BatchEvent, sender_of};
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// A dial that is unanswered for this long may have been lost.
+/// A connection attempt is restarted after this long without an answer, if the peer has meanwhile shown that it is reachable.
 const REDIAL_AFTER: Duration = Duration::from_millis(100);
 
-/// A bulk connection is closed after this long without traffic.
+/// A bulk connection, which carries snapshots and full syncs, is closed after this long without traffic.
 const BULK_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A peer's address on the roster, shared by its links. Waiters are woken in FIFO order.
+/// A peer's address on the roster, shared by the three outbound connections to it. They are woken in FIFO order when it changes.
 #[derive(Debug)]
 pub struct PeerAddress {
     address: Mutex<Option<String>>,
@@ -49,7 +50,7 @@ impl PeerAddress {
         Self { address: Mutex::new(Some(address)), changed: Notify::new() }
     }
 
-    /// `None` means that the peer has left the roster.
+    /// Updates the peer's address. `None` means that the peer has left the roster, which stops the connections to it.
     pub fn set(&self, address: Option<&str>) {
         let mut known = lock(&self.address);
         if known.as_deref() != address {
@@ -82,7 +83,7 @@ impl PeerAddress {
     }
 }
 
-/// The actor that runs one link.
+/// The actor that maintains the outbound connection to one peer on one lane (control, data or bulk).
 pub struct Link {
     pub node: Arc<Node>,
     pub peer: NodeId,
@@ -127,14 +128,15 @@ struct LinkTask {
     dispatcher: Dispatcher,
     /// Whether the previous attempt ended with a broken connection.
     was_connected: bool,
-    /// Whether frames may have been lost since the last connection, so that stores must learn of the next one.
+    /// Whether replication frames may have been lost since the last connection. If so, the stores are told of the next connection, so
+    /// that they resynchronise.
     has_lost_frames: bool,
     /// The last connection error that was logged, to avoid repeating it.
     logged_error: Option<String>,
 }
 
 impl LinkTask {
-    /// Runs until the peer leaves the roster.
+    /// Connects and reconnects until the peer leaves the roster.
     async fn run(mut self) {
         let mut backoff = MIN_BACKOFF;
         loop {
@@ -152,7 +154,7 @@ impl LinkTask {
         self.report_down();
     }
 
-    /// Serves one connection, or makes one failed attempt and backs off.
+    /// Dials the peer and serves the connection until it ends. If dialling fails, waits for the backoff instead.
     async fn connect_once(&mut self, backoff: &mut Duration) {
         if self.lane == Lane::Bulk && !self.was_connected && !self.has_lost_frames {
             self.outbox.set_state(LinkState::Idle);
@@ -168,7 +170,8 @@ impl LinkTask {
         };
         let dialled = match dialled {
             Some(dialled) => dialled,
-            // Restart only once, or two nodes that dial each other could keep cancelling their attempts.
+            // The peer connected to us while our dial went unanswered, so dial again. Do that only once, or two nodes that dial each
+            // other could keep cancelling their attempts.
             None => {
                 self.dialled = self.address.get().unwrap_or_default();
                 self.dial(&self.dialled).await
@@ -187,7 +190,7 @@ impl LinkTask {
         }
     }
 
-    /// Completes when the peer has connected to this node although its answer to the dial is overdue.
+    /// Completes once the peer has proved reachable and `REDIAL_AFTER` has passed, so that an unanswered dial can be restarted.
     async fn peer_dialled_in(&self) {
         let redial = sleep(REDIAL_AFTER); // deliberate delay: the time allowed for an answer
         self.peer_seen.notified().await;
@@ -214,7 +217,7 @@ impl LinkTask {
             deliver(election, election::Input::PeerLevel { node: peer.node, incarnation: peer.incarnation, level });
         }
         self.outbox.set_state(LinkState::Up);
-        // Opening a bulk connection on demand loses nothing, so it is not reported.
+        // Tell the stores of every data connection, but of a bulk connection (full syncs) only if frames were lost before it.
         if self.lane == Lane::Data || std::mem::take(&mut self.has_lost_frames) {
             self.report_up();
         }
@@ -241,7 +244,7 @@ impl LinkTask {
         }
     }
 
-    /// Completes when a bulk connection is idle. Never completes on other lanes.
+    /// Completes when a bulk connection (snapshots and full syncs) has become idle. Never completes for a control or data connection.
     async fn idle(&self) {
         loop {
             sleep(BULK_IDLE_TIMEOUT).await; // deliberate delay: the idle timeout
@@ -258,7 +261,7 @@ impl LinkTask {
         if has_lost_frames && !std::mem::replace(&mut self.has_lost_frames, true) {
             self.report_loss();
         }
-        // Report only a link that was up. A peer that never answered is detected by its missing heartbeats.
+        // Report only a control connection that had been up. A peer that never answered is detected by its missing heartbeats.
         if std::mem::take(&mut self.was_connected) && self.lane == Lane::Control {
             deliver(&self.node.actors().heartbeat, heartbeat::Input::LinkBroken(self.peer));
         }
@@ -287,7 +290,7 @@ impl LinkTask {
         }
     }
 
-    /// Returns unsent commands to their routers and sessions, which reroute or park them.
+    /// Returns unsent commands to their routers and sessions, which route them elsewhere or hold them for a retry.
     fn return_to_routers(&self, frames: Vec<FrameKind>) {
         let workers = self.node.workers as u64;
         for kind in frames {
@@ -304,8 +307,8 @@ impl LinkTask {
         }
     }
 
-    /// Reports lost frames. For the bulk lane this is a `LinkUp`, so that the stores resynchronise at once and the data
-    /// lane need not wait for a new bulk connection.
+    /// Tells the stores that frames to the peer may have been lost. A bulk connection (full syncs) reports `LinkUp` rather than
+    /// `LinkDown`, so that the stores resynchronise at once, without waiting for it to reconnect.
     fn report_loss(&self) {
         if self.lane == Lane::Bulk { self.report_up() } else { self.report_down() }
     }
@@ -326,7 +329,8 @@ impl LinkTask {
 
     fn report_down(&self) {
         if self.lane == Lane::Control {
-            // An idle data link may never notice a partition, while this one carries heartbeats.
+            // Invalidations from the peer may be lost, so flush the caches of `CLIENT TRACKING` clients. This is done for the control
+            // connection because its heartbeats reveal a partition, which an idle data connection may never notice.
             if self.node.pubsub.has_trackers.load(Ordering::Relaxed) {
                 let pubsub = self.node.pubsub.clone();
                 self.node.actors().threads[0].spawn(async move { pubsub.with(Broker::flush_caches) });

@@ -1,4 +1,4 @@
-//! Keeps one link per lane to each peer on the roster, and none to other nodes.
+//! Keeps three outbound connections (control, data and bulk) to each peer on the roster, and none to other nodes.
 //!
 //! Control links run on the control thread and the others on a worker, so that no heartbeat waits behind data.
 
@@ -22,7 +22,7 @@ use crate::actors::store::addresses::Stores;
 pub struct LinkManager {
     node: Arc<Node>,
     stores: Stores,
-    /// The address of each linked peer. Clearing it stops the peer's links.
+    /// The address of each peer that this node dials. Clearing an address stops the connections to that peer.
     peers: BTreeMap<NodeId, Arc<PeerAddress>>,
 }
 

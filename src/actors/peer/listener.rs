@@ -1,4 +1,4 @@
-//! Accepts connections on the peer port and moves each to the thread of its lane.
+//! Accepts connections on the peer port. Control connections stay on the control thread; data and bulk connections move to a worker.
 //!
 //! A refused caller is sent the reason and disconnected. A node without a mesh may send one join request. Any other
 //! connection is served until it breaks or its peer restarts or leaves the roster.
@@ -82,7 +82,7 @@ async fn on_handshake(node: Arc<Node>, stores: Stores, handshake: Result<Establi
             }
         }
         Ok(inbound) => spawn_connection(node, stores, inbound),
-        // The caller retries for as long as it has this address, and logs the refusal once.
+        // A node of another mesh keeps redialling and logs the refusal itself, so log it here only at debug level.
         Err(ConnectError::Refused(refused)) if matches!(refused.why, PeerRefusal::WrongMesh { .. }) => {
             tracing::debug!("inbound peer handshake failed: {refused}");
         }
@@ -104,7 +104,7 @@ async fn answer_join(node: &Arc<Node>, inbound: Established) -> Result<(), Conne
         let founds = settings.found || settings.join.is_empty();
         if founds { JoinAnswer::Founding { node: node.me.id } } else { JoinAnswer::NoMesh }
     } else if peer.version < accepted().0 {
-        // The feature level was raised after the handshake.
+        // The mesh's feature level was raised after the handshake, so the joining node's protocol version is now too old.
         JoinAnswer::Refused(PeerRefusal::BadVersion { mine: accepted() }.to_string())
     } else if !peer.shares_key && node.requires_peer_key() {
         JoinAnswer::Refused(PeerRefusal::BadSecret.to_string())
@@ -199,7 +199,7 @@ async fn serve(
     }
 }
 
-/// Stores must also learn of inbound connections, because a peer's frames can be lost with them.
+/// Tells the stores that an inbound data connection has opened or closed, because the peer's replication frames can be lost with it.
 fn notify_stores(dispatcher: &Dispatcher, remote: Remote, event: fn(NodeId) -> store::Input) {
     if remote.lane == Lane::Data {
         dispatcher.notify_stores(|| event(remote.node));

@@ -18,19 +18,20 @@ use crate::io::streams::{Listener, Stream};
 /// The pause after a failed accept. The usual cause is the open file limit, which clears as connections close.
 pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A younger connection is not closed for a new one, so that a burst waits in the kernel's backlog instead.
+/// A handshake gets at least this long before it is cancelled for a newer connection, so that a burst of connections waits in the
+/// kernel's backlog instead.
 const MIN_HANDSHAKE_TIME: Duration = Duration::from_millis(100);
 
 /// The connections that are in their handshake.
 #[derive(Default)]
 pub struct Handshakes {
-    /// In the order of arrival. Dropping a sender cancels the handshake.
+    /// The start time and cancellation handle of each handshake, in order of arrival. Dropping a sender cancels the handshake.
     pending: RefCell<BTreeMap<u64, (Instant, oneshot::Sender<()>)>>,
     last_id: Cell<u64>,
     finished: Notify,
 }
 
-/// One connection's place among the [`Handshakes`].
+/// Allows one connection to run its handshake. It counts toward the limit on concurrent handshakes until it is dropped.
 pub struct Permit {
     handshakes: Rc<Handshakes>,
     id: u64,
@@ -38,7 +39,7 @@ pub struct Permit {
 }
 
 impl Handshakes {
-    /// Makes room for one more connection. `limit` is at least 1.
+    /// Waits until fewer than `limit` handshakes are running, cancelling the oldest if necessary. `limit` must be at least 1.
     pub async fn admit(self: &Rc<Self>, limit: usize) -> Permit {
         while let Some(age) = self.age_of_oldest_if_full(limit) {
             if age < MIN_HANDSHAKE_TIME {

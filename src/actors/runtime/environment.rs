@@ -50,7 +50,7 @@ pub trait Simulated: Send + Sync {
     fn mailbox_capacity(&self) -> usize;
     /// The oldest and newest peer protocol versions that the node supports.
     fn versions(&self) -> (u16, u16);
-    /// Notified in place of SIGTERM.
+    /// The simulated SIGTERM: a test notifies it to stop the node.
     fn stop_signal(&self) -> Arc<Notify>;
     /// Called in place of exiting the process.
     fn exit(&self, reason: &str, exit: Exit);
@@ -199,7 +199,7 @@ impl Thread {
         }
     }
 
-    /// Runs a future that belongs to no actor.
+    /// Runs a future on this thread, outside any actor.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         match self {
             Self::Arbiter(arbiter) => drop(arbiter.spawn(work)),

@@ -10,13 +10,13 @@ pub enum Exit {
     Clean,
     /// The node has left the mesh. The next process in its data directory is a new node.
     Left,
-    /// Like `Left`, but the node could not hand over all of its ranges.
+    /// The node has left the mesh, but could not hand over all of its ranges first.
     Dropped,
-    /// Like `Dropped`, but a failure: the node was dropped while it was down, or it left with unarchived changes.
+    /// The node is out of the mesh, and exits with a failure: it was removed while it was down, or it left with unarchived changes.
     Removed,
     /// A fatal error.
     Error,
-    /// The mesh has given up on this incarnation. The process restarts in place, with empty memory.
+    /// The mesh has declared this run of the node dead. The process restarts in place, with the same node id and empty memory.
     Restart,
     /// The node was removed and may come back, or has yielded to an older mesh. The process restarts in place, as a new node.
     Rejoin,

@@ -37,7 +37,7 @@ impl Target {
         [Self::Election, Self::Heartbeat, Self::Ownership, Self::LinkManager, Self::Store, Self::Router, Self::Gateway];
 }
 
-/// The targets of one node that have started.
+/// The addresses through which a test injects faults into the running actors of one node.
 #[derive(Default)]
 pub struct Faults(Mutex<BTreeMap<Target, Recipient<Fault>>>);
 

@@ -1,10 +1,10 @@
 //! The loop that every actor around a state machine shares.
 //!
-//! A [`MachineActor`] steps its machine with one input at a time, performs the effects in the order listed, and steps
+//! A `MachineActor` steps its state machine with one input at a time, performs the effects in the order listed, and steps
 //! it again at its deadline. It makes no decisions.
 //!
-//! The timer is reset only when the deadline moves earlier. A deadline that moves later, as that of parked commands
-//! does with every batch, costs nothing: the timer fires early once and is armed again.
+//! The timer is reset only when the deadline moves earlier. A deadline that moves later, as the router's does with every batch,
+//! costs nothing: the timer fires early once and is armed again.
 
 use std::fmt::Debug;
 use std::pin::Pin;
@@ -21,12 +21,12 @@ use crate::actors::runtime::mailbox::deliver;
 /// After this many messages from other threads, an actor yields to the other tasks of its thread.
 const MAX_CONSECUTIVE_MESSAGES: u32 = 32;
 
-/// An actor sends this to itself to [`pause`](MachineActor::pause) behind the messages already queued.
+/// A busy actor sends this to itself, so that it yields its thread (`MachineActor::pause`) after the messages already queued.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Pause;
 
-/// Sent by the supervisor once all addresses are known. An actor must not contact others before it.
+/// The supervisor sends this to an actor once all actors' addresses are known. Until then the actor must not contact others.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Start;
@@ -34,7 +34,7 @@ pub struct Start;
 /// A state machine with its timer.
 pub struct Driver<M: Machine> {
     machine: M,
-    /// Reused between steps to avoid allocation.
+    /// The buffer for the state machine's effects, reused between steps to avoid allocation.
     effects: Vec<M::Effect>,
     timer: Option<(Instant, SpawnHandle)>,
     /// Messages from other threads since the actor was last idle or paused.
@@ -59,7 +59,7 @@ pub trait MachineActor: Actor<Context = Context<Self>> {
 
     fn driver(&mut self) -> &mut Driver<Self::Machine>;
 
-    /// The input that signals the machine's deadline.
+    /// The input that tells the state machine that its deadline has come.
     fn timer() -> <Self::Machine as Machine>::Input;
 
     fn perform(&mut self, effect: <Self::Machine as Machine>::Effect, context: &mut Context<Self>);
@@ -72,10 +72,10 @@ pub trait MachineActor: Actor<Context = Context<Self>> {
     /// Sends buffered output. Called after a timer or a pause and, with [`FlushOnIdle`], when the mailbox is empty.
     fn flush(&mut self, _context: &mut Context<Self>) {}
 
-    /// Call after a message of a kind that other threads can send without end.
+    /// Keeps a flooded actor from starving its thread. Call it after each message of a kind that other threads can send without limit.
     ///
-    /// actix runs an actor until its mailbox is empty, which under load is never. Pausing behind the queued messages
-    /// gives each remote sender one turn for each turn of a local client.
+    /// actix runs an actor until its mailbox is empty, which under load is never. Yielding after the messages that are already queued
+    /// serves each sender on another thread about as often as each client of this thread.
     fn yield_if_busy(&mut self, context: &mut Context<Self>)
     where
         Self: Handler<Pause>,
@@ -86,7 +86,7 @@ pub trait MachineActor: Actor<Context = Context<Self>> {
         }
     }
 
-    /// Runs the timer and flushes as if the mailbox were empty, then yields the thread.
+    /// Steps the state machine's timer and flushes buffered output as if the mailbox were empty, then yields the thread.
     fn pause(&mut self, context: &mut Context<Self>) {
         self.driver().consecutive_messages = 0;
         self.step(Self::timer(), context);
@@ -94,12 +94,12 @@ pub trait MachineActor: Actor<Context = Context<Self>> {
         context.wait(yield_now().into_actor(self));
     }
 
-    /// Steps the machine and performs the effects.
+    /// Steps the state machine with one input, and performs the effects.
     fn step(&mut self, input: <Self::Machine as Machine>::Input, context: &mut Context<Self>) {
         self.step_all([input], context);
     }
 
-    /// Steps the machine with several inputs at the same instant, then performs all their effects.
+    /// Steps the state machine with several inputs at the same instant, then performs all their effects.
     fn step_all(
         &mut self,
         inputs: impl IntoIterator<Item = <Self::Machine as Machine>::Input>,
@@ -113,7 +113,7 @@ pub trait MachineActor: Actor<Context = Context<Self>> {
         self.arm_timer(context);
     }
 
-    /// Sets the timer to the machine's deadline, unless it already fires earlier.
+    /// Sets the timer to the state machine's deadline, unless it already fires earlier.
     fn arm_timer(&mut self, context: &mut Context<Self>) {
         let driver = self.driver();
         let Some(deadline) = driver.machine.deadline() else { return };
@@ -138,7 +138,7 @@ pub trait MachineActor: Actor<Context = Context<Self>> {
             // The deadline has moved since the timer was set.
             _ => self.arm_timer(context),
         }
-        // A timer is not a message, so `FlushOnIdle` may not run before the next one arrives.
+        // Flush explicitly: after a timer, `FlushOnIdle` may not run until the next message arrives.
         self.flush(context);
     }
 }
@@ -156,7 +156,7 @@ impl<P: MachineActor> ActorFuture<P> for FlushOnIdle {
     }
 }
 
-/// Steps a machine with each input, and traces inputs and effects under `keyval::steps`.
+/// Steps a state machine with each input, and traces inputs and effects under `keyval::steps`.
 pub fn step_all<M: Machine<Input: Debug, Effect: Debug>>(
     machine: &mut M,
     now: Now,
@@ -178,7 +178,7 @@ mod tests {
 
     use super::*;
 
-    /// Each sender sends again as soon as its message was handled.
+    /// The number of simulated senders. Each sends again as soon as its message was handled, so the mailbox is never empty.
     const SENDERS: u32 = 300;
 
     const TOTAL_MESSAGES: u32 = 10_000;

@@ -23,7 +23,7 @@ macro_rules! critical_actor {
     };
 }
 
-/// Makes a `MachineActor` step its machine with every input that it receives.
+/// Makes a `MachineActor` step its state machine with every input that it receives.
 macro_rules! step_on_input {
     ($actor:ty, $input:ty) => {
         impl actix::Handler<$input> for $actor {
@@ -49,7 +49,8 @@ macro_rules! arm_timer_on_start {
     };
 }
 
-/// Defines the items of a `MachineActor` that only name its machine and its `node` and `driver` fields.
+/// Defines the boilerplate items of a `MachineActor`: its state machine's type, its timer input, and accessors for the `node` and
+/// `driver` fields.
 macro_rules! machine_accessors {
     ($machine:ty, timer: $timer:expr) => {
         type Machine = $machine;

@@ -2,8 +2,8 @@
 //!
 //! Waking a thread costs about half as much as running a command, and the client that wakes it pays the same again. So
 //! with many active clients, an idle thread sleeps briefly and then reads everything that has arrived, like interrupt
-//! coalescing in a network card. It does not sleep with few clients, nor after a long turn, during which enough input
-//! has already arrived.
+//! coalescing in a network card. It does not sleep with few clients, nor after a long turn (the work between two polls for I/O),
+//! during which enough input has already arrived.
 
 use std::cell::Cell;
 use std::thread;
@@ -16,30 +16,30 @@ use tokio::runtime::{Builder, Runtime};
 /// Active clients are counted per window of this length.
 const WINDOW: Duration = Duration::from_millis(1);
 
-/// With this many clients per window, at least two send during one sleep.
+/// A thread with this many active clients per `WINDOW` sleeps briefly before reading, because at least two will send meanwhile.
 const MANY_CLIENTS: u32 = 24;
 
-/// With this many clients per window, a turn usually serves more than one.
+/// With this many active clients per `WINDOW`, one wake-up of the thread usually serves more than one of them.
 const SEVERAL_CLIENTS: u32 = 6;
 
-/// The kernel adds its timer slack, which is 50 us by default.
+/// How long a busy thread sleeps to let input accumulate. The kernel adds its timer slack, which is 50 us by default.
 const BATCHING_SLEEP: Duration = Duration::from_micros(20);
 
-/// More input arrives during a turn of this length than during a sleep.
+/// A thread that has worked this long since it woke skips the sleep, because more input has arrived than a sleep would collect.
 const LONG_TURN: Duration = Duration::from_micros(100);
 
 #[derive(Debug, Default)]
 struct ThreadActivity {
     window_start: Cell<Instant>,
-    /// The number of the current window.
+    /// The sequence number of the current `WINDOW`, the period in which active clients are counted.
     window: Cell<u32>,
     active_clients: Cell<u32>,
-    /// Whether the previous window reached `MANY_CLIENTS`.
+    /// Whether at least `MANY_CLIENTS` were active in the previous counting window.
     many: Cell<bool>,
-    /// Whether the previous window reached `SEVERAL_CLIENTS`.
+    /// Whether at least `SEVERAL_CLIENTS` were active in the previous counting window.
     several: Cell<bool>,
     suspended_until: Cell<Instant>,
-    /// Tracked only while there are many clients.
+    /// When the thread last woke up. Updated only while there are many active clients.
     turn_start: Cell<Instant>,
 }
 
@@ -47,7 +47,7 @@ thread_local! {
     static ACTIVITY: ThreadActivity = ThreadActivity::default();
 }
 
-/// The last window in which one client was active.
+/// The last counting window in which one client was active, so that it is counted only once per window.
 #[derive(Debug, Default)]
 pub struct ClientActivity(u32);
 
@@ -58,18 +58,18 @@ impl ClientActivity {
     }
 }
 
-/// Whether this thread is busy enough to sleep between turns.
+/// Whether this thread has so many active clients that it sleeps briefly before reading, to batch their input.
 pub fn has_many_clients() -> bool {
     ACTIVITY.with(|activity| activity.many.get())
 }
 
-/// Whether it pays to defer work and do it once for all clients of a turn.
+/// Whether this thread has enough active clients that it pays to defer work and do it once for all of them.
 pub fn has_several_clients() -> bool {
     ACTIVITY.with(|activity| activity.several.get())
 }
 
-/// Disables sleeping briefly, because many clients may be waiting for an expected message such as an archive
-/// acknowledgement.
+/// Turns the read-batching sleep off for a moment, because many clients may be waiting for a message that is about to arrive, such
+/// as an archive acknowledgement.
 pub fn suspend(now: Instant) {
     ACTIVITY.with(|activity| activity.suspended_until.set(now + WINDOW * 2));
 }
@@ -92,19 +92,19 @@ pub fn runtime() -> Runtime {
 
 impl ThreadActivity {
     fn record(&self, client: &mut ClientActivity) {
-        // Windows are numbered from 1, so that a new client counts.
+        // Number the windows from 1, so that a new client, whose last window is 0, is counted.
         let window = self.window.get() + 1;
         if std::mem::replace(&mut client.0, window) != window {
             self.active_clients.update(|active_clients| active_clients + 1);
         }
     }
 
-    /// Whether to sleep at the end of a turn, before polling for input.
+    /// Whether the thread, which has run out of work, should sleep briefly before polling for input.
     fn should_delay_read(&self, now: Instant) -> bool {
         self.has_many_clients(now) && now >= self.suspended_until.get() && now.since(self.turn_start.get()) < LONG_TURN
     }
 
-    /// Starts a new window if the current one is over.
+    /// Whether many clients were active in the last complete counting window. Starts a new window if the current one is over.
     fn has_many_clients(&self, now: Instant) -> bool {
         let took = now.since(self.window_start.get());
         if took >= WINDOW {

@@ -5,13 +5,13 @@ use bytes::BytesMut;
 /// The least free space for one read.
 const MIN_READ_BYTES: usize = 4 << 10;
 
-/// Space up to this size is reserved as soon as a sender announces it.
+/// If a length header announces at most this many bytes, they are reserved at once.
 pub const TRUSTED_BYTES: usize = 64 << 10;
 
-/// A larger announced size is reserved once it is at most this multiple of the bytes received.
+/// A length header above `TRUSTED_BYTES` is trusted only once the missing bytes are at most this multiple of those received.
 const MAX_GROWTH_FACTOR: usize = 16;
 
-/// Reserves space for the next read, given that `missing` more bytes were announced.
+/// Reserves space for the next read. `missing` is how many bytes the current message still lacks, according to its length header.
 ///
 /// Growing in small steps would copy a large value many times and stall the thread. Trusting the announced size would
 /// let a sender exhaust memory with headers alone.

@@ -25,14 +25,14 @@ pub use logs::Logs;
 pub use transactions::TransactionCounters;
 
 pub struct NodeActivity {
-    /// One per worker.
+    /// The command counters and hot keys of each worker.
     pub workers: Vec<WorkerActivity>,
     pub logs: Logs,
     pub transactions: TransactionCounters,
     /// Denied logins and commands, by the reason in `ACL LOG`.
     pub acl_denials: Mutex<BTreeMap<&'static str, u64>>,
     pub key_counts: Mutex<KeyCounts>,
-    /// The highest sample of the stores' memory.
+    /// The highest memory use of all stores together that was sampled, in bytes.
     pub peak_bytes: AtomicU64,
 }
 
@@ -54,7 +54,7 @@ impl NodeActivity {
     }
 }
 
-/// The node's gauges and counters.
+/// This node's load and memory figures, for `MESH TOP`.
 pub fn activity(node: &Node) -> Activity {
     let (facts, mut latency) = (info::facts(node), Histogram::default());
     command_stats(node).values().for_each(|stats| latency.add(&stats.histogram));
@@ -127,7 +127,7 @@ pub fn hot_keys(node: &Node, count: usize) -> Vec<HotKey> {
     keys.into_iter().take(count).map(describe).collect()
 }
 
-/// Samples what has no counter of its own. Called at each health check.
+/// Samples the traffic rates and the peak memory use. Called at each health check.
 pub fn sample(node: &Node) {
     node.clients.measure(node.now().instant);
     node.activity.peak_bytes.fetch_max(node.sum(|stats| &stats.bytes), Ordering::Relaxed);

@@ -20,14 +20,14 @@ pub struct Actors {
     pub ownership: Recipient<ownership::Input>,
     /// The ownership actor, for nodes that ask to join.
     pub joins: Recipient<JoinRequest>,
-    /// The ownership actor, for operators' orders.
+    /// The ownership actor, for requests to the commander, such as draining a node.
     pub orders: Recipient<OrderRequest>,
     /// The ownership actor, for replica comparisons.
     pub verifications: Recipient<VerifyRequest>,
     /// The ownership actor, for other nodes that ask for a report.
     pub reports: Recipient<ReportWanted>,
     pub link_manager: Recipient<RosterChanged>,
-    /// One per worker, as are the fields below.
+    /// The store actors, indexed by worker. The lists below are indexed the same way.
     pub stores: Vec<Recipient<store::Input>>,
     /// The stores, for health checks.
     pub health_checks: Vec<Recipient<HealthCheck>>,
@@ -35,7 +35,7 @@ pub struct Actors {
     pub threads: Vec<Thread>,
 }
 
-/// The gateway of one worker.
+/// The addresses of one worker's gateway, the actor that owns that worker's client sessions.
 pub struct GatewayAddress {
     pub close: Recipient<Close>,
     pub evict: Recipient<Evict>,

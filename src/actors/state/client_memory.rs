@@ -1,8 +1,8 @@
 //! Tracks the buffer memory of all clients, and picks one to disconnect above `client.memory_limit`.
 //!
 //! Per-connection limits are not enough, because ten thousand connections within them could use any amount of memory.
-//! The largest users are evicted, so clients with short commands and replies are safe. Another client keeps its memory
-//! until it gets the message, so the client that crosses the limit is evicted itself unless another uses twice as much.
+//! The largest users are evicted, so clients with short commands and replies are safe. Evicting another client frees its memory only
+//! once its session gets the message, so the client that crosses the limit is evicted itself unless another uses twice as much.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
@@ -20,14 +20,14 @@ struct Usage {
     /// Bytes by client id, without the clients at zero.
     by_client: BTreeMap<u64, usize>,
     total: usize,
-    /// Clients that were picked but have not disconnected yet. They no longer count, or others would be evicted for
-    /// them.
+    /// Clients that were picked for eviction but have not disconnected yet. Their memory no longer counts, so that it does not cause
+    /// further evictions.
     evicted: BTreeSet<u64>,
 }
 
 impl ClientMemory {
-    /// Sets a client's usage and returns the client to evict, if any. One is enough, since it uses at least what was
-    /// added.
+    /// Sets a client's memory use, and returns the client to evict if the total exceeds `limit`. One eviction is enough, because the
+    /// victim uses at least as much as this call added.
     pub fn hold(&self, client: u64, bytes: usize, limit: usize) -> Option<u64> {
         let mut usage = self.lock();
         if usage.evicted.contains(&client) {

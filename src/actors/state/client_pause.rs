@@ -6,11 +6,11 @@ use std::time::Duration;
 use keyval_commands::client_control::PauseMode;
 use keyval_types::Instant;
 
-/// The instants until which commands are held. Overlapping pauses add up to the longest and strictest.
+/// Until when `CLIENT PAUSE` holds writes, and until when all commands. Of overlapping pauses, the later end time wins.
 #[derive(Debug, Default)]
 pub struct ClientPause {
     writes_until: AtomicU64,
-    /// Never later than `writes_until`.
+    /// Until when all commands are held, in monotonic nanoseconds. Never later than `writes_until`.
     all_until: AtomicU64,
 }
 

@@ -21,7 +21,7 @@ const MAX_ERROR_CODES: usize = 128;
 
 #[derive(Debug)]
 pub struct Client {
-    /// Starts at 1 and is never reused.
+    /// The id that `CLIENT ID` reports. Ids start at 1 and are never reused.
     pub id: u64,
     /// The client's address.
     pub from: SocketAddr,
@@ -36,9 +36,9 @@ pub struct Client {
     deadline: AtomicU64,
     /// Set by `CLIENT KILL`, before the session has ended.
     killed: AtomicBool,
-    /// Whether it waits in a blocking command.
+    /// Whether the client waits in a blocking command.
     blocked: AtomicBool,
-    /// The connection state and last command, as of the last batch.
+    /// The connection's state and the name of its last command, for `CLIENT LIST`. Updated after each socket read.
     latest: Mutex<(ConnectionState, &'static str)>,
 }
 
@@ -56,7 +56,7 @@ pub struct Clients {
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
-    /// The time of the last sample, the [traffic](Self::traffic) then, and the resulting rates.
+    /// The time of the last traffic sample, the totals then (commands, bytes in, bytes out), and their rates per second.
     last_sample: Mutex<(Instant, [u64; 3], [u64; 3])>,
 }
 

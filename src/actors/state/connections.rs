@@ -1,8 +1,8 @@
-//! The connection table: finds the outbox through which a message reaches a peer.
+//! The connection table: finds the send queue (`Outbox`) through which a message reaches a peer.
 //!
-//! A sender encodes its frame on its own thread, into the outbox of the link for that peer and lane. A peer that is not
-//! on the known roster has no link, as happens while a new node waits for the log. Messages to it use its inbound
-//! connection.
+//! Each peer has three outbound connections, called lanes: control, data and bulk. A sender encodes its frame on its own thread, into
+//! the outbox for that peer and lane. A peer that is not on the known roster has no outbound connection, as happens while a new node
+//! waits for the log. Messages to it use its inbound connection.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,14 +19,14 @@ use tokio::sync::Notify;
 use crate::actors::runtime::sync::{read, write};
 use crate::actors::state::outbox::{FrameKind, LinkState, Outbox, SendError};
 
-/// The outboxes of one peer's three lanes.
+/// The send queues of the three outbound connections (lanes) to one peer.
 #[derive(Clone, Debug)]
 pub struct Lanes {
-    /// Heartbeats, votes, the Raft log and orders.
+    /// The send queue for heartbeats, votes, the Raft log and requests to the commander.
     pub control: Arc<Outbox>,
-    /// Forwarded commands, replicated writes and acknowledgements.
+    /// The send queue for forwarded commands, replicated writes and acknowledgements.
     pub data: Arc<Outbox>,
-    /// Snapshots and full-sync chunks.
+    /// The send queue for snapshots and full-sync chunks.
     pub bulk: Arc<Outbox>,
 }
 
@@ -69,7 +69,8 @@ impl LastReceived {
 #[derive(Debug, Default)]
 pub struct ConnectionTable {
     links: RwLock<BTreeMap<NodeId, Links>>,
-    /// Oldest first. A peer can briefly have several on one lane, for example during discovery.
+    /// The inbound connections by peer and lane (control, data or bulk), oldest first. There can briefly be several, for example
+    /// during discovery.
     inbound: RwLock<BTreeMap<(NodeId, Lane), Vec<Inbound>>>,
     /// The addresses at which discovery has found members.
     discovered: RwLock<BTreeMap<NodeId, SocketAddr>>,
@@ -82,14 +83,14 @@ struct Links {
 }
 
 impl ConnectionTable {
-    /// Sends a message on its lane. After an error, no byte of the message will be sent.
+    /// Queues a message on the peer connection for its kind (control, data or bulk). After an error, no byte of it will be sent.
     pub fn send(&self, to: NodeId, message: PeerMessage) -> Result<(), SendError> {
         let outbox = self.outbox_for(to, &message).ok_or(SendError::Down)?;
         push(&outbox, &message)
     }
 
-    /// Sends chain frames and leaves the list empty. The frames for one connection keep their order and are queued
-    /// under one lock, because each lock waits for the thread's pending memory writes.
+    /// Sends replication frames and leaves the list empty. The frames for one connection keep their order and are queued
+    /// under one lock, because taking a lock stalls until the thread's pending memory writes have completed.
     pub fn send_frames(&self, frames: &mut Vec<(NodeId, PeerMessage)>) {
         let connection = |(to, frame): &(NodeId, PeerMessage)| (*to, frame.lane());
         frames.sort_by_key(connection);
@@ -125,7 +126,7 @@ impl ConnectionTable {
         link.map(|link| link.cancel_forwards(matches)).unwrap_or_default()
     }
 
-    /// `peer_seen` is notified when the links should redial without delay.
+    /// Registers the outbound connections to a peer. `peer_seen` is notified when they should redial without delay.
     pub fn add_links(&self, peer: NodeId, lanes: Lanes, peer_seen: Arc<Notify>) {
         write(&self.links).insert(peer, Links { lanes, peer_seen });
     }
@@ -141,7 +142,7 @@ impl ConnectionTable {
         }
     }
 
-    /// Returns whether the connection was the newest of its lane.
+    /// Unregisters an inbound connection. Returns whether it was the peer's newest of its kind (control, data or bulk).
     pub fn remove_inbound(&self, peer: NodeId, lane: Lane, replies: &Arc<Outbox>) -> bool {
         let mut all = write(&self.inbound);
         let Some(inbound) = all.get_mut(&(peer, lane)) else { return false };
@@ -176,7 +177,7 @@ impl ConnectionTable {
             .collect()
     }
 
-    /// The peers whose link on this lane is up.
+    /// The peers to which the outbound connection of this kind (control, data or bulk) is up.
     pub fn connected_peers(&self, lane: Lane) -> Vec<NodeId> {
         let links = read(&self.links);
         let up = links.iter().filter(|(_, links)| links.lanes.of(lane).state() == LinkState::Up);
@@ -200,7 +201,7 @@ fn kind(message: &PeerMessage) -> FrameKind {
         PeerMessage::Relay(RelayMessage::Carried { .. }) | PeerMessage::Batch(BatchMessage::Replies(_)) => {
             FrameKind::Reply
         }
-        // Like a chain frame, a broker's message is valid on one connection and must not be lost unnoticed.
+        // Pub/sub messages are queued like replication frames: they are valid on one connection only, and must not be lost unnoticed.
         PeerMessage::Chain(_) | PeerMessage::PubSub(_) => FrameKind::Chain,
     }
 }
@@ -276,7 +277,7 @@ mod tests {
             outboxes.extend([(peer, Lane::Data, data.clone()), (peer, Lane::Bulk, bulk.clone())]);
             connections.add_links(peer, Lanes { control, data, bulk }, Arc::default());
         }
-        // Node 1 has no link, which must not affect the others.
+        // Node 1 has no connection. Dropping its frames must not affect those for the other nodes.
         for (part, peer) in (0..300).zip([3, 1, 2].into_iter().cycle()) {
             let message = match part % 2 {
                 0 => ChainMessage::Received { streaming: 1, part },

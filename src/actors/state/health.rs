@@ -37,14 +37,14 @@ pub struct Health {
     pub full: Latest<Arc<FullNodes>>,
     /// How wall clocks compare with the commander's. `offset_ms` is this node's.
     pub clocks: Latest<Clocks>,
-    /// Other meshes that have keys in the shared archive and are not writing to it.
+    /// Other meshes that have keys in the shared archive database and no longer write to it.
     pub idle_meshes: Latest<Vec<MeshId>>,
     pub other_meshes: OtherMeshes,
     /// Why the journal cannot be written.
     pub journal_error: Latest<Option<String>>,
     /// Why the archive cannot be written.
     pub archive_error: Latest<Option<String>>,
-    /// When the archive operation in progress started, plus its allowance if it is large.
+    /// When the archive operation in progress started, for detecting a stall. A large one is dated later by its expected duration.
     pub archive_busy_since: Latest<Option<Instant>>,
 }
 

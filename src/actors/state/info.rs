@@ -79,7 +79,8 @@ pub fn facts(node: &Node) -> NodeStats {
     }
 }
 
-/// The facts that a command needs. Their counters start at the last `CONFIG RESETSTAT`, whereas metrics never go back.
+/// The node statistics that a command such as `INFO` needs. Counters start at the last `CONFIG RESETSTAT`, unlike those of the
+/// Prometheus metrics, which are never reset.
 pub fn facts_since_reset(node: &Node, need: Need) -> NodeStats {
     let (mut facts, logs) = (facts(node), &node.activity.logs);
     match need {
@@ -93,7 +94,7 @@ pub fn facts_since_reset(node: &Node, need: Need) -> NodeStats {
     facts.since(&lock(&node.server.stats_at_reset))
 }
 
-/// `CONFIG RESETSTAT`
+/// Runs `CONFIG RESETSTAT`: records the current counters as the baseline that `INFO` subtracts.
 pub fn reset_stats(node: &Node) {
     let mut facts = facts(node);
     facts.command_stats = command_stats(node);
@@ -121,7 +122,7 @@ struct ProcessUsage {
     system_s: f64,
 }
 
-/// Reads `/proc`. Returns zeros on other systems.
+/// The process's resident memory and CPU time, from `/proc`. Zeros on systems without it.
 fn process_usage() -> ProcessUsage {
     let Ok(stat) = std::fs::read_to_string("/proc/self/stat") else { return ProcessUsage::default() };
     // The process name is in parentheses and may contain anything, so count fields from its end.

@@ -23,7 +23,7 @@ pub struct LargeKeys {
 
 #[derive(Default)]
 struct State {
-    /// Largest first.
+    /// The keys that the last scan found, largest first.
     keys: Vec<LargeKey>,
     reuse_until: Instant,
     is_scanning: bool,
@@ -32,7 +32,8 @@ struct State {
 }
 
 impl LargeKeys {
-    /// Returns whether the caller must start a scan.
+    /// Handles a client's request for the largest keys. Returns whether the caller must start a scan: none is running, and the last
+    /// result is too old or `rescan` is set.
     pub fn request(&self, now: Instant, rescan: bool) -> bool {
         let mut state = lock(&self.state);
         if state.is_scanning {

@@ -1,7 +1,7 @@
 //! Records which nodes are busy with a large value, for the routers and stores that suspend deadlines meanwhile.
 //!
-//! Progress on a connection is observed. Copying a value in memory and syncing it to disk cannot be, so those steps get a time
-//! allowance by size. `control::transfer_notices` tells the other nodes.
+//! Progress on a connection can be observed. Copying a value in memory and syncing it to disk cannot, so those steps are allowed a
+//! time that depends on the size. `control::transfer_notices` tells the other nodes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,17 +14,17 @@ use tokio::sync::Notify;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::health::Latest;
 
-/// A node counts as busy for at least this long after its last progress.
+/// A node counts as busy with a large value, which suspends command timeouts, for at least this long after its last progress.
 const MIN_ALLOWANCE: Duration = Duration::from_secs(1);
 
-/// No allowance for copying is longer, which covers the largest frame.
+/// The longest that one copy of a large value may suspend command timeouts. It is enough for the largest frame.
 pub const MAX_ALLOWANCE: Duration = Duration::from_secs(35);
 
 /// The slowest rates that are expected of a worker and of the archive, in bytes per second.
 const COPY_RATE: f64 = (16 << 20) as f64;
 const ARCHIVE_RATE: f64 = (8 << 20) as f64;
 
-/// Smaller extensions are not recorded, since each one is passed to every router and store.
+/// A node's busy period is extended only by more than this, because each change is passed to every router and store.
 const RESOLUTION: Duration = Duration::from_millis(100);
 
 pub struct TransferTracker {
@@ -32,11 +32,11 @@ pub struct TransferTracker {
     transfers: Mutex<Arc<LargeTransfers>>,
     /// Counts the changes of `transfers`, so that readers can skip the lock.
     version: AtomicU64,
-    /// [`LargeTransfers::latest`], likewise.
+    /// When the last busy period in `transfers` ends, mirrored here so that `is_active` needs no lock.
     latest: AtomicU64,
-    /// When the allowance of the large archive write in progress ends.
+    /// Until when the large archive write in progress may suspend command timeouts.
     archiving_until: Latest<Instant>,
-    /// Notified when this node makes progress.
+    /// Notified when this node makes progress with a large value, so that the peers are told.
     pub progress: Notify,
 }
 
@@ -52,7 +52,7 @@ impl TransferTracker {
         }
     }
 
-    /// This node has made progress with a message of this size, or is about to copy it. Small messages are ignored.
+    /// Marks this node as busy for the time that copying a message of this size may take. Small messages are ignored.
     #[inline]
     pub fn record_progress(&self, bytes: usize, now: impl FnOnce() -> Instant) {
         if bytes >= LARGE_TRANSFER_BYTES {
@@ -61,13 +61,13 @@ impl TransferTracker {
         }
     }
 
-    /// A worker is in a long step. The next report follows within `interval` if the step goes on.
+    /// Marks this node as busy because a worker is in one long operation. If that goes on, the next call follows within `interval`.
     pub fn record_long_step(&self, now: Instant, interval: Duration) {
         self.extend(now, self.me, MIN_ALLOWANCE + interval);
         self.progress.notify_one();
     }
 
-    /// Counts a node as busy for `span` from now.
+    /// Counts a node as busy with a large value for `span` from now, which suspends the timeouts of commands that wait for it.
     pub fn extend(&self, now: Instant, node: NodeId, span: Duration) {
         let until = now + span.min(MAX_ALLOWANCE);
         let mut transfers = lock(&self.transfers);
@@ -78,7 +78,8 @@ impl TransferTracker {
         }
     }
 
-    /// An archive write or compaction step of this size begins. Returns when its allowance ends, which is `now` for a small one.
+    /// Records the start of an archive write or compaction step of this size. Returns when it should have finished even on a slow
+    /// disk, or `now` for a small one.
     pub fn begin_archiving(&self, now: Instant, bytes: usize) -> Instant {
         if bytes < LARGE_TRANSFER_BYTES {
             return now;
@@ -89,12 +90,12 @@ impl TransferTracker {
         until
     }
 
-    /// The archive operation has succeeded or failed.
+    /// Records that the archive operation has ended, so that it no longer keeps this node marked as busy.
     pub fn end_archiving(&self) {
         self.archiving_until.set(Instant::default());
     }
 
-    /// Extends this node's entry if a large archive write is in progress, and returns the time left on the entry.
+    /// Keeps this node marked as busy while a large archive write is in progress. Returns how much longer it counts as busy.
     pub fn renew(&self, now: Instant) -> Duration {
         if now < self.archiving_until.get() {
             self.extend(now, self.me, MIN_ALLOWANCE);
@@ -102,12 +103,12 @@ impl TransferTracker {
         lock(&self.transfers).until(self.me).since(now)
     }
 
-    /// Whether any node is busy.
+    /// Whether any node is busy with a large value.
     pub fn is_active(&self, now: Instant) -> bool {
         now.0 < self.latest.load(Ordering::Relaxed)
     }
 
-    /// The current entries, if they have changed since the version `seen`, which is updated.
+    /// Until when each node is busy with a large value, if that has changed since version `seen`. Updates `seen`.
     #[inline]
     pub fn changed_since(&self, seen: &mut u64) -> Option<Arc<LargeTransfers>> {
         let version = self.version.load(Ordering::Acquire);

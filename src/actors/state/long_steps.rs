@@ -9,20 +9,20 @@ use keyval_types::Instant;
 
 use super::large_transfers::MAX_ALLOWANCE;
 
-/// Counts the beginnings and ends of one worker's steps, so it is odd during a step. It has a cache line of its own.
+/// Incremented when a worker enters or leaves its store, so it is odd while an operation runs. It has a cache line of its own.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub struct StepCounter(AtomicU64);
 
 impl StepCounter {
-    /// A step begins or ends. Only the worker may call this.
+    /// Marks the start or the end of a store operation. Only the worker that owns the counter may call this.
     #[inline]
     pub fn toggle(&self) {
         self.0.store(self.0.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 }
 
-/// What the control thread has seen of one [`StepCounter`].
+/// The value of a worker's `StepCounter` at the control thread's last sample, and since when it has had that value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StepWatch {
     count: u64,
@@ -30,7 +30,8 @@ pub struct StepWatch {
 }
 
 impl StepWatch {
-    /// Whether the worker is still in the step of the previous sample. One that exceeds [`MAX_ALLOWANCE`] counts as hung instead.
+    /// Whether the worker is still in the same store operation as at the previous sample. False once that has lasted `MAX_ALLOWANCE`,
+    /// because the worker then counts as hung.
     pub fn is_in_long_step(&mut self, counter: &StepCounter, now: Instant) -> bool {
         let count = counter.0.load(Ordering::Relaxed);
         if count != self.count {

@@ -1,4 +1,4 @@
-//! The peers whose data link is down. Links write this, and `client::slot_map_delay` reads it.
+//! The peers to which the data connection is down. `peer::link` writes this, and `client::slot_map_delay` reads it.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -24,7 +24,7 @@ impl LostPeers {
         lock(&self.since).remove(&peer);
     }
 
-    /// When each link broke.
+    /// The peers whose data connection is down, each with the time at which it broke.
     pub fn snapshot(&self) -> BTreeMap<NodeId, Instant> {
         lock(&self.since).clone()
     }

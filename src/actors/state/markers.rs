@@ -11,7 +11,8 @@ use crate::actors::state::node::Node;
 
 #[derive(Clone, Copy)]
 pub enum Marker {
-    /// The join addresses have not all answered as members of this mesh yet, so this node yields to an older one.
+    /// This node has founded the mesh, but not all `mesh.join` addresses have answered as its members. If one belongs to an older
+    /// mesh, this node joins that one instead.
     Unconfirmed,
     /// This node has given up this mesh, and must not join its remaining members.
     Abandoned,
@@ -29,7 +30,7 @@ impl Marker {
         node.environment.has_files().then(|| node.settings.node.data_dir.join(self.file_name()))
     }
 
-    /// An unreadable marker counts as absent.
+    /// The mesh id in the marker file. `None` if the file is missing or unreadable.
     pub fn read(self, node: &Node) -> Option<MeshId> {
         let text = fs::read_to_string(self.path(node)?).ok()?;
         u128::from_str_radix(text.trim(), 16).ok().map(MeshId)

@@ -48,7 +48,7 @@ pub struct JoinRequest {
     pub answer: oneshot::Sender<JoinAnswer>,
 }
 
-/// An order for the commander.
+/// Asks the ownership actor to pass a request, such as a drain or a configuration change, to the commander.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct OrderRequest {
@@ -65,7 +65,7 @@ pub struct VerifyRequest {
     pub answer: oneshot::Sender<Result<Verification, String>>,
 }
 
-/// Another node asks for a report.
+/// Another node asks for this node's activity, slow log or hot keys.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReportWanted {
@@ -92,7 +92,7 @@ pub struct Unblock {
     pub interruption: Interruption,
 }
 
-/// The users have changed, or the node has learned them.
+/// Tells the sessions that the ACL users have changed, or that the node has just learned them.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct UsersChanged;

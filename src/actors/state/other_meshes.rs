@@ -9,7 +9,7 @@ use keyval_types::MeshId;
 
 use crate::actors::runtime::sync::lock;
 
-/// By join address. No set is empty.
+/// For each `mesh.join` address, the other meshes that answered there. Addresses without any have no entry.
 #[derive(Default)]
 pub struct OtherMeshes(Mutex<BTreeMap<String, BTreeSet<MeshId>>>);
 

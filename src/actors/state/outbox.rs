@@ -5,8 +5,8 @@
 //!
 //! - A control frame is dropped, which the control plane tolerates.
 //! - A forwarded command is refused, and can be rerouted because no byte of it was sent.
-//! - A chain frame must not be lost unnoticed, so the connection is broken. The queued frames are written first, or the
-//!   same frames would be resent forever without progress.
+//! - A replication (chain) frame must not be lost unnoticed, so the connection is closed. The queued frames are written first, or
+//!   the same frames would be resent forever without progress.
 //! - A reply is always accepted. Check [`Outbox::has_room`] before running its command.
 
 use std::future::poll_fn;
@@ -20,19 +20,19 @@ use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
 
-/// A larger buffer is freed if less than a quarter of it was used.
+/// A send buffer above this capacity is freed after a write that used less than a quarter of it.
 const LARGE_BUFFER_BYTES: usize = 256 << 10;
 
-/// A larger buffer is always freed after use.
+/// A send buffer above this capacity is always freed after the write.
 const MAX_RETAINED_BYTES: usize = 16 << 20;
 
-/// Forwarded commands are not run while this many bytes are queued ahead of their replies.
+/// A peer's forwarded commands are refused while this many bytes are already queued for that peer.
 const MAX_REPLY_BACKLOG: usize = 32 << 20;
 
 #[derive(Clone, Copy, Debug)]
 struct Limits {
     frames: usize,
-    /// A frame counts for at most a quarter of this, so that one large value does not block other frames.
+    /// The most bytes in the queue. A frame counts for at most a quarter of this, so that one large value does not block other frames.
     bytes: usize,
 }
 
@@ -42,7 +42,7 @@ pub struct FrameBuffer {
     bytes: BytesMut,
     /// The offset and kind of each frame.
     frames: Vec<(usize, FrameKind)>,
-    /// The bytes that count toward the limit.
+    /// The bytes that count toward the queue's limit, with each large frame capped at a quarter of that limit.
     weight: usize,
 }
 
@@ -65,7 +65,7 @@ impl FrameBuffer {
             buffer.frames.push((buffer.bytes.len(), *kind));
             buffer.bytes.extend_from_slice(&all.bytes[*start..end]);
         }
-        // Weights are not kept per frame, so the remaining frames keep the total.
+        // The counted size is not kept per frame, so the full total stays charged as long as any frame remains.
         self.weight = if self.frames.is_empty() { 0 } else { all.weight };
     }
 
@@ -80,13 +80,13 @@ impl FrameBuffer {
     }
 }
 
-/// Decides what happens to a frame that cannot be sent.
+/// The class of a queued frame, which decides what happens if it cannot be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameKind {
     Control,
-    /// Forwarded client commands, with the id of their batch.
+    /// Client requests that a router forwards to the peer, with the id of their batch.
     Forward(u64),
-    /// A session's bundle, with its id.
+    /// Raw commands that a session forwards to the peer without the router, with the id of their batch.
     Batch(u64),
     /// The outcomes of forwarded commands.
     Reply,
@@ -124,7 +124,7 @@ pub struct Outbox {
 struct State {
     link: LinkState,
     queued: FrameBuffer,
-    /// A chain frame was dropped, so the connection must be closed.
+    /// Whether a replication frame was dropped because the queue was full, so that the connection must be closed.
     broken: bool,
     /// A frame was refused for lack of a connection.
     wanted: bool,
@@ -146,8 +146,8 @@ impl State {
         match self.link {
             _ if self.broken => false,
             LinkState::Up | LinkState::Idle => true,
-            // Chain frames are valid only on the connection over which the replicas synchronised. A bundle does not wait
-            // for a connection, because only a router can reroute its commands meanwhile.
+            // Replication frames and replies are valid only on the connection that they were meant for. A session's raw commands
+            // are refused too, so that they fall back to the router, which can reroute them while the connection is down.
             LinkState::Dialling => !matches!(kind, FrameKind::Chain | FrameKind::Reply | FrameKind::Batch(_)),
             LinkState::Down => false,
         }
@@ -185,11 +185,11 @@ impl State {
 }
 
 impl Outbox {
-    /// An empty outbox with the limits of its lane.
+    /// An empty send queue with the size limits for this kind of connection (control, data or bulk).
     pub fn for_lane(lane: Lane, link: LinkState) -> Arc<Self> {
         let limits = match lane {
             Lane::Control => Limits { frames: 4096, bytes: 32 << 20 },
-            // A burst of writes can outpace the link for a while. The clients wait, so this must not break it.
+            // Generous limits, because a burst of writes can outpace the network for a while, and an overflow closes the connection.
             Lane::Data => Limits { frames: 262_144, bytes: 512 << 20 },
             Lane::Bulk => Limits { frames: 1024, bytes: 64 << 20 },
         };
@@ -212,7 +212,7 @@ impl Outbox {
         result
     }
 
-    /// Queues chain frames under one lock. Failures are not reported, because the store learns of them when the link
+    /// Queues replication frames under one lock. Failures are not reported, because the store learns of them when the connection
     /// goes down.
     pub fn push_chain_frames(
         &self,
@@ -241,7 +241,8 @@ impl Outbox {
     fn take_now(&self, buffer: &mut FrameBuffer) -> Option<Taken> {
         let mut state = self.lock();
         if state.broken {
-            // Forwarded commands stay queued, to be returned to their routers.
+            // The connection is about to close. Write the other frames first, but leave forwarded commands queued, so that they can
+            // be rerouted.
             state.queued.move_to(buffer, |kind| !matches!(kind, FrameKind::Forward(_) | FrameKind::Batch(_)));
             return Some(if buffer.frames.is_empty() { Taken::Broken } else { Taken::Frames });
         }

@@ -1,4 +1,4 @@
-//! The node's broker, which all threads share, and the connections and clients that its effects go to.
+//! The node's pub/sub broker, which all threads share, and the peer connections and clients that it sends to.
 //!
 //! Effects are performed under the broker's lock, so every client and peer receives them in the order in which they were decided.
 //! The control thread never takes that lock.
@@ -26,13 +26,13 @@ use crate::actors::state::outbox::Outbox;
 #[derive(Debug)]
 pub struct PubSub {
     state: Mutex<State>,
-    /// Mirrors [`Broker::has_trackers`] for the stores.
+    /// Whether any client uses `CLIENT TRACKING`. A copy of the broker's flag that the stores can read without the lock.
     pub has_trackers: Arc<AtomicBool>,
-    /// Mirrors [`Broker::has_monitors`] for the sessions and stores.
+    /// Whether any client runs `MONITOR`. A copy of the broker's flag that sessions and stores can read without the lock.
     pub has_monitors: Arc<AtomicBool>,
-    /// How many clients were disconnected because their pushes exceeded the limit.
+    /// How many clients were disconnected because their unread push messages exceeded `client.output_limit`.
     pub overflows: AtomicU64,
-    /// Notified when a wait for confirmations may be over.
+    /// Notified when a peer confirms this node's subscriptions or is lost, to wake the sessions that wait for confirmations.
     peers_changed: Notify,
     output_limit: usize,
 }
@@ -45,7 +45,7 @@ struct State {
     clients: BTreeMap<u64, Arc<Client>>,
     /// The data connections that this node has dialled.
     links: BTreeMap<NodeId, Arc<Outbox>>,
-    /// The connections that have brought the interests of peers.
+    /// The inbound connection over which each peer announced its subscriptions. Matching messages are sent back over it.
     listeners: BTreeMap<NodeId, Arc<Outbox>>,
 }
 
@@ -68,24 +68,25 @@ impl PubSub {
         }
     }
 
-    /// Calls the broker and performs its effects.
+    /// Calls the pub/sub broker under its lock, then sends the resulting messages to clients and peers.
     pub fn with<T>(&self, act: impl FnOnce(&mut Broker, &mut Vec<Effect>) -> T) -> T {
         self.change(|state| act(&mut state.broker, &mut state.effects))
     }
 
-    /// Sends what a head has released. It goes in parts, because the broker makes one effect per message and subscriber before any
-    /// output limit applies.
+    /// Delivers the messages and invalidations that a head releases once their write is replicated. They go in chunks to bound memory,
+    /// because the broker creates one effect per message and subscriber before any output limit applies.
     pub fn announce(&self, announcements: &[Announcement]) {
         announcements.chunks(64).for_each(|part| self.with(|broker, effects| broker.announce(part, effects)));
     }
 
-    /// Whether any client of the mesh wants to see this node's commands.
+    /// Whether any client in the mesh is watching this node's commands with `MONITOR`.
     #[inline]
     pub fn is_monitored(&self) -> bool {
         self.has_monitors.load(Ordering::Acquire)
     }
 
-    /// Sends a line to the monitors. A node whose connection is congested misses it, so that the connection does not break.
+    /// Sends a line to the `MONITOR` clients. It is dropped for a peer whose send queue is congested, because an overflow would close
+    /// that connection.
     pub fn show_command(&self, line: &Bytes) {
         self.change(|State { broker, effects, listeners, .. }| {
             broker.show_command(line, effects);
@@ -99,7 +100,8 @@ impl PubSub {
     fn change<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = act(&mut state);
-        // Before any confirmation leaves. Every worker reads the flags, so they are stored only when they change.
+        // Publish the flags before the effects are sent, so that they hold by the time a peer gets a confirmation. Every worker reads
+        // them, so they are written only when they change.
         let flags =
             [(&self.has_trackers, state.broker.has_trackers()), (&self.has_monitors, state.broker.has_monitors())];
         for (flag, value) in flags.into_iter().filter(|(flag, value)| flag.load(Ordering::Relaxed) != *value) {
@@ -119,7 +121,7 @@ impl PubSub {
         result
     }
 
-    /// Lets a client receive pushes.
+    /// Registers a client with the broker, so that it can receive push messages.
     pub fn add_client(&self, client: &Arc<Client>) {
         lock(&self.state).clients.insert(client.id, client.clone());
     }
@@ -132,7 +134,7 @@ impl PubSub {
         });
     }
 
-    /// Whether a message would reach all subscribers: their nodes are known, and keep up with what is sent to them.
+    /// Whether a `PUBLISH` would reach all subscribers now: the peers' subscriptions are known, and their send queues have room.
     pub fn is_ready(&self, now: Instant) -> bool {
         let state = lock(&self.state);
         state.broker.knows_peers(now) && state.listeners.values().all(|outbox| outbox.has_room())
@@ -153,7 +155,7 @@ impl PubSub {
         self.peers_changed.notify_waiters();
     }
 
-    /// A data connection that a peer had dialled has closed.
+    /// Forgets a peer's subscriptions if the inbound connection that has closed is the one that announced them.
     pub fn inbound_closed(&self, now: Instant, peer: NodeId, outbox: &Arc<Outbox>) {
         self.change(|state| {
             if state.listeners.get(&peer).is_some_and(|known| Arc::ptr_eq(known, outbox)) {
@@ -176,7 +178,7 @@ impl PubSub {
     }
 }
 
-/// A failure needs no handling: the connection is broken then, and both brokers learn of that.
+/// Sends a pub/sub message to a peer. Errors are ignored: they close the connection, and both nodes' brokers are told of that.
 fn send(outbox: Option<&Arc<Outbox>>, message: PubSubMessage) {
     if let Some(outbox) = outbox {
         let _ = connections::push(outbox, &PeerMessage::PubSub(message));
@@ -189,7 +191,7 @@ impl Audience for PubSub {
     }
 }
 
-/// Waits until the other nodes know this node's present interests, as far as they respond.
+/// Waits until the other nodes have confirmed this node's current subscriptions, or have timed out.
 pub async fn confirmation(node: &Node) {
     let version = node.pubsub.with(|broker, _| broker.version());
     loop {
@@ -201,7 +203,7 @@ pub async fn confirmation(node: &Node) {
     }
 }
 
-/// Keeps the broker informed of the dictionary, for the life of the node.
+/// Passes each new dictionary to the pub/sub broker, and flushes tracking clients' caches when a head changes. Never returns.
 pub async fn follow_dictionary(node: Arc<Node>) {
     let mut last = None;
     loop {
@@ -220,7 +222,7 @@ pub async fn follow_dictionary(node: Arc<Node>) {
     }
 }
 
-/// Whether any range has another head, or has begun again from another copy.
+/// Whether any range has a different head, or was restarted from another copy of its data (a new generation).
 fn has_new_head(before: &Dictionary, after: &Dictionary) -> bool {
     before.chains.iter().zip(after.chains.iter()).any(|(before, after)| {
         let [before, after] =

@@ -1,4 +1,5 @@
-//! The pushes that wait for one client. Any thread fills the queue, and the client's session drains it.
+//! The queue of push messages (pub/sub, invalidations, `MONITOR` lines) for one client. Any thread fills it, and the client's session
+//! drains it.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,7 +12,7 @@ use keyval_machines::broker::Push;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 
-/// The value of [`PushQueue::bytes`] from an overflow on.
+/// The marker stored in `PushQueue::bytes` once the queue has exceeded its limit.
 const OVERFLOWED: usize = usize::MAX;
 
 /// Tells a session that its queue is no longer empty, or has overflowed.
@@ -22,7 +23,7 @@ pub struct Pushed;
 #[derive(Debug, Default)]
 pub struct PushQueue {
     pushes: Mutex<VecDeque<Push>>,
-    /// Changes only under the lock. The session reads it without.
+    /// The approximate size of `pushes`. Written only under its lock, but read without it.
     bytes: AtomicUsize,
     session: OnceLock<Recipient<Pushed>>,
 }
@@ -52,7 +53,7 @@ impl PushQueue {
         }
     }
 
-    /// Removes the oldest pushes, until they take `enough` bytes.
+    /// Removes and returns the oldest push messages, stopping once they add up to `enough` bytes.
     pub fn take(&self, enough: usize) -> Vec<Push> {
         let (mut pushes, mut taken, mut bytes) = (lock(&self.pushes), Vec::new(), 0);
         while bytes < enough

@@ -7,14 +7,15 @@ use keyval_commands::scripting::EvalCache;
 use keyval_engine::commands::cross_range::Confinement;
 use tokio::sync::Semaphore;
 
-/// Leaves room for the orders of operators among those that the ownership machine sends at a time.
+/// The most client requests (script, user or config changes) on their way to the commander at once. The ownership state machine
+/// sends only a limited number at a time, and this leaves room for operators' requests.
 const MAX_ORDERS: usize = 32;
 
 pub struct NodeScripts {
     pub uncommitted: Mutex<Uncommitted>,
-    /// One permit for each order on its way to the commander.
+    /// One permit for each client request (script, user or config change) on its way to the commander.
     pub orders: Semaphore,
-    /// Which scripts have stayed within one range.
+    /// Which scripts have so far used the keys of only one range, so that they can be pipelined with later commands.
     pub confinement: Arc<Confinement>,
 }
 
@@ -22,7 +23,7 @@ pub struct NodeScripts {
 #[derive(Default)]
 pub struct Uncommitted {
     pub cache: EvalCache,
-    /// A task is having them committed.
+    /// Whether a background task is committing the scripts in `cache`.
     pub has_task: bool,
 }
 

@@ -39,7 +39,8 @@ pub fn log_problems(node: &Node) {
     }
 }
 
-/// Logs `password-unused` when it arises. A node knows the users only once it has joined, and they may change at any time.
+/// Warns once when `client.password` stops having an effect. This cannot be checked at startup alone: a node learns the users only
+/// after it has joined, and they may change at any time.
 pub fn log_unused_password(node: &Node) {
     let problem = unused_password(node);
     let was_logged = node.users.has_logged_unused_password.swap(problem.is_some(), Ordering::Relaxed);

@@ -20,7 +20,7 @@ pub struct SentinelQueries {
     /// The service names that clients have asked for, the most recent last. A client ignores a `+switch-master` for another name.
     names: Mutex<VecDeque<Bytes>>,
     was_asked: AtomicBool,
-    /// Notified at the first query.
+    /// Notified when a client first sends a Sentinel query to this node.
     pub first_query: Notify,
 }
 
@@ -35,7 +35,7 @@ impl SentinelQueries {
         if names.len() == MAX_NAMES {
             names.pop_front();
         }
-        // A copy, because an argument may share a large input buffer.
+        // Copy the name, because keeping the argument itself could keep a large input buffer alive.
         names.push_back(Bytes::copy_from_slice(service));
     }
 

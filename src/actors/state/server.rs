@@ -14,10 +14,10 @@ use tokio::sync::{Notify, oneshot};
 use crate::actors::runtime::sync::lock;
 use crate::io::sockets;
 
-/// The least number of file descriptors kept from clients, for the disk, the console and peers, which take six each.
+/// The fewest file descriptors that are reserved for uses other than clients: files, the console, and six connections per peer.
 const MIN_RESERVED_FILES: u64 = 256;
 
-/// A worker's runtime has file descriptors of its own.
+/// The file descriptors that are reserved for each worker's async runtime.
 const FILES_PER_WORKER: u64 = 4;
 
 /// Receives the outcome of a task on another node.
@@ -28,23 +28,23 @@ pub struct ServerState {
     /// How many clients the open file limit allows.
     pub client_capacity: usize,
     max_clients: AtomicUsize,
-    /// Zero for never.
+    /// How long a client may be idle before it is disconnected. Zero for no timeout.
     idle_timeout_ms: AtomicU64,
     /// The counters at the last `CONFIG RESETSTAT`.
     pub stats_at_reset: Mutex<NodeStats>,
-    /// In Unix seconds.
+    /// The time of the last successful save, in Unix seconds, for `LASTSAVE`.
     pub last_save_s: AtomicU64,
     pub is_saving: AtomicBool,
     pub has_background_save_failed: AtomicBool,
-    /// Until when the archive is compacted fully whatever the load, unless that finishes sooner.
+    /// The deadline of the full archive compaction that `BGREWRITEAOF` asked for. `None` once the compaction has finished.
     pub compact_until: Mutex<Option<Instant>>,
-    /// Whether the nodes are being asked for a compaction.
+    /// Whether this node is still passing a `BGREWRITEAOF` on to the nodes that should compact their archives.
     pub is_requesting_compaction: AtomicBool,
     pub shutdown_requested: Notify,
     pub last_task_id: AtomicU64,
-    /// The tasks that other nodes have not answered yet, by id.
+    /// The reply channels of the tasks, such as `SAVE`, that this node has sent to other nodes and that are unanswered, by task id.
     pub tasks: Mutex<BTreeMap<u64, TaskReply>>,
-    /// The reports that other nodes have not sent yet, by node and id.
+    /// The reply channels of unanswered requests for other nodes' reports (`MESH TOP` and the like), by node and request id.
     pub reports: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<String>>>,
 }
 
@@ -53,7 +53,7 @@ impl ServerState {
         let state = Self {
             client_capacity: client_capacity(sockets::allow_many(), settings),
             last_save_s: AtomicU64::new(now.wall_ms / 1000),
-            // A late answer to an earlier process must not match a task of this one.
+            // Start the ids from the clock, so that a late answer to this node's previous process matches no task of this one.
             last_task_id: AtomicU64::new(now.wall_ms << 16),
             ..Self::default()
         };
@@ -87,7 +87,7 @@ impl ServerState {
 
 /// How many clients fit into a limit of open files.
 pub fn client_capacity(files: u64, settings: &Settings) -> usize {
-    // A higher limit leaves room for a larger mesh. A tiny one is split evenly.
+    // The reserve grows with the limit, to leave room for a larger mesh, but never takes more than half of it.
     let reserved = MIN_RESERVED_FILES.max(files / 16) + FILES_PER_WORKER * settings.workers() as u64;
     usize::try_from(files - reserved.min(files / 2)).unwrap_or(usize::MAX)
 }

@@ -4,14 +4,14 @@ use std::sync::atomic::AtomicU64;
 
 use keyval_types::Database;
 
-/// Written by one worker and read by any thread.
+/// One worker's statistics. Written by that worker and read by any thread.
 #[derive(Debug, Default)]
 pub struct WorkerStats {
     /// Keys in the ranges that this node heads.
     pub keys: AtomicU64,
     /// How many of `keys` have an expiry.
     pub expiring: AtomicU64,
-    /// The part of `keys` and `expiring` in each pinned range, by the number of its database.
+    /// For each database that is pinned to a single range, indexed by its number: its share of `keys` and of `expiring`.
     pub by_database: [(AtomicU64, AtomicU64); Database::COUNT],
     /// Estimated memory use of the store.
     pub bytes: AtomicU64,
@@ -27,13 +27,13 @@ pub struct WorkerStats {
     pub lock_waits: AtomicU64,
     /// Bytes of changes that are not archived yet.
     pub unarchived: AtomicU64,
-    /// The number of those changes.
+    /// The number of changes that are not archived yet.
     pub unarchived_changes: AtomicU64,
-    /// The age of the oldest of them.
+    /// The age of the oldest change that is not archived yet.
     pub archive_lag_ms: AtomicU64,
-    /// Writes of the ranges that this node heads which not all replicas have confirmed.
+    /// Writes at this worker's heads that not all replicas have confirmed yet.
     pub unreplicated_writes: AtomicU64,
-    /// The age of the oldest of them.
+    /// The age of the oldest write that not all replicas have confirmed yet.
     pub replication_lag_ms: AtomicU64,
     /// Keys sent to new replicas in full syncs.
     pub entries_streamed: AtomicU64,
@@ -41,7 +41,7 @@ pub struct WorkerStats {
     pub bytes_streamed: AtomicU64,
     /// Writes resent to replicas that had missed them.
     pub writes_repaired: AtomicU64,
-    /// Full syncs started.
+    /// How many full syncs (copies of a whole range to a new replica) were started.
     pub streamings: AtomicU64,
     /// Writes replicated as commands instead of values.
     pub recipes_sent: AtomicU64,

@@ -22,13 +22,13 @@ use crate::actors::state::health::Latest;
 use crate::io::handshake_thread::HandshakeThread;
 use crate::io::streams::Stream;
 
-/// How often the files are compared with their last contents.
+/// How often the certificate, key and CA files are checked for changes.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// With `tls.mode = "optional"`, a connection that is silent for this long is taken to be plain.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Enough for a plain client's first request, which must be read so that closing does not reset the connection.
+/// How much is read from a client without TLS before it is refused. Closing with its first request unread would reset the connection.
 const DISCARDED_BYTES: usize = 4 << 10;
 
 /// The kinds of listener, which differ in the certificate that they demand.
@@ -41,14 +41,14 @@ pub enum Port {
 
 pub struct Tls {
     pub mode: TlsMode,
-    /// Why the files on disk are not the ones in use.
+    /// Why the last reload of the TLS files failed, in which case the previous certificate is still in use.
     pub reload_error: Latest<Option<FileError>>,
     pub failed_handshakes: AtomicU64,
     requires_client_cert: bool,
     files: NodeFiles,
     config: RwLock<Arc<NodeConfig>>,
     client_thread: HandshakeThread,
-    /// Separate, so that peers do not wait behind a crowd of clients.
+    /// Runs the TLS handshakes of peers. It is separate from `client_thread`, so that peers do not wait behind a crowd of clients.
     peer_thread: HandshakeThread,
     /// The second in which a failed handshake was last logged.
     logged_at: AtomicU64,
@@ -129,7 +129,7 @@ impl Tls {
         }
     }
 
-    /// Logs at most one failure a second, because anyone can cause them.
+    /// Counts a failed TLS handshake. Logs at most one a second, because anyone who can connect can cause them.
     fn record_failure(&self, port: Port, error: &io::Error) {
         self.failed_handshakes.fetch_add(1, Ordering::Relaxed);
         let second = clock::wall_ms() / 1000;

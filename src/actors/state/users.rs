@@ -16,16 +16,16 @@ use crate::actors::runtime::sync::lock;
 /// The delay of the reply to a failed login.
 pub const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(100);
 
-/// The node's log gets at most one failed login in this time.
+/// At most one failed login is logged per interval of this length.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How well a node knows the mesh's users. It only rises.
+/// How up to date this node's copy of the ACL users is. It only ever advances to a later variant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Knowledge {
     /// The node has not joined yet, or the mesh has not loaded its ACL file yet.
     #[default]
     Unknown,
-    /// The node has restarted, and may have missed changes.
+    /// The node has restarted and has the users from its disk, but may have missed changes.
     Stored,
     /// The node has applied every change from before its start.
     Current,
@@ -34,22 +34,22 @@ pub enum Knowledge {
 #[derive(Debug, Default)]
 pub struct NodeUsers {
     pub log: Mutex<Log>,
-    /// Held for a change or a write of the ACL file, so that those of one node do not conflict.
+    /// Held while this node changes the users or writes the ACL file, so that its own `ACL` commands do not conflict with each other.
     pub turn: tokio::sync::Mutex<()>,
     /// Whether the log has reported that `client.password` has no effect. Cleared when it has one again.
     pub(super) has_logged_unused_password: AtomicBool,
     /// Rises whenever `known` changes.
     generation: AtomicU64,
-    /// With the revision of the users.
+    /// How up to date this node's users are, and their revision.
     known: Mutex<(Knowledge, u64)>,
-    /// By user name. Emptied when the users change.
+    /// The precomputed permissions of restricted users, by user name. Emptied when the users change.
     permissions: Mutex<BTreeMap<Vec<u8>, Arc<FastPermissions>>>,
-    /// When a failed login may be logged again, and how many were left out.
+    /// When the next failed login may be logged, and how many have gone unlogged since the last one.
     reports: Mutex<(Instant, u64)>,
 }
 
 impl NodeUsers {
-    /// A session that has seen this value need not look at the users again.
+    /// A counter that rises whenever the users change. A session compares it to see whether its cached user is still valid.
     #[inline]
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
@@ -59,7 +59,7 @@ impl NodeUsers {
         lock(&self.known).0
     }
 
-    /// Records what the node knows now. Returns whether that is new.
+    /// Records the revision of the users and how up to date they are. Returns whether either has advanced.
     pub(super) fn update(&self, knowledge: Knowledge, revision: u64) -> bool {
         let mut known = lock(&self.known);
         let updated = (knowledge.max(known.0), revision.max(known.1));

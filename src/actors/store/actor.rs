@@ -1,7 +1,7 @@
 //! The store actor. Each worker thread has one, for the ranges whose number modulo the worker count is its own.
 //!
-//! It takes batches of requests from this node's routers and from other nodes, and answers each in parts as outcomes become certain. It also
-//! executes the bundles of sessions on other threads and nodes, and owns the store machine's timer.
+//! It takes batches of requests from this node's routers and from other nodes, and answers each in parts as outcomes become certain. It
+//! also executes the raw commands (`Bundle`) that sessions on other threads and nodes send, and owns the state machine's timer.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,40 +23,41 @@ use crate::actors::store::forwarded::{BatchEvent, CHECK_INTERVAL, WatchForwarded
 use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::{Shared, Worker};
 
-/// A batch of requests.
+/// Requests for one store to execute, from a router of this node or of another.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Batch {
-    /// The sender.
+    /// The router or peer to which the outcomes are sent.
     pub requester: Requester,
-    /// The commands, all of this store's ranges.
+    /// The commands to run. All are for ranges of this store.
     pub requests: Vec<Request>,
     /// The commands' positions in the requester's batch, if that was split between several stores.
     pub places: Option<Vec<u32>>,
 }
 
-/// Asks the store actor for a step, because direct writes are waiting to be replicated or the timer must fire earlier.
+/// Asks the store actor to step its state machine, because writes from the fast path are waiting to be sent to the replicas, or
+/// because the timer must fire earlier.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Settle;
 
-/// Chain frames from a peer, for this store's ranges.
+/// Replication frames from a peer, for this store's ranges.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct PeerFrames {
-    /// The sender.
+    /// The node that sent the frames.
     pub from: NodeId,
-    /// The sender's incarnation.
+    /// The sender's incarnation, which tells its current process from earlier ones.
     pub incarnation: Incarnation,
     /// The frames, in the order received.
     pub frames: Vec<ChainFrame>,
 }
 
-/// The actor around a store machine.
+/// The actor around one worker's store state machine, which holds that worker's range replicas.
 pub struct Store {
     node: Arc<Node>,
     worker: usize,
-    /// The machine and its waiting requesters.
+    /// The store's state machine and its unanswered requests, shared with the other actors of this thread.
     shared: Rc<Worker>,
     driver: Driver<Shared>,
 }

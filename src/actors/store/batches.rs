@@ -6,13 +6,13 @@ use keyval_messages::client::Request;
 use crate::actors::store::actor::Batch;
 use crate::actors::store::waiting::{Requester, Run};
 
-/// The outcomes that one store produced for a router's batch in one turn.
+/// Outcomes that one store sends to a router together, for requests of one batch.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Runs {
     /// The router's id for the batch.
     pub ticket: u64,
-    /// Ordered by position in the batch.
+    /// Groups of consecutive outcomes, ordered by their position in the batch.
     pub runs: Vec<Run>,
 }
 

@@ -30,25 +30,25 @@ use crate::actors::store::worker::Worker;
 pub struct Bundle {
     pub origin: Origin,
     pub client: ClientState,
-    /// The commands, until they are executed.
+    /// The commands as raw RESP bytes. Emptied when they are executed.
     pub commands: Bytes,
-    /// In the order of the commands. Those beyond the last answer were declined.
+    /// The reply and cost of each command, in order. Commands beyond the last entry were declined, and have not run.
     pub answers: VecDeque<(Answer, Cost)>,
-    /// The replies of [`Answer::Encoded`].
+    /// The RESP bytes of the replies. Each `Answer::Encoded` is a span of this buffer.
     pub encoded: BytesMut,
-    /// Set if the bundle was forwarded, and some of its answers will never arrive.
+    /// Set if the commands were forwarded to another node, and some of their replies will never arrive.
     pub loss: Option<Box<Loss>>,
 }
 
-/// Where a bundle returns to.
+/// Who sent a bundle of commands, and so receives the replies.
 #[derive(Debug)]
 pub enum Origin {
     /// A session of this node.
     Session {
         session: Arc<Recipient<Bundle>>,
-        /// Identifies the round, so that a bundle of an abandoned round is ignored.
+        /// Which of the session's sends the bundle belongs to, so that it is ignored if the session has stopped waiting for it.
         round: u32,
-        /// The bundle's index in its round.
+        /// The bundle's index among those that the session sent together.
         index: usize,
     },
     Peer(PeerOrigin),
@@ -57,42 +57,43 @@ pub enum Origin {
 /// The state of the client's connection when the bundle was sent.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientState {
-    /// The protocol of the replies.
+    /// The RESP version in which to encode the replies.
     pub protocol: Protocol,
     /// Whether the client accepts a read from a replica that is not the head.
     pub replica_reads: bool,
-    /// The selected database.
+    /// The database that the client has selected.
     pub database: Database,
 }
 
 /// The reply to one command of a bundle.
 #[derive(Debug)]
 pub enum Answer {
-    /// These bytes of [`Bundle::encoded`].
+    /// The reply is already encoded, at this span of `Bundle::encoded`.
     Encoded(Range<usize>),
-    /// An error, a value shared with the keyspace, or a reply that had to wait.
+    /// A reply that is not encoded yet: an error, a large value shared with the keyspace, or a reply that waited for replication.
     Value(Reply),
     /// The write is being replicated, or the peer has not replied. In a bundle that has returned, the outcome is unknown.
     Waiting,
-    /// The command has not run.
+    /// The store did not run the command, so the session retries it through the router.
     Declined,
 }
 
-/// What the worker measured of one command. The session counts it, unless it discards the reply and runs the command again.
+/// The statistics that the executing worker measured for one command. The session counts them, unless it discards the reply and runs
+/// the command again.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cost {
-    /// Zero for a cheap command.
+    /// The execution time in nanoseconds. Zero for a cheap command, which is not timed.
     pub nanos: u64,
-    /// Zero if the head of a forwarded command has counted them.
+    /// The command's keyspace hits and misses. Zero if it was forwarded and the node that ran it has counted them itself.
     pub lookups: Lookups,
 }
 
-/// What to do with the commands of a forwarded bundle whose outcome is unknown.
+/// How to answer commands that were forwarded to another node and whose replies were lost.
 #[derive(Debug)]
 pub struct Loss {
-    /// The reply to a write.
+    /// The `UNCERTAIN` error for each write, which may or may not have been applied.
     pub uncertain: Reply,
-    /// False if the reads have waited long enough.
+    /// Whether the reads may be sent again. False after a timeout, because they have waited long enough.
     pub may_resend_reads: bool,
 }
 
@@ -110,9 +111,10 @@ impl Bundle {
         }
     }
 
-    /// Like [`Bundle::execute`], but returns the bundle to the caller if it need not wait.
+    /// Executes the commands on this thread's worker. Returns the bundle with its replies, or `None` if some wait for replication, in
+    /// which case it is sent back later.
     pub fn run(mut self, worker: &Worker, now: Now) -> Option<Self> {
-        // A peer that does not read its replies gets no more.
+        // Decline all commands of a peer whose send queue is backed up with replies that it has not read.
         if matches!(&self.origin, Origin::Peer(peer) if !peer.outbox.has_room()) {
             return Some(self);
         }
@@ -128,10 +130,10 @@ impl Bundle {
         None
     }
 
-    /// Returns the bundle to its origin.
+    /// Sends the replies to the session or peer that sent the commands.
     pub fn send_back(self, node: &Node) {
         match self.origin {
-            // Bounded: a session has one bundle per destination, apart from abandoned rounds.
+            // `deliver` ignores the mailbox capacity, but a session has one bundle out per destination, plus any that timed out.
             Origin::Session { ref session, .. } => deliver(&*session.clone(), self),
             Origin::Peer(peer) => peer.reply(self.answers.into_iter(), self.encoded, (self.client.protocol, node)),
         }
@@ -166,7 +168,7 @@ impl Bundle {
         worker.collect_tally(store);
     }
 
-    /// None if the store declines the command.
+    /// Runs one command on the store. Returns `None` if the store declines it, which has no effect.
     #[inline]
     fn execute_one(&mut self, call: &DirectCall<'_>, store: &mut Store, now: Now, ticket: u64) -> Option<Answer> {
         let client = Client { replica_reads: self.client.replica_reads, ticket, place: self.answers.len() as u32 };

@@ -14,10 +14,10 @@ use crate::actors::store::worker::Worker;
 
 const MAX_AGE: Duration = Duration::from_secs(1);
 
-/// Repeated requests within this time, as in a pipeline, share one count unless memory use has changed.
+/// Clients' requests for statistics within this time, as in a pipeline, share one recount of the keys unless memory use has changed.
 const MAX_AGE_FOR_CLIENT: Duration = Duration::from_millis(1);
 
-/// When the worker last counted, and its memory use then.
+/// When the worker last recounted its keys and memory, and its memory use then.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counted {
     at: Instant,
@@ -25,14 +25,14 @@ pub(super) struct Counted {
 }
 
 impl Worker {
-    /// Called at each health check.
+    /// Publishes this worker's statistics, recounting its keys if the last count is stale. Called at each health check.
     pub fn count_if_due(&self) {
         self.count_transfers();
         self.node.stats[self.number].lock_waits.store(self.store().lock_waits(), Ordering::Relaxed);
         self.count_if_older_than(MAX_AGE);
     }
 
-    /// Called before a client of this worker reads the statistics.
+    /// Brings this worker's key and memory counts up to date, before one of its clients reads them with a command such as `INFO`.
     pub fn count_now(&self) {
         self.count_if_older_than(MAX_AGE_FOR_CLIENT);
     }

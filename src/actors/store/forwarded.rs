@@ -1,7 +1,7 @@
-//! The sending side of forwarding in batches: the bundles that this worker's sessions have sent to other nodes.
+//! Tracks the bundles (batches of raw commands) that this worker's sessions have forwarded to other nodes.
 //!
 //! A bundle returns to its session exactly once: when all its replies have arrived, or when they no longer can. It is never sent
-//! again. The session turns its declined commands into requests, for which the router finds the head (G25).
+//! again. The session turns its declined commands into requests, for which the router finds the head (guard G25 in docs/protocol.md).
 //!
 //! - A bundle of which no byte was written is declined.
 //! - A bundle is *lost* if its connection breaks, its peer is declared dead or is suspected and replaced, or it times out. Its
@@ -32,13 +32,13 @@ use crate::actors::store::peer_bundles::first_command;
 use crate::actors::store::routes::Peer;
 use crate::actors::store::worker::Worker;
 
-/// How often outstanding bundles are compared with the clock and the dictionary.
+/// How often unanswered forwarded commands are checked for a timeout or a failover.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The table keeps room for this many bundles while it is empty.
+/// The capacity to which the table of unanswered forwarded batches shrinks when it is empty.
 const RETAINED_BUNDLES: usize = 256;
 
-/// What a peer connection reports about forwarded bundles.
+/// What a peer connection reports about batches of commands that were forwarded over it.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub enum BatchEvent {
@@ -48,40 +48,40 @@ pub enum BatchEvent {
     LinkDown(NodeId),
 }
 
-/// Asks the store actor to call [`Worker::check_forwarded`] until no bundle is outstanding.
+/// Asks the store actor to check the forwarded commands for timeouts and failovers periodically, until all are answered.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct WatchForwarded;
 
-/// What the session knows of a bundle's commands.
+/// What the sending session knows about a batch of commands that it forwards to another node.
 #[derive(Clone, Copy, Debug)]
 pub struct Contents {
     pub count: usize,
-    /// Whether any of them may write.
+    /// Whether any of the commands may write.
     pub writes: bool,
-    /// Whether the session may discard the replies to reads and dispatch them again.
+    /// Whether the session may discard the replies to reads and run them again. The peer then leaves hits and misses for it to count.
     pub may_read_again: bool,
 }
 
-/// One worker's outstanding bundles.
+/// The batches of commands that one worker has forwarded to other nodes, and that are not fully answered yet.
 #[derive(Default)]
 pub(super) struct Forwarded {
-    /// Keyed by ids that we choose, so the hash need not resist attacks.
+    /// The unanswered batches by id. This node chooses the ids, so the fast hash need not resist collision attacks.
     outstanding: RefCell<FxHashMap<u64, Outstanding>>,
     is_watched: Cell<bool>,
 }
 
 struct Outstanding {
-    /// Its answers are [`Answer::Waiting`] until they arrive.
+    /// The forwarded commands. Each one's answer is `Answer::Waiting` until the peer's reply arrives.
     bundle: Bundle,
     unanswered: usize,
     peer: Peer,
     deadline: Instant,
-    /// For a bundle without writes: the version of the dictionary that routed it.
+    /// For a batch of only reads, the dictionary version that routed it. The reads are retried as soon as the version changes.
     routed_by: Option<Version>,
 }
 
-/// Why a bundle is given up.
+/// Why a worker stops waiting for the replies to commands that it forwarded to a peer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
     LinkDown,
@@ -97,7 +97,7 @@ pub fn sender_of(id: u64, workers: usize) -> usize {
 }
 
 impl Worker {
-    /// Sends a session's bundle to a peer.
+    /// Sends a session's raw commands to a peer, and tracks them until they are answered. If they cannot be sent, they return declined.
     pub fn forward(&self, mut bundle: Bundle, peer: Peer, contents: Contents, now: Instant) {
         let Contents { count, writes, may_read_again: counts_lookups } = contents;
         let id = self.waiting.next_ticket() * self.node.workers as u64 + self.number as u64;
@@ -144,7 +144,7 @@ impl Worker {
         self.lose(outstanding, Cause::InvalidReplies);
     }
 
-    /// Gives up the bundles that are not worth waiting for. Returns whether any are left.
+    /// Stops waiting for forwarded commands that have timed out, or whose peer or route is gone. Returns whether any still wait.
     pub(super) fn check_forwarded(&self) -> bool {
         let (now, dictionary) = (self.node.now().instant, self.store().dictionary().cloned());
         if let Some(dictionary) = dictionary {
@@ -184,7 +184,8 @@ impl Worker {
 }
 
 impl Outstanding {
-    /// The deadline is suspended during a large transfer, unless the peer is suspected.
+    /// Why to stop waiting for the peer's replies, if at all. The timeout is suspended while a large value is in transit, unless the
+    /// peer is suspected of having failed.
     fn cause_to_give_up(&self, dictionary: &Dictionary, now: Instant, has_large_transfer: bool) -> Option<Cause> {
         let Peer { node, incarnation } = self.peer;
         let is_suspect = || dictionary.member(node).is_none_or(|member| member.standing == MemberState::Suspect);
@@ -197,7 +198,7 @@ impl Outstanding {
         }
     }
 
-    /// Whether the ranges of all commands have other heads.
+    /// Whether every forwarded command's range now has a head other than the peer that it was sent to.
     fn is_peer_replaced(&self, dictionary: &Dictionary) -> bool {
         let map =
             KeyMap::of_database(self.bundle.client.database, dictionary.sharded_ranges(), dictionary.settings.pin_zero);
@@ -213,7 +214,8 @@ impl Outstanding {
     }
 }
 
-/// Enters a part of the replies into their bundle, and returns how many commands it covers. None if it is invalid, and nothing changed.
+/// Stores one part of a peer's replies in the bundle, and returns how many commands it covers. Returns `None`, and changes nothing,
+/// if the part is invalid.
 fn take_replies(bundle: &mut Bundle, part: BatchReplies) -> Option<usize> {
     let BatchReplies { positions, replies, encoded, values, .. } = part;
     let count = if positions.is_empty() { bundle.answers.len() } else { positions.len() };
@@ -240,7 +242,8 @@ fn take_replies(bundle: &mut Bundle, part: BatchReplies) -> Option<usize> {
     Some(count)
 }
 
-/// Whether the lengths divide the bytes into pieces that end like replies, and there is a value for each other reply.
+/// Validates a peer's replies: the nonzero lengths must split `encoded` into pieces that end in CRLF, and each zero length must have
+/// an entry in `values`.
 fn is_consistent(replies: &[ReplyInfo], mut encoded: &[u8], values: &[Reply]) -> bool {
     let are_framed = replies.iter().filter(|info| info.length > 0).all(|ReplyInfo { length, .. }| {
         encoded.split_off(..*length as usize).is_some_and(|reply| reply.ends_with(b"\r\n"))

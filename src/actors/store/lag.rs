@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use keyval_types::{Instant, RangeId};
 
-/// With this many samples waiting, the newest absorbs later ones. That can only overstate the lag.
+/// The most unconfirmed samples that are kept. Further writes are added to the newest sample, which can only overstate the lag.
 const MAX_SAMPLES: usize = 64;
 
 /// The lag of one sequence of writes.
 #[derive(Debug, Default)]
 pub(super) struct Lag {
-    /// How many writes had been made, and when. Ascending, and all unconfirmed.
+    /// The total number of writes at each sampling time, oldest first. Only samples with unconfirmed writes are kept.
     samples: VecDeque<(u64, Instant)>,
 }
 
 impl Lag {
     /// Adds a sample, and returns the lag.
     pub fn sample(&mut self, now: Instant, written: u64, confirmed: u64) -> Duration {
-        // A range that is recovered from an older copy counts from a lower number.
+        // Drop the confirmed samples, and those above `written`: the count goes back when a range is recovered from an older copy.
         self.samples.retain(|(count, _)| (confirmed + 1..=written).contains(count));
         let is_full = self.samples.len() == MAX_SAMPLES;
         match self.samples.back_mut() {
@@ -33,11 +33,11 @@ impl Lag {
     }
 }
 
-/// A worker's lags.
+/// How far the archive and the replicas are behind one worker's writes.
 #[derive(Debug, Default)]
 pub(super) struct Lags {
     pub archive: Lag,
-    /// Only the ranges that had unconfirmed writes at the last sample.
+    /// The replication lag of each range that had unconfirmed writes at the last sample.
     replication: BTreeMap<RangeId, Lag>,
 }
 

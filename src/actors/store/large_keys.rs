@@ -21,7 +21,7 @@ use crate::actors::store::worker::Worker;
 
 const KEYS_PER_STEP: usize = 4096;
 
-/// Visiting a range counts as at least this many keys.
+/// Visiting a range uses up at least this much of `KEYS_PER_STEP`, so that a step over many empty ranges stays short.
 const MIN_KEYS_PER_RANGE: usize = 8;
 
 const PAUSE_BETWEEN_STEPS: Duration = Duration::from_millis(1);
@@ -29,7 +29,7 @@ const PAUSE_BETWEEN_STEPS: Duration = Duration::from_millis(1);
 /// How long a request waits for a scan before it returns the previous result.
 const MAX_WAIT: Duration = Duration::from_millis(400);
 
-/// A report has only this much of a longer key.
+/// A longer key is truncated to this many bytes in the report.
 const MAX_KEY_BYTES: usize = 256;
 
 const KEPT: usize = MAX_REPORT_ENTRIES as usize;
@@ -77,10 +77,10 @@ fn start_scan(node: &Arc<Node>, worker: usize) -> oneshot::Receiver<Vec<LargeKey
 struct Scan {
     node: Arc<Node>,
     worker: usize,
-    /// Where to continue.
+    /// The range in which the scan continues, at `cursor`.
     range: u16,
     cursor: u64,
-    /// Largest first.
+    /// The largest keys found so far, largest first.
     largest: Vec<LargeKey>,
 }
 

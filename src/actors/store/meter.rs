@@ -12,15 +12,15 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::activity::WorkerActivity;
 use crate::actors::store::worker::Worker;
 
-/// A command, as the statistics see it.
+/// Identifies a command's statistics counters, and says how a call of it is timed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Metered {
     pub id: CommandId,
-    /// It takes constant time, and so little that reading the clock for it alone would be a notable cost.
+    /// Whether the call is constant-time and so fast that timing it alone would be a notable cost.
     pub is_cheap: bool,
 }
 
-/// The address of a table entry, its id, and its [`max_cheap_arguments`].
+/// A cached lookup: the address of a command's table entry, its id, and the most arguments with which a call counts as cheap.
 type Known = (usize, CommandId, u8);
 
 /// Finds a command by the address of its table entry, which is faster than by its name.
@@ -46,7 +46,7 @@ impl Worker {
         &self.node.activity.workers[self.number]
     }
 
-    /// Identifies a call of a table entry with this many arguments.
+    /// Looks up a command's statistics id, and whether a call with this many arguments is too cheap to be timed alone.
     #[inline(always)]
     pub fn metered<W>(&self, spec: &CommandSpec<W>, arguments: usize) -> Metered {
         let (ids, address) = (&self.command_ids, std::ptr::from_ref(spec).addr());
@@ -57,7 +57,7 @@ impl Worker {
         Metered { id, is_cheap: arguments <= usize::from(max_cheap_arguments) }
     }
 
-    /// Moves the store's tally into the node's statistics.
+    /// Moves what the store has counted (hits, misses, sampled keys and calls from scripts) into the node's statistics.
     #[inline]
     pub fn collect_tally(&self, store: &mut Store) {
         let tally = store.tally();

@@ -1,4 +1,4 @@
-//! The store of each worker thread: the actor around the store machine, and direct access to that machine for the other
+//! The store of each worker thread: the actor around the store state machine, and direct access to that state machine for the other
 //! actors of the thread.
 
 pub mod actor;

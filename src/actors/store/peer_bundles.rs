@@ -1,4 +1,4 @@
-//! The receiving side of forwarding in batches: turns a peer's batch into one bundle per worker, and sends their replies.
+//! Receives a batch of raw commands that a peer has forwarded: splits it into one bundle per worker, and sends back their replies.
 //!
 //! Each worker replies for its own part. Whatever is not a data command for a range that this node heads is declined.
 
@@ -22,28 +22,30 @@ use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::bundle::{Answer, Bundle, ClientState, Cost, Origin};
 use crate::actors::store::waiting::reply_too_long;
 
-/// A longer string travels as a value, so that the client's node can write it in pieces.
+/// A longer reply is sent to the peer as a `Reply` value rather than as RESP bytes, so that the peer can write it to its client in
+/// chunks.
 pub(super) const MAX_ENCODED_BYTES: usize = 16 << 10;
 
-/// Once the replies of a bundle are this long, its other commands are declined.
+/// Once the replies to one worker's share of a forwarded batch reach this size, its remaining commands are declined.
 pub(super) const MAX_REPLY_BYTES: usize = 1 << 20;
 
-/// The batch that a bundle is a part of.
+/// Identifies the peer's batch that a worker's commands came from, so that their replies can be sent back.
 #[derive(Debug)]
 pub struct PeerOrigin {
-    /// The connection that brought it.
+    /// The send queue of the connection on which the batch arrived.
     pub outbox: Arc<Outbox>,
     pub id: u64,
-    /// As in [`BatchReplies::positions`].
+    /// The position of each of this worker's commands in the peer's batch. Empty if the batch was not split.
     pub positions: Bytes,
-    /// As in [`CommandBatch::counts_lookups`].
+    /// Whether the peer counts the keyspace hits and misses itself, so that they are returned with the replies.
     pub counts_lookups: bool,
 }
 
-/// The bundles of a batch, each with its worker.
+/// A peer's batch of commands split by worker: each worker's number with its share.
 pub type Parts = SmallVec<[(usize, Bundle); 1]>;
 
-/// Divides a batch among the workers. None if it is invalid. A single worker finds that out as it reads the commands.
+/// Splits a peer's batch of commands among the workers. `None` if it is invalid. With only one worker the commands are not parsed
+/// here, so an invalid one is declined when it is reached.
 pub fn divide(
     batch: &CommandBatch,
     outbox: &Arc<Outbox>,
@@ -55,7 +57,7 @@ pub fn divide(
     let bundle = |commands: Bytes, positions| {
         let origin =
             PeerOrigin { outbox: outbox.clone(), id: batch.id, positions, counts_lookups: batch.counts_lookups };
-        // A guess that spares most bundles a reallocation.
+        // Guess the number and size of the replies from the commands' size, which usually avoids a reallocation.
         let capacity = (MAX_BATCH_COMMANDS.min(commands.len() / 32 + 1), MAX_ENCODED_BYTES.min(3 * commands.len()));
         Bundle::new(Origin::Peer(origin), client, commands, capacity)
     };
@@ -67,7 +69,7 @@ pub fn divide(
     Some(parts.map(|(worker, (commands, positions))| (worker, bundle(commands.freeze(), positions.into()))).collect())
 }
 
-/// Each worker's commands, and their positions. None if there are too many, or any is not fit for direct execution.
+/// Each worker's commands, with their positions in `input`. `None` if there are too many, or if any of them needs the router.
 fn sort_by_worker(mut input: &[u8], map: KeyMap, workers: usize) -> Option<Vec<(BytesMut, Vec<u8>)>> {
     let (mut parts, mut positions) = (vec![(BytesMut::new(), Vec::new()); workers], 0..MAX_BATCH_COMMANDS);
     while !input.is_empty() {
@@ -80,7 +82,7 @@ fn sort_by_worker(mut input: &[u8], map: KeyMap, workers: usize) -> Option<Vec<(
     Some(parts)
 }
 
-/// The range and the length of the command at the front of `input`, if it is fit for direct execution.
+/// The range and byte length of the command at the front of `input`. `None` unless it is a complete, single-range data command.
 pub(super) fn first_command(input: &[u8], map: KeyMap) -> Option<(RangeId, usize)> {
     let mut args = ArgList::new();
     let length = borrow_arguments(input, MAX_ARGUMENTS, &mut args)?;
@@ -93,7 +95,7 @@ pub fn decline(id: u64, outbox: &Outbox) {
 }
 
 impl PeerOrigin {
-    /// Sends the answers of a bundle, none of which waits.
+    /// Sends one worker's replies back to the peer. None of them may still be waiting for replication.
     pub(super) fn reply(
         self,
         answers: impl ExactSizeIterator<Item = (Answer, Cost)>,
@@ -118,7 +120,7 @@ impl PeerOrigin {
                 lookups: (cost.lookups.hits, cost.lookups.misses),
             });
         }
-        // The values are about to be copied into a frame.
+        // Copying large values into the frame takes time, so suspend the timeouts of the commands that wait for this node.
         node.record_progress(values.iter().map(|reply| reply.bulk_bytes().max(reply.footprint())).sum());
         let Self { outbox, id, positions, .. } = self;
         send(&outbox, BatchReplies { id, positions, replies, encoded: output.finish(), values });
@@ -129,17 +131,18 @@ fn is_relayed_as_bytes(reply: &Reply) -> bool {
     !matches!(reply, Reply::Error(_)) && reply.bulk_bytes().max(reply.footprint()) <= MAX_ENCODED_BYTES
 }
 
-/// Inserts the replies that had to wait between those that were encoded in place. Copies nothing if there are none.
+/// Merges replies that are encoded late, such as those that waited for replication, into the buffer of those encoded during
+/// execution. Copies nothing if there are none.
 struct Interleaved {
     original: BytesMut,
     /// How much of `original` precedes the next reply.
     taken: usize,
-    /// Everything up to the next reply, once one was inserted.
+    /// The output so far. It stays empty, and `original` is the output, until the first reply is inserted.
     merged: BytesMut,
 }
 
 impl Interleaved {
-    /// Returns the length of the reply that ends there.
+    /// Passes on the already encoded reply that ends at offset `end` of `original`, and returns its length.
     fn take_until(&mut self, end: usize) -> usize {
         let start = std::mem::replace(&mut self.taken, end);
         if !self.merged.is_empty() {
@@ -148,7 +151,7 @@ impl Interleaved {
         end - start
     }
 
-    /// Returns the length of the reply.
+    /// Encodes a reply after those passed on so far, and returns its length.
     fn insert(&mut self, reply: &Reply, protocol: Protocol) -> usize {
         if self.merged.is_empty() && self.taken == self.original.len() {
             self.merged = std::mem::take(&mut self.original);
@@ -165,14 +168,15 @@ impl Interleaved {
     }
 }
 
-/// After any other error than an oversized frame the connection is gone, and the peer reports the outcome as unknown.
+/// Sends replies to the peer, replacing one that is too long for a frame with an error. Any other failure means that the connection
+/// is gone, and the peer then reports the outcome as unknown.
 fn send(outbox: &Outbox, replies: BatchReplies) {
     let may_fit = replies.values.iter().map(Reply::bulk_bytes).sum::<usize>() <= DATA_LIMIT;
     let message = PeerMessage::Batch(BatchMessage::Replies(replies));
     if may_fit && connections::push(outbox, &message) != Err(SendError::TooLong) {
         return;
     }
-    // Only the last reply of a bundle can be that long.
+    // Only the last reply can be too long, because execution stops once the replies exceed `MAX_REPLY_BYTES`.
     if let PeerMessage::Batch(BatchMessage::Replies(mut replies)) = message
         && let Some(last) = replies.values.last_mut()
     {

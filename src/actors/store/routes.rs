@@ -1,4 +1,4 @@
-//! Finds where a session sends the bundled commands of a range: to a worker of this node, or to another node.
+//! Finds where a session sends the raw commands for a range: to a worker of this node, or to another node.
 //!
 //! A route is a guess from the dictionary. The store that receives the command decides whether it may run it.
 
@@ -6,7 +6,7 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::Replica;
 use keyval_types::{FeatureLevel, Incarnation, NodeId, RangeId, Version};
 
-/// The receiver of a bundle.
+/// The worker or node to which a session sends raw commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Destination {
     /// A worker of this node.
@@ -14,7 +14,7 @@ pub enum Destination {
     Peer(Peer),
 }
 
-/// Another node, in the incarnation that the dictionary lists.
+/// Another node, with the incarnation (process run) that the dictionary lists for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub node: NodeId,
@@ -24,19 +24,19 @@ pub struct Peer {
 /// Where the commands of one range can run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Route {
-    /// The index of the head in [`Routes::destinations`]. None if no bundle can reach it.
+    /// The index of the range's head in `Routes::destinations`. `None` if commands for the head must go through the router.
     pub head: Option<u16>,
-    /// The index of a worker of this node whose replica is not the head, and may serve reads.
+    /// The number of this node's worker that holds a replica of the range, if that replica is not the head and may serve reads.
     pub replica: Option<u16>,
 }
 
-/// The routes of one dictionary version, each computed on first use. They take far less of the CPU cache than the chains.
+/// Caches the destination of each range for one dictionary version. It takes far less of the CPU cache than the dictionary's chains.
 pub struct Routes {
     me: NodeId,
     workers: usize,
     version: Version,
     by_range: Vec<Option<Route>>,
-    /// This node's workers by their numbers, then the peers that a route names.
+    /// This node's workers, indexed by their numbers, followed by the peers that head a range in `by_range`.
     destinations: Vec<Destination>,
 }
 
@@ -46,7 +46,7 @@ impl Routes {
         Self { me, workers, version: Version(0), by_range: Vec::new(), destinations }
     }
 
-    /// Forgets the routes of any other dictionary.
+    /// Clears the cached routes if the dictionary's version has changed.
     #[inline]
     pub fn adopt(&mut self, dictionary: &Dictionary) {
         if self.version != dictionary.version {
@@ -57,7 +57,7 @@ impl Routes {
         }
     }
 
-    /// The route of a range in the adopted dictionary.
+    /// Where the commands for a range can run. `dictionary` must be the one last passed to `adopt`.
     #[inline]
     pub fn of(&mut self, range: RangeId, dictionary: &Dictionary) -> Route {
         match self.by_range.get(usize::from(range.0)) {

@@ -15,11 +15,11 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
 use crate::actors::store::worker::Worker;
 
-/// How often a running script renews the node's allowance, which lasts over a second.
+/// How often a running script marks the node as busy, which suspends command timeouts for over a second each time.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Worker {
-    /// Starts the jobs that the store has made.
+    /// Starts a thread for each long script that the store has queued.
     #[inline]
     pub(super) fn start_script_jobs(&self) {
         while let Some(job) = self.next_script_job() {
@@ -34,7 +34,7 @@ impl Worker {
 }
 
 async fn run(node: Arc<Node>, job: ScriptJob) -> ScriptJob {
-    // The job holds the only keyspace of its range here, so it is handed over only once the thread exists.
+    // The job owns this node's only copy of the range's keys, so send it to the thread only after spawning has succeeded.
     let ((start, started), (finish, mut finished)) = (mpsc::channel::<ScriptJob>(), oneshot::channel());
     let spawned = thread::Builder::new().name("script".into()).stack_size(THREAD_STACK_BYTES).spawn(move || {
         if let Ok(mut job) = started.recv() {

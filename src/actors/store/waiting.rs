@@ -1,6 +1,6 @@
 //! Tracks the requesters that wait for a store's outcomes, and delivers the outcomes to them.
 //!
-//! The outcomes of one turn are delivered together, so that a client that wrote to many ranges is woken once.
+//! Outcomes are buffered and delivered together, so that a client that wrote to many ranges is woken once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::hash_map::Entry;
@@ -24,7 +24,7 @@ use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::batches::Runs;
 use crate::actors::store::bundle::{Answer, Bundle};
 
-/// The sender of a batch, on any thread.
+/// The router or peer that sent a batch of requests to a store, and receives the outcomes.
 #[derive(Clone, Debug)]
 pub enum Requester {
     /// A router of this node.
@@ -36,16 +36,17 @@ pub enum Requester {
     },
     /// Another node, over the connection that brought the batch.
     Peer {
-        /// The peer's id.
+        /// The node that sent the batch.
         node: NodeId,
-        /// The outbox of that connection.
+        /// The send queue of the connection on which the batch arrived.
         outbox: Arc<Outbox>,
         /// The peer's id for the batch.
         id: u64,
     },
 }
 
-/// Receives the replies to a session's direct writes. It lives on the store's thread, so delivery needs no message.
+/// Receives the replies to the writes that a session ran on its own worker's store, once they are replicated. Both are on one
+/// thread, so delivery needs no message.
 #[derive(Default)]
 pub struct ReplyInbox {
     runs: RefCell<Vec<Run>>,
@@ -62,7 +63,7 @@ struct PendingBatch {
 enum Waiter {
     Session(Rc<ReplyInbox>),
     Bundle(Box<Bundle>),
-    /// Includes the commands' positions in the requester's batch, if that was split between stores.
+    /// A router or peer, with the commands' positions in its original batch if that was split between stores.
     Requester(Requester, Option<Vec<u32>>),
 }
 
@@ -72,16 +73,16 @@ pub type Run = (u32, Outcomes);
 /// The unanswered batches of one store.
 #[derive(Default)]
 pub struct Waiting {
-    /// Keyed by tickets that we choose, so the hash need not resist attacks.
+    /// The unanswered batches by ticket (id). This store chooses the tickets, so the fast hash need not resist collision attacks.
     batches: RefCell<FxHashMap<u64, PendingBatch>>,
-    /// Outcomes that are not delivered yet, with their tickets.
+    /// Outcomes that are not delivered yet, each with the ticket (id) of its batch.
     runs: RefCell<Vec<(u64, Run)>>,
-    /// The last ticket issued.
+    /// The last ticket (batch id) that was issued.
     last: Cell<u64>,
 }
 
 impl Waiting {
-    /// A ticket for the next batch.
+    /// Issues a new ticket: the id under which the store reports a batch's outcomes.
     pub fn next_ticket(&self) -> u64 {
         self.last.update(|last| last + 1);
         self.last.get()
@@ -94,21 +95,21 @@ impl Waiting {
             .insert(ticket, PendingBatch { waiter: Waiter::Requester(requester, places), left: count });
     }
 
-    /// Registers `count` direct writes of a session on this thread.
+    /// Registers `count` writes that a session of this thread has run on the store, and that wait for replication.
     pub fn register_session(&self, ticket: u64, reply_inbox: &Rc<ReplyInbox>, count: usize) {
         self.batches
             .borrow_mut()
             .insert(ticket, PendingBatch { waiter: Waiter::Session(reply_inbox.clone()), left: count });
     }
 
-    /// Registers `count` writes of a bundle. The bundle is sent back when the last of them has its outcome.
+    /// Keeps a bundle of commands until its `count` writes that wait for replication have their outcomes. Then it is sent back.
     pub fn register_bundle(&self, ticket: u64, bundle: Bundle, count: usize) {
         self.batches
             .borrow_mut()
             .insert(ticket, PendingBatch { waiter: Waiter::Bundle(Box::new(bundle)), left: count });
     }
 
-    /// Buffers outcomes until the end of the turn, merging consecutive ones into one run.
+    /// Buffers outcomes until `answer_all`, merging those at consecutive positions of the same batch.
     pub fn buffer_outcomes(&self, ticket: u64, from: u32, outcomes: Outcomes) {
         let mut runs = self.runs.borrow_mut();
         match runs.last_mut() {
@@ -119,25 +120,25 @@ impl Waiting {
         }
     }
 
-    /// Delivers all outcomes so far.
+    /// Delivers all buffered outcomes to the sessions, routers and peers that wait for them.
     pub fn answer_all(&self, node: &Node) {
         let mut runs = self.runs.borrow_mut();
         runs.sort_unstable_by_key(|(ticket, (from, _))| (*ticket, *from));
         for batch in runs.chunk_by_mut(|(one, _), (next, _)| one == next) {
             self.answer(node, batch);
         }
-        // Keep the allocation for the next turn.
+        // Clear the list rather than replace it, to keep its allocation.
         runs.clear();
     }
 
-    /// Delivers runs that all belong to one batch.
+    /// Delivers the buffered outcomes of one batch, and forgets the batch once all its commands are answered.
     fn answer(&self, node: &Node, runs: &mut [(u64, Run)]) {
         let mut all = self.batches.borrow_mut();
         let Entry::Occupied(mut entry) = all.entry(runs[0].0) else { return };
         let PendingBatch { waiter, left } = entry.get_mut();
         *left = left.saturating_sub(runs.iter().map(|(_, (_, outcomes))| outcomes.len()).sum());
         if let Waiter::Requester(Requester::Peer { .. }, _) = waiter {
-            // The replies are about to be copied into a frame.
+            // Copying large replies into the frame takes time, so suspend the timeouts of the commands that wait for this node.
             node.record_progress(runs.iter().flat_map(|(_, (_, outcomes))| outcomes).map(reply_bytes).sum());
         }
         let runs = runs.iter_mut().map(|(_, run)| std::mem::take(run));
@@ -179,7 +180,7 @@ fn reply_bytes(outcome: &Outcome) -> usize {
     if let Outcome::Replied(reply) = outcome { reply.bulk_bytes().max(reply.footprint()) } else { 0 }
 }
 
-/// Turns the outcomes of direct writes into replies. These writes are numbered, so a failure means "uncertain".
+/// Turns the outcomes of fast-path writes into replies. The head has already applied these writes, so any failure is `UNCERTAIN`.
 fn deliver_write_replies(runs: impl Iterator<Item = Run>, mut each: impl FnMut(usize, Reply)) {
     for (from, outcomes) in runs {
         for (place, outcome) in (from as usize..).zip(outcomes) {
@@ -201,7 +202,7 @@ fn spread(places: &[u32], from: u32, outcomes: Outcomes) -> Vec<Run> {
 }
 
 impl Requester {
-    /// Sends outcomes.
+    /// Sends outcomes to the router or peer that submitted the batch.
     pub fn answer(&self, runs: impl IntoIterator<Item = Run>) {
         match self {
             Self::Router { router, ticket } => {
@@ -223,7 +224,7 @@ fn send_to_peer(outbox: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
     let weight = |outcome: &Outcome| if let Outcome::Replied(reply) = outcome { reply.bulk_bytes() } else { 0 };
     let may_fit = outcomes.iter().map(weight).sum::<usize>() <= DATA_LIMIT;
     let message = PeerMessage::Relay(RelayMessage::Carried { id, from, outcomes });
-    // After any other error the connection is gone, and the requester reports the outcome as unknown.
+    // Only an oversized message needs handling. After any other error the connection is gone, and the peer reports `UNCERTAIN`.
     if may_fit && connections::push(outbox, &message) != Err(SendError::TooLong) {
         return;
     }

@@ -1,7 +1,7 @@
-//! What the actors of one worker thread share: the store machine and two I/O buffers.
+//! What the actors of one worker thread share: the store's state machine and two I/O buffers.
 //!
-//! Sessions, the router and peer connections of the thread call the machine directly, which saves a mailbox hop. That needs no lock,
-//! because each borrow ends before another task of the thread runs.
+//! Sessions, the router and peer connections of the thread call the state machine directly, which saves a mailbox hop. That needs no
+//! lock, because each borrow ends before another task of the thread runs.
 //!
 //! An `Rc` cannot be sent to a thread, so actors look their worker up by node and number. Tests run several nodes on one thread.
 
@@ -52,38 +52,38 @@ pub struct Worker {
     pub waiting: Waiting,
     /// The stores of all workers.
     pub stores: Stores,
-    /// Where sessions send their bundles.
+    /// The cached worker or node for each range, to which sessions send commands that cannot run here.
     pub routes: RefCell<Routes>,
-    /// The bundles that this worker's sessions have sent to other nodes.
+    /// The unanswered commands that this worker's sessions have forwarded to other nodes.
     pub(super) forwarded: Forwarded,
     pub(super) node: Arc<Node>,
     store: RefCell<Store>,
-    /// Kept between steps so that a step allocates nothing for them.
+    /// The buffer for the state machine's effects, reused between steps to avoid allocation.
     effects: Cell<Vec<Effect>>,
-    /// Chain frames collected while effects are performed, to be sent together.
+    /// Replication frames collected while effects are performed, to be sent together.
     unsent_frames: RefCell<Vec<(NodeId, PeerMessage)>>,
-    /// A `Settle` message is in the store actor's mailbox.
+    /// Whether a `Settle` message, which asks the store actor to step its state machine, is already in its mailbox.
     is_settle_pending: Cell<bool>,
-    /// The machine's deadline as its actor saw it last: the timer fires no later.
+    /// The state machine's deadline when the store actor last set its timer. If the deadline moves earlier, the actor must be woken.
     armed_deadline: Cell<Option<Instant>>,
-    /// The keys that sessions have announced, to be prefetched together.
+    /// The keys that sessions are about to use, to be prefetched into the CPU cache together.
     prefetch_queue: RefCell<Vec<KeyLocation>>,
-    /// One input and one output buffer, lent to the session whose turn it is.
+    /// One input and one output buffer, lent to whichever session is running, so that idle connections need none.
     buffers: [Cell<BytesMut>; 2],
     /// When the worker last counted its keys and memory.
     pub(super) counted: Cell<Counted>,
     /// Finds the statistics counters of a command.
     pub(super) command_ids: CommandIds,
-    /// The replication and archive lag.
+    /// The samples from which the replication and archive lag are estimated.
     pub(super) lags: RefCell<Lags>,
-    /// The version of the large transfers that the machine knows.
+    /// The version of the node's list of large values in transit that was last passed to the state machine.
     transfers_version: Cell<u64>,
 }
 
-/// The shared machine, as the store actor steps it.
+/// Lets the store actor's `Driver` step the store state machine that it shares with the other actors of its thread.
 pub struct Shared(pub Rc<Worker>);
 
-/// A borrow of the store machine, which counts as one step while it lasts.
+/// A borrow of the store's state machine. While it lasts, the control thread sees the worker as being in one store operation.
 pub struct StoreGuard<'a> {
     store: RefMut<'a, Store>,
     steps: &'a StepCounter,
@@ -112,7 +112,7 @@ impl Drop for StoreGuard<'_> {
     }
 }
 
-/// What a buffer is borrowed for.
+/// Which of the worker's two shared I/O buffers a session borrows.
 #[derive(Clone, Copy, Debug)]
 pub enum BufferKind {
     /// Input from a client.
@@ -122,7 +122,7 @@ pub enum BufferKind {
 }
 
 impl Worker {
-    /// Creates a worker around its store machine, and registers it on the current thread.
+    /// Creates a worker around its store state machine, and registers it on the current thread.
     pub fn create(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
         store.allow_script_jobs(script_clock);
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
@@ -163,7 +163,7 @@ impl Worker {
         if own == Some(store) { Self::find(node, store) } else { None }
     }
 
-    /// Borrows the store machine. The borrow must end before anything else runs.
+    /// Borrows the store's state machine. The borrow must end before any other task of this thread runs.
     #[inline]
     pub fn store(&self) -> StoreGuard<'_> {
         let (store, steps) = (self.store.borrow_mut(), &self.node.steps[self.number]);
@@ -171,13 +171,13 @@ impl Worker {
         StoreGuard { store, steps }
     }
 
-    /// Steps the machine and performs the effects. Wakes the store actor if its timer must fire earlier.
+    /// Steps the store's state machine and performs the effects. Wakes the store actor if its timer must fire earlier.
     pub fn process(&self, inputs: impl IntoIterator<Item = Input>) {
         self.step(inputs);
         self.follow_up();
     }
 
-    /// Like [`Worker::process`], for consecutive chain frames from one peer. Drains `frames`.
+    /// Steps the store's state machine with consecutive replication frames from one peer, prefetching their keys. Drains `frames`.
     pub fn process_frames(&self, from: NodeId, incarnation: Incarnation, frames: &mut Vec<ChainFrame>) {
         let mut frames = frames.drain(..);
         while !frames.as_slice().is_empty() {
@@ -195,7 +195,8 @@ impl Worker {
         self.effects.set(effects);
     }
 
-    /// Must precede other inputs, since any step can time out commands.
+    /// The input that tells the state machine which large values are in transit, if that has changed. It must precede other inputs,
+    /// because any step could otherwise time out commands whose deadline should be suspended.
     #[inline]
     fn changed_transfers(&self) -> Option<Input> {
         let mut version = self.transfers_version.get();
@@ -223,7 +224,8 @@ impl Worker {
         self.waiting.answer_all(&self.node);
     }
 
-    /// Announces a key that a session is about to use. Returns false if this store will not get the command.
+    /// Queues a key that a session is about to use, for prefetching into the CPU cache. Returns false if this store will not run the
+    /// command.
     pub fn queue_prefetch(&self, database: Database, key: &[u8], writes: bool) -> bool {
         let store = self.store();
         let map = store.key_map(database).filter(|map| !self.routes_elsewhere(&store, || Some(map.range_of(key))));
@@ -250,32 +252,32 @@ impl Worker {
         route.replica.is_none() && route.head.is_some_and(|head| usize::from(head) != self.number)
     }
 
-    /// Prefetches all announced keys together.
+    /// Prefetches the keys from `queue_prefetch` into the CPU cache, in groups.
     pub fn prefetch_queued(&self) {
         let mut expected = self.prefetch_queue.borrow_mut();
         expected.chunks_mut(PREFETCH_GROUP).for_each(|ways| self.store().prefetch(ways));
         expected.clear();
     }
 
-    /// Settles the ranges of direct writes: now, or after the other sessions' turns if there are several.
+    /// Steps the store so that fast-path writes are sent to the replicas: now, or with several active clients after the others have run.
     pub fn settle(&self) {
         if read_batching::has_several_clients() { self.settle_soon() } else { self.process([Input::Timer]) }
     }
 
-    /// Asks the store actor for a step, unless that is already pending.
+    /// Asks the store actor to step its state machine, unless such a request is already in its mailbox.
     pub fn settle_soon(&self) {
         if !self.is_settle_pending.replace(true) {
             deliver(&self.stores[self.number], Settle);
         }
     }
 
-    /// Executes a batch from this thread.
+    /// Executes a batch of requests at once, without the store actor's mailbox. Only for callers on this worker's thread.
     pub fn execute_batch(&self, batch: Batch) {
         let input = self.register_batch(batch);
         self.process([input]);
     }
 
-    /// Registers the batch's requester, and returns the machine's input.
+    /// Records who waits for the batch's outcomes, and returns the input that makes the state machine run it.
     pub fn register_batch(&self, batch: Batch) -> Input {
         let ticket = self.waiting.next_ticket();
         let from = match &batch.requester {
@@ -286,10 +288,10 @@ impl Worker {
         Input::Batch { ticket, from, requests: batch.requests }
     }
 
-    /// Performs effects. Their frames are sent together at the end.
+    /// Performs the state machine's effects. The replication frames among them are sent together at the end.
     pub fn perform(&self, effects: impl IntoIterator<Item = Effect>) {
         effects.into_iter().for_each(|effect| self.perform_one(effect));
-        // A frame is refused only if there is no connection or it is about to be closed. The machine is notified of both.
+        // Send errors need no handling: they mean that the connection is down or about to close, which the state machine is told.
         self.node.connections.send_frames(&mut self.unsent_frames.borrow_mut());
         self.start_script_jobs();
     }
@@ -334,7 +336,7 @@ impl Worker {
             }
             Effect::Announce(_, all) => self.node.pubsub.announce(&all),
             Effect::Overdue(overdue) => {
-                // The store reports it again if the router is too busy.
+                // Dropping this on a full router mailbox is harmless, because the store reports it again.
                 offer(&self.node.actors().routers[self.number], router::Input::Overdue(overdue));
             }
             Effect::Recall(ranges) => reader::load(&self.node, self.number, ranges),
@@ -345,7 +347,7 @@ impl Worker {
         }
     }
 
-    /// The store actor has received `Settle`.
+    /// Records that the store actor has received its `Settle` message, so that `settle_soon` may send another.
     pub fn on_settle(&self) {
         self.is_settle_pending.set(false);
     }

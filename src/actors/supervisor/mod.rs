@@ -55,7 +55,7 @@ pub struct Listeners {
 pub struct Supervisor {
     node: Arc<Node>,
     control: Thread,
-    /// Held until the node belongs to a mesh, then passed to the election actor.
+    /// The Raft journal. Held here until the node belongs to a mesh, then passed to the election actor.
     journal: Option<Journal>,
     is_exiting: bool,
 }
@@ -87,7 +87,8 @@ impl Supervisor {
         }
         let mesh = founding::new_mesh_id(node.now().wall_ms, u128::from_be_bytes(node.environment.random()));
         if !node.settings.mesh.join.is_empty() {
-            // The marker comes first, so that a crash cannot leave a second mesh that never yields.
+            // Mark the mesh as unconfirmed before creating it. Otherwise a crash in between could leave a second mesh that never
+            // yields to an older one at the join addresses.
             Marker::Unconfirmed.write(node, mesh)?;
         }
         let level = node.environment.feature_level();
@@ -100,7 +101,7 @@ impl Supervisor {
         Ok(mesh)
     }
 
-    /// Records the mesh that has admitted this node. A former founder is an ordinary member of it.
+    /// Records the mesh that has admitted this node, and removes the marker of any unconfirmed mesh that it had founded before.
     fn join_mesh(&mut self, mesh: MeshId) -> Result<MeshId, String> {
         Marker::Unconfirmed.remove(&self.node)?;
         self.journal().set_mesh(mesh).map_err(|error| error.to_string())?;
@@ -176,7 +177,7 @@ impl Handler<Shutdown> for Supervisor {
         if exit != Exit::Left || self.node.is_closing() {
             return self.exit(&reason, exit);
         }
-        // A node that has left stores nothing, but it may still be forwarding commands.
+        // A node that has left stores nothing, but may still be forwarding commands, so give its clients time for their replies.
         self.node.close_client_ports();
         let drained = sleep(CLIENT_DRAIN_TIME).into_actor(self); // deliberate delay: the grace period for replies
         context.spawn(drained.map(move |(), supervisor, _| supervisor.exit(&reason, exit)));

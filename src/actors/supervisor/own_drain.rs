@@ -1,8 +1,8 @@
 //! Distinguishes a drain started by a stop signal from one ordered by an operator, on nodes with `node.drained_file`.
 //!
-//! The roster has one mark for both, so the node notes its own drain in its data directory. Only an operator's drain keeps the node
-//! away. A reboot interrupts the own drains of all nodes at once; they are cancelled at the next start, because finishing them would
-//! move all data to the few nodes that stay.
+//! The roster has one flag for both, so a node that drains itself records that in its data directory. Only an operator's drain keeps
+//! the node out of the mesh. A reboot interrupts the self-drains of all nodes at once; they are cancelled at the next start, because
+//! finishing them would move all data to the few nodes that stay.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -52,7 +52,7 @@ pub async fn cancel_interrupted(node: Arc<Node>) {
     if !is_recorded(&node) {
         return;
     }
-    // The admission follows the drain mark in the log, so by then the node knows whether the mark was committed.
+    // This process's admission comes later in the Raft log than the drain, so once admitted it knows whether the drain was committed.
     node.wait_until(Node::is_admitted).await;
     while !node.is_stopping() && !node.is_removed() {
         if !node.was_draining() {

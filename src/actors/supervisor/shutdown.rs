@@ -21,7 +21,7 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::OrderRequest;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 
-/// How long a commander waits for a successor.
+/// How long a commander that steps down waits for another node to take over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(400);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -130,7 +130,7 @@ async fn withdraw_replicas(node: &Node) {
         return;
     }
     let withdrawn = async {
-        // The handover may outlast a single order.
+        // Moving the heads away may take longer than one request to the commander, so repeat the request until it succeeds.
         while let Err(reason) = order(node, Order::Rest { node: node.me.id, incarnation: node.me.incarnation }).await {
             tracing::debug!("other nodes still depend on this node: {reason}");
             sleep(POLL_INTERVAL).await; // deliberate delay: before a retry
@@ -181,7 +181,7 @@ async fn drain(node: &Node) -> bool {
     let budget = handover_budget(node);
     let drained = async {
         while let Err(reason) = order(node, Order::Drain { node: node.me.id }).await {
-            // Without a commander the error is not a refusal, so try again.
+            // With a commander, the error is a refusal and is final. Without one, nobody has answered yet, so try again.
             if node.adopted().is_some_and(|adopted| adopted.commander.is_some()) {
                 return Err(reason);
             }
@@ -212,7 +212,7 @@ async fn drop_from_roster(node: &Node) -> bool {
     false
 }
 
-/// Sends an order to the commander and waits for the result.
+/// Sends a request, such as draining this node, to the commander and waits for the result.
 pub(super) async fn order(node: &Node, order: Order) -> Result<(), String> {
     let (answer, result) = oneshot::channel();
     deliver(&node.actors().orders, OrderRequest { order, answer });

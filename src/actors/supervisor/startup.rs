@@ -95,7 +95,7 @@ pub fn start_election(node: &Arc<Node>, control: &Thread, journal: Journal, reco
     };
     let shared = node.clone();
     let _election = control.start(move |context| {
-        // Set before the first publication, because the links that it starts report to this address.
+        // Register the address before the actor publishes its first roster, which starts peer connections that report to it.
         shared.set_election(context.address().recipient());
         let machine = election::Election::new(config, recovered, shared.now()).with_incarnation(shared.me.incarnation);
         let machine = machine.with_feature_level(shared.environment.feature_level());

@@ -12,33 +12,33 @@ use keyval_types::RangeId;
 
 use super::large_reply::LargeReply;
 
-/// The most arguments submitted at a time, which is a few milliseconds of work. A larger request is submitted alone.
+/// The most arguments that are sent to the router at a time, which is a few milliseconds of work. A larger request is sent alone.
 const MAX_SUBMITTED_ARGUMENTS: usize = 8192;
 
-/// The commands of one read that are not answered yet.
+/// The commands from one socket read whose replies are not written yet.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// One slot per command whose reply is not fully written, in command order.
+    /// One entry per command whose reply is not fully written, in command order. Unrelated to hash slots.
     slots: VecDeque<Slot>,
-    /// The number of slots already written and removed. A command's position is this plus its index in `slots`.
+    /// The number of replies already written and removed from `slots`. A command's position is this plus its index in `slots`.
     written: usize,
-    /// The requests for ranges that have not been submitted yet, in order.
+    /// The requests that have not been sent to the router yet, in order.
     requests: Vec<Request>,
     /// For each request: the position of its command, and its index among that command's requests.
     places: Vec<(u32, u32)>,
-    /// The part of `places` that was submitted last.
+    /// The indexes in `places` of the requests that were last sent to the router.
     submitted: Range<usize>,
     /// The number of submitted requests that have no reply yet.
     in_flight: usize,
-    /// A filter of the ranges that have requests: one bit per range number, modulo 256.
+    /// A bitmap of the ranges for which this batch has requests: one bit per range number, modulo 256.
     requested: [u64; 4],
-    /// The bytes of memory held by all slots.
+    /// The bytes of memory held by all replies in `slots`.
     held: usize,
-    /// The rest of the first slot's reply, once writing it has begun.
+    /// The unwritten rest of the first reply, once writing it has begun.
     large_reply: LargeReply,
-    /// The last command takes several steps, which no later one may overtake.
+    /// No more commands may be added, because the last one takes several steps and a later one could overtake it.
     is_sealed: bool,
-    /// The positions of the commands whose replies are dropped, in order.
+    /// The positions of the commands whose replies are dropped because of `CLIENT REPLY`, in order.
     muted: VecDeque<u32>,
 }
 
@@ -58,15 +58,15 @@ enum State {
     Ready(Reply),
     /// A reply that is already encoded.
     Encoded(Bytes),
-    /// [`LargeReply`] has the rest.
+    /// The reply is partly written. `Batch::large_reply` holds the rest.
     Begun,
-    /// The session runs this command when the replies before it are written.
+    /// A connection command that the session runs once the replies before it are written.
     Deferred(&'static Spec, Vec<Bytes>),
-    /// The session finishes this command with the range's reply, once that has arrived.
+    /// A transaction command, such as `EXEC`, whose reply from the head goes to the session for more processing, not to the client.
     Intercepted(Box<transaction::Continuation>, Option<Reply>),
-    /// Waits for the reply of one range or of an actor.
+    /// The command waits for one reply, from a range or from another actor.
     Waiting,
-    /// Waits for the replies of several ranges.
+    /// The command waits for the replies of several ranges. `left` of them are missing.
     Many {
         then: Continuation,
         replies: Vec<Reply>,
@@ -78,7 +78,7 @@ enum State {
 #[derive(Clone, Copy, Debug)]
 pub enum Known<'a> {
     Value(&'a Reply),
-    /// It was encoded into this many bytes.
+    /// The reply is already encoded, and has this many bytes.
     Encoded(usize),
 }
 
@@ -124,12 +124,13 @@ impl Batch {
         self.is_sealed = true;
     }
 
-    /// How many requests wait to be submitted.
+    /// How many requests have not been sent to the router yet.
     pub fn requests(&self) -> usize {
         self.requests.len()
     }
 
-    /// Whether this batch may have a request for a range, which a later command must not overtake. There are false positives.
+    /// Whether this batch may have a request for the range, in which case a later command for that range must queue behind it.
+    /// False positives are possible.
     #[inline]
     pub fn may_have_request(&self, range: RangeId) -> bool {
         let (word, bit) = filter_position(range);
@@ -224,14 +225,14 @@ impl Batch {
         self.slots.push_back(Slot { protocol, write, state, held: 0 });
     }
 
-    /// Adds a command that scans ranges in rounds, and seals the batch.
+    /// Adds a command that visits the ranges in several steps, and accepts no more commands until the batch is done.
     pub fn walk(&mut self, protocol: Protocol, mut walk: Box<KeyWalk>, seed: u64) {
         let state = self.follow(self.next_place(), walk.start(seed), walk);
         self.slots.push_back(Slot { protocol, write: false, state, held: 0 });
         self.is_sealed = true;
     }
 
-    /// Adds a connection command that has to wait for the replies before it, and seals the batch.
+    /// Adds a connection command that has to wait for the replies before it, and accepts no more commands until the batch is done.
     pub fn defer(&mut self, protocol: Protocol, spec: &'static Spec, arguments: CommandArgsVec) {
         self.slots.push_back(Slot {
             protocol,
@@ -242,20 +243,22 @@ impl Batch {
         self.is_sealed = true;
     }
 
-    /// The deferred command with its position, if it is next. The caller must answer it.
+    /// Takes the connection command that waited for the replies before it, once those are written. The caller must answer it at the
+    /// returned position.
     pub fn take_deferred(&mut self) -> Option<(usize, &'static Spec, Vec<Bytes>)> {
         let State::Deferred(spec, arguments) = &mut self.slots.front_mut()?.state else { return None };
         Some((self.written, *spec, std::mem::take(arguments)))
     }
 
-    /// Adds a command for one range that the session finishes, and seals the batch.
+    /// Adds a transaction command for one range, whose reply goes to the session for more processing. Accepts no more commands until
+    /// the batch is done.
     pub fn intercept(&mut self, protocol: Protocol, request: Request, continuation: transaction::Continuation) {
         self.add_single_range(protocol, request);
         self.slots.back_mut().expect("it was just added").state = State::Intercepted(Box::new(continuation), None);
         self.is_sealed = true;
     }
 
-    /// Like [`Batch::intercept`], for several ranges. Their replies become one array.
+    /// Adds a transaction command for several ranges. Their replies go to the session as one array, for more processing.
     pub fn intercept_all(
         &mut self,
         protocol: Protocol,
@@ -267,7 +270,8 @@ impl Batch {
         self.is_sealed = true;
     }
 
-    /// The intercepted command, if it is next and its range has replied. The caller must call [`Batch::finish_intercepted`].
+    /// Takes the first command if the session has to process its reply (see `intercept`) and that reply has arrived. The caller must
+    /// then call `finish_intercepted`.
     pub fn take_intercepted(&mut self) -> Option<(transaction::Continuation, Reply)> {
         let slot = self.slots.front_mut().filter(|slot| matches!(slot.state, State::Intercepted(_, Some(_))))?;
         self.held -= std::mem::take(&mut slot.held);
@@ -277,13 +281,13 @@ impl Batch {
         Some((*continuation, reply?))
     }
 
-    /// Gives the intercepted command its reply.
+    /// Sets the client's reply to the command that `take_intercepted` returned.
     pub fn finish_intercepted(&mut self, protocol: Protocol, reply: Reply) {
         self.slots[0].protocol = protocol;
         self.answer_later(self.written, reply);
     }
 
-    /// Adds the requests of the command at `place`, and returns its state.
+    /// Queues the requests of the multi-range command at position `place`, and returns the state that collects their replies.
     fn scatter(&mut self, place: u32, requests: Vec<Request>, then: Continuation) -> State {
         let left = requests.len();
         self.places.extend((0..left as u32).map(|part| (place, part)));
@@ -328,7 +332,7 @@ impl Batch {
     pub fn answer(&mut self, place: u32, reply: Reply) {
         let Some(&(slot, part)) = self.places[self.submitted.clone()].get(place as usize) else { return };
         self.in_flight -= 1;
-        // After a timeout, refuse the unsent requests. Each might wait as long again, and run long after the client has given up.
+        // This request timed out, so refuse the unsent ones. Each might wait as long again, and run after the client has given up.
         if !self.requests.is_empty() && errors::is_for_waiting(&reply) {
             for unsent in self.submitted.end..self.submitted.end + std::mem::take(&mut self.requests).len() {
                 self.record_reply(self.places[unsent], errors::behind_refused());

@@ -31,7 +31,7 @@ impl Blocking {
     }
 }
 
-/// The command's deadline has come. It is a message, so that the session goes on reading afterwards.
+/// The blocking command's timer has fired. This is a message, not a callback, so that the session resumes reading afterwards.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Tick;
@@ -67,7 +67,7 @@ impl Session {
         }
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
-        // The plan of a command with keys does not depend on the ranges that this node heads.
+        // The list of ranges that this node heads can be empty: only commands without keys are planned from it.
         let reach = if self.connection.forwards() { Reach::Mesh } else { Reach::Node(&[]) };
         let request = match plan_in(spec, arguments, layout, reach) {
             Ok(Plan::One(request)) => request,
@@ -83,7 +83,7 @@ impl Session {
         self.interrupt_if_closing(context);
     }
 
-    /// Ends the command of a closing connection without a reply, unless an attempt that is under way brings a result.
+    /// If the connection is closing, ends its blocking command. There is no reply, unless a request in flight still returns a result.
     #[inline]
     pub(super) fn interrupt_if_closing(&mut self, context: &mut Context<Self>) {
         if self.closing {
@@ -91,12 +91,12 @@ impl Session {
         }
     }
 
-    /// The command that is running.
+    /// The arguments of the blocking command that is running, if any.
     pub(super) fn blocked_arguments(&self) -> Option<CommandArgs> {
         self.blocking.command.as_ref().map(|command| command.arguments().clone())
     }
 
-    /// Ends the command with an error, unless an attempt that is under way brings a result.
+    /// Ends the blocking command with an error, unless a request in flight still returns a result.
     pub(super) fn deny_blocking(&mut self, error: Reply, context: &mut Context<Self>) {
         if let Some(command) = &mut self.blocking.command {
             command.set_error(error);
@@ -104,7 +104,7 @@ impl Session {
         self.step_blocking(Input::Interrupt(Interruption::Error), context);
     }
 
-    /// Takes the command out of line, because the session has stopped.
+    /// Removes the blocking command from the head's queue of waiters, because the session has stopped.
     pub(super) fn abandon_blocking(&mut self, context: &mut Context<Self>) {
         let Some(command) = self.blocking.command.take() else { return };
         self.node.clients.set_blocked(&self.client, false);
@@ -125,7 +125,7 @@ impl Session {
     }
 
     fn perform_blocking(&mut self, id: WaiterId, effect: Effect, context: &mut Context<Self>) {
-        // The router's mailbox is bounded by the number of clients, each of which has one command and its last `LEAVE`.
+        // `deliver` ignores the mailbox capacity, but a client queues at most one request, plus the `LEAVE` of its previous command.
         match effect {
             Effect::Send { request, may_redirect } => {
                 let (forwards, reply_to) = (self.connection.forwards() || !may_redirect, Some((context.address(), id)));

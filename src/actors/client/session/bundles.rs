@@ -1,9 +1,10 @@
-//! Sends a round of bundles to other workers and nodes, and puts their replies back in order.
+//! Sends pipelined commands to other workers and nodes as bundles (raw bytes, one bundle per destination), and puts the replies
+//! back in order. The bundles that are sent together form a *round*.
 //!
-//! The session starts nothing else until every bundle is back. What a store declined is then dispatched before any later input.
-//! A write whose outcome is unknown is never dispatched again (G25).
+//! The session starts nothing else until every bundle is back. Commands that a store declined then go to the router, before any
+//! later input. A write whose outcome is unknown is never sent again (guard G25 in docs/protocol.md).
 //!
-//! A read that runs per key, such as `MGET`, is answered from the bundles completely or not at all.
+//! A multi-key read that is split by key, such as `MGET`, is answered from the bundles completely or not at all.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,20 +30,20 @@ use crate::actors::store::bundle::{Answer, Bundle, ClientState, Cost, Origin};
 use crate::actors::store::forwarded::Contents;
 use crate::actors::store::routes::Destination;
 
-/// How long a worker may take to return a bundle, beyond the longest time that a store lets a write wait.
+/// How long another worker may take to return a bundle of commands, on top of the store's write timeout.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The start of the reply to a command that runs per key, for one key.
+/// The RESP header of a one-element array. Each single-key part of a split read, such as `MGET`, has a reply that starts with it.
 const ONE_ELEMENT: &[u8] = b"*1\r\n";
 
-/// One round of bundles, sent together.
+/// The bundles of commands that the session has sent together to other workers and nodes, and now waits for.
 pub(super) struct Bundles {
     since: Instant,
     /// Where each reply comes from, in the client's order.
     order: Vec<Source>,
-    /// All commands of the round, in case one has to be dispatched or logged.
+    /// The raw bytes of all commands that were sent, in case one has to be retried through the router or logged.
     input: BytesMut,
-    /// Each bundle at its index, once it is back.
+    /// One entry per bundle of commands that was sent. `None` until the bundle returns with its replies.
     returned: Vec<Option<Bundle>>,
     outstanding: usize,
 }
@@ -56,7 +57,7 @@ impl Session {
             return 0;
         };
         let me = Destination::Worker(self.worker.number);
-        // The rest of the input has to wait for the round, which is not worth it for a few commands.
+        // Do not bundle if all commands are for this worker, or if the rest of the input would have to wait for just a few commands.
         if shares.iter().all(|share| share.destination == me) || consumed < input.len() && order.len() < PREFETCH_GROUP
         {
             turn.unbundled_until = turn.commands + commands;
@@ -81,7 +82,8 @@ impl Session {
                 }
             }
         }
-        // Last, so that the other workers run in parallel. Their bundles return later, so this one does not end the round.
+        // Run this worker's own commands last, so that the other workers run in parallel. Their replies can only arrive later, so
+        // the result of `take_back` is not needed.
         if let Some(bundle) = own.and_then(|bundle| bundle.run(&self.worker, turn.now)) {
             self.take_back(bundle);
         }
@@ -93,7 +95,7 @@ impl Session {
         ClientState { protocol, replica_reads, database: self.connection.database() }
     }
 
-    /// Keeps a bundle that has returned. Returns whether it is the last of the current round.
+    /// Stores a bundle of commands that has returned with its replies. Returns whether it is the last one that the session waits for.
     fn take_back(&mut self, bundle: Bundle) -> bool {
         let Origin::Session { round, index, .. } = bundle.origin else { unreachable!("a session sent it") };
         let Some(bundles) = self.bundles.as_mut().filter(|_| round == self.round) else { return false };
@@ -102,7 +104,7 @@ impl Session {
         bundles.outstanding == 0
     }
 
-    /// Abandons the round if a worker has stalled, unless a large value may be the reason.
+    /// Stops waiting for the bundled commands if a worker has stalled, unless the transfer of a large value may explain the delay.
     pub(super) fn check_bundles(&mut self, context: &mut Context<Self>) {
         let timeout = self.worker.store().write_timeout() + GRACE;
         let is_overdue =
@@ -113,12 +115,12 @@ impl Session {
         }
     }
 
-    /// Ends the round, and takes the replies in order. Commands in a missing bundle get an error. Declined commands become requests,
-    /// which the caller submits.
+    /// Stops waiting for the bundled commands, and takes their replies in the client's order. Commands whose bundle has not returned
+    /// get an error. Commands that a store declined become router requests, which the caller submits.
     pub(super) fn unpack_bundles(&mut self, context: &mut Context<Self>) {
         let Some(mut bundles) = self.bundles.take() else { return };
         self.prepare_output();
-        // Once the replies before the round are out of the batch, those of the round can be appended to the output.
+        // Write the batch's earlier replies first, so that the bundled replies can be appended straight to the output.
         self.record_replies();
         self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text));
         let times = self.end_round(&mut bundles);
@@ -161,7 +163,7 @@ impl Session {
         RoundTimes::new(std::mem::take(&mut bundles.input), span, &bundles.returned, first_write)
     }
 
-    /// Counts the commands of a round whose connection has closed.
+    /// Records statistics for the commands still out at other workers or nodes when the connection closes.
     pub(super) fn record_abandoned_round(&mut self) {
         let Some(mut bundles) = self.bundles.take() else { return };
         let times = self.end_round(&mut bundles);
@@ -172,7 +174,8 @@ impl Session {
         }
     }
 
-    /// Takes the next reply of a bundle, which is None if it has not returned. Returns None if the command must be dispatched instead.
+    /// Passes the next reply in `bundle` to the client, or an error if the bundle never returned (`None`). Returns `None` if the
+    /// command must be retried through the router instead.
     #[inline]
     fn unpack_next(
         &mut self,
@@ -192,7 +195,7 @@ impl Session {
             (Answer::Waiting, None) => unreachable!("a bundle returns when nothing in it waits, or it is lost"),
             (Answer::Waiting, Some(loss)) if writes => loss.uncertain.clone(),
             (Answer::Waiting, Some(loss)) if !loss.may_resend_reads => errors::try_again(),
-            // A read must not see a later write of its client.
+            // Retry the lost read, unless the client has sent a later write to the same range, which the read must not see.
             (Answer::Waiting, Some(_)) => is_overtaken().then(overtaken)?,
         };
         Some((self.reply_value(reply), cost))
@@ -204,7 +207,7 @@ impl Session {
         summary
     }
 
-    /// Joins the replies to the parts of a per-key read, which must be joinable.
+    /// Joins the single-key replies of a split read, such as `MGET`, into one array. `are_all_joinable` must hold.
     fn unpack_array(&mut self, elements: &[Source], bundles: &mut Bundles) -> (Summary, Cost) {
         self.reply_encoded(|output| resp::encode_array(elements.len(), output));
         let (mut bytes, mut total) = (ONE_ELEMENT.len(), Cost::default());
@@ -221,12 +224,12 @@ impl Session {
         (Summary::encoded(bytes), total)
     }
 
-    /// Dispatches the command at a position of a round's input, and returns its length.
+    /// Parses the command at byte offset `start` of `input`, and dispatches it like an unbundled one. Returns its length in bytes.
     fn dispatch_at(&mut self, input: &[u8], start: usize, context: &mut Context<Self>) -> usize {
         let mut arguments = ArgList::new();
         let length = borrow_arguments(&input[start..], usize::MAX, &mut arguments);
         self.connection.refresh(&self.node);
-        // The replies of the round follow at once, so the command must not suspend the session.
+        // The remaining bundled replies are written right after this, so keep the command from pausing to wait for the commander.
         self.has_caught_up = true;
         self.dispatch(arguments.iter().map(|argument| argument.to_vec().into()).collect(), context);
         self.has_caught_up = false;
@@ -238,7 +241,7 @@ fn has_write(sources: &[Source], to: RangeId) -> bool {
     sources.iter().any(|source| matches!(*source, Source::Bundle { range, writes: true, .. } if range == to))
 }
 
-/// Whether all these sources have replies, and each element was encoded as an array of one.
+/// Whether all these commands have replies, and each single-key part of a split read (`MGET`) was encoded as a one-element array.
 fn are_all_joinable(sources: &[Source], bundles: &Bundles) -> bool {
     let mut taken = vec![0; bundles.returned.len()];
     sources.iter().all(|source| {

@@ -23,7 +23,8 @@ use crate::actors::state::node::Node;
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Session {
-    /// Whether a command is such an `INFO`, or the `EXEC` of a transaction with one, and has not waited for a census yet.
+    /// Whether key counts must be fetched from the heads first: the command is an `INFO` that reports them, or an `EXEC` with such an
+    /// `INFO` queued, and has not waited for them yet.
     pub(super) fn needs_census(&self, spec: &Spec, arguments: &[Bytes]) -> bool {
         let reports = match spec.name {
             "exec" => self.transaction.commands().any(|(spec, arguments)| reports_keyspace(spec, arguments)),
@@ -32,7 +33,7 @@ impl Session {
         reports && !self.has_caught_up && self.connection.published.is_some()
     }
 
-    /// Takes a census once the earlier commands are answered, and then dispatches the command again.
+    /// Fetches the key counts from the heads once the earlier commands are answered, and then dispatches the command again.
     pub(super) fn take_census(&mut self, arguments: CommandArgsVec, context: &mut Context<Self>) {
         let Some(published) = self.connection.published.as_ref().filter(|_| self.batch.is_done()) else {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
@@ -53,7 +54,7 @@ async fn census(node: Arc<Node>, router: Addr<Router>, client: u64, requests: Ve
     let number = lock(&node.activity.key_counts).begin();
     let ranges: Vec<_> = requests.iter().map(|request| request.range).collect();
     let (reply_to, mut replies) = unbounded_channel();
-    // Bounded: a client has one census under way, and abandons at most one a second, which the router soon answers.
+    // `deliver` ignores the mailbox capacity, but a client waits for one such query at a time, and abandons at most one a second.
     deliver(&router, Query { client, requests, reply_to });
     while let Some(answers) = replies.recv().await {
         let mut counts = lock(&node.activity.key_counts);

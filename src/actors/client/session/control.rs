@@ -13,10 +13,10 @@ use crate::actors::client::server_actions;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::Unblock;
 
-/// How often a session with a held command checks whether the pause is over.
+/// How often a session whose command is held by `CLIENT PAUSE` checks whether the pause is over.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Tries the held command again. It is a message, so that the session goes on reading afterwards.
+/// Retries the command held by `CLIENT PAUSE`. This is a message, not a callback, so that the session resumes reading afterwards.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct RetryHeld;
@@ -48,7 +48,8 @@ impl Session {
         }
     }
 
-    /// Drops the reply of the command that began at this length of the output and this place in the batch.
+    /// Drops the reply to the last command, for `CLIENT REPLY`. The arguments are the output's length and the batch's next position
+    /// before that command started.
     pub(super) fn mute_since(&mut self, output_length: usize, place: u32) {
         self.output.truncate(output_length);
         self.batch.mute_from(place);
@@ -66,7 +67,7 @@ impl Session {
             Action::Acl(_) => unreachable!("these commands run alone, and a transaction refuses them"),
             Action::Kill(ids) => ids.into_iter().for_each(|id| self.node.kill_client(id)),
             Action::Pause(length, mode) => self.node.clients.pause.begin(self.node.now().instant, length, mode),
-            // A transaction refuses the commands whose replies would have to wait.
+            // Nothing needs to be awaited: commands whose replies wait go through `run_alone`, and are refused in a transaction.
             Action::Server(action) => drop(server_actions::start(&self.node, action)),
             Action::Unpause => self.node.clients.pause.end(),
             Action::Unblock(client, interruption) => self.node.unblock_client(Unblock { client, interruption }),

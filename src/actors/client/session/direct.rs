@@ -16,8 +16,8 @@ use crate::actors::runtime::read_batching;
 const MAX_ANNOUNCED_BYTES: usize = 2 << 10;
 
 impl Session {
-    /// When several clients send one command each, all are read first, so that their keys can be prefetched together. Returns whether
-    /// this input is such a command and has to wait for that.
+    /// If `input` is one short command and the worker has several active clients, queues its key to be prefetched into the CPU cache
+    /// together with theirs. Returns whether it did, in which case the command runs after the other clients have been read.
     pub(super) fn announce(&self, input: &[u8]) -> bool {
         if input.len() > MAX_ANNOUNCED_BYTES
             || !read_batching::has_several_clients()
@@ -36,7 +36,7 @@ impl Session {
         self.prepare_output();
         let worker = self.worker.clone();
         let (mut store, mut lookahead, mut consumed) = (worker.store(), Lookahead::default(), 0);
-        // The last clock reading, unless other commands have run since.
+        // The start time of the next commands, for statistics. `None` if other commands have run since the clock was last read.
         let mut since = (turn.commands == 0).then_some(turn.now.instant);
         while consumed < input.len() {
             if lookahead.fill(&input[consumed..], &store, self.connection.database(), turn.lookahead) == 0 {
@@ -67,7 +67,8 @@ impl Session {
         consumed
     }
 
-    /// Executes the commands that were read ahead, and advances `since` and `consumed`. Returns false if one did not run.
+    /// Executes the commands that `lookahead` has parsed, and advances the start time `since` and the byte count `consumed`.
+    /// Returns false if one of them did not run.
     #[inline(always)]
     fn execute_group(
         &mut self,
@@ -88,7 +89,8 @@ impl Session {
         is_complete
     }
 
-    /// Registers for the replies to this turn's writes, and has their ranges settled.
+    /// Ends the processing of one socket read: registers for the replies to its writes that await replication, and lets the store
+    /// send those writes on.
     pub(super) fn finish_direct(&self, turn: &Turn) {
         if turn.waiting_writes > 0 {
             self.worker.waiting.register_session(turn.ticket, &self.reply_inbox, turn.waiting_writes);
@@ -98,7 +100,7 @@ impl Session {
         }
     }
 
-    /// Returns false if nothing happened.
+    /// Runs one command on this worker's store. Returns false, without any effect, if the command cannot run there now.
     #[inline(always)]
     fn execute_call<'a>(
         &mut self,

@@ -1,6 +1,6 @@
 //! Executes a transaction that has arrived whole on this worker's store, without queueing its commands.
 //!
-//! Anything unusual is left to the parsed route: watched keys, a restricted user, and a transaction that the store refuses.
+//! Anything unusual is left to the normal `MULTI` queue: watched keys, a restricted user, and a transaction that the store refuses.
 
 use keyval_engine::commands::ReplyWriter;
 use keyval_machines::direct::{Client, DirectTransaction, Execution, TransactionLookahead};
@@ -30,19 +30,20 @@ impl Session {
         consumed
     }
 
-    /// Returns false if nothing happened.
+    /// Runs a whole `MULTI` ... `EXEC` on this worker's store. Returns false, without any effect, if it cannot run there now.
     fn execute_transaction(&mut self, transaction: DirectTransaction<'_>, store: &mut Store, turn: &mut Turn) -> bool {
         if !self.has_room() || self.batch.may_have_request(transaction.exec.range()) {
             return false;
         }
-        // Behind a reply that is still missing, the replies before that to `EXEC` take one place together.
+        // The position of the `EXEC` reply in the batch. If an earlier reply is still missing, the `OK` and `QUEUED` replies are
+        // queued too, and take one position together.
         let place = self.batch.next_place() + u32::from(!self.batch.is_done());
         let client = Client { replica_reads: false, ticket: turn.ticket, place };
         let (started, mut reply) = (self.node.environment.instant(), ReplyWriter::building());
         let replies = match (transaction.execute(store, turn.now, client, &mut reply), reply.take_value()) {
             (Execution::Waiting, _) => None,
             (Execution::Replied, replies @ Some(Reply::Array(_))) => replies,
-            // A transaction that fails as a whole has no effect.
+            // A transaction that was declined or failed as a whole has had no effect, so it can be run again on the slow path.
             _ => return false,
         };
         let queued = transaction.queued().len();

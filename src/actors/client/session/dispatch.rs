@@ -37,11 +37,12 @@ pub struct Connection {
     port: PortKind,
     /// The mesh's state when this batch began.
     pub(super) published: Option<Arc<Published>>,
-    /// The ranges that this node headed at that version, for the cluster port.
+    /// A dictionary version and the ranges that this node headed in it. On the cluster port, commands without keys cover only those.
     headed: (Version, Vec<RangeId>),
-    /// All ranges that this connection has sent requests to are below this. `FLUSHALL` must cover those that are still being created.
+    /// Exceeds the id of each range of a pinned database that this connection has used. It lets `FLUSHALL` cover ranges that are
+    /// still being created, and so are not in the dictionary yet.
     ranges_in_use: u16,
-    /// The last command.
+    /// The name of the last command, for `CLIENT LIST`. Empty before the first.
     pub(super) command: &'static str,
 }
 
@@ -59,7 +60,7 @@ impl Connection {
         }
     }
 
-    /// Takes the current state of the mesh.
+    /// Updates the connection's snapshot of the mesh's state.
     pub fn refresh(&mut self, node: &Node) {
         self.published = node.observed();
     }
@@ -69,12 +70,12 @@ impl Connection {
         client.record_activity(wall_ms, &self.state, self.command);
     }
 
-    /// The protocol of the replies.
+    /// The RESP version in which replies are encoded.
     pub fn protocol(&self) -> Protocol {
         self.state.protocol
     }
 
-    /// The limits on its input.
+    /// The size limits on the client's commands, which are tighter before it has authenticated.
     pub fn limits(&self) -> Limits {
         if self.state.authenticated { Limits::CLIENT } else { Limits::UNAUTHENTICATED }
     }
@@ -89,9 +90,11 @@ impl Connection {
         self.port == PortKind::Plain
     }
 
-    /// Whether a replica that is not the head may serve its reads. A cluster client must opt in, or it would never learn of a new head.
+    /// Whether a replica other than the head may serve this client's reads. A cluster client must opt in with `READONLY`, because it
+    /// learns of a new head only from `MOVED`.
     pub fn accepts_replica_reads(&self) -> bool {
-        // A write that began before tracking did is not announced, and only the head is sure to have it.
+        // A client with `CLIENT TRACKING` reads from the head. A write that began before the key was tracked sends no invalidation,
+        // and another replica may not have that write yet.
         (self.forwards() || self.state.readonly) && self.state.tracking.is_none()
     }
 
@@ -119,7 +122,7 @@ impl Connection {
         Arc::new(facts)
     }
 
-    /// This node, if a command without keys covers only the ranges that it heads.
+    /// This node's id on the cluster port, where commands without keys cover only the ranges that it heads. `None` on the client port.
     pub(super) fn only_head(&self, node: &Node) -> Option<NodeId> {
         (!self.forwards()).then_some(node.me.id)
     }
@@ -147,14 +150,14 @@ impl Connection {
         Layout { total: layout.total.max(self.ranges_in_use.into()), ..layout }
     }
 
-    /// Records that requests may go to the ranges of a database.
+    /// Records that this connection uses the ranges in `map`, so that its `FLUSHALL` covers them even while they are being created.
     pub(super) fn note_use_of(&mut self, map: KeyMap) {
         if map.is_pinned() && self.published.is_some() {
             self.ranges_in_use = self.ranges_in_use.max(map.ids().end);
         }
     }
 
-    /// The selected database.
+    /// The database that the client chose with `SELECT`.
     #[inline]
     pub(super) fn database(&self) -> Database {
         self.state.database
@@ -190,7 +193,8 @@ impl Session {
         if self.needs_census(spec, &arguments) {
             return self.take_census(arguments, context);
         }
-        // The head checks this too, but an older head would only report an unknown command.
+        // Check that the mesh's feature level allows the command. The head checks this too, but one that runs an older release
+        // would only report an unknown command.
         if let (Work::Data(_, command), Some(published)) = (spec.work, &self.connection.published)
             && let Err(refusal) = published.dictionary.check_command(command)
         {
@@ -298,8 +302,8 @@ impl Session {
         true
     }
 
-    /// Answers from the reply cache. A slot map is delayed just after a head has failed, because clients ask at that very moment
-    /// and would be sent to the failed node again.
+    /// Answers `COMMAND` or a slot map request from the reply cache. Just after a head has failed, the slot map is delayed, because
+    /// clients ask at that very moment and would be sent to the failed node again.
     fn on_cached(&mut self, spec: &'static Spec, arguments: &[Bytes], context: &mut Context<Self>) {
         let protocol = self.connection.protocol();
         let is_map = spec.name.starts_with("cluster|");
@@ -354,7 +358,7 @@ impl Session {
         }
     }
 
-    /// Adds a command that is one request. No later command starts before one that may touch keys of any range has ended.
+    /// Adds a single-request command to the batch. If it may touch keys of any range, later commands wait until it has finished.
     pub(super) fn add_request(&mut self, request: Request) {
         let is_barrier = request.range.spanned_database().is_some()
             || may_escape(&request.words) && !self.is_confined(Args(&arg_list(&request.words)));
@@ -373,7 +377,7 @@ impl Session {
                 && (has_tag() || self.connection.layout(&self.node).map.is_pinned())
     }
 
-    /// Operator commands. Queries are answered locally, and changes wait for the commander.
+    /// Runs a `MESH` command. Queries are answered locally, and changes wait for the commander.
     fn on_mesh(&mut self, arguments: &[Bytes], context: &mut Context<Self>) {
         let protocol = self.connection.protocol();
         match admin::mesh(&self.node, arguments) {

@@ -11,11 +11,11 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::Session;
 
-/// How often the unread replies' memory is recounted. A reply becomes the only owner of a value when its key is deleted.
+/// How often the memory of unread replies is recounted. It grows when a key is deleted and a reply becomes its value's only owner.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A client that reads nothing for this long may be waiting to finish sending, so its input is buffered. A client that only
-/// reads slowly gets backpressure instead.
+/// A client that reads no replies for this long may be blocked sending a long pipeline, so the session buffers its input to avoid
+/// a deadlock. A client that only reads slowly gets backpressure instead.
 const STUCK_AFTER: Duration = Duration::from_millis(100);
 
 /// The future that writes until the output is empty.
@@ -55,7 +55,7 @@ impl ActorFuture<Session> for Draining {
         session.settle(context);
         if session.output.is_empty() {
             session.draining = false;
-            // Wake the reading future, which can continue now.
+            // The output is written, so wake the future that reads the client's next commands.
             task.waker().wake_by_ref();
             return Poll::Ready(());
         }

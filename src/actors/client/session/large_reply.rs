@@ -15,11 +15,11 @@ use super::large_value::LargeValue;
 #[derive(Debug, Default)]
 pub struct LargeReply {
     protocol: Protocol,
-    /// The rest of the current string.
+    /// The unwritten part of the string that is being encoded.
     value: LargeValue,
-    /// The rest of each aggregate around it, outermost first.
+    /// The remaining elements of each array, set or map that is being encoded, outermost first.
     open: Vec<Elements>,
-    /// The weight of those elements.
+    /// The approximate size in bytes of the elements in `open`.
     weight: usize,
 }
 
@@ -28,9 +28,9 @@ enum Elements {
     Single(IntoIter<Reply>),
     Pairs {
         rest: IntoIter<(Reply, Reply)>,
-        /// The second half of the current pair.
+        /// The second element of the current pair, once the first has been returned.
         second: Option<Reply>,
-        /// Each pair is an array of its own.
+        /// Whether each pair is encoded as a two-element array, rather than flattened into the outer aggregate.
         is_nested: bool,
     },
 }
@@ -98,7 +98,7 @@ impl LargeReply {
         self.weight + self.value.left()
     }
 
-    /// See [`LargeValue::held`].
+    /// The bytes that only this reply keeps alive, because the key of the value being written was deleted or overwritten.
     pub fn held(&self) -> usize {
         self.value.held()
     }

@@ -30,7 +30,7 @@ impl LargeValue {
         }
     }
 
-    /// Appends the next piece.
+    /// Appends the next chunk of the value to `output`.
     pub fn write_chunk(&mut self, output: &mut BytesMut) {
         let length = self.rest.len().min(CHUNK_BYTES);
         resp::encode_piece(&self.rest[..length], length == self.rest.len(), output);

@@ -1,9 +1,9 @@
 //! The session's user: logging in, checking each command, and following changes of the users.
 //!
-//! - Every command passes [`Session::authorize`], or on the direct and bundled routes [`Login::allows`]. The exception is
+//! - Every command passes `Session::authorize`, or `Login::allows` on the fast paths that bypass the router. The exception is
 //!   what `sentinel.open_discovery` allows without a login.
 //! - A node that does not know the mesh's users yet runs no command that reaches the mesh.
-//! - A login from that time ends if the mesh's users would not have accepted it.
+//! - A login accepted before the node knew the current users is revoked if those users would not have accepted it.
 
 use std::sync::Arc;
 
@@ -32,24 +32,24 @@ use crate::actors::state::users::{FAILED_LOGIN_DELAY, Knowledge};
 /// The delay of a failed login doubles this many times on one connection.
 const MAX_DELAY_DOUBLINGS: u32 = 4;
 
-/// A session's copy of its user.
+/// A session's cached copy of its ACL user, and its login attempts.
 #[derive(Debug, Default)]
 pub(super) struct Login {
-    /// The node's generation and knowledge, and the revision of the users, when the copy was made.
+    /// The node's counter of changes to the users when `user` was copied. `knowledge` and `revision` date from the same moment.
     generation: u64,
     knowledge: Knowledge,
     revision: u64,
     user: Arc<User>,
-    /// None if the user may do everything.
+    /// The user's permissions in a form that is quick to check. `None` if the user may do everything.
     restrictions: Option<Arc<FastPermissions>>,
     /// Failed logins on this connection.
     failures: u32,
-    /// The end of the last wait for the node to join.
+    /// The deadline of the last wait for this node to join the mesh and learn its users.
     waited_until: Option<Instant>,
 }
 
 impl Login {
-    /// The login of a new connection, which is authenticated if the default user is open.
+    /// The login of a new connection, which is authenticated at once if the default user needs no password.
     pub fn new(node: &Node, connection: &mut Connection) -> Self {
         let mut login = Self::default();
         login.refresh(node, connection);
@@ -57,7 +57,7 @@ impl Login {
         login
     }
 
-    /// Whether a call may take the direct or the bundled route.
+    /// Whether the user may run this command. This quick check serves the fast paths that bypass the router.
     #[inline(always)]
     pub fn allows(&self, call: Call<'_>, database: Database) -> bool {
         self.restrictions.as_ref().is_none_or(|restrictions| restrictions.allows(call, database))
@@ -68,15 +68,15 @@ impl Login {
         self.restrictions.is_none()
     }
 
-    /// Returns whether the user still exists.
+    /// Copies the session's user again from the node's current users. Returns whether the user still exists.
     fn refresh(&mut self, node: &Node, connection: &mut Connection) -> bool {
-        // In this order, the view is at least as new as what is recorded about it.
+        // Read the generation before the users, so that a change in between is noticed at the next check rather than missed.
         (self.generation, self.knowledge) = (node.users.generation(), node.users.knowledge());
         connection.refresh(node);
         self.copy_user(node, connection)
     }
 
-    /// Returns whether the user exists. One that does not may do nothing.
+    /// Copies the connection's user from its dictionary snapshot. Returns whether the user exists; a missing user may do nothing.
     fn copy_user(&mut self, node: &Node, connection: &Connection) -> bool {
         let users = connection.published.as_ref().map(|it| it.dictionary.users.clone()).unwrap_or_default();
         let name = connection.state.user_name();
@@ -86,7 +86,8 @@ impl Login {
         found.is_some()
     }
 
-    /// Appends to a command that runs a script what its head must know of the user.
+    /// If the command runs a script, appends an argument that identifies a restricted user, so that the head can check what the
+    /// script calls.
     fn mark_script(&self, name: &[u8], spec: &Spec, arguments: &mut CommandArgsVec) {
         if matches!(spec.work, Work::Data(_, command) if command.work.is_compound) {
             let restricted = self.restrictions.as_ref().map(|_| (name, self.revision));
@@ -97,7 +98,8 @@ impl Login {
 }
 
 impl Session {
-    /// Applies any change of the users. Returns whether the node knows them well enough for the fast routes.
+    /// Applies any change of the ACL users to this session. Returns whether the node knows the current users, which the fast paths
+    /// require.
     #[inline]
     pub(super) fn follow_users(&mut self, context: &mut Context<Self>) -> bool {
         if self.login.generation != self.node.users.generation() {
@@ -124,7 +126,7 @@ impl Session {
     }
 
     fn may_keep_subscriptions(&self) -> bool {
-        // Without a login, a client has only the subscriptions of open discovery, which no user's rules govern.
+        // An unauthenticated client has only the subscriptions that `sentinel.open_discovery` allows. ACL rules do not apply to those.
         let state = &self.connection.state;
         if self.login.restrictions.is_none() || !state.subscriptions.any() || !state.authenticated {
             return true;
@@ -137,7 +139,7 @@ impl Session {
         })
     }
 
-    /// The reply to a command that the user may not run, which is logged.
+    /// Returns the error reply if the user may not run this command, and records the denial for `ACL LOG`.
     fn denial_of(&self, arguments: &[Bytes]) -> Option<Reply> {
         let restrictions = self.login.restrictions.as_ref()?;
         let database = self.transaction.selected().unwrap_or(self.connection.database());
@@ -175,7 +177,7 @@ impl Session {
                 self.suspend(again, context);
                 return None;
             }
-            // An ACL file that waits for a commander must not block the recovery that brings one back.
+            // Allow `MESH TAKEOVER` while the ACL file is not loaded yet: loading needs a commander, which the takeover restores.
             let is_recovery = spec.name == "mesh|takeover"
                 && self.node.observed().is_some_and(|observed| self.node.awaits_acl_file(&observed.dictionary));
             refusal = (self.login.knowledge == Knowledge::Unknown && !is_recovery).then(|| match spec.work {
@@ -192,22 +194,22 @@ impl Session {
     fn joining_deadline(&mut self) -> Option<Instant> {
         let (now, park) = (self.node.now().instant, self.node.settings.client.park);
         let deadline = match self.login.waited_until {
-            // Without a commander, a restarted node must go on with the stored users.
+            // A restarted node waits only briefly after its start. Then it uses the users from its disk, as there may be no commander.
             _ if self.login.knowledge == Knowledge::Stored => self.node.started + park,
-            // The commands of a pipeline share one wait.
+            // Reuse a deadline that has only just passed, so that the commands of a pipeline do not each wait in turn.
             Some(deadline) if now < deadline + park / 10 => deadline,
             _ => *self.login.waited_until.insert(now + park),
         };
         (now < deadline && !self.has_caught_up).then_some(deadline)
     }
 
-    /// Names the user in a command that runs a script.
+    /// If the command runs a script, appends the user's identity, so that the head can check what the script calls.
     #[inline]
     pub(super) fn mark_script(&self, spec: &Spec, arguments: &mut CommandArgsVec) {
         self.login.mark_script(self.connection.state.user_name(), spec, arguments);
     }
 
-    /// Checks the queued commands again before `EXEC`, and names the user in their scripts.
+    /// Checks the permissions of the queued commands again before `EXEC`, and appends the user's identity to those that run scripts.
     pub(super) fn authorize_transaction(&mut self) {
         let (mut transaction, database) = (std::mem::take(&mut self.transaction), self.connection.database());
         transaction.revise(database, |spec, arguments, database| {
@@ -225,7 +227,7 @@ impl Session {
         self.transaction = transaction;
     }
 
-    /// Takes the user that `AUTH`, `HELLO` or `RESET` has left in the connection's state.
+    /// Loads the permissions of the user that `AUTH`, `HELLO` or `RESET` has just selected.
     pub(super) fn switch_user(&mut self) {
         self.login.copy_user(&self.node, &self.connection);
     }

@@ -73,13 +73,13 @@ use statistics::InFlight;
 pub use topology::Announce;
 use topology::Notices;
 
-/// The most commands, or requests to ranges, in one batch. It bounds the replies held for a client that does not read.
+/// The most commands, and the most router requests, in one batch. It bounds the replies held for a client that does not read.
 const MAX_BATCH_COMMANDS: usize = keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 
 /// No more commands are executed while this much output waits.
 const MAX_UNREAD_BYTES: usize = 256 << 10;
 
-/// A turn writes at most this multiple of that limit, however fast the client reads.
+/// A session refills and writes its output buffer about this many times before it yields, however fast the client reads.
 const MAX_WRITES_PER_TURN: usize = 4;
 
 /// The output buffer is sized in steps of this many bytes.
@@ -88,7 +88,8 @@ const OUTPUT_STEP: usize = 512;
 /// A longer reply is encoded only when the client is ready for it.
 const MAX_EAGER_REPLY_BYTES: usize = 16 << 10;
 
-/// The pause between the parts of a batch with very many arguments. The runtime rounds it up to a millisecond.
+/// A batch with very many arguments goes to the router in parts, with this pause between them so that other clients are served.
+/// The runtime rounds it up to a millisecond.
 const PAUSE_BETWEEN_PARTS: Duration = Duration::from_micros(100);
 
 /// How long a new connection may stay silent.
@@ -103,7 +104,7 @@ const OVER_LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the client to close its side.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The gateway found the client's deadline expired.
+/// Tells a session that its client's deadline for sending or reading has passed. The gateway actor checks once a second.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Overdue;
@@ -128,20 +129,20 @@ pub struct Session {
     router: Addr<Router>,
     gateway: Addr<Gateway>,
     reader: Option<Reader>,
-    /// None once nothing more will be written.
+    /// The write half of the socket. `None` once nothing more will be written.
     writer: Option<Writer>,
     parser: Parser,
     input: BytesMut,
-    /// Input that follows `input`.
+    /// Input that was buffered while the session accepted no commands. It is parsed after `input`.
     read_ahead: ReadAhead,
-    /// `input` may hold a complete command.
+    /// Whether `input` may still hold a complete command, to be run before the socket is read again.
     unparsed: bool,
     batch: Batch,
-    /// The round of bundles that is out. Its replies follow those of the batch.
+    /// The commands that are out at other workers or nodes as raw bytes. Their replies follow those of `batch`.
     bundles: Option<Box<Bundles>>,
-    /// What the statistics keep of the commands without a reply. None if there are none.
+    /// Timing data of the commands that have no reply yet, for the statistics. `None` if there are no such commands.
     in_flight: Option<Box<InFlight>>,
-    /// Numbers the rounds.
+    /// Counts the times that the session has sent out `bundles`, so that a late reply to an earlier send is ignored.
     round: u32,
     /// Bytes of the input that became the commands of the batch.
     parsed: usize,
@@ -155,9 +156,9 @@ pub struct Session {
     held_command: Option<CommandArgsVec>,
     suspension: Suspension,
     blocking: Blocking,
-    /// The command that is dispatched again has waited for this node to catch up with the commander.
+    /// Set when a command is dispatched again after a wait (for the commander, for example), so that it does not wait a second time.
     has_caught_up: bool,
-    /// The client wants no reply to the suspended command.
+    /// Whether `CLIENT REPLY` suppresses the reply to the command that the session is waiting for.
     is_suspended_mute: bool,
     notices: Notices,
     reply_cache: Rc<RefCell<ReplyCache>>,
@@ -166,19 +167,19 @@ pub struct Session {
     output: BytesMut,
     /// The peak length of `output` since it was last empty. That memory is still allocated.
     longest: usize,
-    /// Sizes the next output buffer.
+    /// The size of the last write to the socket, used as the capacity of the next output buffer.
     last_write_bytes: usize,
     /// Replies have arrived and are not written yet.
     answered: bool,
     /// Replies wait in `output` until the worker's other clients have been read.
     write_deferred: bool,
-    /// The input is one command that waits to be prefetched with those of other clients.
+    /// `input` is a single command that runs once its key has been prefetched together with those of the worker's other clients.
     announced: bool,
     /// A future is writing the output as the client reads it.
     draining: bool,
-    /// The client has not read for a while. It may be waiting until it has sent everything.
+    /// The client has not read its replies for a while, perhaps because it first wants to finish sending a pipeline.
     stuck: bool,
-    /// No more commands are accepted.
+    /// The connection is closing, so no more commands are accepted.
     closing: bool,
     /// The client has closed its side.
     input_closed: bool,
@@ -254,7 +255,7 @@ impl Session {
         !self.closing && self.is_answered() && self.held_command.is_none() && self.output.len() < MAX_UNREAD_BYTES
     }
 
-    /// Whether input is buffered while no commands are accepted. Never for an unauthenticated client.
+    /// Whether to keep buffering the input of a client that is not reading its replies. Never for an unauthenticated client.
     fn reads_ahead(&self) -> bool {
         self.stuck
             && self.connection.is_authenticated()
@@ -308,14 +309,14 @@ impl Session {
             forwards: self.connection.forwards(),
             accepts_replica_reads: self.connection.accepts_replica_reads(),
         };
-        // Bounded: each client has at most one batch in flight, and there are at most `client.max_clients` clients.
+        // `deliver` ignores the mailbox capacity, but each of at most `client.max_clients` clients has one batch in flight.
         deliver(&self.router, submit);
     }
 
     /// Writes the known replies, sets the next deadline, and closes if the session is finished.
     fn settle(&mut self, context: &mut Context<Self>) {
         self.interrupt_if_closing(context);
-        // Unread replies stay unencoded, so that values shared with the keyspace take no extra memory.
+        // Encode only as much as the socket takes. An unencoded reply shares its values with the keyspace, and needs no extra memory.
         for round in 0.. {
             self.record_replies();
             self.write_notices();
@@ -347,13 +348,13 @@ impl Session {
     fn progress_timeout(&self) -> Option<Duration> {
         let settings = &self.node.settings.client;
         match () {
-            // The client waits for us. This deadline checks on the bundles.
+            // Commands are out at other workers or nodes. When this deadline passes, the session checks whether those have stalled.
             () if self.bundles.is_some() => Some(settings.park),
             () if !self.output.is_empty() => {
                 let unread = self.output.len() + self.batch.unwritten_bytes();
                 Some(if unread > settings.output_limit { OVER_LIMIT_TIMEOUT } else { STALL_TIMEOUT })
             }
-            // The client waits for us, so it has no deadline.
+            // The client is waiting for a reply, so it has no deadline.
             () if !self.batch.is_done() || self.held_command.is_some() || !self.suspension.is_none() => None,
             () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
             () if self.connection.state.subscriptions.any() || self.connection.state.is_monitor => None,
@@ -365,7 +366,7 @@ impl Session {
         self.client.set_deadline(timeout.map(|timeout| self.node.now().instant + timeout));
     }
 
-    /// Reports this client's memory, if it has changed much.
+    /// Reports the size of this client's buffers if it has changed much. Disconnects a client if `client.memory_limit` is exceeded.
     fn report_memory(&mut self, context: &mut Context<Self>) {
         let unanswered = if self.is_answered() && self.held_command.is_none() { 0 } else { self.parsed };
         let input_bytes = self.read_ahead.held() + self.input.len() + self.parser.held_bytes() + unanswered;
@@ -440,7 +441,7 @@ impl Session {
     }
 }
 
-/// Writes new replies after the mailbox has been drained, so that they share one write.
+/// The future that writes new replies after the session's mailbox has been drained, so that they share one socket write.
 struct Settling;
 
 impl ActorFuture<Session> for Settling {
@@ -455,7 +456,7 @@ impl ActorFuture<Session> for Settling {
         let numbered = session.reply_inbox.take(task.waker(), |place, reply| {
             session.batch.answer_later(place, reply);
         });
-        // During a round, these replies wait to be written together with those of the bundles.
+        // While commands are out at other workers or nodes, these replies wait to be written together with theirs.
         let numbered = numbered && session.bundles.is_none();
         if numbered | std::mem::take(&mut session.answered) | std::mem::take(&mut session.write_deferred) {
             session.settle(context);
@@ -495,7 +496,7 @@ impl Handler<Answers> for Session {
             self.batch.recount_memory();
         }
         if self.batch.has_more() {
-            // A timer lets the thread serve other connections first.
+            // Submit the next part of the batch from a timer, so that the thread serves other connections first.
             context.run_later(PAUSE_BETWEEN_PARTS, Self::submit);
         }
         self.answered = true;
@@ -518,7 +519,7 @@ impl Handler<Overdue> for Session {
         if self.bundles.is_some() {
             return self.check_bundles(context);
         }
-        // The client has sent something since, or its replies are about to be written.
+        // Ignore the timeout if the client has sent a command in the meantime, or if its replies are about to be written.
         if self.write_deferred || self.answered || self.announced && self.accepts_commands() {
             return;
         }
@@ -546,7 +547,7 @@ impl Handler<Part> for Session {
     fn handle(&mut self, _: Part, context: &mut Context<Self>) {
         self.closing = true;
         self.settle(context);
-        // Commands in flight may still be answered.
+        // Give the commands in flight most of the drain time to finish, then fail those that are still unanswered.
         context.run_later(CLIENT_DRAIN_TIME * 4 / 5, |session, context| {
             session.unpack_bundles(context);
             session.batch.fail_unanswered();

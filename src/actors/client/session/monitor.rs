@@ -1,6 +1,6 @@
 //! The session's part of `MONITOR`: becoming a monitor, and showing commands to the monitors.
 //!
-//! While the mesh has a monitor, all commands take the parsed route, so the faster routes know nothing of this.
+//! While any client runs `MONITOR`, all commands go through `dispatch`, so the fast paths need not support it.
 
 use actix::Context;
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use keyval_types::FeatureLevel;
 use super::Session;
 
 impl Session {
-    /// As in Valkey, a second `MONITOR` has no reply.
+    /// Runs `MONITOR`. As in Valkey, repeating the command gets no reply.
     pub(super) fn start_monitoring(&mut self, context: &mut Context<Self>) {
         if std::mem::replace(&mut self.connection.state.is_monitor, true) {
             return;
@@ -25,7 +25,7 @@ impl Session {
         self.await_confirmation(context);
     }
 
-    /// What monitors see of a command: nothing of an administrative one, and before `EXEC` the commands that it runs.
+    /// The `MONITOR` lines for a command. Administrative commands have none, and `EXEC` follows its queued commands.
     #[inline]
     pub(super) fn monitor_lines(&self, spec: &Spec, arguments: &[Bytes]) -> Vec<Bytes> {
         if !self.node.pubsub.is_monitored() {

@@ -16,31 +16,32 @@ use keyval_types::Now;
 use super::{MAX_BATCH_COMMANDS, MAX_UNREAD_BYTES, Session};
 use crate::actors::runtime::read_batching;
 
-/// After this much input, the buffer has grown for it, and is replaced.
+/// After this much input has been parsed at once, the input buffer is reallocated, to free the memory that it grew by.
 const LONG_INPUT_BYTES: usize = 128 << 10;
 
 /// Longer output is written at once, without waiting for the other clients of the worker to be read.
 const MAX_DEFERRED_OUTPUT_BYTES: usize = 16 << 10;
 
-/// The progress through one read.
+/// The session's progress through the commands of one socket read.
 pub(super) struct Turn {
-    /// Read after the input arrived.
+    /// The current time, taken after the input arrived.
     pub now: Now,
-    /// How many commands were started.
+    /// How many commands of this socket read have been started.
     pub commands: usize,
-    /// How many of them went through the parser.
+    /// How many of the started commands took the slow path, through the full parser and `dispatch`.
     parsed_commands: usize,
-    /// The ticket under which direct writes await their replication, and their number.
+    /// The id under which the store delivers the replies to this read's writes, once replicated. `waiting_writes` counts those writes.
     pub ticket: u64,
     pub waiting_writes: usize,
-    /// How many commands to read ahead. It shrinks when the store declines one, so that little parsing is wasted.
+    /// How many commands to parse ahead and prefetch keys for. It shrinks when the store declines one, so that little parsing is wasted.
     pub lookahead: usize,
-    /// Bundling was found not to pay before this many commands.
+    /// No commands are bundled for other workers until `commands` reaches this number, because an attempt found too few to bundle.
     pub unbundled_until: usize,
 }
 
 impl Session {
-    /// Executes the session's buffered input. Returns whether that used up a turn: a whole command, or part of a very long one.
+    /// Executes the session's buffered input. Returns whether the session should yield to other clients, because it has handled a
+    /// whole command or part of a very long one.
     pub(super) fn process_input(&mut self, context: &mut Context<Self>) -> bool {
         self.worker.prefetch_queued();
         let (mut turn, length) = (self.begin_turn(), self.input.len());
@@ -85,7 +86,8 @@ impl Session {
         }
     }
 
-    /// Starts the commands at the front of `input` that need no parser. Returns their length in bytes.
+    /// Starts the commands at the front of `input` that can run from their raw bytes, here or on another worker or node. Returns
+    /// their length in bytes.
     fn execute_in_place(&mut self, input: &[u8], turn: &mut Turn, context: &mut Context<Self>) -> usize {
         if input.is_empty() || !self.follow_users(context) {
             return 0;
@@ -115,7 +117,8 @@ impl Session {
         self.input.advance(consumed);
     }
 
-    /// Goes through the rest of the input, which had `length` bytes when the turn began, then submits and writes.
+    /// Runs the rest of the input, then submits the requests to the router and writes the replies. `length` is the size of the input
+    /// before any of it ran.
     fn finish_turn(&mut self, mut turn: Turn, length: usize, context: &mut Context<Self>) -> bool {
         self.activity.record();
         self.unparsed = false;
@@ -131,7 +134,7 @@ impl Session {
         self.parsed = length - self.input.len();
         self.node.clients.record_input(turn.commands as u64, self.parsed as u64);
         if self.input.is_empty() || self.parsed > LONG_INPUT_BYTES {
-            // An idle connection holds no buffer, nor that of a long command for the few bytes after it.
+            // Shrink the buffer to the remaining input, so that an idle connection holds none and a long command's memory is freed.
             self.input = BytesMut::from(&self.input[..]);
         }
         self.submit(context);
@@ -139,7 +142,7 @@ impl Session {
         turn.commands > 0 || self.parser.expects_many()
     }
 
-    /// Parses and dispatches one command. Returns false if the turn ends here.
+    /// Parses and dispatches one command. Returns false if no more commands can be started now.
     fn parse_next(&mut self, turn: &mut Turn, context: &mut Context<Self>) -> bool {
         let is_full = turn.parsed_commands.max(self.batch.requests()) >= MAX_BATCH_COMMANDS || !self.has_room();
         if self.closing || self.bundles.is_some() || is_full {
@@ -169,7 +172,7 @@ impl Session {
         let has_waited = std::mem::take(&mut self.announced);
         let is_short = self.batch.is_done() && self.output.len() <= MAX_DEFERRED_OUTPUT_BYTES;
         if self.bundles.is_some() {
-            // The replies so far are written together with those of the bundles.
+            // Commands are out at other workers or nodes. Hold the replies so far, to write them together with theirs.
             self.set_timeout(self.progress_timeout());
             self.report_memory(context);
         } else if !has_waited && read_batching::has_many_clients() && is_short {

@@ -24,7 +24,7 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::pubsub::confirmation;
 use crate::actors::state::pushes::Pushed;
 
-/// How often a held `PUBLISH` checks whether it can go.
+/// How often a waiting `PUBLISH` checks whether the node's pub/sub broker is ready for it.
 const PUBLISH_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The other nodes know of a change to the client's subscriptions.
@@ -32,12 +32,12 @@ const PUBLISH_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 #[rtype(result = "()")]
 struct Confirmed;
 
-/// The session's state for pushes.
+/// The session's state for push messages: pub/sub, invalidations and `MONITOR` lines.
 #[derive(Debug, Default)]
 pub(super) struct Listening {
-    /// The broker knows the client.
+    /// Whether the client is registered with the node's pub/sub broker.
     is_registered: bool,
-    /// Pushes are held until a [`Confirmed`] arrives.
+    /// Whether push messages are held back until the other nodes have confirmed a change of the client's subscriptions.
     is_confirming: bool,
 }
 
@@ -68,7 +68,8 @@ impl Session {
         result.unwrap_or_else(|error| self.reply(error));
     }
 
-    /// The reply, if the command is a query. Cluster clients add up the replies of all nodes.
+    /// Answers a `PUBSUB` query; `None` for any other command. The cluster port reports only this node, because cluster clients add
+    /// up the replies of all nodes.
     pub(super) fn query_pubsub(&self, command: Command, arguments: &[Bytes]) -> Option<Reply> {
         let Command::Query(query) = command else { return None };
         let scope = if self.connection.forwards() { Scope::Mesh } else { Scope::Node };
@@ -94,7 +95,7 @@ impl Session {
         Ok(())
     }
 
-    /// Suspends the session and holds its pushes until the other nodes know what it listens to.
+    /// Suspends the session and holds its push messages until the other nodes know the client's new subscriptions.
     pub(super) fn await_confirmation(&mut self, context: &mut Context<Self>) {
         (self.suspension, self.listening.is_confirming) = (Suspension::Waiting, true);
         let (node, session) = (self.node.clone(), context.address());
@@ -174,7 +175,7 @@ impl Session {
         }
     }
 
-    /// `CLIENT CACHING` covers one command or transaction.
+    /// Ends the effect of `CLIENT CACHING`, which applies only to the next command or transaction.
     pub(super) fn end_caching_exception(&mut self) {
         if let Some(tracking) = &mut self.connection.state.tracking {
             tracking.is_exception = false;
@@ -204,7 +205,7 @@ impl Session {
         if self.client.pushes.bytes() == 0 || !may_write(self) {
             return false;
         }
-        // Only half, so that commands are still accepted while messages keep coming.
+        // Fill only half of the output limit, so that commands are still accepted while messages keep coming.
         let room = (MAX_UNREAD_BYTES / 2).saturating_sub(self.output.len());
         self.encode_pushes(room);
         true
@@ -238,7 +239,7 @@ impl Handler<Confirmed> for Session {
     fn handle(&mut self, _: Confirmed, _context: &mut Context<Self>) {
         (self.suspension, self.listening.is_confirming, self.is_suspended_mute) = (Suspension::None, false, false);
         self.end_command(None);
-        // The replies are among the pushes, and the next command must not overtake them.
+        // The replies to `SUBSCRIBE` and the like are queued as pushes. Encode them now, so that they precede the next command's reply.
         self.encode_pushes(usize::MAX);
         self.connection.record_activity(&self.client, self.node.now().wall_ms);
         self.answered = true;
@@ -250,7 +251,7 @@ impl Handler<Pushed> for Session {
 
     fn handle(&mut self, _: Pushed, context: &mut Context<Self>) {
         if !self.client.pushes.has_overflowed() {
-            // While the output drains, only the client's progress may put off its deadline.
+            // Trigger no write while earlier output is unread: that would extend the deadline of a client that reads nothing.
             self.answered |= !self.draining;
         } else if context.state().alive() {
             tracing::info!(client = %self.client.from, "disconnected a subscriber whose unread messages exceed client.output_limit");

@@ -25,7 +25,7 @@ impl ReadAhead {
         self.0.len() * CHUNK_BYTES
     }
 
-    /// Appends input.
+    /// Appends bytes from the socket to the end of the buffer.
     pub fn put(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             match self.0.back_mut().filter(|piece| piece.len() < piece.capacity()) {

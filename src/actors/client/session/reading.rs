@@ -30,7 +30,7 @@ pub(super) struct Reading(pub Reader);
 
 /// The result of one read.
 enum ReadResult {
-    /// The read completed a command, or a large part of a very long one. This uses up the session's turn.
+    /// The read completed a command, or a large part of a very long one, so the session yields to other clients before reading again.
     Commands,
     /// The read completed no command, or the input is discarded because the session is closing.
     Bytes,
@@ -50,7 +50,7 @@ impl ActorFuture<Session> for Reading {
         // Yield to the thread's other sessions after one buffer of commands, or a few parts of a long command.
         let mut had_turn = false;
         for _ in 0..MAX_READS_PER_TURN {
-            // Deferred work continues after the thread's other clients have been read, and before this one is read again.
+            // Yield, so that the thread's other clients are read before this session's deferred write or prefetched command goes on.
             if session.write_deferred || session.announced && had_turn {
                 task.waker().wake_by_ref();
                 return Poll::Pending;
@@ -126,8 +126,8 @@ impl Reading {
         read
     }
 
-    /// Buffers a turn's worth of input, and returns whether there may be more. The end of the input ends a blocking command. Otherwise
-    /// it is noticed again after the buffered commands, or by a write.
+    /// Reads a bounded amount of input into `read_ahead` without executing it, and returns whether there may be more. End of input
+    /// cancels a blocking command. Without one, it is handled later, after the buffered commands or when a write fails.
     fn buffer_input(&mut self, session: &mut Session, context: &mut Context<Session>, task: &mut Task<'_>) -> bool {
         let (mut buffer, mut reads, before) =
             (session.worker.borrow(BufferKind::Input, MAX_READ_BYTES), 0, session.read_ahead.held());
@@ -144,7 +144,7 @@ impl Reading {
             reads += 1;
         }
         session.worker.give_back(BufferKind::Input, buffer);
-        // Beyond the limit, nobody would notice that a blocked client has gone.
+        // At the limit the session stops reading, and could no longer notice that a blocked client has gone, so it closes.
         let is_over_limit = session.read_ahead.held() >= session.node.settings.client.query_limit;
         if session.blocking.is_running() && (has_ended || is_over_limit) {
             (session.closing, session.input_closed) = (true, has_ended);

@@ -14,7 +14,7 @@ use keyval_machines::election::Published;
 /// The cache key: the command's name in the table, the port, whether the client is read-only, and the protocol.
 type CacheKey = (&'static str, PortKind, bool, Protocol);
 
-/// The encoded replies, each with the published state that it describes.
+/// The encoded replies, each with the snapshot of the mesh's state from which it was built.
 #[derive(Debug, Default)]
 pub struct ReplyCache {
     entries: HashMap<CacheKey, (Option<Arc<Published>>, Bytes)>,

@@ -1,8 +1,9 @@
-//! Assembles a round of bundles: sorts the commands at the front of the input by the worker or node that can run them.
+//! Sorts the pipelined commands at the front of the input into bundles, one for each worker or node that can run them. The
+//! bundles that are sent together form a *round*.
 //!
 //! All commands for one range are in one bundle, so they are applied in the order in which the client sent them.
 //!
-//! Only reads may follow a read that runs per key, such as `MGET`, so that everything from it on can be dispatched again.
+//! Only reads may follow a read that is split by key, such as `MGET`. If a part fails, that read and all after it can then be retried.
 
 use std::cell::RefMut;
 
@@ -21,7 +22,7 @@ use super::statistics::Sent;
 use super::{MAX_BATCH_COMMANDS, Session};
 use crate::actors::store::routes::{Destination, Routes};
 
-/// Connection commands that neither depend on nor affect the commands around them, so they need not end a round.
+/// Connection commands that neither depend on nor affect the commands around them, so bundling can continue past them.
 const INDEPENDENT_COMMANDS: [&[u8]; 2] = [b"ping", b"echo"];
 
 /// The size of a short command, for estimating how many commands an input holds.
@@ -30,41 +31,41 @@ const SHORT_COMMAND_BYTES: usize = 24;
 /// Where a reply, or a part of one, comes from.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Source {
-    /// The next reply of the bundle at this index.
+    /// The next reply from the destination (worker or node) with this index in `Round::shares`.
     Bundle { index: u16, range: RangeId, writes: bool, sent: Sent },
-    /// The header of a per-key read with this many elements.
+    /// The array header of a read that is split by key, such as `MGET`, with its number of keys. One `Element` per key follows.
     Array(u16, Sent),
-    /// One of those elements: the next reply of the bundle at this index.
+    /// The value of one key of a split read: the next reply from the destination with this index in `Round::shares`.
     Element(u16),
-    /// The session runs the independent command at this position of the input.
+    /// A `PING` or `ECHO` at this byte offset of the input, which the session answers itself.
     Session(u32),
 }
 
-/// The commands that a session sends together.
+/// Pipelined commands that a session sends out together, sorted by the worker or node that will run them.
 #[derive(Default)]
 pub(super) struct Round {
     /// Where each reply comes from, in the client's order.
     pub order: Vec<Source>,
     pub shares: SmallVec<[Share; 4]>,
     pub commands: usize,
-    /// The length of those commands in the input.
+    /// How many bytes of the input the commands take.
     pub consumed: usize,
     pub has_per_key_read: bool,
-    /// The ranges that a replica of this node could serve, and whether their commands go there rather than to the head.
+    /// For each range seen so far that this node has a replica of: whether its commands go to that replica rather than to the head.
     replica_choices: Vec<(RangeId, bool)>,
 }
 
-/// The commands for one destination.
+/// The raw commands that go to one worker or node.
 pub(super) struct Share {
     pub destination: Destination,
-    /// The destination's index in the routes.
+    /// The destination's index in the worker's routing table (`Routes`).
     route: u16,
     pub count: usize,
     pub writes: bool,
     pub commands: BytesMut,
 }
 
-/// A round, and what is needed to add to it.
+/// Builds a `Round` from the session's input, looking up the worker or node for each command.
 struct Assembly<'a> {
     round: Round,
     input: &'a [u8],
@@ -98,8 +99,8 @@ impl Assembly<'_> {
         shares.len() - 1
     }
 
-    /// Whether a command goes to this node's replica of a range. The first command for the range decides. None for a write that
-    /// would overtake a read there.
+    /// Whether a command goes to this node's replica of a range rather than to the head. The first command for the range decides for
+    /// all, which keeps them in order. `None` for a write after a read that went to the replica, because it could overtake that read.
     fn uses_replica(&mut self, range: RangeId, may_use: bool) -> Option<bool> {
         let choices = &mut self.round.replica_choices;
         let Some(&(_, is_used)) = choices.iter().find(|(chosen, _)| *chosen == range) else {
@@ -111,7 +112,7 @@ impl Assembly<'_> {
 }
 
 impl Session {
-    /// The longest round at the front of `input`. None if there is nobody to send bundles to.
+    /// Sorts as many commands as possible from the front of `input` by destination. `None` if there is no other worker or node to use.
     pub(super) fn assemble_round(&mut self, input: &[u8]) -> Option<Round> {
         let worker = self.worker.clone();
         let store = worker.store();
@@ -129,7 +130,8 @@ impl Session {
         Some(assembly.round)
     }
 
-    /// Adds the next command to the round, if some store can probably run it directly. Returns its length.
+    /// Adds the next command of the input to its destination's bundle, if a store can probably run it without the router. Returns the
+    /// command's length in bytes.
     #[inline]
     fn add_next(&mut self, assembly: &mut Assembly<'_>) -> Option<usize> {
         let (start, round) = (assembly.round.consumed, &mut assembly.round);
@@ -154,7 +156,8 @@ impl Session {
         Some(length)
     }
 
-    /// Returns the buffer to append the command to.
+    /// Assigns a command to the worker or node that serves `key`. Returns the buffer to append its bytes to, or `None` if it cannot
+    /// be bundled.
     #[inline]
     fn add_keyed<'a>(
         &self,
@@ -171,11 +174,11 @@ impl Session {
             return None;
         }
         let route = self.route_for(range, writes, assembly)?;
-        // This worker's store has just declined the first command.
+        // A first command for this worker is one that its store has just declined, so bundling it would not help.
         if assembly.round.order.is_empty() && usize::from(route) == self.worker.number {
             return None;
         }
-        // Only a request tells a peer which revision of a function the client has seen.
+        // An `FCALL` for another node goes through the router: only a request carries the revision of the function that the client saw.
         if call.command.work.is_compound
             && usize::from(route) >= self.node.workers
             && matches!(ScriptKind::of(call.command), Some(ScriptKind::Function))
@@ -200,7 +203,8 @@ impl Session {
         Some(())
     }
 
-    /// The index of the destination for a command. None if it needs the router, or has to follow a request of this session.
+    /// The index in `Routes` of the worker or node for a command. `None` if the command needs the router, or must follow one of this
+    /// session's router requests for the same range.
     #[inline]
     fn route_for(&self, range: RangeId, writes: bool, assembly: &mut Assembly<'_>) -> Option<u16> {
         if self.batch.may_have_request(range) {

@@ -21,14 +21,14 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 use crate::actors::state::scripts::script_clock;
 
-/// Whether a session may start commands, as far as scripts and blocking commands are concerned.
+/// Why a session starts no further commands for now, if it is paused by one that has to wait.
 #[derive(Debug, Default)]
 pub(super) enum Suspension {
     #[default]
     None,
     /// This command is dispatched again when the commands before it are answered.
     AfterBatch(Box<CommandArgsVec>),
-    /// A [`Resume`] will arrive, or a blocking command is running.
+    /// The current command waits for background work, which ends with a `Resume` message, or it is a blocking command.
     Waiting,
 }
 
@@ -39,20 +39,20 @@ impl Suspension {
     }
 }
 
-/// Ends a suspension.
+/// Tells a session that the background work for its current command has finished, and how to go on.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(crate) enum Resume {
-    /// The command has this reply.
+    /// The command that the session waited for has finished with this reply.
     Reply(Reply),
-    /// The node has caught up with the commander, so this command is dispatched again.
+    /// The wait (usually for this node to catch up with the commander) is over. The command is dispatched again, and waits no more.
     CaughtUp(CommandArgsVec),
     /// This command is dispatched again as if it were new.
     Again(CommandArgsVec),
 }
 
 impl Session {
-    /// Prepares a command that may run a script. None if it has to wait.
+    /// Looks up or caches the script that a command runs. Returns `None` if this node must first catch up with the commander's scripts.
     pub(super) fn prepare_script(
         &mut self,
         command: &DataCommand,
@@ -101,7 +101,7 @@ impl Session {
             return self.reply(Reply::error(format!("ERR '{}' {why}", spec.name)));
         }
         if !self.batch.is_done() {
-            // A flush must not overtake the scripts before it.
+            // Wait for the earlier commands, so that `SCRIPT FLUSH`, for example, does not remove a script that they need.
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
         }
@@ -122,7 +122,7 @@ impl Session {
         }
     }
 
-    /// Starts the command that waited for the batch, if that is answered. Returns whether there was one.
+    /// Starts the command that waited for all earlier commands to be answered, once they are. Returns whether there was one.
     pub(super) fn resume_scripting(&mut self, context: &mut Context<Self>) -> bool {
         if !matches!(self.suspension, Suspension::AfterBatch(_)) || !self.batch.is_done() {
             return false;
@@ -173,7 +173,7 @@ impl Handler<Resume> for Session {
             Resume::Reply(_) if self.is_suspended_mute => self.is_suspended_mute = false,
             Resume::Reply(reply) => self.reply(reply),
             Resume::Again(arguments) => self.suspension = Suspension::AfterBatch(Box::new(arguments)),
-            // The router takes one batch of a session at a time.
+            // Dispatch again only after the earlier commands are answered, because the router takes one batch per session at a time.
             Resume::CaughtUp(arguments) => {
                 self.has_caught_up = true;
                 self.suspension = Suspension::AfterBatch(Box::new(arguments));

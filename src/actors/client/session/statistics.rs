@@ -3,9 +3,9 @@
 //! A command has two times. Its *latency* is how long the node took to have its reply, and goes into the histograms. Its *blame* is
 //! the part of that which it may have caused, and goes into the slow log. They differ when commands of a pipeline wait together.
 //!
-//! - `run` records the direct commands that reply at once.
-//! - `round` records the bundled commands, when their bundles are back.
-//! - `in_flight` records the parsed commands, and the direct writes that wait for replication.
+//! - `run` records the commands that run on this worker's store and reply at once.
+//! - `round` records the commands that were bundled for other workers and nodes, when their replies are back.
+//! - `in_flight` records the commands that go through `dispatch`, and this worker's writes that wait for replication.
 
 mod exec;
 mod in_flight;
@@ -33,7 +33,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    /// A reply that was encoded in place, which an error never is.
+    /// The summary of a reply that was encoded straight into a buffer. It counts as a success, because errors never take that path.
     #[inline]
     pub fn encoded(bytes: usize) -> Self {
         Self { kind: ReplyKind::Success, bytes }
@@ -45,14 +45,14 @@ impl Summary {
     }
 }
 
-/// One finished command.
+/// The sizes and times of one finished command, for the statistics and the slow log.
 #[derive(Clone, Copy, Debug)]
 struct Measurement {
     command: Metered,
     request_bytes: usize,
     reply: Summary,
     latency_ns: u64,
-    /// None keeps the command out of the slow log, whatever the threshold.
+    /// The part of the latency that the command itself may have caused, for the slow log. `None` keeps it out of that log.
     blame_ns: Option<u64>,
 }
 
@@ -85,7 +85,7 @@ impl Session {
         self.node.activity.logs.record_command(&entry, event, blame_ns, [request_bytes, reply.bytes]);
     }
 
-    /// Counts a command that was not admitted, unless it is unknown.
+    /// Counts a command that was rejected before it ran, for example for its arity. Unknown commands are not counted.
     pub(super) fn count_rejection(&self, arguments: &[Bytes]) {
         let spec = arguments.first().and_then(|name| lookup(name)).and_then(|spec| match arguments.get(1) {
             Some(name) if !spec.subcommands.is_empty() => spec.subcommand(name),

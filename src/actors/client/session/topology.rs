@@ -8,10 +8,10 @@ use keyval_engine::resp::Protocol;
 
 use super::{MAX_UNREAD_BYTES, Session};
 
-/// A client that is further behind loses the oldest notices, and learns of those moves from `MOVED`.
+/// The most slot migration notices queued for one client. Beyond that it loses the oldest, and learns of those moves from `MOVED`.
 const MAX_QUEUED_NOTICES: usize = 16;
 
-/// A notice for the clients of the cluster port.
+/// Passes a notice about moved slots to the clients of the cluster port.
 #[derive(Clone, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Announce(pub Notice);
@@ -23,7 +23,7 @@ pub(super) struct Notices {
 }
 
 impl Session {
-    /// Writes the queued notices ahead of the replies that are still awaited, but never into the middle of one.
+    /// Writes the queued slot migration notices. They may overtake replies that are still awaited, but never split one.
     #[inline]
     pub(super) fn write_notices(&mut self) {
         if self.notices.queue.is_empty() || self.batch.is_in_reply() || self.output.len() >= MAX_UNREAD_BYTES {
@@ -52,7 +52,7 @@ impl Handler<Announce> for Session {
             self.notices.queue.pop_front();
         }
         self.notices.queue.push_back(notice);
-        // While the output drains, only the client's progress may put off its deadline.
+        // Trigger no write while earlier output is unread: that would extend the deadline of a client that reads nothing.
         self.answered |= !self.draining;
     }
 }

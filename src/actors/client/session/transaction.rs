@@ -66,13 +66,13 @@ impl Session {
         reply
     }
 
-    /// Updates what `CLIENT LIST` shows, and tells the heads of keys that are no longer watched.
+    /// Updates what `CLIENT LIST` shows, and tells the heads which keys this client no longer watches.
     fn after_transaction_step(&mut self) {
         let state = &mut self.connection.state;
         (state.queued_commands, state.watched_keys) = (self.transaction.queued(), self.transaction.watched());
         let requests = self.transaction.take_releases();
         if !requests.is_empty() {
-            // Bounded: each follows a `WATCH` that the router has answered.
+            // `deliver` ignores the mailbox capacity, but there is at most one such message per `WATCH` that the router has answered.
             deliver(&self.router, Notify { client: self.client.id, requests });
         }
     }

@@ -15,7 +15,7 @@ use super::mesh::json_response;
 use super::session::{Command, command};
 use crate::actors::client::admin;
 
-/// A node is given by name or id.
+/// A change to the mesh that an operator requests in the console. Nodes are given by name or id.
 #[derive(Deserialize)]
 #[serde(tag = "action", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Action {
@@ -30,7 +30,8 @@ pub enum Action {
     },
     Weight {
         node: String,
-        /// Null returns to the node's own setting. The field is required, so that leaving it out cannot do that by mistake.
+        /// The node's new placement weight. JSON null restores the node's own setting. The field is required, so that leaving it out
+        /// cannot do that by mistake.
         #[serde(deserialize_with = "Option::deserialize")]
         weight: Option<u32>,
     },
@@ -67,7 +68,7 @@ async fn run(caller: &Caller, command: Command) -> ApiResult<HttpResponse> {
     json_response(caller.session(Database::ZERO).await?.call(command).await?)
 }
 
-/// Previews an order that has no dry run at the commander.
+/// Previews an action from this node's dictionary, for the `MESH` commands that have no `DRYRUN` option.
 fn preview_locally(caller: &Caller, command: &Command) -> ApiResult<Reply> {
     let published = caller.node().observed();
     let published = published.ok_or_else(|| ApiError::from_text("NOMESH this node belongs to no mesh yet"))?;

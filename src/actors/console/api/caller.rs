@@ -25,7 +25,7 @@ use crate::actors::state::node::Node;
 pub struct Caller {
     backend: Data<Backend>,
     connection: Connection,
-    /// None if no password is set.
+    /// The verified HTTP Basic credentials. `None` if no password is set, so that the request needed no login.
     credentials: Option<Credentials>,
     user: Arc<User>,
 }
@@ -88,7 +88,7 @@ impl Caller {
         acl::check(&self.user, resolve(command)?, Args(&args), database).map_err(|why| acl::denied(why, self.name()))
     }
 
-    /// An administrator may run the commands behind all actions, as `+@admin` allows.
+    /// Whether the user may run the `MESH` commands behind all console actions, as a user with `+@admin` may.
     pub fn is_admin(&self) -> bool {
         let orders =
             [command!["MESH", "DRAIN", "node"], command!["MESH", "STEPDOWN"], command!["MESH", "WEIGHT", "node", "1"]];
@@ -102,8 +102,8 @@ impl Caller {
         }
     }
 
-    /// Runs a `MESH` command that only describes the mesh. It needs no session, so that an open page does not count as traffic, and
-    /// works at `client.max_clients`.
+    /// Runs a read-only `MESH` command without opening a client session. An open console page therefore does not count as client
+    /// traffic, and still works when `client.max_clients` is reached.
     pub async fn inspect(&self, command: Command) -> ApiResult<Reply> {
         self.check(&command, Database::ZERO)?;
         Ok(match admin::mesh(self.node(), &command) {

@@ -39,7 +39,7 @@ impl ApiError {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "TOOLARGE", message)
     }
 
-    /// An error reply, which keeps its code.
+    /// Converts the text of a RESP error reply. Its first word becomes the error code, and selects the HTTP status.
     pub fn from_text(text: &str) -> Self {
         let (code, message) = text.split_once(' ').unwrap_or((text, ""));
         let status = match code {
@@ -53,7 +53,7 @@ impl ApiError {
     }
 }
 
-/// An error reply, or a reply of another form than its command has.
+/// Converts a reply that a handler cannot use: an error reply, or a reply of an unexpected type.
 impl From<Reply> for ApiError {
     fn from(reply: Reply) -> Self {
         match reply {

@@ -13,17 +13,17 @@ use super::caller::Caller;
 use super::error::{ApiError, ApiResult};
 use super::session::{self, Command, Session, command};
 
-/// A search returns once it has this many keys, or has taken this many steps.
+/// A key search returns once it has found this many keys, or has made `MAX_SCAN_STEPS` calls of `SCAN`.
 const KEYS_PER_SEARCH: usize = 100;
 const MAX_SCAN_STEPS: usize = 32;
 
-/// How many keys one step examines if a filter may discard most of them.
+/// The `COUNT` of each `SCAN` call when a pattern or type filter may discard most keys.
 const FILTERED_SCAN_COUNT: usize = 1000;
 
-/// The hexadecimal form of a longer key would not fit into a URL.
+/// The longest key that the console can open. The hexadecimal form of a longer one would not fit into a URL.
 const MAX_KEY_BYTES: usize = 8 << 10;
 
-/// How much of a longer key is listed.
+/// How many bytes are shown of a key that is longer than `MAX_KEY_BYTES`.
 const LONG_KEY_PREFIX_BYTES: usize = 256;
 
 const MAX_GROUPS: usize = 1000;
@@ -48,7 +48,8 @@ pub struct Search {
     cursor: u64,
 }
 
-/// The bodies of changes repeat [`KeyParameters`], because serde cannot deny unknown fields beside flattened ones.
+/// The body of a request to delete a key. It repeats the fields of `KeyParameters`, because serde cannot combine `flatten` with
+/// `deny_unknown_fields`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Deletion {
@@ -65,7 +66,8 @@ pub struct TtlChange {
     db: i64,
     key: Option<String>,
     hex: Option<String>,
-    /// Null removes the expiry. The field is required, so that leaving it out cannot do that by mistake.
+    /// The key's new TTL in milliseconds. JSON null removes the expiry. The field is required, so that leaving it out cannot do
+    /// that by mistake.
     #[serde(deserialize_with = "Option::deserialize")]
     ttl_ms: Option<u64>,
 }
@@ -74,7 +76,7 @@ pub struct TtlChange {
 pub struct Found {
     keys: Vec<Summary>,
     next: Option<String>,
-    /// The size of the database, in the first reply of a search.
+    /// The number of keys in the database. Only the first page of a search has it.
     total: Option<u64>,
 }
 
@@ -96,7 +98,7 @@ pub struct Description {
     groups: Option<Vec<Value>>,
 }
 
-/// A session in a key's database.
+/// A key's name, with a client session that has selected the key's database.
 pub struct OpenKey {
     pub session: Session,
     pub database: Database,
@@ -130,7 +132,7 @@ pub async fn search(caller: Caller, search: Query<Search>) -> ApiResult<Json<Fou
     }
     let keys = summarize(&caller, &mut session, database, &names).await?;
     let size = command!["DBSIZE"];
-    // The size is unknown while a range is not served, which should not hide the keys that were found.
+    // `DBSIZE` fails while any range is unavailable. Return the keys that were found anyway.
     let total = if search.cursor == 0 && caller.may(&size, database) { session.call(size).await.ok() } else { None };
     Ok(Json(Found { keys, next, total: total.as_ref().and_then(session::count) }))
 }
@@ -187,7 +189,8 @@ pub fn no_such_key() -> ApiError {
     ApiError::not_found("the key does not exist")
 }
 
-/// None for a pinned database that has never been used, because any command would create it.
+/// Validates a database number. Returns `None` for a pinned (single-range) database that has never been used, because any command
+/// would create its range.
 fn used_database(caller: &Caller, number: i64) -> ApiResult<Option<Database>> {
     let database = Database::new(number).ok_or_else(|| ApiError::invalid("db must be from 0 to 15"))?;
     let is_unused = caller.node().observed().is_some_and(|published| {
@@ -197,7 +200,7 @@ fn used_database(caller: &Caller, number: i64) -> ApiResult<Option<Database>> {
     Ok((!is_unused).then_some(database))
 }
 
-/// Leaves out the keys that no longer exist, and the facts that the user may not ask for.
+/// Fetches the type, TTL and size of each key. Leaves out keys that no longer exist, and values that the user may not query.
 async fn summarize(
     caller: &Caller,
     session: &mut Session,

@@ -28,7 +28,7 @@ pub struct Limit {
     count: Option<u16>,
 }
 
-/// What the page needs to know besides the replies of commands.
+/// `/api/info`: the logged-in user, whether that is an administrator, the node's version and the replication factor.
 pub async fn info(caller: Caller) -> HttpResponse {
     HttpResponse::Ok().json(json!({
         "user": escape(caller.name()),
@@ -70,7 +70,7 @@ pub async fn hot_keys(caller: Caller, limit: Query<Limit>) -> ApiResult<HttpResp
     report(&caller, command!["MESH", "HOTKEYS"], &limit).await
 }
 
-/// These reports hold users' data, so they go through a session and all its checks.
+/// Fetches the slow log or the hot keys. These contain users' data, so the command goes through a client session and all its checks.
 async fn report(caller: &Caller, mut command: Command, limit: &Limit) -> ApiResult<HttpResponse> {
     command.extend(limit.count.map(|count| count.to_string().into()));
     json_response(caller.session(Database::ZERO).await?.call(command).await?)

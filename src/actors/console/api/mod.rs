@@ -21,7 +21,7 @@ use crate::actors::state::node::Node;
 
 use error::ApiError;
 
-/// The most sessions at once. Each may buffer a large reply.
+/// The most client sessions that the API has open at once. This bounds memory, because each may buffer a large reply.
 const MAX_SESSIONS: usize = 8;
 
 const MAX_BODY_BYTES: usize = 32 << 10;

@@ -12,10 +12,11 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::error::{ApiError, ApiResult};
 
-/// Longer than a command waits for a failover by default, and shorter than the limit for the HTTP response.
+/// How long the console waits for replies: longer than a command waits for a failover by default, and shorter than the timeout of
+/// the HTTP response.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The limit for all replies of one session.
+/// The most bytes of replies that one console session receives in total.
 const MAX_REPLY_BYTES: usize = 32 << 20;
 
 const READ_BYTES: usize = 64 << 10;
@@ -48,7 +49,7 @@ impl Session {
         Ok(self.pipeline(&[command]).await?.remove(0))
     }
 
-    /// Runs commands whose replies are small or few. The first error reply becomes an error.
+    /// Sends several commands at once and returns their replies, which should be small or few. Fails at the first error reply.
     pub async fn pipeline(&mut self, commands: &[Command]) -> ApiResult<Vec<Reply>> {
         timeout(REPLY_TIMEOUT, self.exchange(commands)).await.unwrap_or_else(|_| Err(no_reply()))
     }
@@ -75,7 +76,7 @@ impl Session {
 
     async fn receive(&mut self) -> ApiResult<Reply> {
         loop {
-            // Decoding starts over each time, so it is tried only where a reply can end.
+            // The decoder restarts from the beginning on each call, so call it only when the input ends in CRLF, as a whole reply does.
             if self.input.ends_with(b"\r\n")
                 && let Some(reply) = resp::decode(&mut self.input).map_err(|error| error.reply())?
             {
@@ -108,7 +109,7 @@ pub fn text(reply: Reply) -> ApiResult<String> {
     Ok(String::from_utf8_lossy(&bytes(reply)?).into_owned())
 }
 
-/// None for a null, and for the negative numbers that stand for "none".
+/// The value of an integer reply. `None` for any other reply, and for a negative number, such as the -1 of `PTTL` without an expiry.
 pub fn count(reply: &Reply) -> Option<u64> {
     if let Reply::Integer(number) = reply { u64::try_from(*number).ok() } else { None }
 }
@@ -121,13 +122,13 @@ pub fn strings(reply: Reply) -> ApiResult<Vec<Bytes>> {
     array(reply)?.into_iter().map(bytes).collect()
 }
 
-/// A string and a list of strings, as in a stream entry or a step of a scan.
+/// Splits a reply of the form `[string, [strings]]`, such as a stream entry or a `SCAN` reply.
 pub fn labelled_list(reply: Reply) -> ApiResult<(Bytes, Vec<Bytes>)> {
     let [label, list] = <[Reply; 2]>::try_from(array(reply)?).map_err(Reply::Array)?;
     Ok((bytes(label)?, strings(list)?))
 }
 
-/// The next cursor, unless the scan is complete, and the elements of a step.
+/// Splits a `SCAN` reply into the next cursor (`None` if the scan is complete) and the elements.
 pub fn scan_step(reply: Reply) -> ApiResult<(Option<String>, Vec<Bytes>)> {
     let (cursor, elements) = labelled_list(reply)?;
     Ok(((cursor != "0").then(|| String::from_utf8_lossy(&cursor).into_owned()), elements))

@@ -10,15 +10,15 @@ use super::error::{ApiError, ApiResult};
 use super::keys::{KeyParameters, OpenKey, no_such_key};
 use super::session::{self, command};
 
-/// The size of a page of a string or of one cell.
+/// How many bytes of a string value, or of one long collection element, the console fetches at a time.
 const PAGE_BYTES: usize = 16 << 10;
 
-/// How much of a cell its row shows.
+/// How many bytes of each element, field or value the table of a collection shows.
 const CELL_BYTES: usize = 256;
 
 const MAX_ROWS: u64 = 100;
 
-/// A stream entry's id and its first 100 fields.
+/// The most columns in one row of the table: enough for a stream entry's id and its first 100 field-value pairs.
 const MAX_CELLS: usize = 201;
 
 /// Selects a page. The cursor is a byte offset, an index, a scan cursor or an entry id, depending on the type.
@@ -28,7 +28,7 @@ pub struct Position {
     count: Option<u64>,
 }
 
-/// Selects bytes of one cell in a page.
+/// Selects one cell of a collection's table by row and column, and the byte offset from which to read it.
 #[derive(Deserialize)]
 pub struct CellPosition {
     row: usize,
@@ -56,7 +56,7 @@ struct Row {
 pub struct Excerpt {
     #[serde(flatten)]
     shown: KeyName,
-    /// The length of the whole.
+    /// The length in bytes of the whole string or element, of which `shown` is a part.
     length: usize,
 }
 
@@ -99,7 +99,7 @@ pub async fn page(caller: Caller, key: Query<KeyParameters>, position: Query<Pos
     Ok(Json(Page { kind, rows: rows.iter().map(|cells| Row::new(cells)).collect(), next }))
 }
 
-/// Redis has no command for a part of an element, so this reads the element's page again.
+/// Returns part of one long element of a collection. Redis has no command for that, so this reads the element's whole page again.
 pub async fn element(
     caller: Caller,
     key: Query<KeyParameters>,
@@ -148,7 +148,7 @@ async fn scanned_rows(key: &mut OpenKey, scan: &str, width: usize, position: &Po
     Ok((elements.chunks(width).map(<[Bytes]>::to_vec).collect(), next))
 }
 
-/// Field and value, then the field's TTL in milliseconds if it has one.
+/// One page of a hash. Each row has a field and its value, then the field's TTL in milliseconds if it has one.
 async fn hash_rows(caller: &Caller, key: &mut OpenKey, position: &Position) -> ApiResult<Rows> {
     let (mut rows, next) = scanned_rows(key, "HSCAN", 2, position).await?;
     let mut ttls = command!["HPTTL", key.name, "FIELDS", rows.len().to_string()];
@@ -161,7 +161,7 @@ async fn hash_rows(caller: &Caller, key: &mut OpenKey, position: &Position) -> A
     Ok((rows, next))
 }
 
-/// The index and the element, then one more cell for each option.
+/// One page of a list or sorted set. Each row has the index and the element, then the score if `options` is `WITHSCORES`.
 async fn indexed_rows(key: &mut OpenKey, range: &str, options: &[Bytes], position: &Position) -> ApiResult<Rows> {
     let (start, end) = position.index().map(|start| (start, start + position.count()))?;
     let command = [&command![range, key.name, start.to_string(), (end - 1).to_string()], options].concat();
@@ -172,7 +172,7 @@ async fn indexed_rows(key: &mut OpenKey, range: &str, options: &[Bytes], positio
     Ok((rows, (session::count(&length) > Some(end)).then(|| end.to_string())))
 }
 
-/// The id, then fields and values. The newest entry comes first.
+/// One page of a stream, newest entry first. Each row has the entry's id, then its fields and values.
 async fn stream_rows(key: &mut OpenKey, position: &Position) -> ApiResult<Rows> {
     let end = position.cursor.as_ref().map_or("+".into(), |id| format!("({id}"));
     let range = command!["XREVRANGE", key.name, end, "-", "COUNT", position.count().to_string()];

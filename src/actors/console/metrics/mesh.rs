@@ -43,7 +43,7 @@ fn durability(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Resu
     out.flag("archive_failing", "1 if the archive cannot be written.", facts.archive_failing)
 }
 
-/// The longest of the workers' times, in seconds.
+/// The maximum of a per-worker millisecond gauge over all workers, in seconds.
 fn longest_s(node: &Node, milliseconds: fn(&WorkerStats) -> &AtomicU64) -> f64 {
     let longest = node.stats.iter().map(|stats| milliseconds(stats).load(Ordering::Relaxed)).max();
     longest.unwrap_or_default() as f64 / 1000.0

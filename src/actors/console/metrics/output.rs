@@ -6,7 +6,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeCounterValue, EncodeG
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 
-/// One histogram of a family.
+/// The data of one Prometheus histogram, such as the latencies of one command.
 pub struct Histogram {
     pub sum: f64,
     /// Upper bounds with counts that are not cumulative. The last bound is infinite.
@@ -29,7 +29,7 @@ impl Output<'_> {
         ConstCounter::new(value).encode(self.0.encode_descriptor(name, help, None, MetricType::Counter)?)
     }
 
-    /// A constant 1 whose labels carry the information.
+    /// Writes a Prometheus info metric: a gauge with the constant value 1, whose labels carry the information.
     pub fn info(&mut self, name: &str, help: &str, labels: &[(&str, &str)]) -> fmt::Result {
         self.0.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_family(&labels)?.encode_gauge(&1_u32)
     }

@@ -23,7 +23,7 @@ impl Counter {
     }
 }
 
-/// The number of calls is the sum of `buckets` and `untimed`.
+/// The statistics of one command. Its number of calls is the sum of `buckets` and `untimed` (calls from scripts).
 #[repr(C)]
 struct CommandCounters {
     total_ns: Counter,
@@ -33,15 +33,15 @@ struct CommandCounters {
     failed: Counter,
 }
 
-/// It shares no cache line with that of another worker.
+/// The command statistics of one worker. Aligned so that it shares no cache line with those of another worker.
 #[repr(align(128))]
 pub struct WorkerActivity {
-    /// By [`CommandId`]. Allocated at a command's first use.
+    /// The counters of each command, indexed by `CommandId`. Allocated at a command's first use.
     commands: Box<[OnceLock<Box<CommandCounters>>]>,
     hits: Counter,
     misses: Counter,
     pub hot_keys: Mutex<HotKeys>,
-    /// A recent copy of the store's counts.
+    /// How many commands the store has run, indexed by range. Copied from the store at each health check.
     pub commands_by_range: Mutex<Vec<u64>>,
 }
 
@@ -58,7 +58,7 @@ impl Default for WorkerActivity {
 }
 
 impl WorkerActivity {
-    /// Counts calls that ended alike, and took `nanos` each.
+    /// Counts `calls` calls of a command that had the same outcome and took `nanos` each.
     #[inline]
     pub fn count(&self, id: CommandId, outcome: Outcome, calls: u64, nanos: u64) {
         let counters = self.counters(id);
@@ -71,7 +71,7 @@ impl WorkerActivity {
         counters.buckets[Histogram::bucket(nanos)].add(calls);
     }
 
-    /// Counts the calls of a script, whose time is the script's.
+    /// Counts the calls of a command from inside scripts. They are not timed, because their time counts toward the script.
     pub fn count_script_calls(&self, id: CommandId, calls: ScriptCalls) {
         let counters = self.counters(id);
         counters.untimed.add(calls.calls);

@@ -1,7 +1,8 @@
 //! Estimates the most used keys of one worker from samples, in fixed memory.
 //!
-//! A key's hash selects a set of a few entries. A key that is not in its set wears down the weakest entry, and replaces it at zero
-//! (after Misra and Gries). So a rate is never overestimated beyond the noise of sampling. All counts decay exponentially.
+//! A key's hash selects a set of a few entries. A key that is not in its set lowers the set's smallest count, and takes over that entry
+//! when the count reaches zero (after Misra and Gries). So a rate is never overestimated beyond the noise of sampling. All counts
+//! decay exponentially.
 
 use std::hash::BuildHasher;
 
@@ -15,12 +16,12 @@ const ENTRIES_PER_SET: usize = 8;
 /// Counts decay by a factor of e in this many seconds.
 const DECAY_SECONDS: f64 = 5.0;
 
-/// A key with a lower count is not reported. One command stays above it for about ten seconds.
+/// A key whose decayed count is lower is not reported. A key that was used once stays above this for about ten seconds.
 const MIN_COUNT: f64 = 0.125;
 
 #[derive(Clone, Copy, Default)]
 struct Entry {
-    /// Of the database and the key.
+    /// The hash of the database number and the key.
     hash: u64,
     count: f64,
 }
@@ -34,7 +35,7 @@ struct Name {
 
 pub struct HotKeys {
     entries: Box<[Entry]>,
-    /// Apart from the entries, so that a search touches little memory.
+    /// The key of each entry, at the same index. Stored apart from `entries`, so that a lookup touches little memory.
     names: Box<[Name]>,
     decayed_at: Instant,
 }

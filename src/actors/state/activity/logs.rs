@@ -1,4 +1,4 @@
-//! A node's command logs and latency spikes, with their parameters. The lock is taken only for what crosses a threshold.
+//! A node's slow log, large-request and large-reply logs, and latency events. The lock is taken only when a threshold is crossed.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,9 +10,9 @@ use crate::actors::runtime::sync::lock;
 
 #[derive(Default)]
 pub struct Logs {
-    /// The lower of the thresholds of the slow log and of the latency events.
+    /// The lower of the slow log's and the latency monitor's thresholds, in nanoseconds. A faster command skips the lock.
     notable_ns: AtomicU64,
-    /// The lower of the thresholds of the other two logs.
+    /// The lower of the large-request and large-reply logs' thresholds. A smaller command skips the lock.
     notable_bytes: AtomicU64,
     state: Mutex<State>,
 }
@@ -66,7 +66,8 @@ impl Logs {
         bytes as u64 >= self.notable_bytes.load(Ordering::Relaxed)
     }
 
-    /// Adds a command to each log whose threshold it reaches. `nanos` is None if its time is recorded under another entry.
+    /// Adds a command to each log whose threshold it reaches. `sizes` are the request and reply bytes. `nanos` is `None` if the time is
+    /// logged elsewhere, as that of `EXEC` is under its queued commands.
     pub fn record_command(&self, entry: &LogEntry, event: LatencyEvent, nanos: Option<u64>, sizes: [usize; 2]) {
         let state = &mut *lock(&self.state);
         nanos.into_iter().for_each(|nanos| state.record_latency(event, entry.at_ms, nanos));

@@ -9,10 +9,10 @@ pub struct TransactionCounters {
     pub committed: AtomicU64,
     pub aborted: AtomicU64,
     pub uncertain: AtomicU64,
-    /// The sum of their ranges.
+    /// The number of ranges that each transaction touched, summed over all transactions.
     pub ranges: AtomicU64,
     pub restarts: AtomicU64,
-    /// Their requests that have waited for a lock.
+    /// How many requests of cross-range transactions had to wait for a lock.
     pub waits: AtomicU64,
     pub waited_us: AtomicU64,
 }

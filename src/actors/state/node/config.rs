@@ -23,7 +23,7 @@ impl Node {
         settings
     }
 
-    /// Applies the limits of clients and logs, and logs each of this node's settings that the mesh overrides.
+    /// Applies the `CONFIG SET` values for client limits and command logs, and logs each local setting that they override.
     pub(super) fn apply_config(&self, config: &RuntimeConfig) {
         self.server.apply_client_limits(&self.settings, config);
         self.activity.logs.configure(keyval_settings::statistics(&self.settings).with(config));

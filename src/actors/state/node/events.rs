@@ -22,7 +22,8 @@ pub struct MeshCounters {
 }
 
 impl MeshCounters {
-    /// The first publication of a process has no predecessor, so the log that it replays at startup is not counted.
+    /// Counts the failovers and range moves between two successive dictionaries. A process's first dictionary has no predecessor, so
+    /// the log that it replays at startup is not counted.
     pub(super) fn count(&self, previous: &Published, published: &Published) {
         if Arc::ptr_eq(&previous.dictionary, &published.dictionary) {
             return;
@@ -40,7 +41,7 @@ impl MeshCounters {
 }
 
 impl Node {
-    /// Logs an event of the election machine, which adds its own events to the history.
+    /// Logs an event and keeps it in this node's event log. It is not submitted to the replicated history; see `observe_event`.
     pub fn record_event(&self, event: Event) {
         use EventKind::{ClockSkew, CommanderLost, NodeLost, NodeSuspect, RangesLost};
         let (term, version, text) = (event.term.0, event.version.0, &event.text);
@@ -52,7 +53,7 @@ impl Node {
         self.event_recorded.notify_waiters();
     }
 
-    /// Logs an event of another machine, and passes it on for the history.
+    /// Logs an event that this node has observed, and submits it to the election actor for the mesh's replicated history.
     pub fn observe_event(&self, event: Event) {
         if let Some(election) = self.election() {
             offer(election, election::Input::Observe(event.clone()));

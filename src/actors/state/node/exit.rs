@@ -26,11 +26,11 @@ pub(super) struct Lifecycle {
     stopping: AtomicBool,
     /// This node has asked to leave the roster.
     leaving: AtomicBool,
-    /// The roster has listed this incarnation.
+    /// Whether the roster has listed this run (incarnation) of the node.
     admitted: AtomicBool,
     /// Whether this node was draining when it was last seen on the roster.
     draining: AtomicBool,
-    /// Whether it had handed over all its ranges by then.
+    /// Whether this node had handed over all its ranges when it was last seen on the roster.
     drained: AtomicBool,
     /// The final flush of the archive has failed.
     unflushed: AtomicBool,
@@ -49,7 +49,7 @@ impl Node {
         self.lifecycle.closing.load(Ordering::SeqCst)
     }
 
-    /// From now on the process does not restart in place.
+    /// Records that the process was asked to stop, so that it no longer restarts in place.
     pub fn mark_stopping(&self) {
         self.lifecycle.stopping.store(true, Ordering::SeqCst);
     }
@@ -58,12 +58,12 @@ impl Node {
         self.lifecycle.stopping.load(Ordering::SeqCst)
     }
 
-    /// From now on, removal from the roster is expected and not an error.
+    /// Records that this node has asked to leave, so that its removal from the roster is not treated as an error.
     pub fn mark_leaving(&self) {
         self.lifecycle.leaving.store(true, Ordering::SeqCst);
     }
 
-    /// From now on the process exits with a failure, unless it has handed over all its ranges.
+    /// Records that the final archive flush failed. The process then exits with a failure, unless it has handed over all its ranges.
     pub fn mark_unflushed(&self) {
         self.lifecycle.unflushed.store(true, Ordering::SeqCst);
     }
@@ -72,7 +72,7 @@ impl Node {
         if let Some(member) = dictionary.member(self.me.id) {
             self.lifecycle.draining.store(member.drains, Ordering::SeqCst);
             self.lifecycle.drained.store(member.drains && !dictionary.depends_on(member), Ordering::SeqCst);
-            // Last, so that a thread that sees the admission also sees the drain mark.
+            // Set `admitted` last, so that a thread that sees it also sees the current value of `draining`.
             self.lifecycle.admitted.fetch_or(member.node.incarnation == self.me.incarnation, Ordering::SeqCst);
         }
     }
@@ -91,8 +91,8 @@ impl Node {
         }
     }
 
-    /// After a quick restart, a peer may still count the previous incarnation as alive. Only refusals that persist
-    /// prove a duplicate.
+    /// Exits if peers keep reporting that this node's id is in use. One refusal proves nothing: after a quick restart, a peer may
+    /// still count this node's previous process as alive.
     fn on_duplicate_id(&self, refusal: &PeerRefusal) {
         let now = self.now().instant;
         let mut first = lock(&self.lifecycle.duplicate_since);
@@ -136,7 +136,7 @@ impl Node {
         }
     }
 
-    /// Exits after the log has reported this node's removal.
+    /// Exits or rejoins after the Raft log has reported this node's removal from the roster.
     pub fn exit_removed(&self, reason: impl Into<String>) {
         let has_expired =
             self.published().is_some_and(|published| published.dictionary.expired().contains(&self.me.id));
@@ -164,8 +164,9 @@ impl Node {
         }
     }
 
-    /// A drop ends a running process, and only a later start may undo it. A restart in place does not count, because the first step of
-    /// a drop causes one.
+    /// Whether a removed node may come back as a new one. It may if the mesh removed it for a long absence (`has_expired`). After an
+    /// operator's drop it needs `node.rejoin_after_drop` and a fresh start. A restart in place does not count, because dropping a
+    /// running node causes one.
     fn may_rejoin(&self, has_expired: bool) -> bool {
         let was_running =
             self.lifecycle.admitted.load(Ordering::SeqCst) || std::env::var_os(RESTARTED_IN_PLACE).is_some();
@@ -173,7 +174,7 @@ impl Node {
         (has_expired || may_undo_drop) && !self.expects_removal()
     }
 
-    /// A node that is stopping rejoins at its next start instead.
+    /// Restarts the process as a new node. If the node is already stopping, that happens at its next start instead.
     fn rejoin(&self, has_expired: bool) {
         let reason = if has_expired {
             "the mesh removed this node while it was absent"

@@ -71,25 +71,25 @@ impl Node {
         self.follow_users();
     }
 
-    /// The state that clients and operators see: the adopted one, corrected by what this node observes of its peers.
+    /// The mesh state that clients and operators see: the one that routers use, with the peers that this node misses marked as suspect.
     pub fn observed(&self) -> Option<Arc<Published>> {
         let observed = read(&self.view.observed).clone();
         observed.or_else(|| self.published())
     }
 
-    /// The state that stores and routers use. It may name a commander that this node knows from
-    /// heartbeats and not yet from the log.
+    /// The mesh state that stores and routers use. It may name a commander that this node knows from heartbeats and not yet from the
+    /// Raft log.
     pub fn adopted(&self) -> Option<Arc<Published>> {
         let adopted = read(&self.view.adopted).clone();
         adopted.or_else(|| self.published())
     }
 
-    /// Completes at the first change of the published or adopted state after this call.
+    /// Completes the next time that this node's view of the mesh (`published` or `adopted`) changes.
     pub fn changed(&self) -> Notified<'_> {
         self.view.changed.notified()
     }
 
-    /// Waits until `condition` holds, checking it after every change of the published or adopted state.
+    /// Waits until `condition` holds, checking it after every change of this node's view of the mesh.
     pub async fn wait_until(&self, condition: impl Fn(&Self) -> bool) {
         loop {
             let changed = self.changed();

@@ -64,7 +64,7 @@ pub struct Node {
     pub connections: ConnectionTable,
     pub lost_peers: LostPeers,
     pub transfers: TransferTracker,
-    /// One per worker.
+    /// One counter per worker, through which the control thread notices a long-running store operation.
     pub steps: Vec<StepCounter>,
     pub clients: Clients,
     pub users: NodeUsers,
@@ -72,11 +72,11 @@ pub struct Node {
     pub pubsub: Arc<PubSub>,
     pub sentinel: SentinelQueries,
     pub server: ServerState,
-    /// One per worker.
+    /// The key, memory and replication counters of each worker.
     pub stats: Vec<WorkerStats>,
     pub activity: NodeActivity,
     pub health: Health,
-    /// None if the node has no certificate.
+    /// The TLS certificate and configuration. `None` if TLS is off.
     pub tls: Option<Arc<Tls>>,
     /// Recent events, for operators.
     pub events: Mutex<EventLog>,
@@ -146,7 +146,7 @@ impl Node {
         self.environment.now()
     }
 
-    /// Suspends the deadlines of commands that depend on this node, if a message of this size counts as large.
+    /// Records progress with a message of this size. If it is large, the timeouts of commands that wait for this node are suspended.
     #[inline]
     pub fn record_progress(&self, message_bytes: usize) {
         self.transfers.record_progress(message_bytes, || self.now().instant);

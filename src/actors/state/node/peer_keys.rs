@@ -18,9 +18,9 @@ use super::Node;
 
 pub(super) struct PeerKeys {
     of_password: Option<PeerKey>,
-    /// The stored key as found in the journal, for the time until the log has been applied.
+    /// The mesh's peer authentication key as read from the journal at startup. Used until the Raft log has been applied.
     recovered: OnceLock<PeerKey>,
-    /// A peer has reported that the mesh requires keys, which a node without a dictionary cannot know otherwise.
+    /// Whether the mesh is known to require peer authentication keys. A node without a dictionary learns this from a handshake.
     is_demanded: AtomicBool,
 }
 
@@ -38,24 +38,26 @@ impl Node {
         let _ = self.peer_keys.recovered.set(key);
     }
 
-    /// Records the outcome of an outbound handshake.
+    /// Records whether the peer reported in the handshake that its mesh requires authentication keys.
     pub fn note_key_demand(&self, peer: &Peer) {
         self.peer_keys.is_demanded.fetch_or(peer.requires_key, Ordering::SeqCst);
     }
 
-    /// Requires a key although the feature level is unknown, because the node stopped before it had stored any of the mesh's state.
+    /// Requires peers to prove an authentication key. For a restarted node that has stored none of the mesh's state, and so cannot
+    /// tell from the feature level whether keys are required.
     pub fn demand_peer_key(&self) {
         self.peer_keys.is_demanded.store(true, Ordering::SeqCst);
     }
 
-    /// Whether a node that could prove this node's password has not. This node must not join its mesh.
+    /// Whether the peer failed to prove this node's `client.password` although its release supports that. This node must then not
+    /// join the peer's mesh.
     pub fn lacks_password(&self, peer: &Peer) -> bool {
         self.peer_keys.of_password.is_some()
             && !peer.shares_key
             && peer.version >= FeatureLevel::SECURITY.protocol_version()
     }
 
-    /// The keys that this node proves and accepts.
+    /// The authentication keys that this node proves and accepts in peer handshakes. None are used if `mesh.secret` is set.
     pub(super) fn peer_keys(&self) -> Vec<PeerKey> {
         if self.settings.mesh.secret.is_set() {
             return Vec::new();
@@ -72,8 +74,8 @@ impl Node {
                 || is_demanded.load(Ordering::SeqCst))
     }
 
-    /// Completes when a connection that proved no key must close. A member with another password, or none, gets time to receive the
-    /// stored key over it first.
+    /// Completes when a peer connection that proved no authentication key must be closed. A member with another password, or none,
+    /// first gets time to receive the mesh's key over that connection.
     pub async fn key_overdue(&self, shares_key: bool) {
         if shares_key || self.peer_keys.of_password.is_none() {
             return pending().await;

@@ -24,8 +24,8 @@ impl Node {
         if self.offer_to_control_plane(to, self.me.incarnation, message) { Ok(()) } else { Err(SendError::Full) }
     }
 
-    /// Passes a message of the control lane to its actor. Returns false if the actor's mailbox is full
-    /// or the actor has not started.
+    /// Passes a control plane message (election, heartbeat, ownership or monitoring) to its actor. Returns false if the actor's
+    /// mailbox is full or the actor has not started.
     pub fn offer_to_control_plane(&self, from: NodeId, incarnation: Incarnation, message: PeerMessage) -> bool {
         match message {
             PeerMessage::Election(message) => {
@@ -67,7 +67,7 @@ impl Node {
         (self.timing().failure_timeout * 4).max(Duration::from_secs(1))
     }
 
-    /// The state against which a handshake is checked.
+    /// This node's identity, secrets and roster, against which a peer handshake is checked.
     pub fn known(&self) -> LocalState {
         let published = self.published();
         let dictionary = published.as_ref().map(|published| &published.dictionary);

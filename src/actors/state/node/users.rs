@@ -1,4 +1,4 @@
-//! Follows the users in the node's view of the mesh.
+//! Tracks the ACL users in the node's view of the mesh, and tells the sessions when they change.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ impl Node {
         self.identity.password.as_deref()
     }
 
-    /// Whether this node has an ACL file that the mesh should start with.
+    /// Whether this node has an ACL file that is still to be loaded, because the mesh has never had users.
     pub fn awaits_acl_file(&self, dictionary: &Dictionary) -> bool {
         let can_store = dictionary.feature_level() >= FeatureLevel::SECURITY;
         can_store && dictionary.users.is_unused() && !self.settings.acl.file.is_empty()
@@ -40,7 +40,8 @@ impl Node {
         }
     }
 
-    /// The admission of this incarnation is committed after every change from before its start.
+    /// How up to date the dictionary's users are. They are current once it lists this run of the node, because that admission was
+    /// committed after every change made before the process started.
     fn knowledge_from(&self, dictionary: &Dictionary) -> Knowledge {
         match dictionary.roster.get(&self.me.id) {
             _ if self.awaits_acl_file(dictionary) => Knowledge::Unknown,

@@ -1,6 +1,7 @@
 //! Counts the commands of a transaction. They run in one step, so they share the time of `EXEC`.
 //!
-//! If some are not cheap, only those share it. `EXEC` itself is logged if it is slow and no share is.
+//! If the transaction has expensive commands, only those share the time. If `EXEC` is slow but no single share is, the slow log
+//! shows `EXEC` itself.
 
 use bytes::Bytes;
 use keyval_commands::statistics::{Excerpt, request_bytes};
@@ -43,7 +44,8 @@ impl Queued {
 }
 
 impl Session {
-    /// Counts the commands that `EXEC` has run, and shares the blame among them if there is any. Returns the blame of `EXEC`.
+    /// Counts the commands that `EXEC` has run, and divides its latency and its slow-log time (`blame_ns`) among them. Returns the
+    /// slow-log time of `EXEC` itself, which is `None` if the shares are slow enough to be logged in its place.
     pub(super) fn record_queued(
         &self,
         queued: &[Queued],

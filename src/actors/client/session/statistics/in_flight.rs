@@ -1,9 +1,9 @@
-//! Follows a parsed command from its dispatch to its reply, and a direct write until it is replicated.
+//! Times a command from its dispatch to its reply, and a write on this worker's store until it is replicated.
 //!
 //! A command that is dispatched again restarts, so it is counted once. The time in which a command is blocked does not count.
 //!
-//! Of the commands that wait in the batch, each one that is not cheap is blamed for its whole wait. A cheap one is blamed only if all
-//! are cheap, and only for the time since the reply before it.
+//! Pipelined commands wait together, so the slow log has to guess which caused the wait. Each expensive command is charged its whole
+//! wait. A cheap one is charged only if all are cheap, and only the time since the reply before it.
 
 use std::cell::RefCell;
 use std::sync::LazyLock;
@@ -30,7 +30,7 @@ const MAX_SPARES: usize = 128;
 const MAX_SPARE_BYTES: usize = 64 << 10;
 
 thread_local! {
-    /// So that an idle connection holds no memory, and a busy one allocates none.
+    /// Unused `InFlight` records, pooled so that an idle connection holds none and a busy one allocates none.
     #[expect(clippy::vec_box, reason = "the boxes themselves are reused")]
     static SPARES: RefCell<Vec<Box<InFlight>>> = const { RefCell::new(Vec::new()) };
 }
@@ -40,12 +40,12 @@ thread_local! {
 pub struct InFlight {
     /// The command that is being dispatched, or that the session is suspended for.
     current: Option<Current>,
-    /// The commands with a place in the batch.
+    /// The commands that wait in the session's batch for their replies.
     waiting: Vec<Command>,
     excerpts: Vec<u8>,
-    /// When the waiting commands were submitted. None until then.
+    /// When the session finished sending off the commands in `waiting`. `None` until then.
     submitted: Option<Instant>,
-    /// When one of them last got its reply.
+    /// When a command in `waiting` last got its reply.
     last_reply: Instant,
 }
 
@@ -54,24 +54,24 @@ struct Command {
     request_bytes: usize,
     excerpt: Excerpt,
     place: u32,
-    /// None while its time does not count.
+    /// When the command's timer was last started. `None` while the timer is stopped, as for a blocked or queued command.
     started: Option<Instant>,
-    /// Its time before it began to wait, or before `started`.
+    /// The nanoseconds that the command took before it began to wait for its reply, or before its timer was last stopped.
     own_ns: u64,
-    /// The commands of its transaction, if it is `EXEC`.
+    /// For `EXEC`, the commands of the transaction.
     queued: Option<Box<[Queued]>>,
-    /// Present if it ran as a cross-range transaction.
+    /// The coordinator's statistics, if the command ran as a cross-range transaction.
     report: Option<Box<Report>>,
 }
 
 struct Current {
     command: Command,
-    /// It may wait for as long as it likes, as `WAIT` and `MESH FOLLOW` do.
+    /// The command waits by design, as `WAIT` and `MESH FOLLOW` do, so its waiting time is not counted.
     is_open_ended: bool,
-    /// It is sent to a transaction's queue, and counted with `EXEC`.
+    /// The command is only being queued after `MULTI`. It is counted when `EXEC` runs it.
     is_queued: bool,
     is_refused: bool,
-    /// What monitors see of it, until that is sent.
+    /// The command's `MONITOR` lines, until they are sent.
     lines: Vec<Bytes>,
 }
 
@@ -81,7 +81,7 @@ impl Session {
         self.in_flight.get_or_insert_with(|| SPARES.with_borrow_mut(Vec::pop).unwrap_or_default())
     }
 
-    /// Keeps `in_flight` if it has commands, and else gives it to the thread.
+    /// Keeps `in_flight` in the session if it still tracks commands, and otherwise returns it to the thread's pool.
     fn keep_in_flight(&mut self, mut in_flight: Box<InFlight>) {
         if in_flight.current.is_some() || !in_flight.waiting.is_empty() {
             self.in_flight = Some(in_flight);
@@ -91,7 +91,7 @@ impl Session {
         }
     }
 
-    /// Follows a direct write, which has run for `own_ns`.
+    /// Starts timing a write that has run on this worker's store for `own_ns`, and now waits for replication.
     #[inline]
     pub(super) fn track_write(
         &mut self,
@@ -115,7 +115,7 @@ impl Session {
         in_flight.submitted = None;
     }
 
-    /// Precedes the dispatch of an admitted command.
+    /// Starts timing a command. Call it just before the command is dispatched.
     pub(in super::super) fn begin_command(&mut self, spec: &'static Spec, arguments: &[Bytes]) {
         let is_exec = spec.name == "exec";
         let is_queued = self.transaction.queues(spec) && !is_exec && spec.name != "discard";
@@ -136,7 +136,7 @@ impl Session {
         self.in_flight().current = Some(Current { command, is_open_ended, is_queued, is_refused: false, lines });
     }
 
-    /// Counts the `MULTI` of a transaction that has run directly, and makes its `EXEC` the current command.
+    /// For a transaction that ran whole on this worker's store: counts its `MULTI`, and starts timing its `EXEC`.
     pub(in super::super) fn begin_direct_exec(
         &mut self,
         transaction: DirectTransaction<'_>,
@@ -164,12 +164,12 @@ impl Session {
             Some(Current { command, is_open_ended: false, is_queued: false, is_refused: false, lines: Vec::new() });
     }
 
-    /// The reply to the current command will be a refusal.
+    /// Marks the command being dispatched as refused, so that it is counted as rejected rather than failed.
     pub(in super::super) fn note_refusal(&mut self) {
         self.current().into_iter().for_each(|current| current.is_refused = true);
     }
 
-    /// Stops or restarts the time of the current command.
+    /// Stops the current command's timer while the command is blocked, and restarts it afterwards.
     pub(in super::super) fn note_blocked(&mut self, is_blocked: bool) {
         let now = self.node.environment.instant();
         let Some(Current { command, .. }) = self.current() else { return };
@@ -181,7 +181,7 @@ impl Session {
         self.in_flight.as_mut()?.current.as_mut()
     }
 
-    /// Follows a dispatch, whether or not the command has replied.
+    /// Updates the statistics after a command has been dispatched: counts it if it has finished, or keeps timing it while it waits.
     pub(in super::super) fn after_dispatch(&mut self) {
         let next_place = self.batch.next_place();
         let Some(place) = self.current().map(|current| current.command.place) else { return };
@@ -207,14 +207,14 @@ impl Session {
         }
     }
 
-    /// The current command will be dispatched again.
+    /// Stops timing the current command without counting it, because it will be dispatched again.
     pub(in super::super) fn forget_command(&mut self) {
         let Some(mut in_flight) = self.in_flight.take() else { return };
         in_flight.current = None;
         self.keep_in_flight(in_flight);
     }
 
-    /// Counts the current command, if there is one. Its reply is None if it has none, or if that is dropped.
+    /// Counts the command being dispatched, if any. `reply` is `None` if the command has no reply, or if the reply is dropped.
     #[inline]
     pub(in super::super) fn end_command(&mut self, reply: Option<&Reply>) {
         if let Some(current) = self.in_flight.as_mut().and_then(|in_flight| in_flight.current.take())
@@ -235,13 +235,14 @@ impl Session {
         if is_queued {
             return;
         }
-        // The commands of a transaction that was aborted have not run.
+        // If `EXEC` was aborted, its queued commands have not run, so `MONITOR` shows only the last line, that of `EXEC`.
         let is_aborted = command.queued.is_some() && !matches!(reply, Some(Reply::Array(_)));
         self.show_to_monitors(&lines[if is_aborted { lines.len().saturating_sub(1) } else { 0 }..]);
         self.record_command(&command, reply.map_or(Known::Encoded(0), Known::Value), (nanos, nanos), excerpts);
     }
 
-    /// The waiting commands are on their way. The time before that was spent on the commands after them.
+    /// Records when the waiting commands were sent off. The slow log charges their wait only from here, because the time before was
+    /// spent on dispatching later commands of the pipeline.
     #[inline]
     pub(in super::super) fn note_submitted(&mut self) {
         if let Some(in_flight) = self.in_flight.as_mut().filter(|it| it.submitted.is_none() && !it.waiting.is_empty()) {
@@ -249,7 +250,7 @@ impl Session {
         }
     }
 
-    /// Counts the waiting commands whose replies are known. It must precede the writing of those replies.
+    /// Counts the waiting commands whose replies have arrived. Call it before writing the replies, which removes them from the batch.
     #[inline]
     pub(in super::super) fn record_replies(&mut self) {
         if let Some(mut in_flight) = self.in_flight.take() {
@@ -315,7 +316,7 @@ impl Session {
     }
 }
 
-/// The last argument of a cross-range transaction in the logs.
+/// Formats a cross-range transaction's statistics, which are appended to its slow log entry as an extra argument.
 fn describe(Report { ranges, restarts, waits, waited, .. }: &Report) -> Bytes {
     format!("(cross-range: ranges={ranges} restarts={restarts} lock_waits={waits} waited_us={})", waited.as_micros())
         .into()

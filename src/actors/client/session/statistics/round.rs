@@ -1,6 +1,7 @@
-//! Times bundled commands. Each has the latency of its round, and is blamed for the time that its worker measured.
+//! Times the commands that were bundled and sent together to other workers and nodes. Each one's latency is the whole round trip,
+//! but the slow log charges it only the execution time that its worker measured.
 //!
-//! The rest of the round's time went into queues and replication. One command is blamed for it: the first write, or else the first.
+//! The rest of the round trip went into queues and replication. It is charged to the first write, or else to the first command.
 
 use bytes::BytesMut;
 use keyval_commands::statistics::Excerpt;
@@ -12,20 +13,20 @@ use super::{Measurement, Session, Summary, nanos_between};
 use crate::actors::store::bundle::{Bundle, Cost};
 use crate::actors::store::meter::Metered;
 
-/// A command of a round.
+/// A command that was bundled for another worker or node, as the statistics need it.
 #[derive(Clone, Copy, Debug)]
 pub struct Sent {
     pub command: Metered,
-    /// Its position and length in the round's input.
+    /// The command's byte offset in the input that was bundled.
     pub start: u32,
     pub length: u32,
 }
 
-/// A round that has ended.
+/// The times of commands that were sent together to other workers and nodes, once their replies are back.
 pub struct RoundTimes {
     input: BytesMut,
     latency_ns: u64,
-    /// The position of the command that is blamed for `unexplained_ns`.
+    /// The byte offset of the command to which the slow log charges `unexplained_ns`, the time spent in queues and replication.
     culprit: u32,
     unexplained_ns: u64,
 }
@@ -48,14 +49,14 @@ impl RoundTimes {
         }
     }
 
-    /// The commands of the round.
+    /// The raw bytes of all the commands that were sent together.
     pub fn input(&self) -> &[u8] {
         &self.input
     }
 }
 
 impl Session {
-    /// Counts a command whose reply came from bundles.
+    /// Counts a command that was sent to a worker or node as part of a bundle.
     #[inline]
     pub(in super::super) fn record_bundled(&self, round: &RoundTimes, sent: Sent, reply: Summary, cost: Cost) {
         self.worker.activity().count_lookups(cost.lookups);

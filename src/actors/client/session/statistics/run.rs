@@ -1,4 +1,5 @@
-//! Times direct commands. Consecutive cheap ones share one clock reading and its time. Any other is timed alone.
+//! Times the commands that run straight on this worker's store. To save clock reads, consecutive cheap commands are timed together
+//! and each gets the average. Any other command is timed alone.
 
 use keyval_commands::statistics::{CommandId, Excerpt, Outcome, ReplyKind};
 use keyval_engine::commands::Call;
@@ -11,12 +12,12 @@ use crate::actors::store::meter::Metered;
 
 type Arguments<'a> = &'a [&'a [u8]];
 
-/// The direct commands since the last clock reading.
+/// The commands that have run on this worker's store since the clock was last read. They are timed together.
 pub struct Run<'a> {
     since: Instant,
     /// The cheap commands that have succeeded, and are not counted yet.
     calls: SmallVec<[(CommandId, Arguments<'a>); PREFETCH_GROUP]>,
-    /// The number of other commands that share the time.
+    /// How many commands besides those in `calls` have run since `since`. The elapsed time is averaged over both.
     others: u64,
 }
 
@@ -28,7 +29,7 @@ impl Run<'_> {
 }
 
 impl Session {
-    /// Precedes a direct call.
+    /// Call before a command runs on this worker's store. An expensive one is timed alone, so the commands before it are counted now.
     #[inline(always)]
     pub(in super::super) fn begin_direct(&self, call: Call<'_>, run: &mut Run<'_>) -> Metered {
         let command = self.worker.metered(call.command, call.args.len());
@@ -38,7 +39,7 @@ impl Session {
         command
     }
 
-    /// Follows a direct call that has replied.
+    /// Records a command that has run on this worker's store and replied at once.
     #[inline(always)]
     pub(in super::super) fn end_direct<'a>(
         &self,
@@ -57,7 +58,7 @@ impl Session {
         self.record(measurement, || Excerpt::logged(call.args.0));
     }
 
-    /// Follows a direct write whose reply will come at this place of the batch.
+    /// Records a write that has run on this worker's store, and whose reply will arrive at position `place` of the batch.
     #[inline(always)]
     pub(in super::super) fn await_direct(
         &mut self,
@@ -71,7 +72,7 @@ impl Session {
         self.track_write((command, call.args.0, request_bytes), place, started, own_ns);
     }
 
-    /// Counts the commands of the run. Returns the time at which it ended.
+    /// Counts the commands executed since the clock was last read, if any. Returns the latest clock reading.
     #[inline]
     pub(in super::super) fn end_run(&self, run: &mut Run<'_>) -> Instant {
         if !run.calls.is_empty() || run.others > 0 {
@@ -80,7 +81,7 @@ impl Session {
         run.since
     }
 
-    /// Counts the commands of the run, and begins the next. Returns the nanoseconds that each command took on average.
+    /// Reads the clock, counts the commands executed since the last reading, and resets `run`. Returns their average nanoseconds.
     fn read_clock(&self, run: &mut Run<'_>) -> u64 {
         let now = self.node.environment.instant();
         let nanos = nanos_between(run.since, now) / (run.calls.len() as u64 + run.others);
