@@ -188,10 +188,19 @@ fn a_data_directory_of_feature_level_8_completes_its_committed_transaction() {
     assert_transaction_is_complete(&open_state("state-8"));
 }
 
-#[test]
-fn a_data_directory_of_0_2_0_keeps_all_its_state() {
-    let mesh = open_state("0.2.0-state");
+fn assert_keeps_all_its_state(fixture: &str) {
+    let mesh = open_state(fixture);
     assert_has_users(&mesh);
     assert_has_event_history(&mesh);
     assert_transaction_is_complete(&mesh);
+}
+
+#[test]
+fn a_data_directory_of_0_2_0_keeps_all_its_state() {
+    assert_keeps_all_its_state("0.2.0-state");
+}
+
+#[test]
+fn a_data_directory_of_feature_level_9_keeps_all_its_state() {
+    assert_keeps_all_its_state("state-9");
 }
