@@ -16,7 +16,8 @@ stage() {
   local log=$KEYVAL_STAGES/$name.log times=$KEYVAL_STAGES/$name.times
   shift
   echo "==== $name"
-  { time "$@" 2>&1 | tee "$log"; } 2>"$times" || status=$?
+  # In a subshell, so that the CPU time of a background job that ends meanwhile is not counted.
+  (time "$@" 2>&1 | tee "$log") 2>"$times" || status=$?
   if [ "$status" != 0 ]; then
     result=FAILED
   elif tail -n 1 "$log" | grep -q '^[a-z-]*: skipped: '; then

@@ -116,7 +116,11 @@ fn the_keys_return_by_themselves_when_one_node_stays_away_after_a_full_stop() {
 #[test]
 fn a_drop_ends_the_wait_for_an_absent_node_and_says_where_its_ranges_continue() {
     let mesh = two_of_three_return("1h");
-    let reply = format!("{:?}", mesh.ctl(0, &["drop", "node-3"]).expect("a reply"));
+    let mut reply = String::new();
+    until("the commander knows that the node is silent", PATIENCE, || {
+        reply = mesh.ctl(0, &["drop", "node-3"]).expect("a reply").to_string();
+        !reply.contains("try again in a moment")
+    });
     assert!(
         reply.contains("continue from the archive of another replica") && !reply.contains("only replica"),
         "{reply}"

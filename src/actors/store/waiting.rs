@@ -138,7 +138,8 @@ impl Waiting {
         let PendingBatch { waiter, left } = entry.get_mut();
         *left = left.saturating_sub(runs.iter().map(|(_, (_, outcomes))| outcomes.len()).sum());
         if let Waiter::Requester(Requester::Peer { .. }, _) = waiter {
-            // Copying large replies into the frame takes time, so suspend the timeouts of the commands that wait for this node.
+            // Copying large replies into the frame takes time. Report their size as progress, so that the nodes that forwarded commands to
+            // this one extend their timeouts.
             node.record_progress(runs.iter().flat_map(|(_, (_, outcomes))| outcomes).map(reply_bytes).sum());
         }
         let runs = runs.iter_mut().map(|(_, run)| std::mem::take(run));

@@ -130,7 +130,9 @@ fn an_upgrade_closes_the_peer_port_when_the_feature_level_is_committed() {
 
 #[test]
 fn an_unprotected_peer_port_beyond_loopback_is_reported() {
-    let mut mesh = Mesh::without_nodes(plan(1));
+    let mut plan = plan(1);
+    plan.copies = 1;
+    let mut mesh = Mesh::without_nodes(plan);
     mesh.add(0);
     PLAIN.until_settled(&mesh, &[0]);
     assert!(!PLAIN.has_problem(&mesh, 0, "peer-port-open") && !log(&mesh, 0).contains("has no secret"));

@@ -21,8 +21,9 @@ pub(super) struct Handover(Stage);
 enum Stage {
     #[default]
     NotRequested,
-    /// The commander has asked for a handover. The head still accepts writes until all serving replicas have acknowledged in this
-    /// epoch, because a next head that had skipped the epoch would have to wait for a whole lease (guard G21).
+    /// The commander has asked this head to hand over. It keeps accepting writes until every serving replica has sent an acknowledgement
+    /// in the chain's current epoch, which shows that the replica has adopted that epoch. A next head that has not would have to wait for
+    /// this head's lease to expire before it may serve (guard G21 in docs/protocol.md).
     Requested,
     /// The head accepts no more writes in this epoch. `reported_at` is when it last reported that to the commander.
     Parked { reported_at: Option<Instant> },

@@ -360,8 +360,8 @@ fn same_order(one: &[Replica], other: &[Replica]) -> bool {
     one.len() == other.len() && one.iter().zip(other).all(|(a, b)| a.node == b.node && a.incarnation == b.incarnation)
 }
 
-/// Whether two chains have the same replicas in the same order, with the same ones serving. A `Leaving` replica counts as serving
-/// for all safety rules (guard G19), so any chain change may set or clear that mark.
+/// Whether two chains have the same replicas in the same order, with the same ones serving. `Leaving` and `Serving` compare as equal,
+/// because every safety rule treats them alike (guard G19 in docs/protocol.md).
 fn same_roles(one: &[Replica], other: &[Replica]) -> bool {
     same_order(one, other) && one.iter().zip(other).all(|(a, b)| a.state.serves() == b.state.serves())
 }

@@ -529,6 +529,11 @@ fn may_drop(
     if sole_ranges.is_empty() {
         return Ok(true);
     }
+    if !liveness.is_confirmed_alive(node, member.node.incarnation) {
+        return Err(format!(
+            "the commander is new and does not know yet whether {name} is alive; try again in a moment"
+        ));
+    }
     let ranges = describe_ranges(&sole_ranges);
     Err(format!("{name} is alive and the only replica of {ranges}; stop its process first, then drop it"))
 }

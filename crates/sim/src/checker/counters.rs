@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn duplicate_and_decreasing_replies_are_found() {
         assert!(judge(&mut [counted(1, 0, 2), counted(3, 1, 5), counted(2, 1, 9)]).is_ok());
-        assert!(judge(&mut [counted(1, 0, 2), counted(1, 3, 5)]).unwrap_err().what.contains("answered at"));
+        assert!(judge(&mut [counted(1, 0, 2), counted(1, 3, 5)]).unwrap_err().what.contains("was returned at"));
         assert!(
             judge(&mut [counted(2, 0, 2), counted(1, 3, 5)])
                 .unwrap_err()

@@ -39,8 +39,8 @@ pub struct Connection {
     pub(super) published: Option<Arc<Published>>,
     /// A dictionary version and the ranges that this node headed in it. On the cluster port, commands without keys cover only those.
     headed: (Version, Vec<RangeId>),
-    /// Exceeds the id of each range of a pinned database that this connection has used. It lets `FLUSHALL` cover ranges that are
-    /// still being created, and so are not in the dictionary yet.
+    /// One more than the highest range id that this connection's commands have needed for a pinned database, that is, a database that
+    /// lives in one range. It lets `FLUSHALL` cover ranges that are still being created, and so are not in the dictionary yet.
     ranges_in_use: u16,
     /// The name of the last command, for `CLIENT LIST`. Empty before the first.
     pub(super) command: &'static str,

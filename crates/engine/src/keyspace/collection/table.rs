@@ -112,7 +112,7 @@ impl LargeTable {
         self.ledger
     }
 
-    /// When the first field of any hash expires.
+    /// The earliest expiry time among the fields of all hashes in this table.
     #[inline]
     pub fn next_expiry(&self) -> Option<u64> {
         self.next_expiry

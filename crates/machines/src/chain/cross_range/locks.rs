@@ -116,9 +116,9 @@ impl LockHolder {
         Self { rank, token, lease_until: Instant(0), wall_ms, draft: Draft::default() }
     }
 
-    /// When the locks taken by a request that arrived at `since` expire (guard T11 in docs/protocol.md). A request that has waited
-    /// long gets only enough time for a renewal, so that the queued requests of a dead coordinator do not each hold a key for a
-    /// whole lease.
+    /// Returns the expiry time of the locks that a request takes; `since` is when it arrived (guard T11 in docs/protocol.md). A request
+    /// that has waited long gets just enough time for its coordinator to renew the locks. Otherwise each queued request of a dead
+    /// coordinator would hold its key for a whole failure timeout.
     pub fn lease(since: Instant, ctx: &Context) -> Instant {
         let timing = ctx.shared.mesh.timing();
         (since + timing.failure_timeout).max(ctx.instant() + 3 * timing.heartbeat_interval())

@@ -23,18 +23,40 @@ fn without_a_commander_silent_nodes_are_suspect_until_a_message_arrives() {
     assert_eq!(standings(&node), [MemberState::Suspect, MemberState::Up, MemberState::Up]);
 }
 
-#[test]
-fn a_node_with_no_reason_to_send_heartbeats_is_not_suspected() {
+/// A node that shares no chain with `THREE`, after `beats` heartbeats from the commander. `THREE` replies to probes if `is_linked`.
+fn run_without_shared_chain(beats: u64, is_linked: bool) -> Node {
     let mut node = Node::new(TWO);
     node.publish(published(1, &[chain(&[ONE, TWO], 1)], Some(ONE), TWO));
-    for beat in 1..=20 {
+    for beat in 1..=beats {
         node.receive(ONE, heartbeat(beat));
-        node.until(ms(10_000 + beat * 100));
+        let probe = Effect::Send { to: THREE, message: HeartbeatMessage::Probe(0) };
+        if without_times(node.until(ms(10_000 + beat * 100))).contains(&probe) && is_linked {
+            node.receive(THREE, HeartbeatMessage::Probed(0));
+        }
     }
+    node
+}
+
+#[test]
+fn a_node_that_only_replies_to_probes_is_not_suspected() {
+    let mut node = run_without_shared_chain(50, true);
     assert_eq!(standings(&node), [MemberState::Up; 3]);
+    assert!(node.machine.link_problems(node.now).is_empty());
     node.publish(published(1, &[chain(&[ONE, TWO], 1)], None, TWO));
-    node.until(ms(12_300));
-    assert_eq!(standings(&node), [MemberState::Up; 3], "its silence counts from the loss of the commander");
+    node.until(ms(15_100));
+    assert_eq!(standings(&node), [MemberState::Up; 3]);
+}
+
+#[test]
+fn a_link_to_a_running_node_is_broken_once_it_has_had_time_to_reconnect() {
+    let node = run_without_shared_chain(30, false);
+    assert_eq!(observed(&node, THREE).standing, MemberState::Suspect);
+    assert!(node.machine.link_problems(node.now).is_empty());
+
+    let mut node = run_without_shared_chain(40, false);
+    assert_eq!(node.machine.link_problems(node.now), [crate::links::describe(&observed(&node, THREE).node.name)]);
+    node.receive(THREE, HeartbeatMessage::Probed(0));
+    assert!(node.machine.link_problems(node.now).is_empty());
 }
 
 #[test]
