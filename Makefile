@@ -58,10 +58,11 @@ endif
 test-long: ## Run the slow tests, and list the result of each part; some of them: make test-long ONLY="upgrade planted"
 	$(RUN_STAGES) tests/long.sh $(ONLY)
 
-# `--examples` gives the dependencies the same features as the tests do, so they are checked only once. The feature `planted` only adds
-# code, so one run of clippy with it covers both builds.
+# The first run of clippy is the only check of the production build, which has none of the tests' features. `--examples` gives rustdoc the
+# features of the tests, so that their dependencies are not checked again.
 verify: ## Check format, lints, docs, scripts and licences; changes nothing
 	$(CARGO) fmt --all --check
+	$(CARGO) clippy --locked --lib --bins -- -D warnings
 	$(CARGO) clippy --locked --all-targets --features planted -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --lib --examples --no-deps --document-private-items --quiet
 	@command -v shellcheck >/dev/null || { echo "make verify needs shellcheck (apt-get install shellcheck)" >&2; exit 1; }

@@ -223,7 +223,6 @@ const _: fn() = || {
     let _ = keyspace::Keyspace::some_contents;
     let _ = keyspace::Remains::left;
     let _ = machines::dictionary::Dictionary::admissible;
-    let _ = machines::dictionary::Dictionary::assembled;
     let _ = machines::dictionary::Dictionary::drains;
     let _ = machines::dictionary::Dictionary::found;
     let _ = machines::dictionary::Dictionary::found_at;

@@ -50,11 +50,10 @@ pub mod chronicle {
 }
 
 pub mod dictionary {
-    use std::collections::BTreeMap;
     use std::sync::Arc;
 
     use keyval_messages::ownership::{Cause, Chain, Member, MeshSettings, NodeDescriptor, PlacementOverrides};
-    use keyval_types::{Epoch, FeatureLevel, Incarnation, MeshId, NodeId, RangeId, Version};
+    use keyval_types::{Epoch, FeatureLevel, Incarnation, MeshId, NodeId, RangeId};
 
     use crate::dictionary::{
         Dictionary, RemovedNode, ReplicaCounts, TAKE_OVER_JUMP, check_placement_overrides, describe_weight_and_zone,
@@ -99,17 +98,6 @@ pub mod dictionary {
             founder: NodeDescriptor,
         ) -> Self {
             Self::bootstrap_at(feature_level, mesh, settings, founder)
-        }
-
-        #[deprecated(note = "use `from_parts`")]
-        pub fn assembled(
-            mesh: MeshId,
-            version: Version,
-            settings: MeshSettings,
-            roster: BTreeMap<NodeId, Member>,
-            chains: Vec<Arc<Chain>>,
-        ) -> Self {
-            Self::from_parts(mesh, version, settings, roster, chains)
         }
 
         #[deprecated(note = "use `changed_ranges`")]
