@@ -15,6 +15,11 @@ use crate::dictionary::Dictionary;
 pub(super) struct BrokenLinks(pub BTreeSet<(NodeId, NodeId)>);
 
 impl BrokenLinks {
+    /// Whether the node is an end of a broken link.
+    pub fn touches(&self, node: NodeId) -> bool {
+        self.0.iter().any(|(one, other)| [*one, *other].contains(&node))
+    }
+
     /// Changes each range's planned replicas so that they reach each other, and puts a well-connected one first.
     pub fn avoid(&self, plan: &mut [Vec<NodeId>], dictionary: &Dictionary, drones: &BTreeSet<NodeId>) {
         if self.0.is_empty() {

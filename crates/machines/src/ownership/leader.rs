@@ -495,11 +495,13 @@ impl LeaderState {
             [false, true].map(|leaving| !is_limited || self.hand_overs.may_begin(now, leaving));
         for (range, epoch, head, to) in steps.park.iter().copied() {
             let told = self.reports.next_head(range, epoch).is_some();
-            let may = if dictionary.is_draining(head) {
-                may_begin_leaving
-            } else {
-                may_begin || self.restarting.contains(head)
-            };
+            // Some clients cannot reach a head behind a broken link, so its hand-over is not rate-limited.
+            let may = self.target.broken_links.touches(head)
+                || if dictionary.is_draining(head) {
+                    may_begin_leaving
+                } else {
+                    may_begin || self.restarting.contains(head)
+                };
             if !told && (!is_round || !may || self.reports.parking_count() >= MAX_PARKED) {
                 continue;
             }

@@ -149,7 +149,8 @@ impl Liveness {
         }
     }
 
-    /// The links that either end reports as broken, between nodes that are both reachable.
+    /// The links that either end reports as broken, between nodes that are both reachable. A report about the link to this
+    /// commander is outdated, because it has just arrived over that link.
     pub fn broken_links(&self, dictionary: &Dictionary) -> BrokenLinks {
         let reachable = || {
             let nodes = dictionary.roster.values().map(|member| &member.node);
@@ -158,7 +159,8 @@ impl Liveness {
         let mut links = BrokenLinks::default();
         for node in reachable() {
             for name in self.unreached.get(&node.id).into_iter().flatten() {
-                let peers = reachable().filter(|peer| peer.name == *name && peer.id != node.id);
+                let peers =
+                    reachable().filter(|peer| peer.name == *name && ![node.id, self.me.node].contains(&peer.id));
                 links.0.extend(peers.map(|peer| (node.id.min(peer.id), node.id.max(peer.id))));
             }
         }

@@ -27,7 +27,7 @@ pub(super) struct Plan {
     /// The ranges that absent drones should get back.
     homes: HomeRanges,
     /// The broken links that the plan avoids.
-    broken_links: BrokenLinks,
+    pub broken_links: BrokenLinks,
 }
 
 impl Plan {
