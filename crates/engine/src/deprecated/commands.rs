@@ -1,4 +1,4 @@
-//! A classification of common commands that keyval 0.1.0 exported. The server does not use it: see [`Call`](super::Call).
+//! A classification of common commands that keyval 0.1.0 exported. The server does not use it: see [`Call`](crate::commands::Call).
 
 use bytes::Bytes;
 
