@@ -43,7 +43,13 @@ fn metrics_count_commands_keep_their_released_names_and_pass_promtool() {
 #[test]
 fn a_frozen_replica_shows_as_replication_lag() {
     let mesh = start(plan(3).with("KEYVAL__FAILURE_TIMEOUT", "8s"));
-    let holders = mesh.holders(0, "a");
+    // The long timeout slows the first rebalance. A surplus replica could still leave the chain just as it is frozen.
+    mesh.until_spread(0, PATIENCE);
+    let mut holders = Vec::new();
+    until("the key has no surplus replica", PATIENCE, || {
+        holders = mesh.holders(0, "a");
+        holders.len() == 2
+    });
     let lag = |series| Scrape::of_node(&mesh, holders[0]).get(series);
     let mut client = connect(&mesh.nodes[holders[0]].client, 0);
     // A new head may still be waiting out a lease, and would then not apply the write.
