@@ -59,7 +59,7 @@ stage build "$cargo" test --locked --tests --no-run || status=1
 join_background
 if [ $status = 0 ]; then
   start_in_background background_stages "$@"
-  stage "process tests" "$cargo" test --locked --no-fail-fast "${process_tests[@]/#/--test=}" -- --test-threads $((2 * $(nproc)))
+  stage "process tests" "$cargo" test --locked --no-fail-fast "${process_tests[@]/#/--test=}" -- --test-threads $((3 * $(nproc) / 2))
   join_background
 fi
 finish && [ $status = 0 ]

@@ -44,7 +44,6 @@ fn metrics_count_commands_keep_their_released_names_and_pass_promtool() {
 fn a_frozen_replica_shows_as_replication_lag() {
     let mesh = start(plan(3).with("KEYVAL__FAILURE_TIMEOUT", "8s"));
     // The long timeout slows the first rebalance. A surplus replica could still leave the chain just as it is frozen.
-    mesh.until_spread(0, PATIENCE);
     let mut holders = Vec::new();
     until("the key has no surplus replica", PATIENCE, || {
         holders = mesh.holders(0, "a");
