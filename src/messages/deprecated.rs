@@ -121,6 +121,84 @@ pub mod client {
     }
 }
 
+/// The requests and replies of cross-range transactions as feature level 8 has them.
+pub mod cross_range {
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use keyval_types::RangeId;
+    use serde::{Deserialize, Serialize};
+
+    use crate::chain::Change;
+    use crate::client::Reply;
+    use crate::cross_range::{AttemptId, LockToken};
+    use crate::pubsub::Publication;
+
+    #[deprecated(note = "internal to keyval")]
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    pub enum ParticipantRequest {
+        Run { id: AttemptId, priority: u64, token: Option<LockToken>, steps: Vec<Step> },
+        Renew(AttemptId),
+        Validate(AttemptId, LockToken),
+        Prepare { id: AttemptId, token: LockToken, primary: RangeId },
+        Commit { id: AttemptId, token: LockToken, others: Vec<RangeId> },
+        Status { id: AttemptId, is_final: bool },
+        Apply(AttemptId),
+        Abort(AttemptId),
+        Forget(Vec<AttemptId>),
+    }
+    #[deprecated(note = "internal to keyval")]
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    pub enum Step {
+        Command { arguments: Vec<Bytes>, needs_memory: bool, is_scripted: bool },
+        Probe(Vec<Bytes>),
+        Unchanged(Bytes, LockToken),
+        Export { key: Bytes, with_value: bool },
+        ExportAll,
+        Write { changes: Vec<Change>, messages: Vec<Publication>, needs_memory: bool },
+    }
+    #[deprecated(note = "internal to keyval")]
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    pub enum StepResult {
+        Reply(Reply),
+        Records(Vec<Change>),
+    }
+    #[deprecated(note = "internal to keyval")]
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    pub enum ParticipantReply {
+        Ran {
+            token: LockToken,
+            results: Vec<StepResult>,
+            writes: bool,
+            clock: u64,
+            #[serde(with = "optional_span")]
+            waited: Option<Duration>,
+        },
+        Done,
+        Lost,
+        Pending,
+        Paused,
+        Refused(Reply),
+    }
+    mod optional_span {
+        use std::time::Duration;
+
+        use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+        #[derive(Serialize, Deserialize)]
+        #[serde(transparent)]
+        struct Span(#[serde(with = "keyval_types::span")] Duration);
+
+        pub fn serialize<S: Serializer>(span: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+            span.map(Span).serialize(serializer)
+        }
+
+        pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+            Ok(Option::<Span>::deserialize(deserializer)?.map(|span| span.0))
+        }
+    }
+}
+
 pub mod election {
     use keyval_types::NodeId;
 

@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_engine::commands::ChangeLog;
+use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
 use keyval_engine::keyspace::Keyspace;
 use keyval_engine::keyspace::Ledger;
 use keyval_messages::changes::{put_change, read_all};
 use keyval_messages::client::Reply;
-use keyval_messages::cross_range::{
-    AttemptId, Decision, Intent, LockSet, LockToken, ParticipantReply, ParticipantRequest, REQUEST_NAME, Step,
-    StepResult,
-};
+use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockToken, REQUEST_NAME};
 use keyval_messages::pubsub::Publication;
 use keyval_types::RangeId;
 
@@ -32,7 +30,7 @@ fn others() -> Vec<RangeId> {
 #[test]
 fn requests_and_replies_keep_their_bytes() {
     let requests = variants!(ParticipantRequest:
-        Run { id: ID, priority: 77, token: Some(TOKEN), steps: Vec::new() },
+        Run { id: ID, priority: 77, token: Some(TOKEN), steps: Vec::new(), plan: None },
         Renew(ID),
         Validate(ID, TOKEN),
         Prepare { id: ID, token: TOKEN, primary: RANGE },
@@ -51,15 +49,21 @@ fn requests_and_replies_keep_their_bytes() {
         Write { changes: all_changes(), messages: messages(), needs_memory: true },
     );
     let replies = variants!(ParticipantReply:
-        Ran { token: TOKEN, results: Vec::new(), writes: true, clock: 78, waited: Some(Duration::from_micros(1_500)) },
+        Ran { token: TOKEN, results: Vec::new(), writes: true, clock: 78, waited: Some(Duration::from_micros(1_500)), draft_bytes: None },
         Done,
         Lost,
         Pending,
         Paused,
         Refused(Reply::error("OOM full")),
     );
-    let results = variants!(StepResult: Reply(Reply::Bulk(DATA)), Records(all_changes()));
+    let results =
+        variants!(StepResult: Reply(Reply::Bulk(DATA)), Records(all_changes()), Refused(Reply::error("OOM full")));
     let mut golden = Golden::open("cross-range.txt").cbor(requests).cbor(steps).cbor(replies).cbor(results);
+    let plan = Some(Plan { keep: 3, certain: 1, write_room: 1 << 20, reply_room: 1 << 21 });
+    let planned = ParticipantRequest::Run { id: ID, priority: 77, token: None, steps: Vec::new(), plan };
+    let (results, draft_bytes) = (Vec::new(), Some(640));
+    let ran = ParticipantReply::Ran { token: TOKEN, results, writes: true, clock: 78, waited: None, draft_bytes };
+    golden = golden.cbor(case("Run-with-plan", planned)).cbor(case("Ran-with-plan", ran));
     golden.bytes("request-name", REQUEST_NAME);
     golden.finish();
 }

@@ -80,6 +80,8 @@ bugs! {
     DoubtAborts "doubt-aborts" "T8: a commit with an unknown outcome counts as aborted",
     CommitUnfenced "commit-unfenced" "T9: the primary range reports an abort, but keeps the locks for a late commit",
     DecisionForgotten "decision-forgotten" "T14: a decision is deleted before all its intents are applied",
+    GuessKept "guess-kept" "T15: a head keeps the steps that the coordinator has guessed wrongly",
+    SnapshotUnchecked "snapshot-unchecked" "T16: a read without locks accepts keys that have changed during it",
 }
 
 impl std::str::FromStr for Bug {

@@ -308,6 +308,7 @@ impl Node {
             ownership: Ownership::new(setup.candidate.clone(), setup.seed ^ 2),
             stores: (0..setup.workers).map(store).collect(),
             router: Coordinator::new(coordinator::Config {
+                script_limits: Default::default(),
                 router: router::Config { me, incarnation, park: setup.park },
                 worker: 0,
                 clock: None,

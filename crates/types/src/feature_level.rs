@@ -46,6 +46,10 @@ impl FeatureLevel {
     /// Lets a range recover from the archive of a restarted replica while another replica stays silent.
     pub const UNATTENDED_RECOVERY: Self = Self(9);
 
+    /// Lets cross-range transactions run steps ahead, commit in groups, stage large values, and read without locks. It arrived
+    /// together with the level above.
+    pub const LARGE_TRANSACTIONS: Self = Self::UNATTENDED_RECOVERY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::UNATTENDED_RECOVERY;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
 use bytes::Bytes;
 use keyval_commands::blocking::WaiterId;
+use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_machines::coordinator::{self, Coordinator};
 use keyval_machines::router::{self, Effect, Input};
 use keyval_machines::{heartbeat, ownership};
@@ -127,8 +128,14 @@ impl Router {
         let config =
             router::Config { me: node.me.id, incarnation: node.me.incarnation, park: node.settings.client.park };
         let confinement = node.scripts.confinement.clone();
-        let machine =
-            Coordinator::new(coordinator::Config { router: config, worker, clock: Some(script_clock), confinement });
+        let script_limits = ScriptLimits::default();
+        let machine = Coordinator::new(coordinator::Config {
+            router: config,
+            worker,
+            clock: Some(script_clock),
+            script_limits,
+            confinement,
+        });
         Self {
             node,
             stores,

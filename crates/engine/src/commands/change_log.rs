@@ -189,6 +189,11 @@ impl ChangeLog {
         }
     }
 
+    /// The changes since a savepoint, in order.
+    pub(super) fn changes_since(&self, savepoint: Savepoint) -> impl Iterator<Item = ChangeRef<'_>> {
+        self.staged[savepoint.changes..].iter().map(|staged| self.change(staged))
+    }
+
     pub(super) fn bytes_since(&self, savepoint: Savepoint) -> usize {
         /// What a change takes besides its key and value, in memory or on the wire.
         const OVERHEAD: usize = 64;

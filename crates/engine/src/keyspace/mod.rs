@@ -327,6 +327,11 @@ impl Keyspace {
         XxHash3_64::oneshot_with_seed(seed, &self.uses.to_le_bytes())
     }
 
+    /// Starts another sequence of pseudo-random numbers.
+    pub(crate) fn reseed(&mut self, seed: u32) {
+        self.uses = u64::from(seed) << 24;
+    }
+
     /// Overwrites the idle time and access frequency of a key.
     pub(crate) fn set_usage(&mut self, key: &[u8], idle_seconds: u64, frequency: Option<u8>) {
         if let Ok(location) = self.find((self.hash)(key), key) {

@@ -24,7 +24,7 @@ use keyval_messages::client::{Reply, Request};
 use keyval_messages::writes::WriteRef;
 use keyval_types::{FeatureLevel, Instant};
 
-use crate::chain::cross_range::is_participant_request;
+use crate::chain::cross_range::{aged_read, is_participant_request};
 use crate::chain::queue::{PendingRequest, ReplyKind};
 use crate::chain::script::nothing_to_kill;
 use crate::chain::{Context, RangeReplica, memory};
@@ -130,9 +130,10 @@ impl RangeReplica {
                 None if call.is_none() && is_participant_request(request) => {
                     self.execute_participant(Args(&args), &invocation, &mut reply, ctx)
                 }
-                None => match TransactionId::of(Args(&args)) {
-                    Some(id) => self.execute_once((pending.from, id), &invocation, &mut reply, ctx),
-                    None => self.execute(&invocation, &mut reply, ctx),
+                None => match (TransactionId::of(Args(&args)), aged_read(Args(&args))) {
+                    (Some(id), _) => self.execute_once((pending.from, id), &invocation, &mut reply, ctx),
+                    (None, Some(read)) => self.execute_aged(read, &invocation, &mut reply, ctx),
+                    (None, None) => self.execute(&invocation, &mut reply, ctx),
                 },
             };
             ctx.shared.listeners.requester = None;

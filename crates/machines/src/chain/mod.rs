@@ -74,7 +74,8 @@ use blocking::{Purge, Waiters};
 pub(super) use context::{Context, StoreContext};
 pub use context::{Limits, TransferCounters};
 pub(super) use cross_range::DECISION_LIFETIME;
-use cross_range::Locks;
+use cross_range::{Locks, RangeTimes};
+pub(super) use cross_range::{aged_request, split_aged_reply};
 pub(super) use evict::EvictionRank;
 pub(super) use execute::{Invocation, Operation, ReplyTo, Status};
 use handover::{Handover, Releases};
@@ -134,6 +135,8 @@ pub(super) struct RangeReplica {
     queue: Queue,
     /// The epoch of `chain`, cached because every write and frame needs it and the chain is another cache miss away.
     epoch: Epoch,
+    /// When the keys last changed, for reads across ranges.
+    times: RangeTimes,
     /// The keys written after the commit point (`clean`).
     dirty: Dirty,
     /// The recent writes, which end with `applied`.
@@ -250,6 +253,7 @@ impl RangeReplica {
             applied: Stamp::default(),
             clean: Sequence(0),
             backlog: Backlog::default(),
+            times: RangeTimes::default(),
             dirty: Dirty::default(),
             clean_frozen_until: Instant(0),
             predecessor: None,

@@ -39,7 +39,7 @@ impl ReplicaReads {
     }
 
     /// Whether any node may be serving replica reads at this instant, even one with an outdated dictionary.
-    fn may_be_served(&self, now: Instant) -> bool {
+    pub(super) fn may_be_served(&self, now: Instant) -> bool {
         self.enabled_since.is_some() || now < self.lingering_until
     }
 }

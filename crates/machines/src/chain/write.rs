@@ -93,6 +93,7 @@ impl RangeReplica {
         if let Some(waiters) = &mut self.waiters {
             waiters.note_write(write);
         }
+        self.note_write_time(write, ctx);
         self.applied = stamp;
         if ctx.shared.listeners.has_trackers() && self.is_head() {
             self.hold_invalidation(write, ctx.shared.listeners.requester);
@@ -197,6 +198,10 @@ impl RangeReplica {
         if clean > self.clean {
             self.dirty.settle(clean);
             self.clean = clean;
+            // Until now a replica could return the values from before these writes (guard T16).
+            if ctx.shared.replica_reads.may_be_served(ctx.instant()) {
+                self.times.note_all_changed(ctx.instant());
+            }
         }
     }
 

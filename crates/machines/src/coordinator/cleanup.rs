@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
-use keyval_messages::cross_range::{AttemptId, Overdue, ParticipantReply, ParticipantRequest};
+use keyval_messages::cross_range::{AttemptId, Overdue};
 use keyval_types::{Instant, RangeId};
 
 use super::links::{Links, Purpose};
@@ -39,8 +40,21 @@ pub(super) struct Cleanup {
 #[derive(Debug)]
 struct Applying {
     primary: RangeId,
+    /// The ranges that have yet to be told, in the waves in which they will be.
+    waves: std::vec::IntoIter<Vec<RangeId>>,
     outstanding: usize,
     has_failed: bool,
+}
+
+impl Applying {
+    fn send_wave(&mut self, id: AttemptId, links: &mut Links) {
+        let wave = self.waves.next().unwrap_or_default();
+        self.outstanding = wave.len();
+        links.send(
+            Purpose::Cleanup(Task::Apply(id)),
+            wave.into_iter().map(|range| (range, ParticipantRequest::Apply(id))),
+        );
+    }
 }
 
 impl Cleanup {
@@ -48,22 +62,23 @@ impl Cleanup {
         self.forget_at
     }
 
-    /// Tells the `others` ranges to apply a committed transaction's prepared changes. Its commit record in `primary` is deleted
-    /// afterwards.
-    pub fn finish(&mut self, id: AttemptId, primary: RangeId, others: Vec<RangeId>, links: &mut Links) {
+    /// Tells the `others` ranges, one wave after the other, to apply a committed transaction's prepared changes. Its commit record in
+    /// `primary` is deleted afterwards.
+    pub fn finish(&mut self, id: AttemptId, primary: RangeId, others: Vec<Vec<RangeId>>, links: &mut Links) {
         if others.is_empty() || planted::is(Bug::DecisionForgotten) {
             self.forget(id, primary, links);
         }
         if !others.is_empty() && !self.applying.contains_key(&id) {
-            self.applying.insert(id, Applying { primary, outstanding: others.len(), has_failed: false });
-            let requests = others.into_iter().map(|range| (range, ParticipantRequest::Apply(id)));
-            links.send(Purpose::Cleanup(Task::Apply(id)), requests);
+            let applying = Applying { primary, waves: others.into_iter(), outstanding: 0, has_failed: false };
+            self.applying.entry(id).or_insert(applying).send_wave(id, links);
         }
     }
 
     pub fn on_overdue(&mut self, overdue: Overdue, links: &mut Links) {
         match overdue {
-            Overdue::Decision { id, range, others } => self.finish(id, range, others, links),
+            Overdue::Decision { id, range, others } => {
+                self.finish(id, range, Vec::from_iter((!others.is_empty()).then_some(others)), links);
+            }
             Overdue::Intent { id, range, primary } => {
                 if self.asking.insert((id, range)) {
                     let request = ParticipantRequest::Status { id, is_final: false };
@@ -90,10 +105,13 @@ impl Cleanup {
 
     /// Counts a reply to `Apply`. The commit record is deleted only when every range has applied its changes on all replicas
     /// (guard T14 in docs/protocol.md).
-    fn on_applied(&mut self, id: AttemptId, has_succeeded: bool, links: &Links) {
+    fn on_applied(&mut self, id: AttemptId, has_succeeded: bool, links: &mut Links) {
         let applying = self.applying.get_mut(&id).expect("it stays until its last reply");
         applying.outstanding -= 1;
         applying.has_failed |= !has_succeeded;
+        if applying.outstanding == 0 {
+            applying.send_wave(id, links);
+        }
         if applying.outstanding == 0
             && let Some(Applying { primary, has_failed: false, .. }) = self.applying.remove(&id)
         {

@@ -1,14 +1,15 @@
 //! What the parts of a coordinator share: its view of the mesh, and its requests to the router with what each is for.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_engine::commands::blocking::WaiterId;
+use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest};
 use keyval_messages::client::{Reply, Request};
-use keyval_messages::cross_range::{AttemptId, ParticipantReply, ParticipantRequest, REQUEST_NAME};
-use keyval_types::{Now, RangeId, Timing};
+use keyval_messages::cross_range::{AttemptId, REQUEST_NAME};
+use keyval_types::{FeatureLevel, Now, RangeId, Timing};
 use keyval_wire::codec;
 
 use super::Config;
@@ -39,6 +40,8 @@ pub(super) enum Purpose {
         phase: Round,
     },
     Cleanup(Task),
+    /// The parts of the reads without locks that have this number.
+    Snapshot(u64),
     Join(WaiterId),
     Await(WaiterId),
     Ignored,
@@ -65,7 +68,7 @@ pub(super) struct Links {
     /// A logical clock: the latest transaction start time (`priority`) that this coordinator has issued or learnt from a head.
     clock: u64,
     last_number: u64,
-    unsubmitted: VecDeque<Input>,
+    unsubmitted: Vec<Input>,
     submissions: BTreeMap<u64, Submission>,
 }
 
@@ -80,7 +83,7 @@ impl Links {
             has_queued_transaction: false,
             clock: 0,
             last_number: 0,
-            unsubmitted: VecDeque::new(),
+            unsubmitted: Vec::new(),
             submissions: BTreeMap::new(),
         }
     }
@@ -97,6 +100,11 @@ impl Links {
 
     pub fn timing(&self) -> Timing {
         self.dictionary.as_ref().map_or_else(Timing::default, |dictionary| dictionary.settings.timing)
+    }
+
+    /// Whether the mesh is known to have committed a feature level.
+    pub fn has_level(&self, level: FeatureLevel) -> bool {
+        self.dictionary.as_ref().is_some_and(|known| known.feature_level() >= level)
     }
 
     pub fn park(&self) -> Duration {
@@ -156,11 +164,11 @@ impl Links {
         }
         let (ticket, ranges) = (OWN_TICKET | self.next_number(), requests.iter().map(|it| it.range).collect());
         self.submissions.insert(ticket, Submission { purpose, ranges, unanswered: requests.len() });
-        self.unsubmitted.push_back(Input::Submit { ticket, session, requests, passes_on, reads_here });
+        self.unsubmitted.push(Input::Submit { ticket, session, requests, passes_on, reads_here });
     }
 
-    pub fn next_submission(&mut self) -> Option<Input> {
-        self.unsubmitted.pop_front()
+    pub fn take_submissions(&mut self) -> Vec<Input> {
+        std::mem::take(&mut self.unsubmitted)
     }
 
     /// Counts request `place` of the batch `ticket` as answered. Returns why it was sent, and to which range.

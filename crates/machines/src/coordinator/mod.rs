@@ -1,16 +1,19 @@
-//! Coordinates the cross-range transactions of one worker's clients. docs/protocol.md has the guards T1 to T14.
+//! Coordinates the cross-range transactions of one worker's clients. docs/protocol.md has the guards.
 //!
 //! The coordinator wraps the worker's router, and has the same inputs and effects. Ordinary requests pass straight through. Its own
 //! requests to the heads go through that router too, so they follow moves and failovers like any command.
 //!
-//! `pipeline` keeps a session's commands in order around a transaction. `transaction` takes one from its first step to its reply, and
-//! `program` suspends its commands while they wait for a head. `cleanup` finishes committed transactions, also those of coordinators
-//! that have died. `waits` does for a blocking command over several ranges what a head does for one range.
+//! `pipeline` keeps a session's commands in order around a transaction. `lines` gathers transactions on the same keys into groups.
+//! `transaction` takes a group from its first step to its replies, and `program` suspends its commands while they wait for a head.
+//! `cleanup` finishes committed transactions, also those of coordinators that have died. `snapshots` reads without locks. `waits` does
+//! for a blocking command over several ranges what a head does for one range.
 
 mod cleanup;
+mod lines;
 mod links;
 mod pipeline;
 mod program;
+mod snapshots;
 mod transaction;
 mod waits;
 
@@ -21,25 +24,24 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use keyval_engine::commands::blocking::WaiterId;
-use keyval_engine::commands::cross_range::{Confinement, may_escape};
-use keyval_engine::commands::scripting::Clock;
+use keyval_engine::commands::cross_range::{Confinement, ParticipantReply, ParticipantRequest, may_escape};
+use keyval_engine::commands::errors;
+use keyval_engine::commands::scripting::{Clock, MAX_RUNNING_SCRIPTS, ScriptLimits};
 use keyval_messages::client::{Reply, Request};
-use keyval_messages::cross_range::{ParticipantReply, ParticipantRequest};
-use keyval_types::{Instant, Now};
+use keyval_types::{FeatureLevel, Instant, Now};
 
 use self::cleanup::Cleanup;
+use self::lines::{Lines, Turn};
 use self::links::{Links, Purpose, decode};
 use self::pipeline::{Origin, Pipeline};
-use self::transaction::Transaction;
+use self::snapshots::Snapshots;
+use self::transaction::{Member, Transaction};
 use self::waits::Wait;
 use crate::Machine;
 use crate::router::{self, Effect, Input, Router};
 
 /// How many transactions without scripts run at a time. Each has a coroutine stack. Further ones are queued.
 const MAX_RUNNING: usize = 1024;
-
-/// How many transactions with scripts run at a time. Each also has a Lua interpreter.
-const MAX_RUNNING_SCRIPTS: usize = 32;
 
 /// The coordinator's configuration.
 #[derive(Clone, Debug)]
@@ -50,6 +52,8 @@ pub struct Config {
     pub worker: usize,
     /// Limits the running time of scripts. Without a clock, only the number of their instructions is limited.
     pub clock: Option<Clock>,
+    /// The node's own limits for scripts, without the changes of `CONFIG SET`.
+    pub script_limits: ScriptLimits,
     /// Remembers which scripts have stayed within one range. Shared with the node's sessions.
     pub confinement: Arc<Confinement>,
 }
@@ -64,17 +68,17 @@ pub struct Coordinator {
     timers: BTreeSet<(Instant, u64)>,
     /// The running count and the queue of the transactions without scripts (index 0), and of those with scripts (index 1).
     lanes: [Lane; 2],
+    lines: Lines,
+    snapshots: Snapshots,
     waits: BTreeMap<WaiterId, Wait>,
     cleanup: Cleanup,
 }
 
-/// A transaction, and the position in a client's pipeline that gets its reply.
 #[derive(Debug)]
 struct Entry {
     transaction: Transaction,
-    origin: Origin,
-    /// The blocked client, if this transaction is one try of a blocking command such as `BLPOP`.
-    waiter: Option<WaiterId>,
+    /// Present while later transactions on the same keys wait for this group.
+    turn: Option<Turn>,
     timer: Option<Instant>,
     is_queued: bool,
 }
@@ -127,6 +131,8 @@ impl Coordinator {
             transactions: BTreeMap::new(),
             timers: BTreeSet::new(),
             lanes: Default::default(),
+            lines: Lines::default(),
+            snapshots: Snapshots::new(),
             waits: BTreeMap::new(),
             cleanup: Cleanup::default(),
         }
@@ -143,9 +149,10 @@ impl Coordinator {
             Input::Adopt(adoption) => self.links.dictionary = Some(adoption.published.dictionary.clone()),
             Input::Timer => self.on_timer(),
             Input::Withdraw(session) => {
-                let entries = self.transactions.iter().filter(|(_, entry)| entry.transaction.session() == *session);
+                self.lines.withdraw(*session).into_iter().for_each(|member| self.answer(member, errors::try_again()));
+                let entries = self.transactions.iter().filter(|(_, entry)| entry.transaction.has_session(*session));
                 for number in entries.map(|(number, _)| *number).collect::<Vec<_>>() {
-                    self.with_transaction(number, Transaction::cancel);
+                    self.with_transaction(number, |it, links| it.cancel(*session, links));
                 }
             }
             _ => {}
@@ -172,8 +179,11 @@ impl Coordinator {
             self.start_queued();
             effects.append(&mut self.links.effects);
             start = effects.len();
-            let Some(submit) = self.links.next_submission() else { return };
-            self.router.step(self.links.now, submit, effects);
+            let submissions = self.links.take_submissions();
+            if submissions.is_empty() {
+                return;
+            }
+            self.router.step_all(self.links.now, submissions, effects);
         }
     }
 
@@ -192,19 +202,57 @@ impl Coordinator {
                 }
             }
             Purpose::Cleanup(task) => self.cleanup.on_reply(task, decode(reply), &mut self.links),
+            Purpose::Snapshot(number) => self.on_snapshot_reply(number, place, reply),
             Purpose::Join(waiter) => self.on_joined(waiter, range, reply.into()),
             Purpose::Await(waiter) => self.on_awaited(waiter, range, reply.into()),
             Purpose::Ignored => {}
         }
     }
 
-    /// Queues a new transaction for a request whose keys span several ranges.
-    fn begin(&mut self, request: Request, origin: Origin, waiter: Option<WaiterId>) {
+    /// Queues one try of a blocking command whose keys span several ranges.
+    fn begin_attempt(&mut self, request: Request, origin: Origin, waiter: WaiterId) {
+        let member = Member::new(request, origin, Some(waiter), &mut self.links);
+        self.enter_line(vec![member]);
+    }
+
+    /// Queues consecutive transactions of one pipeline.
+    fn begin_all(&mut self, requests: Vec<(Origin, Request)>) {
+        let members = requests.into_iter().map(|(origin, request)| Member::new(request, origin, None, &mut self.links));
+        let members = members.collect();
+        self.enter_line(members);
+    }
+
+    fn enter_line(&mut self, members: Vec<Member>) {
+        if !self.links.has_level(FeatureLevel::LARGE_TRANSACTIONS) {
+            self.queue(members, None);
+        } else if let Some((members, turn)) = self.lines.enter(members) {
+            self.queue(members, Some(turn));
+        }
+    }
+
+    fn queue(&mut self, members: Vec<Member>, turn: Option<Turn>) {
         let number = self.links.next_number();
-        let transaction = Transaction::new(number, request, &mut self.links);
+        let transaction = Transaction::new(number, members);
         self.lanes[usize::from(transaction.has_script())].queued.push_back(number);
-        self.transactions.insert(number, Entry { transaction, origin, waiter, timer: None, is_queued: true });
+        self.transactions.insert(number, Entry { transaction, turn, timer: None, is_queued: true });
         self.links.has_queued_transaction = true;
+    }
+
+    /// Runs the members of a failed group one by one, so that only the transaction that has caused the failure gets its error.
+    fn separate(&mut self, mut members: Vec<Member>) {
+        while let Some(member) = members.pop() {
+            match members.last() {
+                Some(previous) if previous.origin.0 == member.origin.0 => self.postpone(member.origin, member.request),
+                _ => self.queue(vec![member], None),
+            }
+        }
+    }
+
+    fn answer(&mut self, Member { origin, waiter, .. }: Member, reply: Reply) {
+        match waiter {
+            Some(waiter) => self.on_attempted(waiter, origin, reply),
+            None => self.complete(origin, reply),
+        }
     }
 
     fn start_queued(&mut self) {
@@ -222,7 +270,7 @@ impl Coordinator {
         }
     }
 
-    /// Calls `step` on a transaction, and then updates its timer or, if it has finished, passes its reply on.
+    /// Calls `step` on a group of transactions, and then updates its timer and passes on what has come of it.
     fn with_transaction(&mut self, number: u64, step: impl FnOnce(&mut Transaction, &mut Links)) {
         let Some(entry) = self.transactions.get_mut(&number) else { return };
         step(&mut entry.transaction, &mut self.links);
@@ -232,17 +280,24 @@ impl Coordinator {
             self.timers.extend(deadline.map(|at| (at, number)));
             entry.timer = deadline;
         }
-        let Some(outcome) = entry.transaction.take_outcome() else { return };
-        let Entry { transaction, origin, waiter, is_queued, .. } =
-            self.transactions.remove(&number).expect("it exists");
-        self.lanes[usize::from(transaction.has_script())].running -= usize::from(!is_queued);
+        // A group that waits for a head to come back must not hold up transactions that may not need that head.
+        let turn = entry.turn.take_if(|_| !entry.transaction.is_advancing());
+        let outcome = entry.transaction.take_outcome();
+        if entry.transaction.is_over() {
+            self.lanes[usize::from(entry.transaction.has_script())].running -= usize::from(!entry.is_queued);
+            self.transactions.remove(&number);
+        }
+        // `Apply` goes first, so that the next group finds the keys free.
         if let Some((id, primary, others)) = outcome.committed {
             self.cleanup.finish(id, primary, others, &mut self.links);
         }
-        self.report(origin, outcome.report);
-        match waiter {
-            Some(waiter) => self.on_attempted(waiter, origin, outcome.reply),
-            None => self.complete(origin, outcome.reply),
+        self.separate(outcome.separated);
+        for (member, reply, report) in outcome.replies {
+            self.report(member.origin, report);
+            self.answer(member, reply);
+        }
+        if let Some((members, turn)) = turn.and_then(|turn| self.lines.leave(turn)) {
+            self.queue(members, Some(turn));
         }
     }
 }

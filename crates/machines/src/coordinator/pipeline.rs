@@ -2,19 +2,21 @@
 //!
 //! A transaction may touch any key. So it starts when all earlier commands are answered, and later ones wait for it. The commands
 //! between two transactions go to the router together, as a *segment*. A script may turn out to be a transaction, so it ends its
-//! segment unless it is known to stay within its range.
+//! segment unless it is known to stay within its range. Consecutive transactions run as one group, and consecutive reads as one snapshot.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use keyval_engine::commands::blocking::BlockingRequest;
-use keyval_engine::commands::cross_range::{is_escape, may_escape, widen};
+use keyval_engine::commands::cross_range::{Footprint, is_escape, may_escape, widen};
 use keyval_engine::commands::{Args, arg_list};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::cross_range::Report;
 use keyval_types::{FeatureLevel, RangeId};
 
 use super::Coordinator;
+use super::lines::MAX_GROUP_MEMBERS;
 use super::links::Purpose;
+use super::snapshots::{History, is_snapshot};
 use crate::router::Effect;
 
 /// Where a reply belongs: the number of a pipeline, and the position of the command in it.
@@ -72,22 +74,41 @@ impl Coordinator {
         }
         match pipeline.queued.front() {
             None => _ = self.pipelines.remove(&number),
-            Some((_, request)) if request.range.spanned_database().is_some() => {
-                let (place, request) = pipeline.queued.pop_front().expect("it was just seen");
-                pipeline.running = 1;
-                self.start_spanning((number, place), request);
-            }
+            Some((_, request)) if request.range.spanned_database().is_some() => self.start_spanning(number),
             Some(_) => self.start_segment(number),
         }
     }
 
-    fn start_spanning(&mut self, origin: Origin, request: Request) {
+    fn start_spanning(&mut self, number: u64) {
+        let pipeline = self.pipelines.get_mut(&number).expect("it is being advanced");
+        let (place, request) = pipeline.queued.pop_front().expect("a command is next");
+        pipeline.running = 1;
         let words = request.words.clone();
-        let args = arg_list(&words);
-        match BlockingRequest::parse(Args(&args)) {
-            Some((waiter, blocking)) => self.on_blocking(waiter, blocking, origin, request),
-            None => self.begin(request, origin, None),
+        if let Some((waiter, blocking)) = BlockingRequest::parse(Args(&arg_list(&words))) {
+            return self.on_blocking(waiter, blocking, (number, place), request);
         }
+        let can_group = self.links.has_level(FeatureLevel::LARGE_TRANSACTIONS);
+        let kind = |request: &Request| (request.range, request.write, is_snapshot(request));
+        let (first, mut group) = (kind(&request), vec![((number, place), request)]);
+        while can_group
+            && group.len() < MAX_GROUP_MEMBERS
+            && let Some((place, next)) =
+                pipeline.queued.pop_front_if(|(_, next)| kind(next) == first && !Footprint::of(next).has_watches)
+        {
+            group.push(((number, place), next));
+        }
+        pipeline.running = group.len();
+        match first {
+            (.., true) if can_group => self.start_snapshot(group, History::default()),
+            _ => self.begin_all(group),
+        }
+    }
+
+    /// Takes back the last of a pipeline's running transactions, so that it starts after the others have ended.
+    pub(super) fn postpone(&mut self, (number, place): Origin, request: Request) {
+        let pipeline = self.pipelines.get_mut(&number).expect("a pipeline outlives its commands");
+        pipeline.queued.push_front((place, request));
+        pipeline.running -= 1;
     }
 
     fn start_segment(&mut self, number: u64) {
@@ -118,8 +139,7 @@ impl Coordinator {
         if let Some(script) = &script {
             self.links.config.confinement.record(Args(&arg_list(&script.words)), &reply);
         }
-        let can_coordinate =
-            self.links.dictionary.as_ref().is_some_and(|known| known.feature_level() >= FeatureLevel::CROSS_RANGE);
+        let can_coordinate = self.links.has_level(FeatureLevel::CROSS_RANGE);
         match script.filter(|_| can_coordinate && is_escape(&reply)) {
             Some(script) => _ = pipeline.escaped.insert(place, script),
             None => {
@@ -132,7 +152,7 @@ impl Coordinator {
         self.advance(number);
     }
 
-    /// Answers the pipeline's running cross-range command, and starts the next commands.
+    /// Answers a running cross-range command of a pipeline, and starts the next commands after the last one.
     pub(super) fn complete(&mut self, (number, place): Origin, reply: Reply) {
         let pipeline = self.pipelines.get_mut(&number).expect("a pipeline outlives its commands");
         self.links.effects.push(pipeline.answer(place, reply));

@@ -4,37 +4,38 @@
 //! while the coordinator handles an input, so the state machine stays deterministic.
 
 use std::fmt;
+use std::sync::Arc;
 
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
-use keyval_engine::commands::cross_range::{self, Failure, Layout, Ranges};
-use keyval_engine::commands::scripting::{Scripting, THREAD_STACK_BYTES};
-use keyval_engine::commands::{Args, arg_list};
-use keyval_messages::client::{CommandArgs, Reply};
-use keyval_messages::cross_range::{Step, StepResult};
-use keyval_types::{Database, Now, RangeId};
+use keyval_engine::commands::cross_range::{self, Executed, Failure, Layout, Ranges, Results, Work};
+use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, THREAD_STACK_BYTES};
+use keyval_messages::client::Request;
+use keyval_types::Now;
+
+use crate::dictionary::Dictionary;
 
 /// The coroutine stack size of a transaction without scripts. Only the pages that are used take memory.
 const STACK_BYTES: usize = 1 << 20;
 
 /// How many unused coroutine stacks of each size are kept for reuse.
-const MAX_IDLE_STACKS: usize = 32;
+const MAX_IDLE_STACKS: usize = 64;
 
 /// What a transaction's suspended coroutine waits for.
 pub(super) enum Suspension {
     /// The results of these operations, which the head of each range must run.
-    Steps(Vec<(RangeId, Vec<Step>)>),
+    Steps(Vec<Work>),
     /// Nothing: a script has used up its time slice, and only needs to be resumed.
     Pause,
 }
 
 pub(super) enum Progress {
     Suspended(Suspension),
-    Finished(Result<Reply, Failure>),
+    Finished(Result<Executed, Failure>),
 }
 
 /// What a coroutine is resumed with: the results from each range, or None to make it give up and return.
-type Resumption = Option<Vec<Vec<StepResult>>>;
+type Resumption = Option<Vec<Results>>;
 
 /// Unused coroutine stacks: the small ones (index 0), and the large ones for scripts (index 1).
 #[derive(Default)]
@@ -46,19 +47,41 @@ impl fmt::Debug for Stacks {
     }
 }
 
-/// A transaction's commands, and everything that its coroutine needs to run them.
+/// A group of transactions, and everything that its coroutine needs to run them.
 pub(super) struct Job {
-    pub words: CommandArgs,
-    pub database: Database,
+    pub requests: Vec<Request>,
     pub has_script: bool,
-    pub layout: Layout,
+    pub dictionary: Arc<Dictionary>,
     pub now: Now,
-    pub scripting: Scripting,
+    pub seed: u32,
+    pub limits: ScriptLimits,
+    pub clock: Option<Clock>,
+    /// Whether a script's overlong time slice is blamed on the host's load, so that the attempt is repeated.
+    pub can_retry: bool,
+}
+
+impl Job {
+    fn run(self, ranges: &dyn Ranges) -> Result<Executed, Failure> {
+        let Self { dictionary, now, seed, clock, .. } = self;
+        let layout = Layout {
+            sharded: dictionary.sharded_ranges(),
+            total: dictionary.chains.len(),
+            pin_zero: dictionary.settings.pin_zero,
+            events: Some(dictionary.config.keyspace_events).filter(|events| events.is_enabled()).unwrap_or_default(),
+            level: dictionary.feature_level(),
+        };
+        let limits = self.limits.overridden_by(&dictionary.config);
+        let scripting = &|| {
+            Scripting::on_coordinator(dictionary.scripts.clone(), clock, self.can_retry)
+                .with_users(Some(dictionary.users.clone()))
+        };
+        cross_range::execute(&self.requests, &cross_range::Job { layout, now, seed, limits, clock, scripting }, ranges)
+    }
 }
 
 pub(super) struct Program {
     /// The coroutine that runs the commands. None once it has ended and its stack was taken for reuse.
-    coroutine: Option<Coroutine<Resumption, Suspension, Result<Reply, Failure>>>,
+    coroutine: Option<Coroutine<Resumption, Suspension, Result<Executed, Failure>>>,
     has_script: bool,
 }
 
@@ -71,7 +94,7 @@ impl fmt::Debug for Program {
 struct Suspender<'a>(&'a Yielder<Resumption, Suspension>);
 
 impl Ranges for Suspender<'_> {
-    fn run(&self, steps: Vec<(RangeId, Vec<Step>)>) -> Result<Vec<Vec<StepResult>>, Failure> {
+    fn run(&self, steps: Vec<Work>) -> Result<Vec<Results>, Failure> {
         self.0.suspend(Suspension::Steps(steps)).ok_or(Failure::Abandoned)
     }
 
@@ -90,19 +113,13 @@ impl Program {
         let coroutine =
             Coroutine::with_stack(stack, move |yielder: &Yielder<Resumption, Suspension>, start: Resumption| {
                 start.ok_or(Failure::Abandoned)?;
-                let args = arg_list(&job.words);
-                cross_range::execute(
-                    (Args(&args), job.database),
-                    (job.layout, job.now),
-                    &job.scripting,
-                    &Suspender(yielder),
-                )
+                job.run(&Suspender(yielder))
             });
         Some(Self { coroutine: Some(coroutine), has_script })
     }
 
     /// Runs the transaction's commands until they must wait or have finished.
-    pub fn resume(&mut self, results: Vec<Vec<StepResult>>) -> Progress {
+    pub fn resume(&mut self, results: Vec<Results>) -> Progress {
         match self.coroutine.as_mut().expect("it has not been retired").resume(Some(results)) {
             CoroutineResult::Yield(suspension) => Progress::Suspended(suspension),
             CoroutineResult::Return(result) => Progress::Finished(result),

@@ -1,4 +1,4 @@
-//! One cross-range transaction, from its first attempt to its reply.
+//! One cross-range transaction, from its first attempt to its replies. Its *members* are the transactions of clients that commit together.
 //!
 //! ```text
 //!           ┌─ nothing changed ─> Validating ───────────────────────────────┐
@@ -11,25 +11,27 @@
 //! - Once `Commit` is sent, only the *primary* range, which stores the commit record, can tell that the attempt has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_engine::commands::cross_range::{Failure, Layout, may_escape};
+use keyval_engine::commands::blocking::WaiterId;
+use keyval_engine::commands::cross_range::{
+    Executed, Failure, Finished, MAX_BYTES, ParticipantReply, ParticipantRequest, Results, Step, Work, may_escape,
+    too_large,
+};
 use keyval_engine::commands::errors;
-use keyval_engine::commands::scripting::{MAX_SCRIPT_TIME, Scripting};
-use keyval_engine::commands::transaction::MAX_TRANSACTION_BYTES;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{Reply, Request};
-use keyval_messages::cross_range::{
-    AttemptId, Ending, LockToken, ParticipantReply, ParticipantRequest, Report, Step, StepResult,
-};
+use keyval_messages::cross_range::{AttemptId, Ending, LockToken, Report};
 use keyval_types::{FeatureLevel, Instant, RangeId};
 
 use super::links::{Links, Purpose, has_code};
+use super::pipeline::Origin;
 use super::program::{Job, Program, Progress, Suspension};
 use crate::chain::DECISION_LIFETIME;
 use crate::dictionary::Dictionary;
 
-/// A transaction that has to restart more often is refused.
+/// A transaction that has lost its locks this often is no longer restarted at once, and runs out of patience.
 const MAX_RESTARTS: u32 = 100;
 
 /// A transaction goes on trying to reach its heads for this many times `client.park`.
@@ -41,8 +43,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long a script yields after it has used up its time slice.
 const SCRIPT_PAUSE: Duration = Duration::from_micros(100);
 
-/// The most that one round trip to the heads counts toward a transaction's time limit, so that a failover does not use it up.
-const MAX_CHARGE_PER_ROUND: Duration = Duration::from_millis(500);
+/// Ranges prepare, and later apply, this many bytes of changes at a time, so that no head is busy with one transaction for long.
+const WAVE_BYTES: usize = 512 << 10;
 
 /// For this many restarts, a script's overlong time slice is blamed on the host's load rather than on the script.
 const SLOW_SLICE_RESTARTS: u32 = 3;
@@ -63,44 +65,66 @@ pub(super) enum Round {
     Status,
 }
 
-/// The result of a finished transaction.
+/// A client's transaction.
 #[derive(Debug)]
+pub(super) struct Member {
+    pub request: Request,
+    /// The position in the client's pipeline that gets the reply.
+    pub origin: Origin,
+    /// The blocked client, if this is one try of a blocking command such as `BLPOP`.
+    pub waiter: Option<WaiterId>,
+    priority: u64,
+    /// How long it has tried in vain to reach its heads.
+    troubled: Duration,
+    is_cancelled: bool,
+}
+
+impl Member {
+    pub fn new(request: Request, origin: Origin, waiter: Option<WaiterId>, links: &mut Links) -> Self {
+        let priority = links.next_priority();
+        Self { request, origin, waiter, priority, troubled: Duration::ZERO, is_cancelled: false }
+    }
+}
+
+/// An attempt, the range with its commit record, and in waves the ranges that have yet to apply its changes.
+type Committed = (AttemptId, RangeId, Vec<Vec<RangeId>>);
+
+/// What has come of the members that have left a transaction.
+#[derive(Debug, Default)]
 pub(super) struct Outcome {
-    pub reply: Reply,
-    pub report: Report,
-    /// If the transaction has committed: its attempt, the range with its commit record, and the ranges that have yet to apply its
-    /// changes.
-    pub committed: Option<(AttemptId, RangeId, Vec<RangeId>)>,
+    pub replies: Vec<(Member, Reply, Report)>,
+    /// The members that must try again, each by itself.
+    pub separated: Vec<Member>,
+    pub committed: Option<Committed>,
 }
 
 #[derive(Debug)]
 pub(super) struct Transaction {
     number: u64,
-    request: Request,
+    /// In the order in which they run. Either all may write or none.
+    members: Vec<Member>,
     has_script: bool,
-    priority: u64,
-    started: Instant,
     /// Since when the transaction has been waiting for the node's first dictionary, or for paused writes to resume.
     stalled_since: Option<Instant>,
-    is_cancelled: bool,
+    /// Whether it has had to wait before an attempt.
+    has_waited: bool,
     report: Report,
     attempt: Option<Attempt>,
     /// When to try the transaction again, resume its script, or ask whether it has committed.
     wake_at: Option<Instant>,
-    outcome: Option<Outcome>,
+    outcome: Outcome,
 }
 
 #[derive(Debug)]
 struct Attempt {
     id: AttemptId,
-    /// The deadline for running the transaction's commands. Time spent waiting for locks or for a failover extends it.
-    run_until: Instant,
-    /// When the coroutine that runs the transaction's commands was last resumed.
-    resumed_at: Instant,
+    started: Instant,
     renew_at: Instant,
     /// The ranges that have not answered their last request to renew the locks. They get no other, so that a slow head is not flooded.
     renewing: BTreeSet<RangeId>,
     participants: BTreeMap<RangeId, Participant>,
+    /// The ranges that were last sent steps, in the order in which the coroutine expects their results.
+    asked: Vec<RangeId>,
     /// How many replies to the last batch of requests to the heads are still missing.
     outstanding: usize,
     /// The total size of the replies to the last batch of requests so far.
@@ -116,32 +140,33 @@ struct Participant {
     token: Option<LockToken>,
     writes: bool,
     /// The results of the commands last sent to this range, until the coroutine takes them.
-    results: Option<Vec<StepResult>>,
+    results: Option<Results>,
+    /// The size of the changes in this range.
+    bytes: usize,
 }
 
 #[derive(Debug)]
 enum Phase {
     Running(Program),
-    Validating(Reply),
-    Preparing(Reply, RangeId),
-    /// `Commit` was sent to this range at this time. The client gets this reply if it succeeds.
-    Committing(Reply, RangeId, Instant),
+    Validating(Vec<Finished>),
+    /// The primary range, and the waves of other ranges that have yet to be asked.
+    Preparing(Vec<Finished>, RangeId, std::vec::IntoIter<Vec<RangeId>>),
+    /// `Commit` was sent to this range at this time. The clients get these replies if it succeeds.
+    Committing(Vec<Finished>, RangeId, Instant),
 }
 
 impl Transaction {
-    pub fn new(number: u64, request: Request, links: &mut Links) -> Self {
+    pub fn new(number: u64, members: Vec<Member>) -> Self {
         Self {
             number,
-            has_script: may_escape(&request.words),
-            request,
-            priority: links.next_priority(),
-            started: links.now.instant,
+            has_script: members.iter().any(|member| may_escape(&member.request.words)),
+            members,
             stalled_since: None,
-            is_cancelled: false,
+            has_waited: false,
             report: Report::default(),
             attempt: None,
             wake_at: None,
-            outcome: None,
+            outcome: Outcome::default(),
         }
     }
 
@@ -149,9 +174,21 @@ impl Transaction {
         self.has_script
     }
 
-    /// The session id of the client that sent the transaction.
-    pub fn session(&self) -> u64 {
-        self.request.session
+    pub fn has_session(&self, session: u64) -> bool {
+        self.members.iter().any(|member| member.request.session == session)
+    }
+
+    pub fn is_over(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    /// Whether the transaction is under way, and has met no failure that it must wait out.
+    pub fn is_advancing(&self) -> bool {
+        !self.is_over() && !self.has_waited
+    }
+
+    fn writes(&self) -> bool {
+        self.members[0].request.write
     }
 
     pub fn attempt(&self) -> Option<AttemptId> {
@@ -162,8 +199,8 @@ impl Transaction {
         self.attempt.as_ref().map(|attempt| attempt.renew_at).into_iter().chain(self.wake_at).min()
     }
 
-    pub fn take_outcome(&mut self) -> Option<Outcome> {
-        self.outcome.take()
+    pub fn take_outcome(&mut self) -> Outcome {
+        std::mem::take(&mut self.outcome)
     }
 
     /// Starts a new attempt at the transaction, or waits if there is no dictionary yet or writes are paused.
@@ -171,23 +208,24 @@ impl Transaction {
         let now = links.now.instant;
         let dictionary = match links.dictionary.clone() {
             None => return self.stall(errors::joining(), links),
-            Some(known) if known.paused.is_some() && self.request.write => return self.stall(paused(), links),
+            Some(known) if known.paused.is_some() && self.writes() => return self.stall(paused(), links),
             Some(known) if known.feature_level() < FeatureLevel::CROSS_RANGE => {
                 return self.fail(errors::cross_slot_with_advice(), links);
             }
             Some(known) => known,
         };
-        let Some(program) = Program::new(self.job(&dictionary, links), &mut links.stacks) else {
+        let id = links.next_attempt();
+        let Some(program) = Program::new(self.job(id, dictionary, links), &mut links.stacks) else {
             return self.fail(errors::busy(), links);
         };
         self.stalled_since = None;
         self.attempt = Some(Attempt {
-            id: links.next_attempt(),
-            run_until: now + MAX_SCRIPT_TIME,
-            resumed_at: now,
+            id,
+            started: now,
             renew_at: now + 2 * links.timing().heartbeat_interval(),
             renewing: BTreeSet::new(),
             participants: BTreeMap::new(),
+            asked: Vec::new(),
             outstanding: 0,
             received_bytes: 0,
             publisher: None,
@@ -196,18 +234,16 @@ impl Transaction {
         self.resume(links);
     }
 
-    fn job(&self, dictionary: &Dictionary, links: &Links) -> Job {
-        let events = Some(dictionary.config.keyspace_events).filter(|events| events.is_enabled()).unwrap_or_default();
-        let (sharded, pin_zero) = (dictionary.sharded_ranges(), dictionary.settings.pin_zero);
-        let can_retry = self.report.restarts < SLOW_SLICE_RESTARTS;
+    fn job(&self, id: AttemptId, dictionary: Arc<Dictionary>, links: &Links) -> Job {
         Job {
-            words: self.request.words.clone(),
-            database: self.request.range.spanned_database().unwrap_or_default(),
+            requests: self.members.iter().map(|member| member.request.clone()).collect(),
             has_script: self.has_script,
-            layout: Layout { sharded, total: dictionary.chains.len(), pin_zero, events },
+            dictionary,
             now: links.now,
-            scripting: Scripting::on_coordinator(dictionary.scripts.clone(), links.config.clock, can_retry)
-                .with_users(Some(dictionary.users.clone())),
+            seed: (id.serial ^ id.node.0 ^ id.worker << 24) as u32,
+            limits: links.config.script_limits,
+            clock: links.config.clock,
+            can_retry: self.report.restarts < SLOW_SLICE_RESTARTS,
         }
     }
 
@@ -217,15 +253,27 @@ impl Transaction {
         if now >= *self.stalled_since.get_or_insert(now) + links.park() {
             return self.fail(error, links);
         }
-        self.wake_at = Some(now + RETRY_PAUSE);
+        self.wait(links);
     }
 
-    /// Ends the transaction without effect, unless it may have committed.
-    pub fn cancel(&mut self, links: &mut Links) {
-        self.is_cancelled = true;
-        if !matches!(self.attempt, Some(Attempt { phase: Phase::Committing(..), .. })) {
-            self.fail(errors::try_again(), links);
+    fn wait(&mut self, links: &Links) {
+        (self.wake_at, self.has_waited) = (Some(links.now.instant + RETRY_PAUSE), true);
+    }
+
+    /// Ends the members of a session without effect, unless they may have committed.
+    pub fn cancel(&mut self, session: u64, links: &mut Links) {
+        self.members.iter_mut().for_each(|member| member.is_cancelled |= member.request.session == session);
+        match self.attempt {
+            Some(Attempt { phase: Phase::Committing(..), .. }) => {}
+            Some(_) => self.restart_at_once(links),
+            None => self.drop_cancelled(),
         }
+    }
+
+    fn drop_cancelled(&mut self) {
+        let cancelled = self.members.extract_if(.., |member| member.is_cancelled);
+        self.outcome.replies.extend(cancelled.map(|member| (member, errors::try_again(), Report::default())));
+        self.wake_at = self.wake_at.filter(|_| !self.members.is_empty());
     }
 
     pub fn on_timer(&mut self, links: &mut Links) {
@@ -262,14 +310,15 @@ impl Transaction {
             (Round::Renew, Ok(ParticipantReply::Lost)) if is_running => self.restart_at_once(links),
             (Round::Renew, _) => _ = attempt.renewing.remove(&range),
             (Round::Commit | Round::Status, reply) => self.on_decision(round, reply, links),
-            // Each head limits only the size of its own reply, so the total over all ranges is checked here.
-            (Round::Run, _) if attempt.received_bytes > MAX_TRANSACTION_BYTES => {
-                self.on_failure(Ok(ParticipantReply::Refused(too_much_read())), links);
+            // Below feature level 9 each head limits only the size of its own reply, so the total over all ranges is checked here.
+            (Round::Run, _) if attempt.received_bytes > MAX_BYTES => {
+                self.on_failure(Ok(ParticipantReply::Refused(too_large())), links);
             }
-            (Round::Run, Ok(ParticipantReply::Ran { token, results, writes, clock, waited })) => {
+            (Round::Run, Ok(ParticipantReply::Ran { token, results, writes, clock, waited, draft_bytes })) => {
                 links.observe_clock(clock);
-                attempt.participants.insert(range, Participant { token: Some(token), writes, results: Some(results) });
-                attempt.run_until = attempt.run_until + waited.unwrap_or_default();
+                let bytes = draft_bytes.unwrap_or_default();
+                let results = Some(Results { results, draft_bytes: bytes });
+                attempt.participants.insert(range, Participant { token: Some(token), writes, results, bytes });
                 self.report.waits += u32::from(waited.is_some());
                 self.report.waited += waited.unwrap_or_default();
                 self.count_reply(links);
@@ -290,46 +339,39 @@ impl Transaction {
         match &mut attempt.phase {
             _ if attempt.outstanding > 0 => {}
             Phase::Running(_) => self.resume(links),
-            Phase::Validating(reply) => {
-                let reply = std::mem::replace(reply, Reply::Null);
-                self.finish(reply, Ending::Committed, None);
+            Phase::Validating(finished) => {
+                let finished = std::mem::take(finished);
+                self.finish(finished, None);
             }
-            Phase::Preparing(..) | Phase::Committing(..) => self.commit(links),
+            Phase::Preparing(..) | Phase::Committing(..) => self.prepare_or_commit(links),
         }
     }
 
     /// Resumes the coroutine that runs the transaction's commands, with the results that the heads have returned.
     fn resume(&mut self, links: &mut Links) {
-        let now = links.now.instant;
-        let Some(Attempt { phase: Phase::Running(program), participants, run_until, resumed_at, .. }) =
-            &mut self.attempt
-        else {
+        let Some(Attempt { phase: Phase::Running(program), participants, asked, .. }) = &mut self.attempt else {
             unreachable!("only a running attempt is resumed");
         };
-        // A round trip beyond `MAX_CHARGE_PER_ROUND` has waited for a failover or a frozen node, so the excess extends the time limit.
-        let delay = now.since(std::mem::replace(resumed_at, now));
-        *run_until = *run_until + delay.saturating_sub(MAX_CHARGE_PER_ROUND);
-        if now >= *run_until {
-            return self.fail(too_slow(), links);
-        }
-        match program.resume(participants.values_mut().filter_map(|it| it.results.take()).collect()) {
-            Progress::Suspended(Suspension::Steps(steps)) => self.send_steps(steps, links),
-            Progress::Suspended(Suspension::Pause) => self.wake_at = Some(now + SCRIPT_PAUSE),
-            Progress::Finished(Ok(reply)) => self.confirm(reply, links),
+        match program.resume(asked.drain(..).filter_map(|range| participants.get_mut(&range)?.results.take()).collect())
+        {
+            Progress::Suspended(Suspension::Steps(work)) => self.send_steps(work, links),
+            Progress::Suspended(Suspension::Pause) => self.wake_at = Some(links.now.instant + SCRIPT_PAUSE),
+            Progress::Finished(Ok(executed)) => self.confirm(executed, links),
             Progress::Finished(Err(Failure::Retry(error))) => self.restart_later(error, links),
-            Progress::Finished(Err(Failure::Refused(reply))) => self.fail(reply, links),
+            Progress::Finished(Err(Failure::Refused(reply))) => self.fail_or_separate(reply, links),
             Progress::Finished(Err(Failure::Abandoned)) => unreachable!("only a retired program is abandoned"),
         }
     }
 
-    fn send_steps(&mut self, steps: Vec<(RangeId, Vec<Step>)>, links: &mut Links) {
-        let (attempt, priority) = (self.attempt.as_mut().expect("an attempt is under way"), self.priority);
-        let request = |(range, steps): (RangeId, Vec<Step>)| {
+    fn send_steps(&mut self, work: Vec<Work>, links: &mut Links) {
+        let (attempt, priority) = (self.attempt.as_mut().expect("an attempt is under way"), self.members[0].priority);
+        let request = |Work { range, steps, plan }| {
             attempt.publisher = attempt.publisher.or(steps.iter().any(publishes).then_some(range));
+            attempt.asked.push(range);
             let token = attempt.participants.entry(range).or_default().token;
-            (range, ParticipantRequest::Run { id: attempt.id, priority, token, steps })
+            (range, ParticipantRequest::Run { id: attempt.id, priority, token, steps, plan })
         };
-        let requests = steps.into_iter().map(request).collect();
+        let requests = work.into_iter().map(request).collect();
         self.send_round(Round::Run, requests, links);
     }
 
@@ -341,28 +383,28 @@ impl Transaction {
 
     /// Starts the commit once all commands have run. A read-only transaction asks every range to validate its locks (guard T4).
     /// Otherwise one written range is chosen to store the commit record, and all others are asked to prepare (guard T6).
-    fn confirm(&mut self, reply: Reply, links: &mut Links) {
-        let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        let writers = attempt.participants.iter().filter(|(_, it)| it.writes && self.request.write);
+    fn confirm(&mut self, Executed { transactions, unused }: Executed, links: &mut Links) {
+        let (may_write, attempt) = (self.writes(), self.attempt.as_mut().expect("an attempt is under way"));
+        let id = attempt.id;
+        let unused = unused.into_iter().filter(|range| attempt.participants.remove(range).is_some());
+        links.send(Purpose::Ignored, unused.map(|range| (range, ParticipantRequest::Abort(id))));
+        let writers = attempt.participants.iter().filter(|(_, it)| it.writes && may_write);
         // Prefer the range with the published messages as the primary one: it commits before the client gets its reply, so those
         // messages precede the client's later ones.
         let primary = writers.map(|(range, _)| *range).min_by_key(|range| Some(*range) != attempt.publisher);
-        let id = attempt.id;
-        let others = attempt.participants.iter().filter(|(range, _)| Some(**range) != primary);
-        let request = |(range, participant): (&RangeId, &Participant)| {
-            let token = participant.token.expect("every participant has run its steps");
-            let validate = ParticipantRequest::Validate(id, token);
-            (*range, primary.map_or(validate, |primary| ParticipantRequest::Prepare { id, token, primary }))
-        };
-        let requests: Vec<_> = others.map(request).collect();
         let phase = match primary {
-            Some(primary) => Phase::Preparing(reply, primary),
-            None => Phase::Validating(reply),
+            Some(primary) => Phase::Preparing(transactions, primary, attempt.waves(primary).into_iter()),
+            None => Phase::Validating(transactions),
         };
         if let Phase::Running(program) = std::mem::replace(&mut attempt.phase, phase) {
             program.retire(&mut links.stacks);
         }
-        let is_confirmed = requests.is_empty() || primary.is_none() && planted::is(Bug::ReadUnvalidated);
+        if primary.is_some() {
+            return self.prepare_or_commit(links);
+        }
+        let validate = |range: &RangeId| (*range, ParticipantRequest::Validate(id, attempt.token(*range)));
+        let requests: Vec<_> = attempt.participants.keys().map(validate).collect();
+        let is_confirmed = requests.is_empty() || planted::is(Bug::ReadUnvalidated);
         self.send_round(Round::Confirm, requests, links);
         if let Some(attempt) = self.attempt.as_mut().filter(|_| is_confirmed) {
             attempt.outstanding = 1;
@@ -370,41 +412,45 @@ impl Transaction {
         }
     }
 
-    /// Sends `Commit` to the primary range, which stores the commit record, once every other range has prepared (guard T7).
-    fn commit(&mut self, links: &mut Links) {
+    /// Asks the next wave of ranges to prepare. Once all have, sends `Commit` to the primary range, which stores the commit record
+    /// (guard T7).
+    fn prepare_or_commit(&mut self, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        let Phase::Preparing(reply, primary) = &mut attempt.phase else {
+        let Phase::Preparing(finished, primary, waves) = &mut attempt.phase else {
             unreachable!("a commit follows the prepares")
         };
-        let (primary, reply) = (*primary, std::mem::replace(reply, Reply::Null));
-        attempt.phase = Phase::Committing(reply, primary, links.now.instant);
-        let token = attempt.participants[&primary].token.expect("the primary range has run its steps");
-        let request = ParticipantRequest::Commit { id: attempt.id, token, others: attempt.others(primary) };
+        let (id, primary) = (attempt.id, *primary);
+        if let Some(wave) = waves.next() {
+            let prepare = |range| (range, ParticipantRequest::Prepare { id, token: attempt.token(range), primary });
+            let requests = wave.into_iter().map(prepare).collect();
+            return self.send_round(Round::Confirm, requests, links);
+        }
+        attempt.phase = Phase::Committing(std::mem::take(finished), primary, links.now.instant);
+        let request =
+            ParticipantRequest::Commit { id, token: attempt.token(primary), others: attempt.waves(primary).concat() };
         self.send_round(Round::Commit, vec![(primary, request)], links);
     }
 
     /// Handles the reply to `Commit`, or to the `Status` query that follows a `Commit` with an unknown outcome (guard T8).
     fn on_decision(&mut self, round: Round, answer: Result<ParticipantReply, Reply>, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        let Phase::Committing(reply, primary, sent) = &mut attempt.phase else { unreachable!("a commit was sent") };
+        let Phase::Committing(finished, primary, sent) = &mut attempt.phase else { unreachable!("a commit was sent") };
         let (primary, age) = (*primary, links.now.instant.since(*sent));
         let is_refusal = |error: &Reply| has_code(error, "TRYAGAIN") || has_code(error, "CLUSTERDOWN");
         match (round, answer) {
             (_, Ok(ParticipantReply::Done)) => {
-                let reply = std::mem::replace(reply, Reply::Null);
-                let committed = (attempt.id, primary, attempt.others(primary));
-                self.finish(reply, Ending::Committed, Some(committed));
+                let finished = std::mem::take(finished);
+                let committed = (attempt.id, primary, attempt.waves(primary));
+                self.finish(finished, Some(committed));
             }
             (Round::Commit, Err(error)) if !is_refusal(&error) && !planted::is(Bug::DoubtAborts) => {
                 self.ask_for_decision(primary, links);
             }
             (Round::Commit, answer) => self.on_failure(answer, links),
             (_, Ok(ParticipantReply::Lost)) if age < DOUBT_WINDOW => self.restart_at_once(links),
-            (_, Err(_)) if age < (PATIENCE_PARKS * links.park()).min(DOUBT_WINDOW) => {
-                self.wake_at = Some(links.now.instant + RETRY_PAUSE);
-            }
+            (_, Err(_)) if age < (PATIENCE_PARKS * links.park()).min(DOUBT_WINDOW) => self.wait(links),
             // The outcome stays unknown. The other heads finish or abort the transaction once the range with its commit record is back.
-            _ => self.finish(uncertain(), Ending::Uncertain, None),
+            _ => self.end_all(&uncertain(), Ending::Uncertain),
         }
     }
 
@@ -417,49 +463,59 @@ impl Transaction {
     fn on_failure(&mut self, answer: Result<ParticipantReply, Reply>, links: &mut Links) {
         match answer {
             Ok(ParticipantReply::Refused(error))
-                if self.request.words[0] == "EXEC" && !has_code(&error, "TRYAGAIN") =>
+                if self.members[0].request.words[0] == "EXEC" && !has_code(&error, "TRYAGAIN") =>
             {
-                self.fail(Reply::error(errors::exec_aborted_by(&error)), links);
+                self.fail_or_separate(Reply::error(errors::exec_aborted_by(&error)), links);
             }
-            Ok(ParticipantReply::Refused(error)) => self.fail(error, links),
+            Ok(ParticipantReply::Refused(error)) => self.fail_or_separate(error, links),
             Ok(ParticipantReply::Paused) => self.restart_later(paused(), links),
             Ok(_) => self.restart_at_once(links),
             Err(error) if has_code(&error, "UNCERTAIN") => self.restart_later(errors::try_again(), links),
             Err(error) if has_code(&error, "TRYAGAIN") => self.restart_later(error, links),
-            Err(error) => self.fail(error, links),
+            Err(error) => self.fail_or_separate(error, links),
         }
     }
 
     fn restart_at_once(&mut self, links: &mut Links) {
-        if self.prepare_restart(links) {
+        if self.report.restarts >= MAX_RESTARTS {
+            self.restart_later(too_many_restarts(), links);
+        } else if self.prepare_restart(links) {
             self.start(links);
         }
     }
 
-    /// Restarts after a pause, or fails with `error` if the transaction has tried for long enough.
+    /// Restarts after a pause, or fails with `error` if the transaction has tried for long enough. The time in which an attempt made
+    /// progress or waited for locks does not count.
     fn restart_later(&mut self, error: Reply, links: &mut Links) {
-        let now = links.now.instant;
-        if now >= self.started + PATIENCE_PARKS * links.park() {
-            self.fail(error, links);
+        let lasted = self.attempt.as_ref().map(|attempt| links.now.instant.since(attempt.started)).unwrap_or_default();
+        self.members.iter_mut().for_each(|member| member.troubled += lasted.min(links.park()) + RETRY_PAUSE);
+        if self.members.len() > 1 || self.members[0].troubled >= PATIENCE_PARKS * links.park() {
+            self.fail_or_separate(error, links);
         } else if self.prepare_restart(links) {
-            self.wake_at = Some(now + RETRY_PAUSE);
+            self.wait(links);
         }
     }
 
-    /// Aborts the current attempt. Returns false, and fails the transaction, if it was cancelled or has restarted too often.
+    /// Aborts the current attempt. Returns false if all members were cancelled.
     fn prepare_restart(&mut self, links: &mut Links) -> bool {
-        if self.is_cancelled || self.report.restarts >= MAX_RESTARTS {
-            self.fail(too_many_restarts(), links);
-            return false;
-        }
         self.abort(links);
+        self.drop_cancelled();
         self.report.restarts += 1;
-        true
+        !self.is_over()
     }
 
-    fn fail(&mut self, reply: Reply, links: &mut Links) {
+    /// Fails a single member. Several try again one by one, because the failure may concern only one of them.
+    fn fail_or_separate(&mut self, error: Reply, links: &mut Links) {
+        if self.members.len() == 1 {
+            return self.fail(error, links);
+        }
+        self.prepare_restart(links);
+        self.outcome.separated = std::mem::take(&mut self.members);
+    }
+
+    fn fail(&mut self, error: Reply, links: &mut Links) {
         self.abort(links);
-        self.finish(reply, Ending::Aborted, None);
+        self.end_all(&error, Ending::Aborted);
     }
 
     fn abort(&mut self, links: &mut Links) {
@@ -472,16 +528,45 @@ impl Transaction {
         }
     }
 
-    fn finish(&mut self, reply: Reply, ending: Ending, committed: Option<(AttemptId, RangeId, Vec<RangeId>)>) {
-        let ranges = self.attempt.take().map_or(self.report.ranges, |attempt| attempt.participants.len() as u32);
-        self.wake_at = None;
-        self.outcome = Some(Outcome { reply, report: Report { ranges, ending, ..self.report }, committed });
+    fn end_all(&mut self, error: &Reply, ending: Ending) {
+        let ranges = self.attempt.as_ref().map_or(self.report.ranges, |attempt| attempt.participants.len() as u32);
+        self.end(std::iter::repeat_with(|| (error.clone(), ranges, ending)));
+    }
+
+    fn finish(&mut self, finished: Vec<Finished>, committed: Option<Committed>) {
+        self.outcome.committed = committed;
+        let ending = |is_refused| if is_refused { Ending::Aborted } else { Ending::Committed };
+        self.end(finished.into_iter().map(|it| (it.reply, it.ranges, ending(it.is_refused))));
+    }
+
+    /// Gives each member its reply and its number of ranges. The restarts and waits are reported once, with the first member.
+    fn end(&mut self, results: impl Iterator<Item = (Reply, u32, Ending)>) {
+        (self.attempt, self.wake_at) = (None, None);
+        for (member, (reply, ranges, ending)) in self.members.drain(..).zip(results) {
+            self.outcome.replies.push((member, reply, Report { ranges, ending, ..std::mem::take(&mut self.report) }));
+        }
     }
 }
 
 impl Attempt {
-    fn others(&self, primary: RangeId) -> Vec<RangeId> {
-        self.participants.keys().copied().filter(|range| *range != primary).collect()
+    fn token(&self, range: RangeId) -> LockToken {
+        self.participants[&range].token.expect("every participant has run its steps")
+    }
+
+    /// All ranges but the primary one, in waves of about [`WAVE_BYTES`].
+    fn waves(&self, primary: RangeId) -> Vec<Vec<RangeId>> {
+        let (mut waves, mut bytes) = (Vec::<Vec<RangeId>>::new(), 0);
+        for (range, participant) in self.participants.iter().filter(|(range, _)| **range != primary) {
+            bytes += participant.bytes;
+            match waves.last_mut() {
+                Some(wave) if bytes <= WAVE_BYTES => wave.push(*range),
+                _ => {
+                    waves.push(vec![*range]);
+                    bytes = participant.bytes;
+                }
+            }
+        }
+        waves
     }
 }
 
@@ -492,29 +577,15 @@ fn publishes(step: &Step) -> bool {
         .is_some_and(|name| name.eq_ignore_ascii_case(b"publish") || name.eq_ignore_ascii_case(b"spublish"))
 }
 
-fn too_much_read() -> Reply {
-    Reply::error(format!(
-        "ERR a cross-range transaction reads at most {} MiB at a time; nothing was applied, split it",
-        MAX_TRANSACTION_BYTES >> 20
-    ))
-}
-
 fn paused() -> Reply {
     Reply::error(
         "TRYAGAIN writes are paused by an operator (keyval ctl resume or MESH RESUME resumes them); nothing was applied",
     )
 }
 
-fn too_slow() -> Reply {
-    Reply::error(format!(
-        "ERR the cross-range transaction was stopped and rolled back: it exceeded the time limit of {MAX_SCRIPT_TIME:?}; split it \
-         or give its keys a common {{hash tag}}"
-    ))
-}
-
 fn too_many_restarts() -> Reply {
     Reply::error(format!(
-        "TRYAGAIN the cross-range transaction was restarted {MAX_RESTARTS} times by conflicts or failures; nothing was applied"
+        "TRYAGAIN the cross-range transaction was restarted more than {MAX_RESTARTS} times by conflicts or failures; nothing was applied"
     ))
 }
 

@@ -63,7 +63,7 @@ impl Coordinator {
             BlockingRequest::Attempt(..) => {
                 let command = Request { words: whole.words[ATTEMPT_HEADER..].iter().cloned().collect(), ..whole };
                 self.waits.entry(waiter).or_default().request = Some(command.clone());
-                self.begin(command, origin, Some(waiter));
+                self.begin_attempt(command, origin, waiter);
             }
             BlockingRequest::Await(hold) => self.on_await(waiter, hold, origin),
             BlockingRequest::Leave => {

@@ -221,7 +221,25 @@ impl Machine for Router {
     type Effect = Effect;
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
-        let now = now.instant;
+        self.step_all(now, [input], effects);
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let retry = self.retries.first().map(|(at, _)| *at);
+        let paths = self.links.values().filter_map(LinkState::deadline);
+        [self.next_timeout(), retry].into_iter().flatten().chain(paths).min()
+    }
+}
+
+impl Router {
+    /// Handles several inputs as one step, so that their commands for one node share a message.
+    pub(crate) fn step_all(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>, effects: &mut Vec<Effect>) {
+        inputs.into_iter().for_each(|input| self.handle(now.instant, input, effects));
+        self.resume_unblocked(now.instant, effects);
+        self.flush_outgoing(now.instant, effects);
+    }
+
+    fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
         match input {
             Input::Timer => self.on_timer(now, effects),
             Input::Adopt(adoption) => self.on_adopt(now, adoption, effects),
@@ -239,18 +257,8 @@ impl Machine for Router {
             Input::Withdraw(session) => self.on_withdraw(now, session, effects),
             Input::Overdue(_) => {}
         }
-        self.resume_unblocked(now, effects);
-        self.flush_outgoing(now, effects);
     }
 
-    fn deadline(&self) -> Option<Instant> {
-        let retry = self.retries.first().map(|(at, _)| *at);
-        let paths = self.links.values().filter_map(LinkState::deadline);
-        [self.next_timeout(), retry].into_iter().flatten().chain(paths).min()
-    }
-}
-
-impl Router {
     /// Creates a router. It holds all commands until it receives its first dictionary.
     pub fn new(config: Config) -> Self {
         Self {

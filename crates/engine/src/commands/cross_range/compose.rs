@@ -2,20 +2,18 @@
 //!
 //! Each makes all its checks before its first change, because a step that has run cannot be undone alone.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_messages::cross_range::Step;
-use keyval_types::RangeId;
 
 use super::Failure;
-use super::executor::{Command, Executor, malformed};
+use super::executor::{Command, Executor};
 use super::parts::{owned, with_keys};
-use crate::commands::{Join, KeyMap, errors, execute};
+use super::protocol::Step;
+use super::split::SplitCommand;
+use crate::commands::{KeyMap, errors, execute};
 use crate::keyspace::Keyspace;
 
-fn is_error(reply: &Reply) -> bool {
+pub(super) fn is_error(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(_))
 }
 
@@ -25,29 +23,11 @@ fn is_null(reply: &Reply) -> bool {
 
 impl Executor<'_> {
     /// `MGET`, `MSET`, `DEL` and their like: the same command for the keys of each range.
-    pub(super) fn split(&self, command: Command<'_>, map: KeyMap, join: Join) -> Result<Reply, Failure> {
-        let (args, width) = (command.call.args, command.call.command.keys.step as usize);
-        if !(args.len() - 1).is_multiple_of(width) {
+    pub(super) fn split(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+        let Some((split, parts)) = SplitCommand::new(&owned(&command.call.args), map) else {
             return Ok(errors::wrong_number(command.call.command.name));
-        }
-        let mut parts: BTreeMap<RangeId, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
-        for (number, item) in args[1..].chunks(width).enumerate() {
-            let part = parts.entry(map.range_of(item[0])).or_insert_with(|| (owned(&args[..1]), Vec::new()));
-            part.0.extend(owned(item));
-            part.1.push(number);
-        }
-        let step = |(range, (arguments, numbers))| ((range, command.step(arguments)), numbers);
-        let (steps, numbers): (Vec<_>, Vec<Vec<usize>>) = parts.into_iter().map(step).unzip();
-        let replies = self.replies(steps)?;
-        if join != Join::Values || replies.iter().any(is_error) {
-            return join_replies(replies, join);
-        }
-        let mut values = vec![Reply::Null; args.len() - 1];
-        for (numbers, reply) in numbers.into_iter().zip(replies) {
-            let Reply::Array(part) = reply else { return Err(malformed()) };
-            numbers.into_iter().zip(part).for_each(|(number, value)| values[number] = value);
-        }
-        Ok(Reply::Array(values))
+        };
+        split.join(self.replies(parts.into_iter().map(|(range, part)| (range, command.step(part))).collect())?)
     }
 
     /// `BLPOP`, `LMPOP` and their like: the same command for one key after the other, until one has an element.
@@ -127,18 +107,4 @@ impl Executor<'_> {
         }
         Ok(if streams.is_empty() { Reply::NullArray } else { Reply::NestedMap(streams) })
     }
-}
-
-/// Joins counts, acknowledgements or lists. An error fails the transaction, because the other parts have had their effect.
-pub(super) fn join_replies(replies: Vec<Reply>, join: Join) -> Result<Reply, Failure> {
-    if let Some(error) = replies.iter().find(|reply| is_error(reply)) {
-        return if replies.iter().all(is_error) { Ok(error.clone()) } else { Err(Failure::Refused(error.clone())) };
-    }
-    let count = |reply: &Reply| if let Reply::Integer(count) = reply { *count } else { 0 };
-    let items = |reply| if let Reply::Array(items) = reply { items } else { Vec::new() };
-    Ok(match join {
-        Join::Ok => Reply::ok(),
-        Join::Sum => Reply::Integer(replies.iter().map(count).sum()),
-        Join::Values | Join::Each => Reply::Array(replies.into_iter().flat_map(items).collect()),
-    })
 }

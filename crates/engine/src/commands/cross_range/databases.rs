@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
-use keyval_messages::cross_range::{Step, StepResult};
 use keyval_messages::pubsub::Publication;
 use keyval_types::{Database, FeatureLevel, KeyspaceEvents};
 
 use super::Failure;
 use super::executor::{Command, Executor, malformed};
+use super::protocol::{Step, StepResult};
 use crate::commands::generic::{CopyOptions, database_number};
 use crate::commands::{
     Args, Call, CommandError, DataCommand, DataWork, Flags, Join, KeyMap, KeyPlaces, Outbox, ReplyWriter, Route, Txn,

@@ -7,21 +7,26 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, ChangeRef, DataRef};
 use keyval_messages::client::Reply;
-use keyval_messages::cross_range::{LockSet, LockToken, Step, StepResult};
+use keyval_messages::cross_range::{LockSet, LockToken};
 use keyval_messages::pubsub::Publication;
 use keyval_types::Now;
 
+use super::MAX_BYTES;
 use super::placeholders::{self, Base, size_of_changes, stage};
-use super::{MAX_BYTES, too_large};
+use super::protocol::{Plan, Step, StepResult};
 use crate::commands::tally::{Observation, ScriptCalls};
-use crate::commands::{Args, Audience, Call, ChangeLog, Options, Txn, arg_list};
+use crate::commands::{Args, Audience, ChangeLog, DataCommand, Options, Txn, arg_list};
 use crate::keyspace::Keyspace;
 use crate::keyspace::collection::CollectionId;
 
 /// Replaying this many changes is cheaper than any copy.
 const MIN_REPLAYED: usize = 256;
+
+/// The guesses of one request end once their results are this large.
+const MAX_GUESSED_REPLY_BYTES: usize = 1 << 20;
 
 /// The changes and messages of a transaction in one range.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +36,8 @@ pub struct Draft {
     /// Published when the transaction commits.
     pub messages: Vec<Publication>,
     bytes: usize,
+    /// One for each step that has run and was not undone.
+    marks: Vec<Mark>,
     /// The locked keys, unless the whole range is locked.
     keys: BTreeSet<Bytes>,
     locks_all: bool,
@@ -39,6 +46,25 @@ pub struct Draft {
     /// The changes replayed since the draft last had a copy.
     replayed: usize,
     copy: Option<Box<PrivateCopy>>,
+}
+
+/// The size of a draft before a step, for undoing that step.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    changes: usize,
+    messages: usize,
+    bytes: usize,
+    /// If a script has called the step: its command, and whether that has failed.
+    call: Option<(&'static DataCommand, bool)>,
+}
+
+/// Why a step has no result.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// The step's transaction fails with this error.
+    Refused(Reply),
+    /// The result would be larger than the request has room for.
+    NoRoom,
 }
 
 /// The locked keys with the draft's changes applied.
@@ -63,6 +89,12 @@ pub struct Environment<'a> {
     pub out_of_memory: Option<&'a Reply>,
     /// Whether the head's table shows a key as unchanged since a `WATCH`.
     pub is_unchanged: &'a dyn Fn(&[u8], LockToken) -> bool,
+}
+
+/// The steps of a request that a head locks and runs. While a client monitors, those are only the certain ones, because it must see
+/// exactly the commands that scripts call, in their order.
+pub fn steps_to_run<'s>(steps: &'s [Step], plan: Plan, log: &ChangeLog) -> &'s [Step] {
+    if log.tally.is_monitored() { &steps[..plan.certain.min(steps.len())] } else { steps }
 }
 
 /// The keys that steps access.
@@ -96,6 +128,37 @@ impl Draft {
     /// Whether a commit would have any effect.
     pub fn writes(&self) -> bool {
         !self.changes.is_empty() || !self.messages.is_empty()
+    }
+
+    /// The size of the changes and messages.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Counts the commands that scripts have called, once they can no longer be undone.
+    pub fn count_script_calls(&self, log: &mut ChangeLog) {
+        let mut counts: Vec<ScriptCalls> = Vec::new();
+        for (command, has_failed) in self.marks.iter().filter_map(|mark| mark.call) {
+            let index = counts.iter().position(|calls| calls.command.name == command.name).unwrap_or_else(|| {
+                counts.push(ScriptCalls { command, calls: 0, failed: 0, rejected: 0 });
+                counts.len() - 1
+            });
+            counts[index].calls += 1;
+            counts[index].failed += u64::from(has_failed);
+        }
+        counts.into_iter().for_each(|calls| log.tally.observe(Observation::ScriptCalls(calls)));
+    }
+
+    /// Undoes all steps but the first `keep`. Their keys stay locked.
+    fn rewind(&mut self, keep: usize) {
+        let Some(&mark) = self.marks.get(keep).filter(|_| !planted::is(Bug::GuessKept)) else { return };
+        self.marks.truncate(keep);
+        if mark.changes < self.changes.len() {
+            (self.copy, self.replayed) = (None, 0);
+        }
+        self.changes.truncate(mark.changes);
+        self.messages.truncate(mark.messages);
+        self.bytes = mark.bytes;
     }
 
     /// The keys that the draft depends on.
@@ -149,27 +212,28 @@ impl Draft {
         }
     }
 
-    /// Runs steps whose keys are locked, and leaves `keyspace` and `log` as they were.
-    ///
-    /// # Errors
-    /// The reply that ends the transaction. The draft must be dropped then.
+    /// Runs steps whose keys are locked, as far as the plan has room for them. Leaves `keyspace` and `log` as they were.
     pub fn run(
         &mut self,
-        steps: &[Step],
+        (steps, plan): (&[Step], Plan),
         (keyspace, log): (&mut Keyspace, &mut ChangeLog),
         environment: Environment<'_>,
-    ) -> Result<Vec<StepResult>, Reply> {
+    ) -> Vec<StepResult> {
+        self.rewind(plan.keep);
+        if steps.is_empty() {
+            return Vec::new();
+        }
         if self.copy.is_none() && !self.locks_all && self.replayed > self.key_records + MIN_REPLAYED {
             self.copy = Some(Box::new(self.take_copy(keyspace, log)));
         }
         let Some(mut copy) = self.copy.take() else {
             self.replayed += self.changes.len();
             let base = stage(&self.changes, keyspace, log);
-            let results = self.record(steps, (keyspace, log), base, environment);
+            let results = self.record((steps, plan), (keyspace, log), base, environment);
             log.roll_back(keyspace);
             return results;
         };
-        let results = self.record(steps, (&mut copy.keyspace, log), copy.base, environment);
+        let results = self.record((steps, plan), (&mut copy.keyspace, log), copy.base, environment);
         log.commit_to(&mut copy.keyspace);
         self.copy = Some(copy);
         results
@@ -190,26 +254,51 @@ impl Draft {
     /// Runs the steps, and adds their changes and messages to the draft.
     fn record(
         &mut self,
-        steps: &[Step],
+        (steps, plan): (&[Step], Plan),
         (keyspace, log): (&mut Keyspace, &mut ChangeLog),
-        base: Base,
+        mut base: Base,
         environment: Environment<'_>,
-    ) -> Result<Vec<StepResult>, Reply> {
-        log.apply_early(keyspace);
-        let (earlier, mut room, mut results) = (log.len(), MAX_BYTES.saturating_sub(self.bytes), Vec::new());
-        let mut reply_room = MAX_BYTES;
-        for step in steps {
+    ) -> Vec<StepResult> {
+        let mut write_room = plan.write_room.min(MAX_BYTES.saturating_sub(self.bytes));
+        let (mut reply_room, mut results) = (plan.reply_room.min(MAX_BYTES), Vec::new());
+        for (index, step) in steps.iter().enumerate() {
+            if index == plan.certain {
+                // Guesses that turn out wrong must leave room for the steps that are needed instead.
+                (write_room, reply_room) = (write_room / 2, reply_room.min(MAX_GUESSED_REPLY_BYTES));
+            }
             let start = log.savepoint(keyspace);
-            let result = run_step(step, (keyspace, log), environment, &mut reply_room)?;
-            room = room.checked_sub(log.bytes_since(start)).ok_or_else(too_large)?;
-            results.push(result);
+            let result = run_step(step, (keyspace, log), environment, &mut reply_room);
+            match (result, write_room.checked_sub(log.bytes_since(start))) {
+                (Ok(result), Some(room)) => {
+                    self.add(step, &result, base.capture(log.changes_since(start)), log.outbox.take());
+                    results.push(result);
+                    write_room = room;
+                }
+                (result, _) => {
+                    log.roll_back_to(start, keyspace);
+                    results.extend(if let Err(Stop::Refused(error)) = result {
+                        Some(StepResult::Refused(error))
+                    } else {
+                        None
+                    });
+                    break;
+                }
+            }
         }
-        let (changes, messages) = (base.capture(log.changes().skip(earlier)), log.outbox.take());
+        results
+    }
+
+    fn add(&mut self, step: &Step, result: &StepResult, changes: Vec<Change>, messages: Vec<Publication>) {
+        let command = match step {
+            Step::Command { arguments, is_scripted: true, .. } => Txn::lookup(Args(&arg_list(arguments))),
+            _ => None,
+        };
+        let call = command.map(|command| (command, matches!(result, StepResult::Reply(Reply::Error(_)))));
+        self.marks.push(Mark { changes: self.changes.len(), messages: self.messages.len(), bytes: self.bytes, call });
         self.bytes += size_of_changes(&changes);
         self.bytes += messages.iter().map(|it| it.channel.len() + it.message.len()).sum::<usize>();
         self.changes.extend(changes);
         self.messages.extend(messages);
-        Ok(results)
     }
 }
 
@@ -221,16 +310,16 @@ fn copy_key(key: &[u8], from: &Keyspace, to: &mut PrivateCopy) {
 }
 
 /// `room` is how many more bytes the results may take.
-fn run_step(
+pub(super) fn run_step(
     step: &Step,
     (keyspace, log): (&mut Keyspace, &mut ChangeLog),
     environment: Environment<'_>,
     room: &mut usize,
-) -> Result<StepResult, Reply> {
+) -> Result<StepResult, Stop> {
     if let (Step::Command { needs_memory: true, .. } | Step::Write { needs_memory: true, .. }, Some(refusal)) =
         (step, environment.out_of_memory)
     {
-        return Err(refusal.clone());
+        return Err(Stop::Refused(refusal.clone()));
     }
     let mut txn = Txn::new(keyspace, log, environment.now);
     txn.configure(environment.options);
@@ -253,49 +342,39 @@ fn run_step(
         Step::Export { key, with_value } => return export_key(&mut txn, key, *with_value, room),
         Step::ExportAll => {
             let keyspace = txn.keyspace();
-            return placeholders::export(keyspace, keyspace.keys(), room)
-                .map(StepResult::Records)
-                .ok_or_else(too_large);
+            return placeholders::export(keyspace, keyspace.keys(), room).map(StepResult::Records).ok_or(Stop::NoRoom);
         }
         Step::Write { changes, messages, .. } => {
             placeholders::apply(changes, messages, keyspace, log);
             Reply::ok()
         }
     };
-    *room = room.checked_sub(reply.bulk_bytes().max(reply.footprint())).ok_or_else(too_large)?;
+    *room = room.checked_sub(reply.bulk_bytes().max(reply.footprint())).ok_or(Stop::NoRoom)?;
     Ok(StepResult::Reply(reply))
 }
 
-fn run_command(txn: &mut Txn<'_>, arguments: &[Bytes], is_scripted: bool) -> Result<Reply, Reply> {
+fn run_command(txn: &mut Txn<'_>, arguments: &[Bytes], is_scripted: bool) -> Result<Reply, Stop> {
     let args = arg_list(arguments);
-    let call = txn.admit(Args(&args)).map_err(|refusal| refusal.into_reply(Args(&args)))?;
+    let call = txn.admit(Args(&args)).map_err(|refusal| Stop::Refused(refusal.into_reply(Args(&args))))?;
     if call.command.work.is_compound {
-        return Err(Reply::error("ERR a step of a cross-range transaction cannot run a script"));
+        return Err(Stop::Refused(Reply::error("ERR a step of a cross-range transaction cannot run a script")));
     }
     let reply = txn.run(call);
-    if is_scripted {
-        record_script_call(txn, call, &reply);
+    if is_scripted && txn.tally().is_monitored() {
+        let database = txn.pinned_database().unwrap_or_default();
+        txn.tally().observe(Observation::ScriptCommand(database, call.args));
     }
     Ok(reply)
 }
 
-fn record_script_call(txn: &mut Txn<'_>, call: Call<'_>, reply: &Reply) {
-    let (failed, database) = (matches!(reply, Reply::Error(_)).into(), txn.pinned_database().unwrap_or_default());
-    let tally = txn.tally();
-    tally.observe(Observation::ScriptCalls(ScriptCalls { command: call.command, calls: 1, failed, rejected: 0 }));
-    if tally.is_monitored() {
-        tally.observe(Observation::ScriptCommand(database, call.args));
-    }
-}
-
-fn export_key(txn: &mut Txn<'_>, key: &Bytes, with_value: bool, room: &mut usize) -> Result<StepResult, Reply> {
+fn export_key(txn: &mut Txn<'_>, key: &Bytes, with_value: bool, room: &mut usize) -> Result<StepResult, Stop> {
     let records = match txn.peek(key).map(|entry| entry.expires_ms) {
         None => Vec::new(),
         Some(expires_ms) if !with_value => vec![ChangeRef::Put(key, DataRef::Among(b""), expires_ms).to_change()],
         Some(_) => {
             txn.touch(key);
             let keyspace = txn.keyspace();
-            placeholders::export(keyspace, keyspace.peek(key).into_iter(), room).ok_or_else(too_large)?
+            placeholders::export(keyspace, keyspace.peek(key).into_iter(), room).ok_or(Stop::NoRoom)?
         }
     };
     Ok(StepResult::Records(records))

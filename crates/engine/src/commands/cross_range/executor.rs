@@ -1,19 +1,20 @@
 //! Runs a command or an `EXEC` on the coordinator, and chooses for each command how its work is divided among the ranges.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 
-use keyval_messages::client::Reply;
-use keyval_messages::cross_range::{LockToken, Step, StepResult};
-use keyval_types::{Database, KeyspaceEvents, Now, RangeId};
+use keyval_messages::client::{Reply, Request};
+use keyval_messages::cross_range::LockToken;
+use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now, RangeId};
 
+use super::lookahead::Lookahead;
 use super::parts::owned;
+use super::protocol::{Step, StepResult};
 use super::{Failure, Ranges, reach};
-use crate::commands::scripting::{Retry, Scripting};
+use crate::commands::scripting::{Clock, Retry, ScriptLimits, Scripting};
 use crate::commands::transaction::{self, MAX_TRANSACTION_BYTES};
 use crate::commands::txn::Remote;
-use crate::commands::{Args, Call, ChangeLog, Flags, KeyMap, Options, Route, Txn, errors};
+use crate::commands::{Args, Call, ChangeLog, Flags, KeyMap, Options, Route, Txn, arg_list, errors};
 use crate::keyspace::Keyspace;
 use crate::resp;
 
@@ -28,6 +29,8 @@ pub struct Layout {
     pub pin_zero: bool,
     /// The keyspace notifications that are wanted.
     pub events: KeyspaceEvents,
+    /// The feature level that the mesh has committed.
+    pub level: FeatureLevel,
 }
 
 impl Layout {
@@ -37,33 +40,109 @@ impl Layout {
     }
 }
 
-/// Runs a data command, or an `EXEC` request for a spanning range. The caller commits or aborts what it has done in the ranges.
-///
-/// # Errors
-/// When the transaction must be aborted.
-pub fn execute(
-    (args, database): (Args<'_>, Database),
-    (layout, now): (Layout, Now),
-    scripting: &Scripting,
-    ranges: &dyn Ranges,
-) -> Result<Reply, Failure> {
-    let executor = Executor { ranges, layout, now, scripting, home: RefCell::default(), failure: RefCell::default() };
-    match (transaction::queued_commands(args), Call::new(args)) {
-        (Some(commands), _) => executor.exec(args, &commands, database),
-        (None, Some(call)) => executor.command(Command::of_client(call, database)),
-        (None, None) => Err(Failure::Refused(errors::syntax())),
-    }
+/// What one attempt at a group of transactions runs with.
+pub struct Job<'a> {
+    /// What the coordinator knows of the mesh.
+    pub layout: Layout,
+    /// When the attempt began.
+    pub now: Now,
+    /// Gives each attempt its own random numbers.
+    pub seed: u32,
+    /// The limits of scripts.
+    pub limits: ScriptLimits,
+    /// Measures the running time of scripts. Without a clock, that time is estimated from their work.
+    pub clock: Option<Clock>,
+    /// Creates the environment for one run of a script.
+    pub scripting: &'a dyn Fn() -> Scripting,
 }
 
+/// The result of one transaction, which holds once its group has committed.
+#[derive(Debug, PartialEq)]
+pub struct Finished {
+    /// The reply for the client.
+    pub reply: Reply,
+    /// Whether the transaction was rolled back.
+    pub is_refused: bool,
+    /// The number of ranges that it used.
+    pub ranges: u32,
+}
+
+/// The result of a group of transactions.
+#[derive(Debug, PartialEq)]
+pub struct Executed {
+    /// One result for each transaction.
+    pub transactions: Vec<Finished>,
+    /// The ranges that have run only wrong guesses, or steps of refused transactions. They must be aborted instead of committed.
+    pub unused: Vec<RangeId>,
+}
+
+/// Runs transactions one after the other, each a data command or an `EXEC` request for a spanning range. The caller commits or aborts
+/// what they have done in the ranges.
+///
+/// # Errors
+/// When the attempt must be aborted.
+pub fn execute(requests: &[Request], job: &Job<'_>, ranges: &dyn Ranges) -> Result<Executed, Failure> {
+    let (lookahead, home) = (RefCell::new(Lookahead::new(requests, job, ranges)), Cell::new(None));
+    let mut transactions = Vec::new();
+    while transactions.len() < requests.len() {
+        for (index, request) in requests.iter().enumerate().skip(transactions.len()) {
+            let (args, scripting) = (arg_list(&request.words), (job.scripting)());
+            let executor = Executor {
+                lookahead: &lookahead,
+                layout: job.layout,
+                now: job.now,
+                seed: Cell::new(job.seed.wrapping_mul(0x9e37_79b9).wrapping_add((index as u32) << 16)),
+                scripting: &scripting,
+                home: &home,
+                failure: RefCell::default(),
+            };
+            lookahead.borrow_mut().begin_run(reach::has_script(Args(&args)), requests.len() - index);
+            let result = executor.transaction(Args(&args), request.range.spanned_database().unwrap_or_default());
+            let mut lookahead = lookahead.borrow_mut();
+            if !lookahead.is_guessing() {
+                transactions.push(lookahead.finish_transaction(result)?);
+            } else if !lookahead.may_guess_more() {
+                break;
+            }
+        }
+        lookahead.borrow_mut().send_guesses()?;
+    }
+    Ok(Executed { transactions, unused: lookahead.into_inner().finish()? })
+}
+
+/// One run of one transaction.
 pub(super) struct Executor<'a> {
-    ranges: &'a dyn Ranges,
+    lookahead: &'a dyn Rounds,
     pub layout: Layout,
     pub now: Now,
+    /// Seeds the random numbers of the next script.
+    seed: Cell<u32>,
     scripting: &'a Scripting,
-    /// The first range that got a step. It publishes all messages, so that they keep their order.
-    home: RefCell<Option<RangeId>>,
+    /// The first range that got a step. It publishes all messages of the group, so that they keep their order.
+    home: &'a Cell<Option<RangeId>>,
     /// Why the running script was stopped, if one of its commands is the reason.
     failure: RefCell<Option<Failure>>,
+}
+
+/// The [`Lookahead`] without its lifetime, so that the executor needs only one.
+trait Rounds {
+    fn round(&self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure>;
+    fn pause(&self) -> Result<(), Failure>;
+    fn require_certainty(&self) -> Result<(), Failure>;
+}
+
+impl Rounds for RefCell<Lookahead<'_>> {
+    fn round(&self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
+        self.borrow_mut().round(steps)
+    }
+
+    fn pause(&self) -> Result<(), Failure> {
+        self.borrow_mut().pause()
+    }
+
+    fn require_certainty(&self) -> Result<(), Failure> {
+        self.borrow_mut().require_certainty()
+    }
 }
 
 impl fmt::Debug for Executor<'_> {
@@ -94,16 +173,35 @@ impl<'a> Command<'a> {
 
 impl Executor<'_> {
     /// Runs steps in one round, in their order within each range. Returns one result for each.
+    ///
+    /// The results may be guesses, and the transaction then runs again. So any result of the right type must be tolerated.
     pub fn round(&self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
         let Some((first, _)) = steps.first() else { return Ok(Vec::new()) };
-        self.home.borrow_mut().get_or_insert(*first);
-        let order: Vec<RangeId> = steps.iter().map(|(range, _)| *range).collect();
-        let mut by_range: BTreeMap<RangeId, Vec<Step>> = BTreeMap::new();
-        steps.into_iter().for_each(|(range, step)| by_range.entry(range).or_default().push(step));
-        let ranges: Vec<RangeId> = by_range.keys().copied().collect();
-        let results = self.ranges.run(by_range.into_iter().collect())?;
-        let mut results: BTreeMap<_, _> = ranges.into_iter().zip(results.into_iter().map(Vec::into_iter)).collect();
-        order.iter().map(|range| results.get_mut(range).and_then(Iterator::next).ok_or_else(malformed)).collect()
+        self.settle_at(*first);
+        self.lookahead.round(steps)
+    }
+
+    /// Lets the coordinator's thread do other work. Call it after every few milliseconds of computation without a round.
+    pub fn pause(&self) -> Result<(), Failure> {
+        self.lookahead.pause()
+    }
+
+    /// Call this before work on a large value. From then on no result is a guess, and the transaction does not run again.
+    pub fn require_certainty(&self) -> Result<(), Failure> {
+        self.lookahead.require_certainty()
+    }
+
+    /// Makes a range the one that publishes messages, unless another one is.
+    fn settle_at(&self, range: RangeId) {
+        self.home.set(self.home.get().or(Some(range)));
+    }
+
+    fn transaction(&self, args: Args<'_>, database: Database) -> Result<Reply, Failure> {
+        match (transaction::queued_commands(args), Call::new(args)) {
+            (Some(commands), _) => self.exec(args, &commands, database),
+            (None, Some(call)) => self.command(Command::of_client(call, database)),
+            (None, None) => Err(Failure::Refused(errors::syntax())),
+        }
     }
 
     /// Like [`Executor::round`], for steps that reply.
@@ -129,7 +227,7 @@ impl Executor<'_> {
             return None;
         }
         match map {
-            _ if call.command.flags.has(Flags::PUBSUB) => self.home.borrow().or_else(|| map.ranges().next()),
+            _ if call.command.flags.has(Flags::PUBSUB) => self.home.get().or_else(|| map.ranges().next()),
             _ if call.command.name == "flushall" => None,
             KeyMap::Pinned(range) => Some(range),
             KeyMap::Sharded(_) => {
@@ -150,7 +248,7 @@ impl Executor<'_> {
             (_, Route::Every(_) | Route::Scan | Route::Slot) => self.on_whole_database(command, map),
             // The command is malformed, and its handler knows how.
             _ if command.call.keys().next().is_none() => self.gather(command, map),
-            (_, Route::Split(join)) => self.split(command, map, join),
+            (_, Route::Split(_)) => self.split(command, map),
             ("blpop" | "brpop" | "bzpopmin" | "bzpopmax" | "lmpop" | "blmpop" | "zmpop" | "bzmpop", _) => {
                 self.pop_first(command, map)
             }
@@ -173,7 +271,7 @@ impl Executor<'_> {
             let command = Command::of_client(admit(args)?, database);
             match self.single_range(command) {
                 Some(range) => {
-                    self.home.borrow_mut().get_or_insert(range);
+                    self.settle_at(range);
                     round.steps.push((range, command.step(owned(&args))));
                 }
                 None => {
@@ -189,6 +287,7 @@ impl Executor<'_> {
     /// Runs a script on an empty keyspace. Its commands come back through [`Remote`].
     fn script(&self, command: Command<'_>) -> Result<Reply, Failure> {
         let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());
+        keyspace.reseed(self.seed.replace(self.seed.get().wrapping_add(1)));
         let mut txn = Txn::new(&mut keyspace, &mut log, self.now);
         txn.configure(self.options(command.database));
         txn.set_scripting(self.scripting);
@@ -214,7 +313,7 @@ impl Remote for Executor<'_> {
     }
 
     fn pause(&self) -> Option<()> {
-        self.stop_script(self.ranges.pause())
+        self.stop_script(Executor::pause(self))
     }
 }
 

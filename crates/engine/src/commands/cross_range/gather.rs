@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::client::Reply;
-use keyval_messages::cross_range::{Step, StepResult};
 use keyval_types::{Now, RangeId};
 
 use super::executor::{Command, Executor, malformed};
 use super::placeholders::{export, size_of_changes, stage};
+use super::protocol::{Step, StepResult};
 use super::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
 use crate::commands::{Call, ChangeLog, KeyMap, Txn, sort};
 use crate::keyspace::Keyspace;
@@ -20,9 +20,9 @@ use crate::keyspace::Keyspace;
 const KEYS_PER_ROUND: usize = 256;
 
 /// The keys of one command, on the coordinator.
-struct Scratch {
-    keyspace: Keyspace,
-    log: ChangeLog,
+pub(super) struct Scratch {
+    pub keyspace: Keyspace,
+    pub log: ChangeLog,
     /// How many more bytes may be fetched.
     room: usize,
     /// The coordinator's time, set back where necessary so that no key expires that its head has found alive.
@@ -30,9 +30,12 @@ struct Scratch {
 }
 
 impl Executor<'_> {
+    pub(super) fn scratch(&self) -> Scratch {
+        Scratch { keyspace: Keyspace::new(), log: ChangeLog::default(), room: MAX_BYTES, now: self.now }
+    }
+
     pub(super) fn gather(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
-        let mut scratch =
-            Scratch { keyspace: Keyspace::new(), log: ChangeLog::default(), room: MAX_BYTES, now: self.now };
+        let mut scratch = self.scratch();
         let named = named_keys(command.call);
         self.fetch(&named, map, &mut scratch)?;
         if command.call.command.reads_unnamed_keys() {
@@ -46,14 +49,19 @@ impl Executor<'_> {
         Ok(reply)
     }
 
-    fn txn<'t>(&self, scratch: &'t mut Scratch, command: Command<'_>) -> Txn<'t> {
+    pub(super) fn txn<'t>(&self, scratch: &'t mut Scratch, command: Command<'_>) -> Txn<'t> {
         let mut txn = Txn::new(&mut scratch.keyspace, &mut scratch.log, scratch.now);
         txn.configure(self.options(command.database));
         txn
     }
 
     /// Locks keys and copies them, with or without their values.
-    fn fetch(&self, keys: &BTreeMap<Bytes, bool>, map: KeyMap, scratch: &mut Scratch) -> Result<(), Failure> {
+    pub(super) fn fetch(
+        &self,
+        keys: &BTreeMap<Bytes, bool>,
+        map: KeyMap,
+        scratch: &mut Scratch,
+    ) -> Result<(), Failure> {
         if keys.len() > MAX_KEYS {
             return Err(Failure::Refused(too_many_keys()));
         }
@@ -75,7 +83,8 @@ impl Executor<'_> {
         Ok(())
     }
 
-    fn write_back(&self, command: Command<'_>, map: KeyMap, scratch: Scratch) -> Result<(), Failure> {
+    /// Writes the keys that the scratch log has changed to their ranges, with the notifications in that log.
+    pub(super) fn write_back(&self, command: Command<'_>, map: KeyMap, scratch: Scratch) -> Result<(), Failure> {
         let Scratch { mut keyspace, mut log, .. } = scratch;
         let of_keys = log.changes().filter(|change| !change.is_element()).filter_map(ChangeRef::key);
         let changed: BTreeSet<Bytes> = of_keys.map(Bytes::copy_from_slice).collect();

@@ -2,7 +2,8 @@
 //!
 //! On the coordinator, [`execute`] runs a command or an `EXEC` as ordinary sequential code. It turns each command into steps for single
 //! ranges, and sends them through [`Ranges`]. `compose` has the commands that are a few single-key commands, `gather` those that need
-//! whole values in one place, `whole` those on a whole database, and `databases` those that move data between databases.
+//! whole values in one place, `whole` those on a whole database, and `databases` those that move data between databases. `lookahead`
+//! guesses the steps that will follow, so that many share a round trip.
 //!
 //! On each head, a [`Draft`] runs the steps and keeps their changes out of the keyspace until the commit. Locks and the commit protocol
 //! are in `keyval-machines`.
@@ -12,28 +13,33 @@ mod databases;
 mod draft;
 mod executor;
 mod gather;
+mod lookahead;
 mod parts;
 mod placeholders;
+mod protocol;
 mod reach;
+mod split;
 #[cfg(test)]
 mod tests;
 mod whole;
 
 use keyval_messages::client::Reply;
-use keyval_messages::cross_range::{Step, StepResult};
 use keyval_types::RangeId;
 
-pub use draft::{Draft, Environment, locks_of};
-pub use executor::{Layout, execute};
+pub use draft::{Draft, Environment, locks_of, steps_to_run};
+pub use executor::{Executed, Finished, Job, Layout, execute};
 pub use parts::{Part, blocking_parts};
 pub use placeholders::apply;
-pub use reach::{Confinement, exec_request, is_escape, may_escape, widen};
+pub use protocol::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
+pub use reach::{Confinement, Footprint, exec_request, is_escape, may_escape, widen};
+pub use split::SplitCommand;
 
 pub(super) use databases::{COMMANDS, needs_client_port};
 pub(super) use reach::ESCAPE;
 
-/// The limit on the changes of a transaction in one range, and on the values that one command moves between ranges.
-pub const MAX_BYTES: usize = 128 << 20;
+/// The limit on the changes of a transaction in one range, and on the results of one round. The longest string fits, and so does a
+/// peer frame with this much data.
+pub const MAX_BYTES: usize = 520 << 20;
 
 /// The limit on the keys that a transaction locks in one range, and on those that one command gathers.
 pub const MAX_KEYS: usize = 100_000;
@@ -49,13 +55,33 @@ pub enum Failure {
     Refused(Reply),
 }
 
+/// What the head of one range is asked to run.
+#[derive(Debug)]
+pub struct Work {
+    /// The range.
+    pub range: RangeId,
+    /// The steps, in order.
+    pub steps: Vec<Step>,
+    /// None below feature level 9.
+    pub plan: Option<Plan>,
+}
+
+/// What a head has made of its [`Work`].
+#[derive(Debug)]
+pub struct Results {
+    /// One result for each step that has run.
+    pub results: Vec<StepResult>,
+    /// The size of the transaction's uncommitted changes in the range.
+    pub draft_bytes: usize,
+}
+
 /// The heads of the ranges, as a running transaction sees them. Both methods suspend the transaction.
 pub trait Ranges {
-    /// Runs steps in several ranges at once. Returns the results in the same order.
+    /// Runs steps in several ranges at once, which are in ascending order. Returns the results in the same order.
     ///
     /// # Errors
     /// When the attempt is over.
-    fn run(&self, steps: Vec<(RangeId, Vec<Step>)>) -> Result<Vec<Vec<StepResult>>, Failure>;
+    fn run(&self, work: Vec<Work>) -> Result<Vec<Results>, Failure>;
 
     /// Lets the coordinator's thread do other work.
     ///
@@ -64,7 +90,8 @@ pub trait Ranges {
     fn pause(&self) -> Result<(), Failure>;
 }
 
-fn too_large() -> Reply {
+/// The error for more than [`MAX_BYTES`] of changes or results.
+pub fn too_large() -> Reply {
     Reply::error(format!(
         "ERR a cross-range transaction moves or changes at most {} MiB; nothing was applied, split it or give its keys a common {{hash tag}}",
         MAX_BYTES >> 20

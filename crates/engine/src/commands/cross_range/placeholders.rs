@@ -32,13 +32,13 @@ impl Base {
     }
 
     /// The portable form of changes that follow those for which this base was returned. The ledger is left out.
-    pub(super) fn capture<'a>(mut self, changes: impl Iterator<Item = ChangeRef<'a>>) -> Vec<Change> {
+    pub(super) fn capture<'a>(&mut self, changes: impl Iterator<Item = ChangeRef<'a>>) -> Vec<Change> {
         let is_data = |change: &ChangeRef<'_>| id_of(*change).is_none_or(|id| !id.is_reserved());
         let capture = |change: ChangeRef<'_>| match id_of(change).filter(|id| id.serial() >= self.0) {
             Some(id) => with_id(change, CollectionId::placeholder(id.serial() - self.0, id.kind())),
             None => {
                 if matches!(change, ChangeRef::Clear) {
-                    self = Self::AFTER_FLUSH;
+                    *self = Self::AFTER_FLUSH;
                 }
                 change.to_change()
             }

@@ -83,9 +83,39 @@ pub fn may_escape(words: &[Bytes]) -> bool {
     words.first().is_some_and(is_candidate) && has_script(Args(&arg_list(words)))
 }
 
-fn has_script(args: Args<'_>) -> bool {
+pub(super) fn has_script(args: Args<'_>) -> bool {
     let is_script = |args: Args<'_>| Call::new(args).is_some_and(|call| call.command.work.is_compound);
     is_script(args) || transaction::queued_commands(args).is_some_and(|commands| commands.into_iter().any(is_script))
+}
+
+/// The most keys of one transaction by which its conflicts are foreseen.
+const MAX_FOOTPRINT_KEYS: usize = 256;
+
+/// What the arguments of a transaction reveal about its conflicts with others.
+#[derive(Debug, Default)]
+pub struct Footprint {
+    /// Hashes of the keys that it names. A script that names none counts as a key itself.
+    pub keys: Vec<u64>,
+    /// Whether it checks watched keys, which only the first transaction of a group can do.
+    pub has_watches: bool,
+}
+
+impl Footprint {
+    /// The footprint of a request for a spanning range. A reader and a writer share no hashes.
+    pub fn of(request: &Request) -> Self {
+        let args = arg_list(&request.words);
+        let commands = transaction::queued_commands(Args(&args)).unwrap_or_else(|| vec![Args(&args)]);
+        let keys = commands.into_iter().filter_map(Call::new).flat_map(|call| {
+            let is_keyless_script = call.command.work.is_compound && call.first_key().is_none();
+            call.keys().chain(is_keyless_script.then(|| call.args.0[1]))
+        });
+        let seed = u64::from(request.range.0) << 1 | u64::from(request.write);
+        Self {
+            keys: keys.take(MAX_FOOTPRINT_KEYS).map(|key| XxHash3_64::oneshot_with_seed(seed, key)).collect(),
+            has_watches: transaction::split_exec(Args(&args))
+                .is_some_and(|(watched, _)| watched.iter().next().is_some()),
+        }
+    }
 }
 
 /// Remembers which scripts have stayed within their range. Only those may be sent together with later commands of their pipeline.

@@ -5,9 +5,9 @@ use keyval_types::RangeId;
 use twox_hash::XxHash3_64;
 
 use super::Failure;
-use super::compose::join_replies;
 use super::executor::{Command, Executor, malformed};
 use super::parts::owned;
+use super::split::join_replies;
 use crate::commands::scan::{Scan, parse_cursor};
 use crate::commands::{KeyMap, Route, errors};
 use crate::keyspace::CURSOR_BITS;

@@ -6,6 +6,7 @@
 mod caller;
 mod eval;
 mod host;
+mod limits;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ use keyval_messages::scripts::Scripts;
 pub use self::caller::caller_argument;
 pub(super) use self::eval::COMMANDS;
 pub use self::eval::{ScriptKind, no_script};
+pub use self::limits::ScriptLimits;
 use super::transaction::MAX_TRANSACTION_BYTES;
 use crate::resp;
 
@@ -44,8 +46,11 @@ const THREAD_LIMITS: Limits =
 /// How long the top level of a library may run when it is loaded.
 const LOAD_TIME: Duration = Duration::from_millis(500);
 
-/// The most interpreters that a thread keeps for later.
-const MAX_IDLE_VMS: usize = 16;
+/// How many cross-range transactions with scripts a worker runs at a time.
+pub const MAX_RUNNING_SCRIPTS: usize = 64;
+
+/// A thread keeps all interpreters that it can need at once, because a new one must compile its scripts again.
+const MAX_IDLE_VMS: usize = MAX_RUNNING_SCRIPTS + 1;
 
 /// The limits on a coordinator. A script pauses after each slice of steps, so that the worker serves others. The slice's time bounds
 /// what cannot pause, such as one call of a library function.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::announce::Listeners;
 use super::archiving::ArchiveQueue;
-use super::cross_range::TransactionCounters;
+use super::cross_range::{KeyTimes, TransactionCounters};
 use super::expiry::ExpiryScheduler;
 use super::garbage::Garbage;
 use super::lease::HeldLeases;
@@ -106,6 +106,8 @@ pub struct StoreContext {
     pub waiter_bytes: usize,
     /// The logical clock and counters of cross-range transactions.
     pub(crate) transactions: TransactionCounters,
+    /// When keys last changed, for reads across ranges.
+    pub(crate) key_times: KeyTimes,
     /// Set by the handler of a cross-range transaction's request if the request must wait, for example for a lock.
     pub is_declined: bool,
     /// The pub/sub subscribers and tracking clients that must be told of writes.
@@ -146,6 +148,7 @@ impl StoreContext {
             watches: Watches::default(),
             waiter_bytes: 0,
             transactions: TransactionCounters::default(),
+            key_times: KeyTimes::default(),
             is_declined: false,
             listeners: Listeners::default(),
             scripts: ScriptState::default(),

@@ -4,25 +4,27 @@
 //! changes (`locks`). The head may take them away at any time, and the transaction then restarts. `Prepare` turns them into an
 //! *intent*, which is replicated like any record and stays until the transaction commits or aborts. The commit record is called the
 //! *decision*. Commands that meet a lock or an intent wait in a queue of their own (`waiting`), so that they block no other
-//! commands. `overdue` finds the intents and decisions that their coordinator has left behind.
+//! commands. `overdue` finds the intents and decisions that their coordinator has left behind. `ages` serves reads that take no locks.
 
+mod ages;
 mod locks;
 mod overdue;
 mod waiting;
 
-use keyval_engine::commands::cross_range::{self, Environment, MAX_KEYS, locks_of};
+use keyval_engine::commands::cross_range::{
+    self, Environment, MAX_KEYS, ParticipantReply, ParticipantRequest, Plan, Step, StepResult, locks_of, steps_to_run,
+};
 use keyval_engine::commands::transaction::WatchToken;
 use keyval_engine::commands::{Args, ReplyWriter, errors};
 use keyval_engine::keyspace::Ledger;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{Reply, Request};
-use keyval_messages::cross_range::{
-    AttemptId, Decision, Intent, LockSet, LockToken, ParticipantReply, ParticipantRequest, REQUEST_NAME, Step,
-    StepResult,
-};
+use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockToken, REQUEST_NAME};
 use keyval_types::{Now, RangeId};
 use keyval_wire::codec;
 
+pub(crate) use ages::{KeyTimes, aged_request, split_aged_reply};
+pub(super) use ages::{RangeTimes, aged_read};
 pub(super) use locks::Locks;
 pub(crate) use locks::TransactionCounters;
 use locks::{Access, Claim, LockHolder, Rank, lock_names};
@@ -91,8 +93,8 @@ impl RangeReplica {
     ) -> Option<ParticipantReply> {
         let done_if = |condition| if condition { ParticipantReply::Done } else { ParticipantReply::Lost };
         Some(match request {
-            ParticipantRequest::Run { id, priority, token, steps } => {
-                return self.run_steps((*id, *priority, *token), steps, invocation, ctx);
+            ParticipantRequest::Run { id, priority, token, steps, plan } => {
+                return self.run_steps((*id, *priority, *token), (steps, *plan), invocation, ctx);
             }
             ParticipantRequest::Renew(id) => done_if(self.locks.renew(*id, invocation.reply_to.since, ctx)),
             ParticipantRequest::Validate(id, token) => done_if(self.apply_draft(*id, *token, ctx)),
@@ -111,11 +113,14 @@ impl RangeReplica {
     fn run_steps(
         &mut self,
         (id, priority, token): (AttemptId, u64, Option<LockToken>),
-        steps: &[Step],
+        (steps, given_plan): (&[Step], Option<Plan>),
         invocation: &Invocation<'_>,
         ctx: &mut Context,
     ) -> Option<ParticipantReply> {
         ctx.shared.transactions.clock = ctx.shared.transactions.clock.max(priority);
+        let whole = Plan { keep: usize::MAX, certain: steps.len(), write_room: usize::MAX, reply_room: usize::MAX };
+        let plan = given_plan.unwrap_or(whole);
+        let steps = steps_to_run(steps, plan, ctx.shared.change_log());
         let wanted = locks_of(steps);
         if let Some(refusal) = self.refuse_keys(&wanted, ctx) {
             return Some(ParticipantReply::Refused(refusal));
@@ -144,13 +149,17 @@ impl RangeReplica {
         if holder.draft.key_count() > MAX_KEYS {
             return Some(ParticipantReply::Refused(cross_range::too_many_keys()));
         }
-        let results = match self.run_draft(&mut holder, steps, ctx) {
-            Ok(results) => results,
-            Err(refusal) => return Some(ParticipantReply::Refused(refusal)),
-        };
-        let writes = holder.draft.writes();
+        let results = self.run_draft(&mut holder, (steps, plan), ctx);
+        match results.last() {
+            _ if given_plan.is_some() => {}
+            Some(StepResult::Refused(refusal)) => return Some(ParticipantReply::Refused(refusal.clone())),
+            _ if results.len() < steps.len() => return Some(ParticipantReply::Refused(cross_range::too_large())),
+            _ => {}
+        }
+        let (writes, draft_bytes) = (holder.draft.writes(), given_plan.map(|_| holder.draft.bytes()));
         self.locks.insert_holder(id, holder);
-        Some(ParticipantReply::Ran { token, results, writes, clock: ctx.shared.transactions.clock, waited })
+        let clock = ctx.shared.transactions.clock;
+        Some(ParticipantReply::Ran { token, results, writes, clock, waited, draft_bytes })
     }
 
     /// The error reply if some of the keys do not belong to this range.
@@ -164,12 +173,7 @@ impl RangeReplica {
         }
     }
 
-    fn run_draft(
-        &mut self,
-        holder: &mut LockHolder,
-        steps: &[Step],
-        ctx: &mut Context,
-    ) -> Result<Vec<StepResult>, Reply> {
+    fn run_draft(&mut self, holder: &mut LockHolder, steps: (&[Step], Plan), ctx: &mut Context) -> Vec<StepResult> {
         let (out_of_memory, options) = (self.refuse_growth(ctx), ctx.shared.options(self.range));
         let (shared, range, epoch) = (&mut *ctx.shared, self.range, self.epoch);
         let is_unchanged = |key: &[u8], LockToken { epoch: issued, serial }| {
@@ -194,6 +198,7 @@ impl RangeReplica {
         let intent =
             Intent { primary, locks: draft.locks(), changes: draft.changes.clone(), messages: draft.messages.clone() };
         let log = ctx.shared.change_log();
+        draft.count_script_calls(log);
         lock_names(&intent.locks).for_each(|name| log.put_ledger(Ledger::Locks, &name, b""));
         log.put_ledger(Ledger::Intents, &id.to_name(), &codec::encode(&intent));
         true
@@ -214,6 +219,7 @@ impl RangeReplica {
     /// that it saw (guard G9). Returns false if the locks were lost.
     fn apply_draft(&mut self, id: AttemptId, token: LockToken, ctx: &mut Context) -> bool {
         let Some(LockHolder { draft, .. }) = self.locks.holder(id, token) else { return false };
+        draft.count_script_calls(ctx.shared.change_log());
         cross_range::apply(&draft.changes, &draft.messages, &mut self.keyspace, ctx.shared.change_log());
         true
     }

@@ -5,18 +5,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_messages::client::{CommandArgs, CommandArgsVec};
-use keyval_types::{Database, KeyspaceEvents, Now};
+use keyval_messages::client::{CommandArgs, CommandArgsVec, Request};
+use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 use proptest::prelude::*;
 
 use super::*;
-use crate::commands::scripting::Scripting;
+use crate::commands::scripting::{ScriptLimits, Scripting};
 use crate::commands::transaction::exec_call;
 use crate::commands::{Args, ChangeLog, Options, ReplyWriter, Txn, arg_list};
 use crate::keyspace::{Amount, Keyspace, Ledger};
 
+mod lookahead;
+
 const RANGES: usize = 4;
-const LAYOUT: Layout = Layout { sharded: RANGES, total: RANGES + 2, pin_zero: false, events: KeyspaceEvents::NONE };
+const LAYOUT: Layout = Layout {
+    sharded: RANGES,
+    total: RANGES + 2,
+    pin_zero: false,
+    events: KeyspaceEvents::NONE,
+    level: FeatureLevel::HIGHEST,
+};
 const NOW: Now = Now { instant: keyval_types::Instant(0), wall_ms: 1_000 };
 
 /// The ranges of a mesh, without locks or failures.
@@ -37,10 +45,10 @@ fn disturb(keyspace: &mut Keyspace, round: usize) {
 }
 
 impl Ranges for Mesh {
-    fn run(&self, steps: Vec<(RangeId, Vec<Step>)>) -> Result<Vec<Vec<StepResult>>, Failure> {
+    fn run(&self, work: Vec<Work>) -> Result<Vec<Results>, Failure> {
         let (mut keyspaces, mut drafts) = (self.keyspaces.borrow_mut(), self.drafts.borrow_mut());
         let round = self.rounds.replace_with(|rounds| *rounds + 1);
-        let run = |(range, steps): (RangeId, Vec<Step>)| {
+        let run = |Work { range, steps, plan }| {
             let (keyspace, draft) = (keyspaces.entry(range).or_default(), drafts.entry(range).or_default());
             draft.lock(draft.missing(locks_of(&steps)), keyspace);
             let (options, before) = (Options::default(), (keyspace.digest(), keyspace.record_count()));
@@ -53,14 +61,15 @@ impl Ranges for Mesh {
                 out_of_memory: None,
                 is_unchanged,
             };
-            let results = draft.run(&steps, (keyspace, &mut ChangeLog::default()), environment);
+            let results =
+                draft.run((&steps, plan.expect("a plan")), (keyspace, &mut ChangeLog::default()), environment);
             assert_eq!((keyspace.digest(), keyspace.record_count()), before, "a draft changed the keyspace");
             if !draft.has_locked(b"other") {
                 disturb(keyspace, round);
             }
-            results.map_err(Failure::Refused)
+            Ok(Results { results, draft_bytes: draft.bytes() })
         };
-        steps.into_iter().map(run).collect()
+        work.into_iter().map(run).collect()
     }
 
     fn pause(&self) -> Result<(), Failure> {
@@ -70,23 +79,32 @@ impl Ranges for Mesh {
 }
 
 impl Mesh {
-    fn transact(&self, words: &[Bytes]) -> Reply {
-        let scripting = Scripting::on_coordinator(Arc::default(), None, false);
-        let result = execute((Args(&arg_list(words)), Database::ZERO), (LAYOUT, NOW), &scripting, self);
-        for (range, draft) in self.drafts.take().into_iter().filter(|_| result.is_ok()) {
+    /// Runs transactions as one group, and commits it.
+    fn transact(&self, group: &[CommandArgs], now: Now, limits: ScriptLimits) -> Vec<Reply> {
+        let range = Database::ZERO.spanning_range();
+        let requests: Vec<_> =
+            group.iter().map(|it| Request { range, words: it.clone(), write: true, session: 0 }).collect();
+        let scripting = &|| Scripting::on_coordinator(Arc::default(), None, false);
+        let job = Job { layout: LAYOUT, now, seed: 1, limits, clock: None, scripting };
+        let Executed { transactions, unused } = execute(&requests, &job, self).expect("the attempt goes through");
+        for (range, draft) in self.drafts.take().into_iter().filter(|(range, _)| !unused.contains(range)) {
             let (mut keyspaces, mut log) = (self.keyspaces.borrow_mut(), ChangeLog::default());
             let keyspace = keyspaces.entry(range).or_default();
             apply(&draft.changes, &[], keyspace, &mut log);
             log.commit_to(keyspace);
         }
-        match result {
-            Ok(reply) | Err(Failure::Refused(reply)) => reply,
-            Err(failure) => panic!("{failure:?}"),
-        }
+        transactions.into_iter().map(|finished| finished.reply).collect()
+    }
+
+    /// The replies to a group of transactions, and the number of its round trips.
+    fn exec_group(&self, group: &[Vec<String>]) -> (Vec<Reply>, usize) {
+        let (requests, before): (Vec<_>, _) = (group.iter().map(|lines| exec(lines)).collect(), *self.rounds.borrow());
+        let replies = self.transact(&requests, NOW, ScriptLimits::default());
+        (replies, *self.rounds.borrow() - before)
     }
 
     fn exec(&self, lines: &[impl AsRef<str>]) -> Reply {
-        self.transact(&exec(lines))
+        self.transact(&[exec(lines)], NOW, ScriptLimits::default()).remove(0)
     }
 }
 
@@ -163,6 +181,8 @@ const TEMPLATES: &[&str] = &[
     "XREAD COUNT 2 STREAMS K K 0 0",
     "XREADGROUP GROUP g c STREAMS K K > >",
     "EVAL redis.call('lpush',KEYS[1],'LONG')~return~redis.pcall('lmove',KEYS[1],ARGV[1],'left','left') 1 K K",
+    "EVAL if~redis.call('exists',KEYS[1])==0~then~redis.call('del',KEYS[2])~end~return~redis.pcall('incr',KEYS[2]) 2 K K",
+    "EVAL while~redis.pcall('rpop',KEYS[1])=='0'~do~redis.pcall('append',KEYS[2],'x')~end 2 K K",
 ];
 
 fn any_command() -> impl Strategy<Value = String> {
@@ -195,6 +215,18 @@ proptest! {
             prop_assert_eq!(mesh.exec(&contents()), exec_alone(&mut single, &contents()), "{:?}", commands);
         }
     }
+
+    #[test]
+    fn a_group_behaves_as_its_transactions_one_after_the_other(
+        groups in prop::collection::vec(prop::collection::vec(prop::collection::vec(any_command(), 1..4), 1..8), 1..5),
+    ) {
+        let (mesh, mut single) = (Mesh::default(), Keyspace::new());
+        for group in groups {
+            let expected: Vec<Reply> = group.iter().map(|commands| exec_alone(&mut single, commands)).collect();
+            prop_assert_eq!(mesh.exec_group(&group).0, expected, "{:?}", group);
+            prop_assert_eq!(mesh.exec(&contents()), exec_alone(&mut single, &contents()), "{:?}", group);
+        }
+    }
 }
 
 #[test]
@@ -211,11 +243,11 @@ fn a_script_with_many_writes_to_one_range_goes_on_in_a_private_copy() {
 
 #[test]
 fn a_coordinator_whose_clock_is_ahead_expires_no_key() {
-    let (mesh, scripting) = (Mesh::default(), Scripting::on_coordinator(Arc::default(), None, false));
+    let mesh = Mesh::default();
     mesh.exec(&["SET a 1 PX 10"]);
     let (words, ahead) = (exec(&["RENAME a b", "PTTL b"]), Now { wall_ms: NOW.wall_ms + 500, ..NOW });
-    let reply = execute((Args(&arg_list(&words)), Database::ZERO), (LAYOUT, ahead), &scripting, &mesh);
-    assert_eq!(reply, Ok(Reply::Array(vec![Reply::ok(), Reply::Integer(10)])));
+    let replies = mesh.transact(&[words], ahead, ScriptLimits::default());
+    assert_eq!(replies, [Reply::Array(vec![Reply::ok(), Reply::Integer(10)])]);
 }
 
 #[test]

@@ -1,0 +1,225 @@
+//! What the coordinator of a cross-range transaction and the heads of its ranges exchange.
+//!
+//! A [`ParticipantRequest`] travels as the client request `TXN payload`, and its [`ParticipantReply`] as a bulk string. Both are CBOR,
+//! in which variants and fields are numbered, so new ones go last. `TXN` is in no command table, so a client cannot send it.
+//! docs/protocol.md lists the safety rules.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_messages::chain::Change;
+use keyval_messages::client::Reply;
+use keyval_messages::cross_range::{AttemptId, LockToken};
+use keyval_messages::pubsub::Publication;
+use keyval_types::RangeId;
+use serde::{Deserialize, Serialize};
+
+use super::placeholders::size_of_changes;
+use crate::commands::{Args, Txn, arg_list};
+
+/// A request to the head of a range that takes part in a transaction.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ParticipantRequest {
+    /// Locks the keys of the steps and runs them. Until it commits, only this transaction attempt sees their changes.
+    Run {
+        /// The transaction attempt that the steps belong to.
+        id: AttemptId,
+        /// The transaction's start time on a logical clock, unchanged when it is rerun. In a lock conflict the lower value, which is
+        /// the older transaction, wins (wound-wait).
+        priority: u64,
+        /// The token from the head's previous reply. None in the transaction attempt's first request to this range.
+        token: Option<LockToken>,
+        /// The operations to run in this range, in order.
+        steps: Vec<Step>,
+        /// Without a plan, the head runs all steps or refuses the request. A plan needs feature level 9.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        plan: Option<Plan>,
+    },
+    /// Extends the lease after which the head may release this transaction attempt's locks.
+    Renew(AttemptId),
+    /// Ends a read-only transaction: checks that it still holds its locks, releases them, and deletes the keys that it found expired.
+    Validate(AttemptId, LockToken),
+    /// Phase one of two-phase commit: replicates the transaction's locks and uncommitted changes in this range as an intent.
+    Prepare {
+        /// The transaction attempt to prepare.
+        id: AttemptId,
+        /// The token from the head's last reply, which proves that the locks were held throughout.
+        token: LockToken,
+        /// The primary range, which will store the record of whether the transaction committed.
+        primary: RangeId,
+    },
+    /// The commit point, sent to the transaction's primary range: applies its changes there, and stores the commit record in the
+    /// same write.
+    Commit {
+        /// The transaction attempt to commit.
+        id: AttemptId,
+        /// The token from the head's last reply, which proves that the locks were held throughout.
+        token: LockToken,
+        /// The transaction's other ranges, which have prepared their changes.
+        others: Vec<RangeId>,
+    },
+    /// Asks the primary range whether a transaction attempt committed. An undecided one is aborted if the lease on its locks has
+    /// expired.
+    Status {
+        /// The transaction attempt whose outcome is requested.
+        id: AttemptId,
+        /// If true, an undecided transaction attempt is aborted even while its lock lease is valid. Only its own coordinator sets this.
+        is_final: bool,
+    },
+    /// Phase two of two-phase commit: applies the changes that the transaction attempt prepared in this range, unless already done.
+    Apply(AttemptId),
+    /// Releases a transaction attempt's locks, and discards any changes that it prepared in this range.
+    Abort(AttemptId),
+    /// Deletes the commit records of transactions whose prepared changes all ranges have applied.
+    Forget(Vec<AttemptId>),
+}
+
+/// Lets a head undo earlier steps of a transaction, and stop before the last step of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    /// How many of the steps that the attempt has run in this range stay. The head undoes the later ones first.
+    pub keep: usize,
+    /// How many of the request's steps the transaction certainly needs. The others are guesses, which the head may leave out.
+    pub certain: usize,
+    /// The head stops before a step that would take the changes of this request beyond this many bytes.
+    pub write_room: usize,
+    /// The head stops before a step that would take the results of this request beyond this many bytes.
+    pub reply_room: usize,
+}
+
+/// A part of a transaction that concerns one range.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Step {
+    /// Runs a data command.
+    Command {
+        /// The command's name and arguments.
+        arguments: Vec<Bytes>,
+        /// Whether the command needs memory, so that the transaction is refused if the range is at its memory limit.
+        needs_memory: bool,
+        /// Whether a Lua script called the command, which matters to statistics and `MONITOR`.
+        is_scripted: bool,
+    },
+    /// Runs a data command for its reply alone, and undoes its changes.
+    Probe(Vec<Bytes>),
+    /// Replies 1 if a key is unchanged since the `WATCH` that got this token, and otherwise 0.
+    Unchanged(Bytes, LockToken),
+    /// Returns the stored records of a key, including its collection elements, so that it can be recreated elsewhere.
+    Export {
+        /// The key to export.
+        key: Bytes,
+        /// Whether to export the value too. False if only the key's existence and expiry are needed.
+        with_value: bool,
+    },
+    /// Returns the stored records of every key in the range.
+    ExportAll,
+    /// Applies changes that the coordinator supplies, instead of running a command.
+    Write {
+        /// The changes to apply. New collections have placeholder ids in them, which the head replaces with unused ids of its range.
+        changes: Vec<Change>,
+        /// The keyspace notifications to publish when the changes commit.
+        messages: Vec<Publication>,
+        /// Whether the changes need memory, so that the transaction is refused if the range is at its memory limit.
+        needs_memory: bool,
+    },
+}
+
+impl Step {
+    /// Whether the step may be sent before it is known to be needed. That excludes steps that lock a whole range.
+    pub(super) fn is_guessable(&self) -> bool {
+        match self {
+            Self::Command { arguments, .. } | Self::Probe(arguments) => {
+                Txn::lookup(Args(&arg_list(arguments))).is_some_and(|command| command.is_keyed())
+            }
+            Self::Unchanged(..) | Self::Export { .. } => true,
+            Self::ExportAll => false,
+            Self::Write { changes, .. } => !changes.contains(&Change::Clear),
+        }
+    }
+
+    /// Whether the step moves so much data that its result must not be kept for running the command again.
+    pub(super) fn is_bulk(&self) -> bool {
+        matches!(self, Self::ExportAll)
+    }
+
+    /// About how many bytes the step takes in a request.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Command { arguments, .. } | Self::Probe(arguments) => arguments.iter().map(|it| it.len() + 8).sum(),
+            Self::Unchanged(key, _) | Self::Export { key, .. } => key.len(),
+            Self::ExportAll => 0,
+            Self::Write { changes, .. } => size_of_changes(changes),
+        }
+    }
+}
+
+/// The result of a [`Step`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum StepResult {
+    /// A command's reply.
+    Reply(Reply),
+    /// The changes that recreate the exported keys. Their collection ids are placeholders, since a real id is valid in one range only.
+    Records(Vec<Change>),
+    /// The step was refused with this error, and neither it nor the following steps had an effect. Only with a [`Plan`].
+    Refused(Reply),
+}
+
+impl StepResult {
+    /// About how many bytes the result takes, in memory or in a reply.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Reply(reply) | Self::Refused(reply) => reply.bulk_bytes().max(reply.footprint()),
+            Self::Records(records) => size_of_changes(records),
+        }
+    }
+}
+
+/// The reply to a [`ParticipantRequest`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ParticipantReply {
+    /// The head has locked the keys and run the steps of a `Run` request.
+    Ran {
+        /// The token that the coordinator must send with its next request to this range.
+        token: LockToken,
+        /// One result for each step that the head has run, in order.
+        results: Vec<StepResult>,
+        /// Whether the transaction has uncommitted changes or pub/sub messages in this range.
+        writes: bool,
+        /// The highest transaction start time (`priority`) that the head has seen. The coordinator advances its logical clock to it.
+        clock: u64,
+        /// How long the request waited for locks, if it did.
+        #[serde(with = "optional_span")]
+        waited: Option<Duration>,
+        /// The size of the transaction's uncommitted changes in this range. Only for a request with a [`Plan`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        draft_bytes: Option<usize>,
+    },
+    /// The request has been carried out. In reply to `Commit` and `Status`, it means that the transaction has committed.
+    Done,
+    /// The head does not hold the transaction attempt's locks, so that attempt cannot commit.
+    Lost,
+    /// The transaction attempt has neither committed nor aborted, and the lease on its locks is still valid.
+    Pending,
+    /// Client writes are paused in the mesh, so the head did not carry out the request.
+    Paused,
+    /// The transaction must fail with this error.
+    Refused(Reply),
+}
+
+/// [`keyval_types::span`] for an optional duration.
+mod optional_span {
+    use std::time::Duration;
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(transparent)]
+    struct Span(#[serde(with = "keyval_types::span")] Duration);
+
+    pub fn serialize<S: Serializer>(span: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+        span.map(Span).serialize(serializer)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+        Ok(Option::<Span>::deserialize(deserializer)?.map(|span| span.0))
+    }
+}

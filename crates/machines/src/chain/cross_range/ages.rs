@@ -1,0 +1,137 @@
+//! Tells how long keys have been unchanged, so that a coordinator can read several ranges atomically without locks (guard T16 in
+//! docs/protocol.md).
+//!
+//! The request `AGED command...` runs a read, and replies with an array of that *age* in nanoseconds and the read's reply. An age may
+//! be too low, and never too high. Each range knows when it was last written. While such reads meet recent writes, the store also
+//! keeps the times of writes by the hash of their keys.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::{Args, Call, ReplyWriter};
+use keyval_messages::client::{Reply, Request};
+use keyval_messages::writes::WriteRef;
+use keyval_types::{Instant, RangeId};
+use twox_hash::XxHash3_64;
+
+use crate::chain::{Context, Invocation, Operation, RangeReplica, Status};
+
+const REQUEST_NAME: &[u8] = b"AGED";
+
+/// The number of times that the store keeps by key. Keys with the same index share one.
+const KEY_TIMES: usize = 16_384;
+
+/// Times are kept by key once a read has met a range that was written this recently, and for this long afterwards.
+const RECENT: Duration = Duration::from_millis(100);
+const KEPT_FOR: Duration = Duration::from_secs(10);
+
+/// The request that runs a read and reports the age of its keys. It needs feature level 9.
+pub(crate) fn aged_request(range: RangeId, read: Vec<Bytes>) -> Request {
+    let words = std::iter::once(Bytes::from_static(REQUEST_NAME)).chain(read).collect();
+    Request { range, words, write: false, session: 0 }
+}
+
+/// The age and the read's reply. An error of the router has no age.
+pub(crate) fn split_aged_reply(reply: Reply) -> (Option<Duration>, Reply) {
+    match reply {
+        Reply::Array(pair) => match <[Reply; 2]>::try_from(pair) {
+            Ok([Reply::Integer(age), reply]) => (Some(Duration::from_nanos(age.try_into().unwrap_or(0))), reply),
+            _ => (None, Reply::error("ERR a head sent an unexpected reply to a cross-range read")),
+        },
+        error => (None, error),
+    }
+}
+
+/// The read of such a request.
+pub(in crate::chain) fn aged_read(args: Args<'_>) -> Option<Call<'_>> {
+    let [REQUEST_NAME, read @ ..] = args.0 else { return None };
+    Call::new(Args(read)).filter(|call| call.command.is_keyed() && !call.command.writes())
+}
+
+/// When a range last changed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::chain) struct RangeTimes {
+    /// The last write to any key.
+    written: Instant,
+    /// Until this instant every key counts as changed. It may lie in the future.
+    all_changed: Instant,
+}
+
+impl RangeTimes {
+    pub fn note_all_changed(&mut self, until: Instant) {
+        self.all_changed = self.all_changed.max(until);
+    }
+}
+
+/// When the keys of a store last changed. Empty while no read needs that.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyTimes {
+    times: Vec<Instant>,
+    needed_until: Instant,
+}
+
+impl KeyTimes {
+    fn index(key: &[u8]) -> usize {
+        XxHash3_64::oneshot(key) as usize % KEY_TIMES
+    }
+
+    #[inline(never)]
+    fn note(&mut self, write: WriteRef<'_>, range: &mut RangeTimes, now: Instant) {
+        if now > self.needed_until {
+            return self.times = Vec::new();
+        }
+        // A write that changes elements also changes the key of their collection.
+        for change in write.changes().filter(|change| !change.is_element()) {
+            match change.key() {
+                Some(key) => self.times[Self::index(key)] = now,
+                None => range.note_all_changed(now),
+            }
+        }
+    }
+
+    /// An instant since which none of the keys has changed.
+    fn latest<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, now: Instant) -> Instant {
+        self.needed_until = now + KEPT_FOR;
+        self.times.resize(KEY_TIMES, now);
+        keys.map(|key| self.times[Self::index(key)]).max().unwrap_or(now)
+    }
+}
+
+impl RangeReplica {
+    #[inline(always)]
+    pub(in crate::chain) fn note_write_time(&mut self, write: WriteRef<'_>, ctx: &mut Context) {
+        self.times.written = ctx.instant();
+        if !ctx.shared.key_times.times.is_empty() && self.is_head() {
+            ctx.shared.key_times.note(write, &mut self.times, ctx.now.instant);
+        }
+    }
+
+    /// Executes the read of an `AGED` request. `reply` is as for [`RangeReplica::execute`].
+    pub(in crate::chain) fn execute_aged(
+        &mut self,
+        call: Call<'_>,
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        let invocation = Invocation { operation: Operation::Data(call, None), replica_reads: false, ..*invocation };
+        self.execute_with(&invocation, reply, ctx, |replica, reply, ctx| {
+            replica.run(&invocation, reply, ctx);
+            let (age, value) = (replica.age(call, ctx), reply.take_value().expect("every handler replies"));
+            reply.replace(Reply::Array(vec![Reply::Integer(age.as_nanos().try_into().unwrap_or(i64::MAX)), value]));
+        })
+    }
+
+    fn age(&self, call: Call<'_>, ctx: &mut Context) -> Duration {
+        let (now, RangeTimes { mut written, all_changed }) = (ctx.instant(), self.times);
+        // A key that the read has found expired changes now. Where replicas serve reads, so does one that they may not have yet.
+        let is_unsettled = ctx.shared.replica_reads.may_be_served(now) && self.clean < self.applied.sequence;
+        if is_unsettled || !ctx.shared.change_log().is_empty() {
+            return Duration::ZERO;
+        }
+        if now < written + RECENT {
+            written = written.min(ctx.shared.key_times.latest(call.keys(), now));
+        }
+        now.since(written.max(all_changed))
+    }
+}
