@@ -41,7 +41,7 @@ pub(super) struct Turn {
 
 impl Lines {
     /// Returns the transactions with their turn if they may start now, and otherwise keeps them.
-    pub fn enter(&mut self, members: Vec<Member>) -> Option<(Vec<Member>, Turn)> {
+    pub fn enter(&mut self, mut members: Vec<Member>) -> Option<(Vec<Member>, Turn)> {
         let footprints: Vec<Footprint> = members.iter().map(|member| Footprint::of(&member.request)).collect();
         let must_lead = footprints[0].has_watches;
         let mut keys: Vec<u64> = footprints.into_iter().flat_map(|footprint| footprint.keys).collect();
@@ -57,6 +57,7 @@ impl Lines {
         if known.is_none() {
             return Some((members, Turn { line, keys }));
         }
+        members.iter_mut().for_each(|member| member.is_in_line = true);
         waiting.push_back(Arrival { members, keys, must_lead });
         None
     }

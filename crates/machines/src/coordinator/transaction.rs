@@ -73,6 +73,11 @@ pub(super) struct Member {
     pub origin: Origin,
     /// The blocked client, if this is one try of a blocking command such as `BLPOP`.
     pub waiter: Option<WaiterId>,
+    /// Whether it waits for its turn behind another transaction of this coordinator.
+    pub is_in_line: bool,
+    arrived: Instant,
+    /// How long it has waited for that turn.
+    waited: Option<Duration>,
     priority: u64,
     /// How long it has tried in vain to reach its heads.
     troubled: Duration,
@@ -81,8 +86,18 @@ pub(super) struct Member {
 
 impl Member {
     pub fn new(request: Request, origin: Origin, waiter: Option<WaiterId>, links: &mut Links) -> Self {
-        let priority = links.next_priority();
-        Self { request, origin, waiter, priority, troubled: Duration::ZERO, is_cancelled: false }
+        let (priority, arrived) = (links.next_priority(), links.now.instant);
+        Self {
+            request,
+            origin,
+            waiter,
+            is_in_line: false,
+            arrived,
+            waited: None,
+            priority,
+            troubled: Duration::ZERO,
+            is_cancelled: false,
+        }
     }
 }
 
@@ -206,6 +221,9 @@ impl Transaction {
     /// Starts a new attempt at the transaction, or waits if there is no dictionary yet or writes are paused.
     pub fn start(&mut self, links: &mut Links) {
         let now = links.now.instant;
+        for member in self.members.iter_mut().filter(|member| member.is_in_line) {
+            (member.is_in_line, member.waited) = (false, Some(now.since(member.arrived)));
+        }
         let dictionary = match links.dictionary.clone() {
             None => return self.stall(errors::joining(), links),
             Some(known) if known.paused.is_some() && self.writes() => return self.stall(paused(), links),
@@ -539,11 +557,14 @@ impl Transaction {
         self.end(finished.into_iter().map(|it| (it.reply, it.ranges, ending(it.is_refused))));
     }
 
-    /// Gives each member its reply and its number of ranges. The restarts and waits are reported once, with the first member.
+    /// Gives each member its reply and its number of ranges. The restarts and the waits at heads are reported once, with the first member.
     fn end(&mut self, results: impl Iterator<Item = (Reply, u32, Ending)>) {
         (self.attempt, self.wake_at) = (None, None);
         for (member, (reply, ranges, ending)) in self.members.drain(..).zip(results) {
-            self.outcome.replies.push((member, reply, Report { ranges, ending, ..std::mem::take(&mut self.report) }));
+            let mut report = Report { ranges, ending, ..std::mem::take(&mut self.report) };
+            report.waits += u32::from(member.waited.is_some());
+            report.waited += member.waited.unwrap_or_default();
+            self.outcome.replies.push((member, reply, report));
         }
     }
 }

@@ -90,10 +90,15 @@ impl<'a> Lookahead<'a> {
         // What the client has sent does not count toward the limit, because it is in memory already.
         let sent: usize = requests.iter().flat_map(|request| request.words.iter()).map(|word| word.len() + 64).sum();
         let has_script = requests.iter().any(|request| may_escape(&request.words));
-        let limits = match has_script {
-            true => ByteLimits { written: job.limits.write_bytes().saturating_add(sent), read: job.limits.memory },
-            false => ByteLimits { written: MAX_TRANSACTION_BYTES + sent, read: MAX_BYTES },
+        let (written, read) = match () {
+            () if has_script => (job.limits.write_bytes(), job.limits.memory),
+            () if requests.iter().any(|request| request.words[0] == "EXEC") => {
+                (MAX_TRANSACTION_BYTES, MAX_TRANSACTION_BYTES)
+            }
+            // A single command may move the longest string.
+            () => (MAX_BYTES, MAX_BYTES),
         };
+        let limits = ByteLimits { written: written.saturating_add(sent), read };
         let can_plan = job.layout.level >= FeatureLevel::LARGE_TRANSACTIONS;
         Self {
             heads: Heads::new(ranges, limits, can_plan),
