@@ -153,10 +153,10 @@ fn a_write_or_a_reply_that_exceeds_a_peer_frame_is_refused_without_a_failover() 
         assert_eq!(client.ask(&["RPUSH", &tag, &element]).expect("a reply"), Reply::Integer(count));
     }
     for (line, start) in [
-        ("COPY @ @copy", "ERR the write is too large"),
+        ("COPY @ @copy", "1"),
         ("LPOP @ 10", "ERR the write is too large"),
         ("LRANGE @ 0 -1", "ERR the reply is too long to forward"),
-        ("EXISTS @copy", "0"),
+        ("LLEN @copy", "10"),
         ("LLEN @", "10"),
     ] {
         let reply = flat(&call(&mut client, &line.replace('@', &tag)));

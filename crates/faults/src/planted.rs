@@ -82,6 +82,7 @@ bugs! {
     DecisionForgotten "decision-forgotten" "T14: a decision is deleted before all its intents are applied",
     GuessKept "guess-kept" "T15: a head keeps the steps that the coordinator has guessed wrongly",
     SnapshotUnchecked "snapshot-unchecked" "T16: a read without locks accepts keys that have changed during it",
+    StagedSwept "staged-swept" "T17: the sweep deletes elements that a transaction has staged",
 }
 
 impl std::str::FromStr for Bug {

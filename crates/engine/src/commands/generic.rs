@@ -167,7 +167,7 @@ fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
         return Err(super::cross_range::needs_client_port());
     }
     if args[1] == args[2] {
-        return Err(CommandError::other("ERR source and destination objects are the same"));
+        return Err(same_objects());
     }
     let is_copied = (replaces || txn.peek(args[2]).is_none()) && txn.copy(args[1], args[2]);
     if is_copied {
@@ -176,6 +176,10 @@ fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     }
     reply.integer(is_copied.into());
     Ok(())
+}
+
+pub(super) fn same_objects() -> CommandError {
+    CommandError::other("ERR source and destination objects are the same")
 }
 
 /// The database that a command names.

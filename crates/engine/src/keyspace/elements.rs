@@ -66,7 +66,12 @@ impl Keyspace {
 
     /// Builds changes that delete elements that no key refers to (orphans), up to `limit` but at least one if any exists.
     pub fn sweep(&self, limit: Amount) -> Vec<Change> {
-        self.large.sweep(limit)
+        self.sweep_except(limit, |_| false)
+    }
+
+    /// Like [`Keyspace::sweep`], but leaves some orphans alone.
+    pub(crate) fn sweep_except(&self, limit: Amount, is_spared: impl Fn(CollectionId) -> bool) -> Vec<Change> {
+        self.large.sweep(limit, is_spared)
     }
 
     /// When the first field of any hash expires, in Unix milliseconds.

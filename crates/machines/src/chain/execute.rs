@@ -11,6 +11,8 @@
 use std::time::Duration;
 
 use keyval_engine::commands::blocking::BlockingRequest;
+use keyval_engine::commands::cross_range::{is_oversized, oversized};
+use keyval_engine::commands::scripting::Retry;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::transaction_id::TransactionId;
 use keyval_engine::commands::{
@@ -270,6 +272,16 @@ impl RangeReplica {
         };
         if let Some(refusal) = self.refusal(call, ctx) {
             return reply.replace(refusal);
+        }
+        if is_oversized(call, &self.keyspace, ctx.shared.limits.keys_a_step)
+            && ctx.shared.options(self.range).level >= FeatureLevel::LARGE_TRANSACTIONS
+        {
+            // Only a request passes a coordinator on its way back, so a direct command must become one first.
+            match invocation.is_direct {
+                true => ctx.shared.scripts.retry = Some(Retry::Later),
+                false => ctx.shared.scripts.has_escaped = true,
+            }
+            return reply.replace(oversized());
         }
         if call.command.work.is_compound
             && let Some(aborted) = self.watch_reply(call.args, ctx)

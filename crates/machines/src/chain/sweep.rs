@@ -6,10 +6,13 @@
 //!
 //! While there are orphans, a write that puts elements has as many deleted out of turn. So orphans cannot pile up, however fast
 //! clients create and delete collections.
+//!
+//! Elements that a transaction has staged have no key either, but are spared (guard T17 in docs/protocol.md).
 
 use std::time::Duration;
 
 use keyval_engine::commands::ChangeLog;
+use keyval_engine::commands::cross_range::Garbage;
 use keyval_engine::keyspace::Amount;
 use keyval_messages::chain::ChangeRef;
 use keyval_types::Instant;
@@ -57,10 +60,18 @@ impl RangeReplica {
             _ => return,
         };
         if self.accepts_writes(ctx) {
-            let deletions = self.keyspace.sweep(limit);
+            let deletions = self.sweepable().sweep(limit);
+            if deletions.is_empty() {
+                self.sweep.debt = 0;
+                return;
+            }
             self.sweep.debt = self.sweep.debt.saturating_sub(deletions.len());
             self.commit_internal(deletions, ctx);
         }
+    }
+
+    fn sweepable(&self) -> Garbage<'_> {
+        Garbage::of(&self.keyspace, self.locks.drafts())
     }
 
     /// When the range next deletes a batch of the elements that deleted collections have left behind.
@@ -69,9 +80,14 @@ impl RangeReplica {
             self.sweep = Sweep::default();
             return None;
         }
+        if self.sweep.turn.is_some() {
+            return self.sweep.turn;
+        }
         let now = ctx.instant();
         let may_write = self.may_reply_at(now, ctx.shared) && self.handover.accepts_writes();
-        Some(*self.sweep.turn.get_or_insert_with(|| match may_write {
+        // Staged elements become garbage without any write when their transaction loses its locks, so the head keeps looking.
+        let is_due = may_write && !self.sweepable().is_empty();
+        Some(*self.sweep.turn.insert(match is_due {
             true => ctx.shared.expiry.turn(now, Duration::ZERO),
             false => now + ctx.shared.mesh.timing().heartbeat_interval(),
         }))

@@ -2,12 +2,15 @@
 //!
 //! A transaction may touch any key. So it starts when all earlier commands are answered, and later ones wait for it. The commands
 //! between two transactions go to the router together, as a *segment*. A script may turn out to be a transaction, so it ends its
-//! segment unless it is known to stay within its range. Consecutive transactions run as one group, and consecutive reads as one snapshot.
+//! segment unless it is known to stay within its range. So does a command that its head may find too large to copy in one step.
+//! Consecutive transactions run as one group, and consecutive reads as one snapshot.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use keyval_engine::commands::blocking::BlockingRequest;
-use keyval_engine::commands::cross_range::{Footprint, is_escape, may_escape, widen};
+use keyval_engine::commands::cross_range::{
+    Footprint, is_escape, is_oversized_reply, may_be_oversized, may_escape, widen,
+};
 use keyval_engine::commands::{Args, arg_list};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::cross_range::Report;
@@ -33,9 +36,9 @@ pub(super) struct Pipeline {
     queued: VecDeque<(u32, Request)>,
     /// How many commands have started and are not answered yet.
     running: usize,
-    /// The scripts among the running commands, by position. They are kept in case they must run again as transactions.
-    scripts: BTreeMap<u32, Request>,
-    /// The scripts that have turned out to need other ranges, and must rerun as transactions.
+    /// The running commands that may have to run again as transactions, by position.
+    tentative: BTreeMap<u32, Request>,
+    /// The commands that must rerun as transactions, because they need other ranges or copy large values.
     escaped: BTreeMap<u32, Request>,
     /// For each range, the position of the last running command that has been answered. An earlier script can no longer rerun in order.
     answered: BTreeMap<RangeId, u32>,
@@ -44,8 +47,8 @@ pub(super) struct Pipeline {
 impl Pipeline {
     pub fn new((ticket, session): (u64, u64), requests: Vec<Request>, routing: (bool, bool)) -> Self {
         let queued = (0..).zip(requests.into_iter().map(|request| Request { session, ..request })).collect();
-        let (scripts, escaped, answered) = Default::default();
-        Self { ticket, session, routing, queued, running: 0, scripts, escaped, answered }
+        let (tentative, escaped, answered) = Default::default();
+        Self { ticket, session, routing, queued, running: 0, tentative, escaped, answered }
     }
 
     fn answer(&self, place: u32, reply: Reply) -> Effect {
@@ -117,8 +120,10 @@ impl Coordinator {
         while let Some((place, request)) = pipeline.queued.pop_front_if(|(_, it)| it.range.spanned_database().is_none())
         {
             let is_script = pipeline.routing.0 && may_escape(&request.words);
-            let is_last = is_script && !self.links.config.confinement.is_confined(Args(&arg_list(&request.words)));
-            pipeline.scripts.extend(is_script.then(|| (place, request.clone())));
+            let may_be_large = may_be_oversized(&request.words);
+            let is_last = may_be_large
+                || is_script && !self.links.config.confinement.is_confined(Args(&arg_list(&request.words)));
+            pipeline.tentative.extend((is_script || may_be_large).then(|| (place, request.clone())));
             requests.push(request);
             if is_last {
                 break;
@@ -135,13 +140,13 @@ impl Coordinator {
 
     pub(super) fn on_segment_reply(&mut self, number: u64, (place, range): (u32, RangeId), reply: Reply) {
         let pipeline = self.pipelines.get_mut(&number).expect("a pipeline outlives its segments");
-        let script = pipeline.scripts.remove(&place);
-        if let Some(script) = &script {
-            self.links.config.confinement.record(Args(&arg_list(&script.words)), &reply);
+        let (request, passes_on) = (pipeline.tentative.remove(&place), pipeline.routing.0);
+        if let Some(request) = &request {
+            self.links.config.confinement.record(Args(&arg_list(&request.words)), &reply);
         }
-        let can_coordinate = self.links.has_level(FeatureLevel::CROSS_RANGE);
-        match script.filter(|_| can_coordinate && is_escape(&reply)) {
-            Some(script) => _ = pipeline.escaped.insert(place, script),
+        let can_escape = passes_on && self.links.has_level(FeatureLevel::CROSS_RANGE);
+        match request.filter(|_| can_escape && is_escape(&reply) || is_oversized_reply(&reply)) {
+            Some(request) => _ = pipeline.escaped.insert(place, request),
             None => {
                 let last = pipeline.answered.entry(range).or_default();
                 *last = place.max(*last);

@@ -1,17 +1,16 @@
 //! `MOVE`, `COPY` with `DB`, and `SWAPDB`, which copy values between the ranges of two databases.
 
-use bytes::Bytes;
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
-use keyval_messages::pubsub::Publication;
-use keyval_types::{Database, FeatureLevel, KeyspaceEvents};
+use keyval_types::{Database, FeatureLevel};
 
 use super::Failure;
 use super::executor::{Command, Executor, malformed};
+use super::moves::Transfer;
 use super::protocol::{Step, StepResult};
-use crate::commands::generic::{CopyOptions, database_number};
+use crate::commands::generic::{CopyOptions, database_number, same_objects};
 use crate::commands::{
-    Args, Call, CommandError, DataCommand, DataWork, Flags, Join, KeyMap, KeyPlaces, Outbox, ReplyWriter, Route, Txn,
+    Args, Call, CommandError, DataCommand, DataWork, Flags, Join, KeyMap, KeyPlaces, ReplyWriter, Route, Txn,
 };
 
 /// The valid databases among the arguments of `MOVE` or `COPY`.
@@ -33,7 +32,7 @@ fn destination(args: Args<'_>) -> Result<Database, CommandError> {
 /// A head gets only the calls that name no other database, unless they come from a transaction of the cluster port.
 fn move_key(txn: &mut Txn<'_>, args: Args<'_>, _: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     Err(match destination(args)? == txn.pinned_database().unwrap_or_default() {
-        true => CommandError::other("ERR source and destination objects are the same"),
+        true => same_objects(),
         false => needs_client_port(),
     })
 }
@@ -52,63 +51,18 @@ fn swapped(args: Args<'_>) -> Result<[Database; 2], CommandError> {
     Ok([database_number(first)?, database_number(second)?])
 }
 
-/// A key in a database.
-type Location<'a> = (Database, &'a [u8]);
-
 impl Executor<'_> {
     pub(super) fn between_databases(&self, command: Command<'_>) -> Result<Reply, Failure> {
         let (args, source) = (command.call.args, (command.database, command.call.args[1]));
         let other = named(command.call).next().unwrap_or(command.database);
         match command.call.command.name {
-            "move" => self.transfer(command, source, (other, args[1]), None),
-            "copy" => self.transfer(command, source, (other, args[2]), CopyOptions::parse(args).ok()),
+            "move" => self.transfer(command, Transfer::Move, source, (other, args[1])),
+            "copy" => {
+                let replaces = CopyOptions::parse(args).is_ok_and(|options| options.replaces);
+                self.transfer(command, Transfer::Copy { replaces }, source, (other, args[2]))
+            }
             _ => swapped(args).map_or_else(|error| Ok(error.into()), |databases| self.swap(databases)),
         }
-    }
-
-    /// Copies a key with these options, or moves it if there are none.
-    fn transfer(
-        &self,
-        command: Command<'_>,
-        source: Location<'_>,
-        destination: Location<'_>,
-        copy: Option<CopyOptions>,
-    ) -> Result<Reply, Failure> {
-        let range = |(database, key): Location<'_>| self.layout.key_map(database).range_of(key);
-        let name = |(_, key): Location<'_>| Bytes::copy_from_slice(key);
-        let export = |key, with_value| (range(key), Step::Export { key: name(key), with_value });
-        let [mut changes, existing] = records(self.round(vec![export(source, true), export(destination, false)])?)?;
-        if !existing.is_empty() && !copy.is_some_and(|options| options.replaces) {
-            return Ok(Reply::Integer(0));
-        }
-        let Some(Change::Put(key, _) | Change::PutCollection(key, _)) = changes.last_mut() else {
-            return Ok(Reply::Integer(0));
-        };
-        *key = name(destination);
-        let mut messages = self.notification(destination, KeyspaceEvents::NEW_KEY, "new");
-        let mut steps = Vec::new();
-        if copy.is_some() {
-            messages.extend(self.notification(destination, KeyspaceEvents::GENERIC, "copy_to"));
-        } else {
-            messages.extend(self.notification(source, KeyspaceEvents::GENERIC, "move_from"));
-            messages.extend(self.notification(destination, KeyspaceEvents::GENERIC, "move_to"));
-            let changes = vec![Change::Delete(name(source))];
-            steps.push((range(source), Step::Write { changes, messages: Vec::new(), needs_memory: false }));
-        }
-        steps.push((range(destination), Step::Write { changes, messages, needs_memory: command.needs_memory }));
-        self.round(steps).map(|_| Reply::Integer(1))
-    }
-
-    fn notification(
-        &self,
-        (database, key): Location<'_>,
-        class: KeyspaceEvents,
-        event: &'static str,
-    ) -> Vec<Publication> {
-        let mut outbox = Outbox::default();
-        outbox.configure(self.options(database));
-        outbox.notify(class, event, key);
-        outbox.take()
     }
 
     fn swap(&self, databases: [Database; 2]) -> Result<Reply, Failure> {

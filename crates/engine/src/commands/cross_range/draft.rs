@@ -2,7 +2,7 @@
 //!
 //! Between two requests the range's keyspace must hold only committed data, because it is copied, archived and compared. So each request
 //! replays the draft, runs its steps, and rolls everything back. Once the replays have cost as much as a copy of the locked keys would, the
-//! draft takes that copy and runs on it, which keeps the total work linear.
+//! draft takes that copy and runs on it, which keeps the total work linear. Only staged elements (`staging`) reach the keyspace early.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,10 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::Now;
 
 use super::MAX_BYTES;
-use super::placeholders::{self, Base, size_of_changes, stage};
+use super::pages::Page;
+use super::placeholders::{self, Base, id_of, size_of_changes, stage};
 use super::protocol::{Plan, Step, StepResult};
+use super::staging::Staged;
 use crate::commands::tally::{Observation, ScriptCalls};
 use crate::commands::{Args, Audience, ChangeLog, DataCommand, Options, Txn, arg_list};
 use crate::keyspace::Keyspace;
@@ -41,7 +43,8 @@ pub struct Draft {
     /// The locked keys, unless the whole range is locked.
     keys: BTreeSet<Bytes>,
     locks_all: bool,
-    /// The records of those keys in the range's keyspace.
+    staged: Staged,
+    /// The records of the locked keys and of the staged collections in the range's keyspace.
     key_records: usize,
     /// The changes replayed since the draft last had a copy.
     replayed: usize,
@@ -54,6 +57,7 @@ struct Mark {
     changes: usize,
     messages: usize,
     bytes: usize,
+    staged: usize,
     /// If a script has called the step: its command, and whether that has failed.
     call: Option<(&'static DataCommand, bool)>,
 }
@@ -89,6 +93,8 @@ pub struct Environment<'a> {
     pub out_of_memory: Option<&'a Reply>,
     /// Whether the head's table shows a key as unchanged since a `WATCH`.
     pub is_unchanged: &'a dyn Fn(&[u8], LockToken) -> bool,
+    /// The most elements in the first page of an exported value. Later pages have a few times as many.
+    pub page_elements: usize,
 }
 
 /// The steps of a request that a head locks and runs. While a client monitors, those are only the certain ones, because it must see
@@ -112,7 +118,11 @@ pub fn locks_of(steps: &[Step]) -> LockSet {
                 }
                 keys.extend(command.key_places(arguments).map(|index| arguments[index].clone()));
             }
-            Step::Unchanged(key, _) | Step::Export { key, .. } => _ = keys.insert(key.clone()),
+            Step::Unchanged(key, _)
+            | Step::Export { key, .. }
+            | Step::ExportPage { key, .. }
+            | Step::Stage { key, .. } => _ = keys.insert(key.clone()),
+            Step::Adopt { header, .. } => keys.extend(ChangeRef::from(header).key().map(Bytes::copy_from_slice)),
             Step::ExportAll => return LockSet::All,
             Step::Write { changes, .. } if changes.contains(&Change::Clear) => return LockSet::All,
             Step::Write { changes, .. } => {
@@ -133,6 +143,15 @@ impl Draft {
     /// The size of the changes and messages.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(super) fn staged(&self) -> &Staged {
+        &self.staged
+    }
+
+    /// Keeps the sweep away from the staged collections while the draft is stored as an intent (guard T17 in docs/protocol.md).
+    pub fn protect_staged(&self, log: &mut ChangeLog) {
+        self.staged.protect(&self.changes, log);
     }
 
     /// Counts the commands that scripts have called, once they can no longer be undone.
@@ -158,6 +177,7 @@ impl Draft {
         }
         self.changes.truncate(mark.changes);
         self.messages.truncate(mark.messages);
+        self.staged.truncate(mark.staged);
         self.bytes = mark.bytes;
     }
 
@@ -212,7 +232,9 @@ impl Draft {
         }
     }
 
-    /// Runs steps whose keys are locked, as far as the plan has room for them. Leaves `keyspace` and `log` as they were.
+    /// Runs steps whose keys are locked, as far as the plan has room for them, and up to the first that concerns a staged collection.
+    ///
+    /// Leaves `keyspace` as it was. Afterwards `log` holds only newly staged elements, which the caller must commit, or else drop the draft.
     pub fn run(
         &mut self,
         (steps, plan): (&[Step], Plan),
@@ -220,8 +242,50 @@ impl Draft {
         environment: Environment<'_>,
     ) -> Vec<StepResult> {
         self.rewind(plan.keep);
+        if let Some(Step::Adopt { header, messages }) = steps.first() {
+            let is_flushed = self.locks_all && self.changes.contains(&Change::Clear);
+            let Some(changes) = self.staged.adopt(header, is_flushed, keyspace) else {
+                return vec![StepResult::Refused(nothing_staged())];
+            };
+            // A private copy lacks the elements that were staged after it was taken.
+            (self.copy, self.replayed) = (None, 0);
+            let write = Step::Write { changes, messages: messages.clone(), needs_memory: false };
+            return self.run_privately((&[write], plan), (keyspace, log), environment);
+        }
+        let private = steps.iter().take_while(|step| !matches!(step, Step::Stage { .. } | Step::Adopt { .. })).count();
+        let mut results = self.run_privately((&steps[..private], plan), (keyspace, log), environment);
+        let is_complete = results.len() == private && !matches!(results.last(), Some(StepResult::Refused(_)));
+        if let Some(step @ Step::Stage { is_first, elements, .. }) = steps.get(private).filter(|_| is_complete) {
+            let result = environment.out_of_memory.cloned().map_or(StepResult::Reply(Reply::ok()), StepResult::Refused);
+            if environment.out_of_memory.is_none() {
+                self.add(step, &result, Vec::new(), Vec::new());
+                self.staged.add(*is_first, elements, keyspace, log);
+                self.key_records += elements.len();
+            }
+            results.push(result);
+        }
+        results
+    }
+
+    /// Runs steps on the locked keys with the draft's changes. Leaves `keyspace` and `log` as they were.
+    fn run_privately(
+        &mut self,
+        (steps, plan): (&[Step], Plan),
+        (keyspace, log): (&mut Keyspace, &mut ChangeLog),
+        environment: Environment<'_>,
+    ) -> Vec<StepResult> {
         if steps.is_empty() {
             return Vec::new();
+        }
+        // The many pages of a large value need no replay, unless the draft has changed that value.
+        if let [Step::ExportPage { key, from: 1.. }] = steps
+            && self.copy.is_none()
+            && !self.has_changed(key, keyspace)
+        {
+            let base = Base::of(keyspace);
+            let results = self.record((steps, plan), (keyspace, log), base, environment);
+            log.roll_back(keyspace);
+            return results;
         }
         if self.copy.is_none() && !self.locks_all && self.replayed > self.key_records + MIN_REPLAYED {
             self.copy = Some(Box::new(self.take_copy(keyspace, log)));
@@ -239,6 +303,14 @@ impl Draft {
         results
     }
 
+    fn has_changed(&self, key: &[u8], keyspace: &Keyspace) -> bool {
+        let id = keyspace.peek(key).and_then(|entry| entry.collection_id());
+        self.changes.iter().map(ChangeRef::from).any(|change| match change.is_element() {
+            true => id_of(change) == id,
+            false => change.key().is_none_or(|changed| changed == key),
+        })
+    }
+
     fn take_copy(&self, keyspace: &Keyspace, log: &mut ChangeLog) -> PrivateCopy {
         // The copied collections keep their ids. An orphan with a far higher one keeps new collections out of their way.
         let mut copy = Keyspace::new();
@@ -246,6 +318,7 @@ impl Draft {
         let base = stage(&[], &mut copy, log);
         let mut copy = PrivateCopy { keyspace: copy, base };
         self.keys.iter().for_each(|key| copy_key(key, keyspace, &mut copy));
+        self.staged.copy(keyspace, &mut copy.keyspace);
         stage(&self.changes, &mut copy.keyspace, log);
         log.commit_to(&mut copy.keyspace);
         copy
@@ -294,7 +367,8 @@ impl Draft {
             _ => None,
         };
         let call = command.map(|command| (command, matches!(result, StepResult::Reply(Reply::Error(_)))));
-        self.marks.push(Mark { changes: self.changes.len(), messages: self.messages.len(), bytes: self.bytes, call });
+        let (bytes, staged) = (self.bytes, self.staged.count());
+        self.marks.push(Mark { changes: self.changes.len(), messages: self.messages.len(), bytes, staged, call });
         self.bytes += size_of_changes(&changes);
         self.bytes += messages.iter().map(|it| it.channel.len() + it.message.len()).sum::<usize>();
         self.changes.extend(changes);
@@ -340,6 +414,15 @@ pub(super) fn run_step(
             Reply::Integer((!has_expired && (environment.is_unchanged)(key, *token)).into())
         }
         Step::Export { key, with_value } => return export_key(&mut txn, key, *with_value, room),
+        Step::ExportPage { key, from } => {
+            if *from == 0 && txn.peek(key).is_some() {
+                txn.touch(key);
+            }
+            let page = StepResult::Page(Page::of(txn.keyspace(), key, *from, environment.page_elements));
+            *room = room.checked_sub(page.bytes()).ok_or(Stop::NoRoom)?;
+            return Ok(page);
+        }
+        Step::Stage { .. } | Step::Adopt { .. } => return Err(Stop::Refused(nothing_staged())),
         Step::ExportAll => {
             let keyspace = txn.keyspace();
             return placeholders::export(keyspace, keyspace.keys(), room).map(StepResult::Records).ok_or(Stop::NoRoom);
@@ -351,6 +434,10 @@ pub(super) fn run_step(
     };
     *room = room.checked_sub(reply.bulk_bytes().max(reply.footprint())).ok_or(Stop::NoRoom)?;
     Ok(StepResult::Reply(reply))
+}
+
+fn nothing_staged() -> Reply {
+    Reply::error("ERR a cross-range transaction refers to a value that it has not staged; nothing was applied")
 }
 
 fn run_command(txn: &mut Txn<'_>, arguments: &[Bytes], is_scripted: bool) -> Result<Reply, Stop> {

@@ -1,29 +1,36 @@
-//! The multi-key commands that need whole values in one place, such as `SUNIONSTORE`, `RENAME` and `SORT`.
+//! The multi-key commands that need whole values in one place, such as `LCS` and `PFMERGE`.
 //!
 //! The coordinator copies the keys into an empty keyspace, runs the command's own handler there, and writes the changed keys back whole.
+//! Large values travel in pages both ways.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keyval_messages::chain::{Change, ChangeRef};
+use keyval_messages::chain::ChangeRef;
 use keyval_messages::client::Reply;
+use keyval_messages::pubsub::Publication;
 use keyval_types::{Now, RangeId};
 
-use super::executor::{Command, Executor, malformed};
-use super::placeholders::{export, size_of_changes, stage};
-use super::protocol::{Step, StepResult};
+use super::executor::{Command, Executor};
+use super::moves::{Destination, page_of};
+use super::pages::{FIRST_PAGE_ELEMENTS, Page};
+use super::placeholders::{Base, export, size_of_changes};
+use super::protocol::Step;
 use super::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
 use crate::commands::{Call, ChangeLog, KeyMap, Txn, sort};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Amount, DiscardedKeyspace, Keyspace};
 
-/// The most keys that are fetched in one round. The limit on bytes is checked between rounds.
+/// The coordinator lets other work go first after it has copied or freed this much without a round.
+const SLICE: Amount = Amount { keys: 8_192, bytes: 8 << 20 };
+
+/// The most keys that are fetched in one round.
 const KEYS_PER_ROUND: usize = 256;
 
 /// The keys of one command, on the coordinator.
 pub(super) struct Scratch {
     pub keyspace: Keyspace,
     pub log: ChangeLog,
-    /// How many more bytes may be fetched.
+    /// How many more bytes may be fetched from heads that export values whole.
     room: usize,
     /// The coordinator's time, set back where necessary so that no key expires that its head has found alive.
     now: Now,
@@ -65,17 +72,19 @@ impl Executor<'_> {
         if keys.len() > MAX_KEYS {
             return Err(Failure::Refused(too_many_keys()));
         }
-        let step = |(key, with_value): (&Bytes, &bool)| {
-            (map.range_of(key), Step::Export { key: key.clone(), with_value: *with_value })
-        };
-        let mut steps = keys.iter().map(step).peekable();
-        while steps.peek().is_some() {
-            for result in self.round(steps.by_ref().take(KEYS_PER_ROUND).collect())? {
-                let StepResult::Records(records) = result else { return Err(malformed()) };
-                scratch.room =
-                    scratch.room.checked_sub(size_of_changes(&records)).ok_or(Failure::Refused(too_large()))?;
-                stage(&records, &mut scratch.keyspace, &mut scratch.log);
-                scratch.log.commit_to(&mut scratch.keyspace);
+        scratch.log.commit_to(&mut scratch.keyspace);
+        let (all, mut copied): (Vec<_>, _) = (keys.iter().collect(), 0);
+        for chunk in all.chunks(KEYS_PER_ROUND) {
+            let steps =
+                chunk.iter().map(|&(key, with_value)| (map.range_of(key), self.first_page(key.clone(), *with_value)));
+            for (&(key, _), result) in chunk.iter().zip(self.round(steps.collect())?) {
+                let page = page_of(Some(result))?;
+                copied += page.records.len();
+                self.fetch_rest((map.range_of(key), key), page, scratch)?;
+                if copied >= SLICE.keys {
+                    copied = 0;
+                    self.pause()?;
+                }
             }
         }
         let expiries = keys.keys().filter_map(|key| scratch.keyspace.peek(key)?.expires_ms);
@@ -83,25 +92,74 @@ impl Executor<'_> {
         Ok(())
     }
 
+    /// Copies a value, given its first page.
+    fn fetch_rest(
+        &self,
+        (range, key): (RangeId, &Bytes),
+        mut page: Page,
+        scratch: &mut Scratch,
+    ) -> Result<(), Failure> {
+        if !self.can_stage() {
+            let room = scratch.room.checked_sub(size_of_changes(&page.records));
+            scratch.room = room.ok_or_else(|| Failure::Refused(too_large()))?;
+        }
+        let base = Base::of(&scratch.keyspace);
+        loop {
+            base.put(&page.records, &mut scratch.keyspace);
+            let Some(from) = page.next else { return Ok(()) };
+            page = page_of(self.round(vec![(range, Step::ExportPage { key: key.clone(), from })])?.pop())?;
+        }
+    }
+
     /// Writes the keys that the scratch log has changed to their ranges, with the notifications in that log.
-    pub(super) fn write_back(&self, command: Command<'_>, map: KeyMap, scratch: Scratch) -> Result<(), Failure> {
-        let Scratch { mut keyspace, mut log, .. } = scratch;
-        let of_keys = log.changes().filter(|change| !change.is_element()).filter_map(ChangeRef::key);
+    pub(super) fn write_back(&self, command: Command<'_>, map: KeyMap, mut scratch: Scratch) -> Result<(), Failure> {
+        let of_keys = scratch.log.changes().filter(|change| !change.is_element()).filter_map(ChangeRef::key);
         let changed: BTreeSet<Bytes> = of_keys.map(Bytes::copy_from_slice).collect();
         // One range sends all notifications, so that they keep their order.
-        let mut messages = log.outbox.take();
-        log.commit_to(&mut keyspace);
-        let (mut steps, mut room): (Vec<(RangeId, Step)>, _) = (Vec::new(), MAX_BYTES);
+        let mut messages = scratch.log.outbox.take();
+        scratch.log.commit_to(&mut scratch.keyspace);
         for key in changed {
-            let mut changes = export(&keyspace, keyspace.peek(&key).into_iter(), &mut room)
-                .ok_or_else(|| Failure::Refused(too_large()))?;
-            let (range, needs_memory) = (map.range_of(&key), command.needs_memory);
-            if changes.is_empty() {
-                changes.push(Change::Delete(key));
-            }
-            steps.push((range, Step::Write { changes, messages: std::mem::take(&mut messages), needs_memory }));
+            self.store(command, map, &key, &mut scratch, std::mem::take(&mut messages))?;
         }
-        self.round(steps).map(drop)
+        self.discard(scratch)
+    }
+
+    /// Replaces a key in its range by its committed value in the scratch keyspace, or deletes it if it has none there.
+    pub(super) fn store(
+        &self,
+        command: Command<'_>,
+        map: KeyMap,
+        key: &[u8],
+        scratch: &mut Scratch,
+        messages: Vec<Publication>,
+    ) -> Result<(), Failure> {
+        scratch.log.commit_to(&mut scratch.keyspace);
+        let keyspace = &scratch.keyspace;
+        let mut page = if self.can_stage() {
+            Page::of(keyspace, key, 0, FIRST_PAGE_ELEMENTS)
+        } else {
+            let records = export(keyspace, keyspace.peek(key).into_iter(), &mut { MAX_BYTES });
+            Page { records: records.ok_or_else(|| Failure::Refused(too_large()))?, next: None }
+        };
+        let mut destination = Destination::new(map.range_of(key), Bytes::copy_from_slice(key));
+        while let Some(from) = page.next {
+            match destination.stage(page.records) {
+                Some(step) => _ = self.round(vec![step])?,
+                // This part of a string has only zeros.
+                None => self.pause()?,
+            }
+            page = Page::of(keyspace, key, from, FIRST_PAGE_ELEMENTS);
+        }
+        self.round(destination.finish(page.records, messages, command.needs_memory)).map(drop)
+    }
+
+    /// Frees a scratch keyspace, with pauses if it is large.
+    pub(super) fn discard(&self, scratch: Scratch) -> Result<(), Failure> {
+        let mut discarded = DiscardedKeyspace::from(scratch.keyspace);
+        while !discarded.free(SLICE).is_positive() {
+            self.pause()?;
+        }
+        Ok(())
     }
 }
 

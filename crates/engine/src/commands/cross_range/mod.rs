@@ -5,6 +5,9 @@
 //! whole values in one place, `whole` those on a whole database, and `databases` those that move data between databases. `lookahead`
 //! guesses the steps that will follow, so that many share a round trip.
 //!
+//! A large value travels in `pages`: `moves` streams them from key to key, and `staging` keeps them at the destination until the commit.
+//! `oversized` sends a large copy within one range the same way.
+//!
 //! On each head, a [`Draft`] runs the steps and keeps their changes out of the keyspace until the commit. Locks and the commit protocol
 //! are in `keyval-machines`.
 
@@ -14,11 +17,15 @@ mod draft;
 mod executor;
 mod gather;
 mod lookahead;
+mod moves;
+mod oversized;
+mod pages;
 mod parts;
 mod placeholders;
 mod protocol;
 mod reach;
 mod split;
+mod staging;
 #[cfg(test)]
 mod tests;
 mod whole;
@@ -28,11 +35,14 @@ use keyval_types::RangeId;
 
 pub use draft::{Draft, Environment, locks_of, steps_to_run};
 pub use executor::{Executed, Finished, Job, Layout, execute};
+pub use oversized::{is_oversized, is_oversized_reply, may_be_oversized, oversized};
+pub use pages::Page;
 pub use parts::{Part, blocking_parts};
 pub use placeholders::apply;
 pub use protocol::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
 pub use reach::{Confinement, Footprint, exec_request, is_escape, may_escape, widen};
 pub use split::SplitCommand;
+pub use staging::{Garbage, release_staged};
 
 pub(super) use databases::{COMMANDS, needs_client_port};
 pub(super) use reach::ESCAPE;

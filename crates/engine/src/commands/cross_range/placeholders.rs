@@ -5,9 +5,10 @@
 //! collection is new, and that number is 1.
 
 use bytes::Bytes;
-use keyval_messages::chain::{Change, ChangeRef, RecordKind, Value};
+use keyval_messages::chain::{Change, ChangeRef, Value};
 use keyval_messages::pubsub::Publication;
 
+use super::pages::put_element;
 use crate::commands::ChangeLog;
 use crate::keyspace::collection::{CollectionId, Stored};
 use crate::keyspace::{Entry, Keyspace, Kind};
@@ -27,8 +28,18 @@ pub(super) struct Base(u64);
 impl Base {
     const AFTER_FLUSH: Self = Self(1);
 
-    fn of(keyspace: &Keyspace) -> Self {
+    pub(super) fn of(keyspace: &Keyspace) -> Self {
         Self(keyspace.unused_id(Kind::String).serial())
+    }
+
+    /// Applies portable puts to a keyspace that is not replicated.
+    pub(super) fn put(self, records: &[Change], keyspace: &mut Keyspace) {
+        for record in records.iter().map(ChangeRef::from) {
+            match id_of(record).and_then(|id| id.resolve(self.0)) {
+                Some(id) => keyspace.apply(&with_id(record, id)),
+                None => keyspace.apply(record),
+            }
+        }
     }
 
     /// The portable form of changes that follow those for which this base was returned. The ledger is left out.
@@ -70,7 +81,7 @@ pub(super) fn stage(changes: &[Change], keyspace: &mut Keyspace, log: &mut Chang
 }
 
 /// The collection that a change refers to.
-fn id_of(change: ChangeRef<'_>) -> Option<CollectionId> {
+pub(super) fn id_of(change: ChangeRef<'_>) -> Option<CollectionId> {
     match change {
         ChangeRef::PutElement(key, ..) | ChangeRef::DeleteElement(key) => CollectionId::split(key).map(|(id, _)| id),
         ChangeRef::PutCollection(_, data, _) => Stored::decode(data.slice()).id(),
@@ -79,7 +90,7 @@ fn id_of(change: ChangeRef<'_>) -> Option<CollectionId> {
 }
 
 /// A change that refers to a collection, with another id.
-fn with_id(change: ChangeRef<'_>, id: CollectionId) -> Change {
+pub(super) fn with_id(change: ChangeRef<'_>, id: CollectionId) -> Change {
     let element_key = |key: &[u8]| Bytes::from(id.element_key(CollectionId::split(key).map_or(&[], |(_, rest)| rest)));
     match change {
         ChangeRef::PutElement(key, data, expires_ms) => {
@@ -103,10 +114,7 @@ pub(super) fn copy_key(keyspace: &Keyspace, entry: Entry<'_>, id: Option<Collect
     let Some((id, collection)) = id.zip(keyspace.collection(entry)) else {
         return records.push(entry.as_change().to_change());
     };
-    records.extend(collection.iter().map(|element| {
-        let value = Value { data: element.value.to_bytes(), expires_ms: element.expires_ms };
-        Change::put(RecordKind::Element, id.element_key(element.subkey).into(), value)
-    }));
+    records.extend(collection.iter().map(|element| put_element(id, element)));
     records.push(with_id(entry.as_change(), id));
 }
 

@@ -14,6 +14,7 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::RangeId;
 use serde::{Deserialize, Serialize};
 
+use super::pages::Page;
 use super::placeholders::size_of_changes;
 use crate::commands::{Args, Txn, arg_list};
 
@@ -121,6 +122,29 @@ pub enum Step {
         /// Whether the changes need memory, so that the transaction is refused if the range is at its memory limit.
         needs_memory: bool,
     },
+    /// Returns one [`Page`] of the records of a key. The head chooses its size. Needs feature level 9, like the following steps.
+    ExportPage {
+        /// The key to export.
+        key: Bytes,
+        /// Zero, or where the previous page said that the next one begins.
+        from: usize,
+    },
+    /// Replicates elements at once, in a collection that no key refers to yet. Refused if the range is at its memory limit.
+    Stage {
+        /// The key that will hold the collection, which the step locks.
+        key: Bytes,
+        /// Whether the elements begin a new collection. Otherwise they join the one that the attempt has staged last in this range.
+        is_first: bool,
+        /// At least one element. The ids in their keys give only the data type.
+        elements: Vec<Change>,
+    },
+    /// Gives a key the collection that the attempt has staged last in this range.
+    Adopt {
+        /// The key's record. The head replaces the id in it.
+        header: Change,
+        /// The keyspace notifications to publish when the transaction commits.
+        messages: Vec<Publication>,
+    },
 }
 
 impl Step {
@@ -131,23 +155,29 @@ impl Step {
                 Txn::lookup(Args(&arg_list(arguments))).is_some_and(|command| command.is_keyed())
             }
             Self::Unchanged(..) | Self::Export { .. } => true,
-            Self::ExportAll => false,
+            Self::ExportAll | Self::ExportPage { .. } | Self::Stage { .. } | Self::Adopt { .. } => !self.is_bulk(),
             Self::Write { changes, .. } => !changes.contains(&Change::Clear),
         }
     }
 
     /// Whether the step moves so much data that its result must not be kept for running the command again.
     pub(super) fn is_bulk(&self) -> bool {
-        matches!(self, Self::ExportAll)
+        matches!(self, Self::ExportAll | Self::ExportPage { from: 1.., .. } | Self::Stage { .. } | Self::Adopt { .. })
+    }
+
+    /// Whether the step makes a replicated write before its transaction commits.
+    pub fn is_replicated(&self) -> bool {
+        matches!(self, Self::Stage { .. })
     }
 
     /// About how many bytes the step takes in a request.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Command { arguments, .. } | Self::Probe(arguments) => arguments.iter().map(|it| it.len() + 8).sum(),
-            Self::Unchanged(key, _) | Self::Export { key, .. } => key.len(),
+            Self::Unchanged(key, _) | Self::Export { key, .. } | Self::ExportPage { key, .. } => key.len(),
             Self::ExportAll => 0,
-            Self::Write { changes, .. } => size_of_changes(changes),
+            Self::Write { changes, .. } | Self::Stage { elements: changes, .. } => size_of_changes(changes),
+            Self::Adopt { header, .. } => size_of_changes(std::slice::from_ref(header)),
         }
     }
 }
@@ -161,6 +191,8 @@ pub enum StepResult {
     Records(Vec<Change>),
     /// The step was refused with this error, and neither it nor the following steps had an effect. Only with a [`Plan`].
     Refused(Reply),
+    /// The result of [`Step::ExportPage`].
+    Page(Page),
 }
 
 impl StepResult {
@@ -168,7 +200,7 @@ impl StepResult {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Reply(reply) | Self::Refused(reply) => reply.bulk_bytes().max(reply.footprint()),
-            Self::Records(records) => size_of_changes(records),
+            Self::Records(records) | Self::Page(Page { records, .. }) => size_of_changes(records),
         }
     }
 }

@@ -14,7 +14,7 @@ use twox_hash::XxHash3_64;
 use super::databases;
 use crate::commands::scripting::ScriptKind;
 use crate::commands::transaction::{self, WatchToken};
-use crate::commands::{Args, Call, KeyMap, arg_list, sort};
+use crate::commands::{Args, Call, DataCommand, KeyMap, arg_list, sort};
 
 /// The reply of a head to a script that has escaped. A client sees it only where there is no coordinator, as on the cluster port.
 pub(in crate::commands) const ESCAPE: &str = "CROSSSLOT Script attempted to access a key outside the range of its declared keys, \
@@ -46,6 +46,23 @@ impl Call<'_> {
     fn has_foreign_patterns(self) -> bool {
         self.command.reads_unnamed_keys() && sort::has_foreign_patterns(self, Slot::of_key(self.args[1]))
     }
+}
+
+/// Whether a command stores what it reads from other keys, so that a coordinator must divide its work if the values are large.
+pub(super) fn is_staged_when_large(command: &DataCommand) -> bool {
+    matches!(
+        command.name,
+        "copy"
+            | "sort"
+            | "sunionstore"
+            | "sinterstore"
+            | "sdiffstore"
+            | "zunionstore"
+            | "zinterstore"
+            | "zdiffstore"
+            | "zrangestore"
+            | "geosearchstore"
+    )
 }
 
 /// The arguments of an `EXEC` request for a spanning range. In place of a routing key, it has the range of each watched key.

@@ -1,8 +1,8 @@
 //! The large collections of one range, by id.
 //!
 //! Headers and elements arrive in any order. A collection that no header refers to is an *orphan*: its key was deleted or overwritten,
-//! or a copy in progress does not have the key yet. Only the head can tell which, so only the head removes an orphan, by deleting its
-//! elements in ordinary writes.
+//! or a copy in progress does not have the key yet, or a transaction has staged it. Only the head can tell which, so only the head
+//! removes an orphan, by deleting its elements in ordinary writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -206,8 +206,8 @@ impl LargeTable {
     }
 
     /// Builds changes that delete elements of collections that no key refers to, up to `limit` but at least one if any exists.
-    pub fn sweep(&self, limit: Amount) -> Vec<Change> {
-        let orphans = self.orphans.iter().map(|id| (*id, &self.collections[id].large));
+    pub fn sweep(&self, limit: Amount, is_spared: impl Fn(CollectionId) -> bool) -> Vec<Change> {
+        let orphans = self.orphans.iter().filter(|id| !is_spared(**id)).map(|id| (*id, &self.collections[id].large));
         // Delete in reverse order, because removing the last element of a B-tree leaf does not shift the others.
         let elements = orphans.flat_map(|(id, large)| large.after(None).rev().map(move |element| (id, element)));
         let (mut changes, mut bytes) = (Vec::new(), 0);

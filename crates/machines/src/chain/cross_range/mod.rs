@@ -50,9 +50,11 @@ impl RangeReplica {
         let request = args.get(1).and_then(|payload| codec::decode::<ParticipantRequest>(payload).ok());
         let is_deciding =
             matches!(request, Some(ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. }));
-        // While writes are paused, `Prepare` and `Commit` are refused at once. Transactions that are already decided may finish
-        // (guard T13).
-        let is_paused = is_deciding && ctx.shared.mesh.paused().is_some();
+        let stages =
+            matches!(&request, Some(ParticipantRequest::Run { steps, .. }) if steps.iter().any(Step::is_replicated));
+        // While writes are paused, `Prepare`, `Commit` and staging are refused at once. Transactions that are already decided may
+        // finish (guard T13).
+        let is_paused = (is_deciding || stages) && ctx.shared.mesh.paused().is_some();
         let invocation =
             Invocation { operation: Operation::Participant, writes: is_deciding && !is_paused, ..*invocation };
         let mut answer = None;
@@ -121,6 +123,10 @@ impl RangeReplica {
         let whole = Plan { keep: usize::MAX, certain: steps.len(), write_room: usize::MAX, reply_room: usize::MAX };
         let plan = given_plan.unwrap_or(whole);
         let steps = steps_to_run(steps, plan, ctx.shared.change_log());
+        // Staging waits for back pressure before it runs, because an attempt loses its locks if its write is blocked afterwards.
+        if steps.iter().any(Step::is_replicated) && !(self.accepts_writes(ctx) && self.queue.has_room(ctx)) {
+            return None;
+        }
         let wanted = locks_of(steps);
         if let Some(refusal) = self.refuse_keys(&wanted, ctx) {
             return Some(ParticipantReply::Refused(refusal));
@@ -186,6 +192,7 @@ impl RangeReplica {
             audience: shared.listeners.audience.as_deref(),
             out_of_memory: out_of_memory.as_ref(),
             is_unchanged: &is_unchanged,
+            page_elements: shared.limits.keys_a_step,
         };
         let log = shared.change_log.as_deref_mut().expect("no commit is under way");
         holder.draft.run(steps, (&mut self.keyspace, log), environment)
@@ -199,6 +206,7 @@ impl RangeReplica {
             Intent { primary, locks: draft.locks(), changes: draft.changes.clone(), messages: draft.messages.clone() };
         let log = ctx.shared.change_log();
         draft.count_script_calls(log);
+        draft.protect_staged(log);
         lock_names(&intent.locks).for_each(|name| log.put_ledger(Ledger::Locks, &name, b""));
         log.put_ledger(Ledger::Intents, &id.to_name(), &codec::encode(&intent));
         true
@@ -256,6 +264,7 @@ impl RangeReplica {
             Err(error) => return ParticipantReply::Refused(Reply::error(format!("ERR a damaged intent: {error}"))),
         };
         let log = ctx.shared.change_log();
+        cross_range::release_staged(&intent.changes, &self.keyspace, log);
         if has_committed {
             cross_range::apply(&intent.changes, &intent.messages, &mut self.keyspace, log);
         }

@@ -8,6 +8,7 @@ use keyval_types::Now;
 use super::log::{Digest, Entry, RangeLog};
 use crate::commands::cross_range::MAX_BYTES;
 use crate::commands::cross_range::draft::{Environment, run_step};
+use crate::commands::cross_range::pages::FIRST_PAGE_ELEMENTS;
 use crate::commands::cross_range::protocol::{Step, StepResult};
 use crate::commands::{ChangeLog, Options};
 use crate::keyspace::Keyspace;
@@ -54,6 +55,7 @@ impl Guesses {
             audience: None,
             out_of_memory: None,
             is_unchanged: &|_, _| true,
+            page_elements: FIRST_PAGE_ELEMENTS,
         };
         let result = run_step(step, (&mut self.empty, &mut self.log), environment, &mut { MAX_BYTES });
         self.log.roll_back(&mut self.empty);

@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 
+use keyval_messages::chain::Change;
 use keyval_messages::changes::put_change;
+use keyval_messages::pubsub::Publication;
 use twox_hash::XxHash3_64;
 
 use crate::commands::cross_range::protocol::{Step, StepResult};
@@ -23,6 +25,15 @@ impl Digest {
             match bytes.len() {
                 ..256 => buffer.extend_from_slice(bytes),
                 _ => buffer.extend_from_slice(hash(seed, bytes).map(u64::to_le_bytes).as_flattened()),
+            }
+        };
+        let put_write = |buffer: &mut Vec<u8>, changes: &[Change], messages: &[Publication]| {
+            buffer.extend_from_slice(&changes.len().to_le_bytes());
+            changes.iter().for_each(|change| put_change(buffer, change.into()));
+            for message in messages {
+                buffer.push(message.is_sharded.into());
+                put(buffer, &message.channel);
+                put(buffer, &message.message);
             }
         };
         buffer.clear();
@@ -47,13 +58,21 @@ impl Digest {
             Step::ExportAll => buffer.push(4),
             Step::Write { changes, messages, needs_memory } => {
                 buffer.extend([5, u8::from(*needs_memory)]);
-                buffer.extend_from_slice(&changes.len().to_le_bytes());
-                changes.iter().for_each(|change| put_change(buffer, change.into()));
-                for message in messages {
-                    buffer.push(message.is_sharded.into());
-                    put(buffer, &message.channel);
-                    put(buffer, &message.message);
-                }
+                put_write(buffer, changes, messages);
+            }
+            Step::ExportPage { key, from } => {
+                buffer.push(6);
+                buffer.extend_from_slice(&from.to_le_bytes());
+                put(buffer, key);
+            }
+            Step::Stage { key, is_first, elements } => {
+                buffer.extend([7, u8::from(*is_first)]);
+                put(buffer, key);
+                put_write(buffer, elements, &[]);
+            }
+            Step::Adopt { header, messages } => {
+                buffer.push(8);
+                put_write(buffer, std::slice::from_ref(header), messages);
             }
         }
         Self(hash(seed, buffer))

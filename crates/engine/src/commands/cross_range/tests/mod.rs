@@ -1,6 +1,6 @@
 //! Compares transactions over several keyspaces with the same commands on one.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,12 +12,15 @@ use proptest::prelude::*;
 use super::*;
 use crate::commands::scripting::{ScriptLimits, Scripting};
 use crate::commands::transaction::exec_call;
-use crate::commands::{Args, ChangeLog, Options, ReplyWriter, Txn, arg_list};
+use crate::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, arg_list};
 use crate::keyspace::{Amount, Keyspace, Ledger};
 
 mod lookahead;
+mod staging;
 
 const RANGES: usize = 4;
+/// So few that the small collections of these tests are staged.
+const PAGE_ELEMENTS: usize = 2;
 const LAYOUT: Layout = Layout {
     sharded: RANGES,
     total: RANGES + 2,
@@ -33,15 +36,30 @@ struct Mesh {
     keyspaces: RefCell<BTreeMap<RangeId, Keyspace>>,
     drafts: RefCell<BTreeMap<RangeId, Draft>>,
     rounds: RefCell<usize>,
+    /// The most changes in one write so far.
+    largest_write: Cell<usize>,
+}
+
+fn environment() -> Environment<'static> {
+    Environment {
+        now: NOW,
+        options: Options::default(),
+        counts_reads: false,
+        audience: None,
+        out_of_memory: None,
+        is_unchanged: &|_, _| true,
+        page_elements: PAGE_ELEMENTS,
+    }
 }
 
 /// What other clients and the head may do between two steps: they take collection ids, and free some.
-fn disturb(keyspace: &mut Keyspace, round: usize) {
+fn disturb(keyspace: &mut Keyspace, draft: &Draft, round: usize) {
     let (long, mut log) = ("x".repeat(2_000), ChangeLog::default());
     let command: [&[u8]; 3] = [if round.is_multiple_of(3) { b"DEL" } else { b"RPUSH" }, b"other", long.as_bytes()];
     Txn::new(keyspace, &mut log, NOW).call(Args(&command));
     log.commit_to(keyspace);
-    keyspace.sweep(Amount { keys: 100, bytes: usize::MAX }).iter().for_each(|change| keyspace.apply(change));
+    let deletions = Garbage::of(keyspace, [draft].into_iter()).sweep(Amount { keys: 100, bytes: usize::MAX });
+    deletions.iter().for_each(|change| keyspace.apply(change));
 }
 
 impl Ranges for Mesh {
@@ -51,21 +69,13 @@ impl Ranges for Mesh {
         let run = |Work { range, steps, plan }| {
             let (keyspace, draft) = (keyspaces.entry(range).or_default(), drafts.entry(range).or_default());
             draft.lock(draft.missing(locks_of(&steps)), keyspace);
-            let (options, before) = (Options::default(), (keyspace.digest(), keyspace.record_count()));
-            let is_unchanged = &|_: &[u8], _| true;
-            let environment = Environment {
-                now: NOW,
-                options,
-                counts_reads: false,
-                audience: None,
-                out_of_memory: None,
-                is_unchanged,
-            };
-            let results =
-                draft.run((&steps, plan.expect("a plan")), (keyspace, &mut ChangeLog::default()), environment);
+            let (mut log, before) = (ChangeLog::default(), (keyspace.digest(), keyspace.record_count()));
+            let results = draft.run((&steps, plan.expect("a plan")), (keyspace, &mut log), environment());
             assert_eq!((keyspace.digest(), keyspace.record_count()), before, "a draft changed the keyspace");
+            self.commit(log, keyspace);
+            assert_eq!(keyspace.digest(), before.0, "staged elements are visible");
             if !draft.has_locked(b"other") {
-                disturb(keyspace, round);
+                disturb(keyspace, draft, round);
             }
             Ok(Results { results, draft_bytes: draft.bytes() })
         };
@@ -79,6 +89,11 @@ impl Ranges for Mesh {
 }
 
 impl Mesh {
+    fn commit(&self, mut log: ChangeLog, keyspace: &mut Keyspace) {
+        self.largest_write.set(self.largest_write.get().max(log.len()));
+        log.commit_to(keyspace);
+    }
+
     /// Runs transactions as one group, and commits it.
     fn transact(&self, group: &[CommandArgs], now: Now, limits: ScriptLimits) -> Vec<Reply> {
         let range = Database::ZERO.spanning_range();
@@ -91,7 +106,7 @@ impl Mesh {
             let (mut keyspaces, mut log) = (self.keyspaces.borrow_mut(), ChangeLog::default());
             let keyspace = keyspaces.entry(range).or_default();
             apply(&draft.changes, &[], keyspace, &mut log);
-            log.commit_to(keyspace);
+            self.commit(log, keyspace);
         }
         transactions.into_iter().map(|finished| finished.reply).collect()
     }

@@ -1,0 +1,103 @@
+//! Finds the commands within one range that would copy too much for one step of its head.
+//!
+//! The head declines such a command before it has any effect. The client's node then runs it as a transaction, which stages the result
+//! in pages. That holds for both ports, from feature level 9 on.
+
+use bytes::Bytes;
+use keyval_messages::client::Reply;
+
+use super::pages::MAX_WHOLE_STRING_BYTES;
+use super::reach::is_staged_when_large;
+use crate::commands::{Args, Call, arg_list, transaction};
+use crate::keyspace::Keyspace;
+
+/// A head copies up to this many times the elements that it sweeps in one step.
+const STEPS_AT_ONCE: usize = 32;
+
+const OVERSIZED: &str =
+    "ERR the values are too large to copy in one step, and no coordinator has taken the command; nothing was applied";
+
+/// The reply of a head that has declined a request for its size.
+pub fn oversized() -> Reply {
+    Reply::error(OVERSIZED)
+}
+
+/// Whether a reply is [`oversized`].
+pub fn is_oversized_reply(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text == OVERSIZED)
+}
+
+/// Whether a head may decline a request for its size. Later commands of its pipeline must then wait for its reply.
+#[inline]
+pub fn may_be_oversized(words: &[Bytes]) -> bool {
+    let is_candidate = |name: &Bytes| match name.len() {
+        4 => matches!((name[0] | 0x20, name[1] | 0x20), (b'c' | b's', b'o') | (b'e', b'x') | (b'o', b'n')),
+        length => length > 5 && name[length - 5..].eq_ignore_ascii_case(b"store"),
+    };
+    words.first().is_some_and(is_candidate) && any_copy(Args(&arg_list(words)), |_| true)
+}
+
+/// Whether a head must decline a command or an `EXEC`. `keys_a_step` is the head's limit on the work of one step.
+#[inline(always)]
+pub fn is_oversized(call: Call<'_>, keyspace: &Keyspace, keys_a_step: usize) -> bool {
+    let (keys, work) = (call.command.keys, &call.command.work);
+    (keys.last > keys.first || keys.last < 0 || work.movable_keys.is_some() || work.is_compound)
+        && (work.is_compound || is_staged_when_large(call.command))
+        && copies_too_much(call.args, keyspace, keys_a_step.saturating_mul(STEPS_AT_ONCE))
+}
+
+#[inline(never)]
+fn copies_too_much(args: Args<'_>, keyspace: &Keyspace, max_elements: usize) -> bool {
+    let (mut elements, mut bytes) = (0, 0);
+    any_copy(args, |call| {
+        let size = copied_size(call, keyspace);
+        (elements, bytes) = (elements + size.0, bytes + size.1);
+        elements > max_elements || bytes > MAX_WHOLE_STRING_BYTES
+    })
+}
+
+/// Whether the predicate holds for a command of the request that stores what it reads from other keys.
+fn any_copy(args: Args<'_>, mut predicate: impl FnMut(Call<'_>) -> bool) -> bool {
+    let mut holds = |args: Args<'_>| {
+        Call::new(args)
+            .is_some_and(|call| is_staged_when_large(call.command) && call.keys().nth(1).is_some() && predicate(call))
+    };
+    match transaction::queued_commands(args) {
+        Some(commands) => commands.into_iter().any(holds),
+        None => holds(args),
+    }
+}
+
+/// About how many elements and bytes a command goes through.
+fn copied_size(call: Call<'_>, keyspace: &Keyspace) -> (usize, usize) {
+    let size = |key: &[u8]| match keyspace.peek(key) {
+        None => (0, 0),
+        Some(entry) => match entry.collection_id().and(keyspace.collection(entry)) {
+            Some(large) => (large.len(), large.data_bytes()),
+            None => (1, entry.data().len()),
+        },
+    };
+    let mut sources = call.keys().skip(1).map(size);
+    match call.command.name {
+        "copy" | "sort" => size(call.args[1]),
+        "sinterstore" | "zinterstore" => sources.min().unwrap_or_default(),
+        "sdiffstore" | "zdiffstore" => sources.next().unwrap_or_default(),
+        "zrangestore" => {
+            let (elements, bytes) = size(call.args[2]);
+            let selected = max_selected(call.args).map_or(elements, |most| most.min(elements));
+            (selected, bytes / elements.max(1) * selected)
+        }
+        _ => sources.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1)),
+    }
+}
+
+/// The most members that `ZRANGESTORE` selects, if its arguments show that.
+fn max_selected(args: Args<'_>) -> Option<usize> {
+    let option = |name| (5..args.len()).find(|index| args.is(*index, name));
+    if let Some(limit) = option("LIMIT").filter(|index| index + 2 < args.len()) {
+        return args.integer(limit + 2).ok()?.try_into().ok();
+    }
+    let (start, stop) = (args.integer(3).ok()?, args.integer(4).ok()?);
+    let is_by_rank = option("BYSCORE").or(option("BYLEX")).is_none();
+    (is_by_rank && (start < 0) == (stop < 0)).then(|| (stop.abs_diff(start) as usize).saturating_add(1))
+}
