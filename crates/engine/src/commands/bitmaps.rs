@@ -108,23 +108,36 @@ fn bitpos(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
 
 /// BITOP <AND | OR | XOR | NOT> destination key [key ...]
 fn bitop(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    reply.count(combine::<CommandError>(txn, args, |_| Ok(()))?);
+    Ok(())
+}
+
+/// Runs `BITOP`, and returns the length of its result. Calls `pace` with the bytes that it has combined since the last call.
+pub(super) fn combine<E: From<CommandError>>(
+    txn: &mut Txn<'_>,
+    args: Args<'_>,
+    mut pace: impl FnMut(usize) -> Result<(), E>,
+) -> Result<usize, E> {
     let names = [("AND", Operation::And), ("OR", Operation::Or), ("XOR", Operation::Xor), ("NOT", Operation::Not)];
     let (_, operation) = names.into_iter().find(|(name, _)| args.is(1, name)).ok_or(CommandError::Syntax)?;
     if operation == Operation::Not && args.len() != 4 {
-        return Err(CommandError::other("ERR BITOP NOT must be called with a single source key."));
+        return Err(CommandError::other("ERR BITOP NOT must be called with a single source key.").into());
     }
     let sources = Str::read_all(txn, &args[3..])?;
     let len = sources.iter().flatten().map(|source| source.len()).max().unwrap_or(0);
     let too_large = || CommandError::other("ERR BITOP would combine more than 1 GiB; use fewer keys at a time");
-    let blocks = operation.apply(&sources, len, MAX_BITOP_BYTES).ok_or_else(too_large)?;
+    let mut blocks = string::Blocks::new();
+    for (number, block) in operation.apply(&sources, len, MAX_BITOP_BYTES).ok_or_else(too_large)? {
+        pace(string::BLOCK_BYTES * sources.len())?;
+        blocks.extend(block.iter().any(|byte| *byte != 0).then_some((number, block)));
+    }
     if len == 0 {
         txn.delete_and_notify(args[2]);
     } else {
         string::store(txn, args[2], len, blocks)?;
         txn.notify(KeyspaceEvents::STRING, "set", args[2]);
     }
-    reply.count(len);
-    Ok(())
+    Ok(len)
 }
 
 /// What `BITFIELD` does with one field.

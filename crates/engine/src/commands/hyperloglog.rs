@@ -23,14 +23,20 @@ fn read<'a>(txn: &'a mut Txn<'_>, key: &[u8]) -> Result<Option<Stored<'a>>, Comm
     Ok(Str::read(txn, key)?.map(Stored::new).transpose()?)
 }
 
-fn union(txn: &mut Txn<'_>, keys: &[&[u8]]) -> Result<Union, CommandError> {
+/// Calls `pace` after each key that exists.
+pub(super) fn union<E: From<CommandError>>(
+    txn: &mut Txn<'_>,
+    keys: &[&[u8]],
+    mut pace: impl FnMut() -> Result<(), E>,
+) -> Result<Union, E> {
     if keys.len() > MAX_UNION_KEYS {
-        return Err(CommandError::other(format!("ERR too many keys: a union takes at most {MAX_UNION_KEYS}")));
+        return Err(CommandError::other(format!("ERR too many keys: a union takes at most {MAX_UNION_KEYS}")).into());
     }
     let mut union = Union::default();
     for key in keys {
         if let Some(stored) = read(txn, key)? {
-            union.include(&stored.load()?)?;
+            stored.load().and_then(|sketch| union.include(&sketch)).map_err(CommandError::from)?;
+            pace()?;
         }
     }
     Ok(union)
@@ -73,7 +79,7 @@ fn pfadd(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
 fn pfcount(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let estimate = match args[1..] {
         [key] => read(txn, key)?.map_or(Ok(0), Stored::estimate)?,
-        _ => union(txn, &args[1..])?.estimate(),
+        _ => union::<CommandError>(txn, &args[1..], || Ok(()))?.estimate(),
     };
     reply.integer(estimate as i64);
     Ok(())
@@ -81,12 +87,18 @@ fn pfcount(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
 
 /// PFMERGE destination [source ...]
 fn pfmerge(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let union = union(txn, &args[1..])?;
-    let (mut sketch, expires_ms) = load(Str::peek(txn, args[1])?)?;
-    sketch.merge(&union)?;
-    txn.put(args[1], sketch.as_bytes(), expires_ms);
-    txn.notify(KeyspaceEvents::STRING, "pfadd", args[1]);
+    let union = union::<CommandError>(txn, &args[1..], || Ok(()))?;
+    merge(txn, args[1], &union)?;
     reply.ok();
+    Ok(())
+}
+
+/// Adds a union to the HyperLogLog of a key.
+pub(super) fn merge(txn: &mut Txn<'_>, key: &[u8], union: &Union) -> Result<(), CommandError> {
+    let (mut sketch, expires_ms) = load(Str::peek(txn, key)?)?;
+    sketch.merge(union)?;
+    txn.put(key, sketch.as_bytes(), expires_ms);
+    txn.notify(KeyspaceEvents::STRING, "pfadd", key);
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::sets::{SET, sort_if_integers};
+use super::sorted_sets::algebra::{self, Aggregate, Output, Recipe};
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
 use crate::keyspace::{Collection, Element, Kind};
 use crate::resp;
@@ -90,13 +91,40 @@ fn store(
 
 /// SINTERCARD numkeys key [key ...] [LIMIT limit]
 fn sintercard(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let (keys, limit) = parse_sintercard(args)?;
+    reply.count(common_members(txn.read_all(&distinct(keys), &[Kind::Set])?).take(limit).count());
+    Ok(())
+}
+
+/// The keys and the limit.
+fn parse_sintercard(args: Args<'_>) -> Result<(&[&[u8]], usize), CommandError> {
     let count = parse_unsigned(args[1]).filter(|&count| count > 0);
     let count = count.ok_or_else(|| CommandError::other("ERR numkeys should be greater than 0"))?;
     let too_many = || CommandError::other("ERR Number of keys can't be greater than number of args");
-    let (keys, options) = args[2..].split_at_checked(count).ok_or_else(too_many)?;
-    let limit = parse_limit(options)?;
-    reply.count(common_members(txn.read_all(&distinct(keys), &[Kind::Set])?).take(limit).count());
-    Ok(())
+    let (keys, options) = args.0[2..].split_at_checked(count).ok_or_else(too_many)?;
+    Ok((keys, parse_limit(options)?))
+}
+
+/// Parses any of the commands and checks the types of its inputs, for a coordinator that reads them in pages.
+pub(super) fn recipe<'a>(
+    txn: &mut Txn<'_>,
+    args: Args<'a>,
+    operation: algebra::Operation,
+    output: Output,
+) -> Result<Recipe<'a>, CommandError> {
+    let (keys, limit) = match output {
+        Output::Reply => (&args.0[1..], usize::MAX),
+        Output::Store => (&args.0[2..], usize::MAX),
+        Output::Count => parse_sintercard(args)?,
+    };
+    txn.read_all(keys, &[Kind::Set])?;
+    let mut inputs = distinct(keys);
+    if operation == algebra::Operation::Difference && keys[1..].contains(&keys[0]) {
+        // Nothing is left of a set that is subtracted from itself.
+        inputs = vec![keys[0]; 2];
+    }
+    let inputs = inputs.into_iter().map(|key| (key, 1.0)).collect();
+    Ok(Recipe { inputs, aggregate: Aggregate::Sum, with_scores: false, limit })
 }
 
 /// The last `LIMIT` counts, and 0 means no limit.

@@ -1,7 +1,7 @@
 //! `SORT` and `SORT_RO`.
 //!
 //! The patterns of `BY` and `GET` name keys that are not among the arguments. A head of the sharded database accepts them only if all
-//! those keys lie in the slot of the sorted key. For other patterns, a coordinator gathers the keys (`cross_range`).
+//! those keys lie in the slot of the sorted key. For other patterns, a coordinator reads the keys (`cross_range`).
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -22,11 +22,11 @@ const MAX_LOOKUPS: usize = 4_000_000;
 /// The total size of the keys and values that these lookups may touch.
 const MAX_LOOKUP_BYTES: usize = 512 << 20;
 
-const SORTED_KINDS: [Kind; 3] = [Kind::List, Kind::Set, Kind::SortedSet];
+pub(super) const SORTED_KINDS: [Kind; 3] = [Kind::List, Kind::Set, Kind::SortedSet];
 
 /// The argument of `BY` or `GET`.
 #[derive(Clone, Copy)]
-enum Pattern<'a> {
+pub(super) enum Pattern<'a> {
     /// `#`: the element itself.
     Element,
     /// Without `*`. It finds nothing.
@@ -35,7 +35,16 @@ enum Pattern<'a> {
     Key { prefix: &'a [u8], suffix: &'a [u8], field: Option<&'a [u8]> },
 }
 
+/// A key, and the field if the key is to be a hash.
+type Place<'a> = (Vec<u8>, Option<&'a [u8]>);
+
 impl<'a> Pattern<'a> {
+    /// What the pattern reads for an element.
+    pub fn place(self, element: &[u8]) -> Option<Place<'a>> {
+        let Self::Key { prefix, suffix, field } = self else { return None };
+        Some(([prefix, element, suffix].concat(), field))
+    }
+
     fn parse(text: &'a [u8]) -> Self {
         let Some(star) = text.iter().position(|&byte| byte == b'*') else {
             return if text == b"#" { Self::Element } else { Self::Constant };
@@ -63,28 +72,38 @@ fn check_slot(option: &str, pattern: &[u8], slot: Option<Slot>) -> Result<(), Co
 }
 
 /// What is left of the limits on lookups.
-struct Lookups {
+pub(super) struct Lookups {
     count: usize,
     bytes: usize,
+}
+
+impl Default for Lookups {
+    fn default() -> Self {
+        Self { count: MAX_LOOKUPS, bytes: MAX_LOOKUP_BYTES }
+    }
 }
 
 impl Lookups {
     /// What a pattern yields for an element. None if the key or field is missing, or the key has another type.
     fn get(&mut self, txn: &mut Txn<'_>, pattern: Pattern<'_>, element: &Bytes) -> Result<Option<Bytes>, CommandError> {
-        let (name_bytes, value) = match pattern {
-            Pattern::Element => (0, Some(element.clone())),
-            Pattern::Constant => (0, None),
-            Pattern::Key { prefix, suffix, field } => {
-                let key = [prefix, element, suffix].concat();
-                (key.len() + field.map_or(0, <[u8]>::len), read_value(txn, &key, field))
-            }
+        let place = pattern.place(element);
+        let value = match &place {
+            Some((key, field)) => read_value(txn, key, *field),
+            None => matches!(pattern, Pattern::Element).then(|| element.clone()),
         };
-        let bytes = name_bytes + value.as_ref().map_or(0, Bytes::len);
+        self.spend(place.as_ref(), value.as_ref())?;
+        Ok(value)
+    }
+
+    /// Counts one lookup.
+    pub fn spend(&mut self, place: Option<&Place<'_>>, value: Option<&Bytes>) -> Result<(), CommandError> {
+        let name_bytes = place.map_or(0, |(key, field)| key.len() + field.map_or(0, <[u8]>::len));
+        let bytes = name_bytes + value.map_or(0, Bytes::len);
         (self.count, self.bytes) = self.count.checked_sub(1).zip(self.bytes.checked_sub(bytes)).ok_or_else(|| {
             let mebibytes = MAX_LOOKUP_BYTES >> 20;
             CommandError::other(format!("ERR BY and GET may read at most {MAX_LOOKUPS} values and {mebibytes} MiB"))
         })?;
-        Ok(value)
+        Ok(())
     }
 }
 
@@ -98,7 +117,7 @@ fn read_value(txn: &mut Txn<'_>, key: &[u8], field: Option<&[u8]>) -> Option<Byt
 
 /// What an element is ordered by. Elements of equal weight are ordered by their bytes.
 #[derive(PartialEq, PartialOrd)]
-enum Weight {
+pub(super) enum Weight {
     /// Never NaN.
     Number(f64),
     Text(Option<Bytes>),
@@ -106,21 +125,21 @@ enum Weight {
 
 /// The options of `SORT`.
 #[derive(Default)]
-struct Sort<'a> {
-    by: Option<Pattern<'a>>,
+pub(super) struct Sort<'a> {
+    pub by: Option<Pattern<'a>>,
     /// `BY` with a pattern that names no key keeps the order of the collection.
-    keeps_order: bool,
+    pub keeps_order: bool,
     offset: usize,
     count: Option<usize>,
-    gets: Vec<Pattern<'a>>,
-    is_descending: bool,
+    pub gets: Vec<Pattern<'a>>,
+    pub is_descending: bool,
     is_alphabetic: bool,
-    destination: Option<&'a [u8]>,
+    pub destination: Option<&'a [u8]>,
 }
 
 impl<'a> Sort<'a> {
     /// With a `slot`, patterns must keep to it.
-    fn parse(args: Args<'a>, slot: Option<Slot>, may_store: bool) -> Result<Self, CommandError> {
+    pub fn parse(args: Args<'a>, slot: Option<Slot>, may_store: bool) -> Result<Self, CommandError> {
         let (mut sort, mut index) = (Self::default(), 2);
         while index < args.len() {
             let is = |name: &str| args.is(index, name);
@@ -165,7 +184,7 @@ impl<'a> Sort<'a> {
     }
 
     /// The positions that `LIMIT` selects among `len` ordered elements.
-    fn window(&self, len: usize) -> Range<usize> {
+    pub fn window(&self, len: usize) -> Range<usize> {
         let start = self.offset.min(len);
         start..start + self.count.unwrap_or(len).min(len - start)
     }
@@ -175,34 +194,43 @@ impl<'a> Sort<'a> {
         let Some(collection) = txn.read_all(&[key], &SORTED_KINDS)?[0] else {
             return Ok(Vec::new());
         };
-        if self.keeps_order && collection.kind() == Kind::Set && self.destination.is_some() {
-            // A set has no order of its own that could be stored.
-            (self.keeps_order, self.by, self.is_alphabetic) = (false, None, true);
-        }
+        self.adapt_to(collection.kind());
         if self.keeps_order {
             return Ok(self.select_unsorted(collection));
         }
         let mut weighted = Vec::with_capacity(collection.len());
         for element in copy_elements(collection, 0..collection.len()) {
-            weighted.push((self.weigh(txn, &element, lookups)?, element));
+            let value = self.by.map_or(Ok(None), |pattern| lookups.get(txn, pattern, &element))?;
+            weighted.push((self.weight(&element, value)?, element));
         }
         Ok(self.select_sorted(weighted))
     }
 
-    fn select_unsorted(&self, collection: Collection<'_>) -> Vec<Bytes> {
-        let (len, window) = (collection.len(), self.window(collection.len()));
-        if !self.is_descending || collection.kind() == Kind::Set {
-            return copy_elements(collection, window);
+    /// Sorts a set that is to be stored unsorted, since a set has no order of its own.
+    pub fn adapt_to(&mut self, kind: Kind) {
+        if self.keeps_order && kind == Kind::Set && self.destination.is_some() {
+            (self.keeps_order, self.by, self.is_alphabetic) = (false, None, true);
         }
-        copy_elements(collection, len - window.end..len - window.start).into_iter().rev().collect()
+    }
+
+    /// The ranks that `LIMIT` selects if the order is kept, and whether they are listed backwards.
+    pub fn unsorted_ranks(&self, kind: Kind, len: usize) -> (Range<usize>, bool) {
+        let (window, is_reversed) = (self.window(len), self.is_descending && kind != Kind::Set);
+        (if is_reversed { len - window.end..len - window.start } else { window }, is_reversed)
+    }
+
+    fn select_unsorted(&self, collection: Collection<'_>) -> Vec<Bytes> {
+        let (ranks, is_reversed) = self.unsorted_ranks(collection.kind(), collection.len());
+        let mut elements = copy_elements(collection, ranks);
+        if is_reversed {
+            elements.reverse();
+        }
+        elements
     }
 
     fn select_sorted(&self, mut weighted: Vec<(Weight, Bytes)>) -> Vec<Bytes> {
         let window = self.window(weighted.len());
-        let compare = |first: &(Weight, Bytes), second: &(Weight, Bytes)| {
-            let order = first.partial_cmp(second).unwrap_or(Ordering::Equal);
-            if self.is_descending { order.reverse() } else { order }
-        };
+        let compare = |first: &(Weight, Bytes), second: &(Weight, Bytes)| compare(first, second, self.is_descending);
         if window.end < weighted.len() {
             weighted.select_nth_unstable_by(window.end, compare);
             weighted.truncate(window.end);
@@ -211,18 +239,18 @@ impl<'a> Sort<'a> {
         weighted.drain(window).map(|(_, element)| element).collect()
     }
 
-    fn weigh(&self, txn: &mut Txn<'_>, element: &Bytes, lookups: &mut Lookups) -> Result<Weight, CommandError> {
+    /// `value` is what the pattern of `BY` yields for the element.
+    pub fn weight(&self, element: &[u8], value: Option<Bytes>) -> Result<Weight, CommandError> {
         match self.by {
-            None if self.is_alphabetic => Ok(Weight::Text(None)),
+            _ if self.is_alphabetic => Ok(Weight::Text(value)),
             None => number(element),
-            Some(pattern) if self.is_alphabetic => lookups.get(txn, pattern, element).map(Weight::Text),
-            Some(pattern) => lookups.get(txn, pattern, element)?.map_or(Ok(Weight::Number(0.0)), |text| number(&text)),
+            Some(_) => value.map_or(Ok(Weight::Number(0.0)), |text| number(&text)),
         }
     }
 
     /// The result: the values of all `GET` patterns for each selected element, or else the elements.
     fn run(&mut self, txn: &mut Txn<'_>, key: &[u8]) -> Result<Vec<Option<Bytes>>, CommandError> {
-        let mut lookups = Lookups { count: MAX_LOOKUPS, bytes: MAX_LOOKUP_BYTES };
+        let mut lookups = Lookups::default();
         let elements = self.select(txn, key, &mut lookups)?;
         if self.gets.is_empty() {
             return Ok(elements.into_iter().map(Some).collect());
@@ -230,6 +258,12 @@ impl<'a> Sort<'a> {
         let pairs = elements.iter().flat_map(|element| self.gets.iter().map(move |&pattern| (pattern, element)));
         pairs.map(|(pattern, element)| lookups.get(txn, pattern, element)).collect()
     }
+}
+
+/// The order of two elements in the result.
+pub(super) fn compare(first: &(Weight, Bytes), second: &(Weight, Bytes), is_descending: bool) -> Ordering {
+    let order = first.partial_cmp(second).unwrap_or(Ordering::Equal);
+    if is_descending { order.reverse() } else { order }
 }
 
 fn number(text: &[u8]) -> Result<Weight, CommandError> {

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use super::string::{BLOCK_BYTES, Blocks, Str, StrMut};
+use super::string::{BLOCK_BYTES, Str, StrMut};
 
 /// The number of set bits in a range of bits.
 pub fn count_ones(string: Str<'_>, bits: Range<u64>) -> u64 {
@@ -65,12 +65,17 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Combines strings, each padded with zeros to `len` bytes. None if that would read more than `max_bytes`.
-    pub fn apply(self, sources: &[Option<Str<'_>>], len: usize, max_bytes: u64) -> Option<Blocks> {
+    /// Combines strings, each padded with zeros to `len` bytes. Yields the numbered blocks that may have set bits, and
+    /// computes each on demand. None if that would read more than `max_bytes`.
+    pub fn apply(
+        self,
+        sources: &[Option<Str<'_>>],
+        len: usize,
+        max_bytes: u64,
+    ) -> Option<impl Iterator<Item = (usize, Vec<u8>)>> {
         let max_blocks = (max_bytes / (BLOCK_BYTES * sources.len()) as u64) as usize;
         let numbers = self.blocks_to_compute(sources, len, max_blocks)?;
-        let blocks = numbers.into_iter().map(|number| (number, self.compute_block(sources, number, len)));
-        Some(blocks.filter(|(_, block)| block.iter().any(|byte| *byte != 0)).collect())
+        Some(numbers.into_iter().map(move |number| (number, self.compute_block(sources, number, len))))
     }
 
     /// The numbers of the blocks in which the result may have set bits. None if there are more than `max_blocks`.

@@ -226,6 +226,11 @@ impl Executor<'_> {
         if call.command.work.is_compound || call.leaves_database(database) || call.leaves_slot(map) {
             return None;
         }
+        // A large result is built and stored in pages even within one range, so that its head serves other keys meanwhile.
+        let can_stage = self.layout.level >= FeatureLevel::LARGE_TRANSACTIONS;
+        if can_stage && reach::is_staged_when_large(call.command) && call.keys().nth(1).is_some() {
+            return None;
+        }
         match map {
             _ if call.command.flags.has(Flags::PUBSUB) => self.home.get().or_else(|| map.ranges().next()),
             _ if call.command.name == "flushall" => None,
@@ -255,7 +260,8 @@ impl Executor<'_> {
             ("lmove" | "blmove" | "rpoplpush" | "brpoplpush", _) => self.move_element(command, map),
             ("smove", _) => self.move_member(command, map),
             ("xread" | "xreadgroup", _) => self.read_streams(command, map),
-            _ => self.gather(command, map),
+            ("rename" | "renamenx" | "copy", _) => self.move_value(command, map),
+            _ => self.compute(command, map),
         }
     }
 

@@ -8,6 +8,7 @@
 //! On each head, a [`Draft`] runs the steps and keeps their changes out of the keyspace until the commit. Locks and the commit protocol
 //! are in `keyval-machines`.
 
+mod algebra;
 mod compose;
 mod databases;
 mod draft;

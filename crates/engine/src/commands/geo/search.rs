@@ -5,12 +5,16 @@ use std::ops::{Bound, Range};
 use super::query::{Form, Options, Order, Query, Syntax};
 use super::{GEO, GROW, write_distance, write_point};
 use crate::commands::sorted_sets::{CopiedMembers, read};
-use crate::commands::{Args, CommandError, DataCommand, DataWork, KeyPlaces, MovableKeys, ReplyWriter, Txn};
+use crate::commands::{Args, Call, CommandError, DataCommand, DataWork, KeyPlaces, MovableKeys, ReplyWriter, Txn};
+use crate::keyspace::Collection;
 use crate::values::geo::{Point, Shape};
-use crate::values::sorted_set::{Interval, SortedSet};
+use crate::values::sorted_set::{Interval, Scored, SortedSet};
 
 /// The limit on a polygon's vertices times the members near it, each of which is tested against every edge.
 const MAX_EDGE_TESTS: usize = 1_000_000_000;
+
+/// A part of a search tests about this many edges of a polygon.
+const EDGE_TESTS_PER_PART: usize = 1 << 18;
 
 #[derive(Clone, Copy, Debug)]
 struct Match<'a> {
@@ -20,6 +24,13 @@ struct Match<'a> {
     distance: f64,
 }
 
+impl<'a> Match<'a> {
+    /// The member with the score that a destination gets.
+    fn stored(self, options: Options<'_>) -> Scored<'a> {
+        (self.member, if options.stores_distance { self.distance } else { self.score })
+    }
+}
+
 /// Every command of this file.
 fn search(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, form: Form) -> Result<(), CommandError> {
     let index = read(txn, args[form.source_index()])?;
@@ -27,10 +38,8 @@ fn search(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, form: 
     let mut matches = index.map_or(Ok(Vec::new()), |index| find(index, &query))?;
     arrange(&mut matches, query.options);
     if let Some(destination) = query.options.destination {
-        let score = |found: Match<'_>| if query.options.stores_distance { found.distance } else { found.score };
-        let members: CopiedMembers = matches.into_iter().map(|found| (found.member, score(found))).collect();
-        let event = if matches!(form.syntax, Syntax::Search) { "geosearchstore" } else { "georadiusstore" };
-        reply.count(members.store(txn, destination, event));
+        let members: CopiedMembers = matches.into_iter().map(|found| found.stored(query.options)).collect();
+        reply.count(members.store(txn, destination, event(form)));
     } else {
         reply.array(matches.len());
         matches.into_iter().for_each(|found| write_match(reply, found, query.options));
@@ -38,17 +47,29 @@ fn search(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, form: 
     Ok(())
 }
 
-/// The members in the shape, in the order of the index.
-fn find<'a>(index: SortedSet<'a>, query: &Query<'_>) -> Result<Vec<Match<'a>>, CommandError> {
+fn event(form: Form) -> &'static str {
+    if form.syntax == Syntax::Search { "geosearchstore" } else { "georadiusstore" }
+}
+
+/// The ranks of the members near the shape.
+fn candidates(index: SortedSet<'_>, query: &Query<'_>) -> Result<Vec<Range<usize>>, CommandError> {
     let interval =
         |scores: Range<u64>| Interval::Scores(Bound::Included(scores.start as f64), Bound::Excluded(scores.end as f64));
     let covering = query.shape.covering_scores(query.center);
     let candidates: Vec<_> = covering.into_iter().map(|scores| index.ranks(interval(scores))).collect();
     check_cost(&query.shape, candidates.iter().map(Range::len).sum())?;
-    let matches = candidates.into_iter().flat_map(|ranks| index.range(ranks)).filter_map(|(member, score)| {
-        let meters = query.shape.distance_if_inside(query.center, Point::from_score(score))?;
-        Some(Match { member, score, distance: meters / query.unit })
-    });
+    Ok(candidates)
+}
+
+fn match_of<'a>((member, score): Scored<'a>, query: &Query<'_>) -> Option<Match<'a>> {
+    let meters = query.shape.distance_if_inside(query.center, Point::from_score(score))?;
+    Some(Match { member, score, distance: meters / query.unit })
+}
+
+/// The members in the shape, in the order of the index.
+fn find<'a>(index: SortedSet<'a>, query: &Query<'_>) -> Result<Vec<Match<'a>>, CommandError> {
+    let candidates = candidates(index, query)?.into_iter().flat_map(|ranks| index.range(ranks));
+    let matches = candidates.filter_map(|candidate| match_of(candidate, query));
     let wanted = query.options.count.filter(|_| query.options.takes_any);
     Ok(matches.take(wanted.unwrap_or(usize::MAX)).collect())
 }
@@ -95,6 +116,90 @@ fn write_match(reply: &mut ReplyWriter<'_>, found: Match<'_>, options: Options<'
     if options.with_position {
         write_point(reply, Point::from_score(found.score));
     }
+}
+
+/// What a coordinator knows of a search that can store, without the index.
+pub(in crate::commands) struct Storing<'a> {
+    pub source: &'a [u8],
+    /// None also if the call is malformed.
+    pub destination: Option<&'a [u8]>,
+    pub event: &'static str,
+    pub keep: Keep,
+}
+
+/// Which of the matches a search stores.
+pub(in crate::commands) enum Keep {
+    /// Up to this many, in the order of the index.
+    First(usize),
+    /// Up to this many with the lowest priorities.
+    Best(usize),
+}
+
+impl<'a> Storing<'a> {
+    pub fn of(call: Call<'a>) -> Self {
+        let form = storing_form(call);
+        let options = Query::parse(call.args, form, None).map(|query| query.options).unwrap_or_default();
+        let keep = match options.count {
+            Some(count) if !options.takes_any => Keep::Best(count),
+            count => Keep::First(count.unwrap_or(usize::MAX)),
+        };
+        Self { source: call.args.0[form.source_index()], destination: options.destination, event: event(form), keep }
+    }
+}
+
+fn storing_form(call: Call<'_>) -> Form {
+    writing(match call.command.name {
+        "georadius" => Syntax::Radius,
+        "georadiusbymember" => Syntax::RadiusByMember,
+        _ => Syntax::Search,
+    })
+}
+
+/// The result of searching some of the members near a shape.
+#[derive(Default)]
+pub(in crate::commands) struct Part<'a> {
+    /// The number of all members near the shape.
+    pub candidates: usize,
+    pub examined: usize,
+    /// Each member with the score to store, and with its priority for [`Keep::Best`].
+    pub matches: Vec<(Scored<'a>, f64)>,
+}
+
+/// Runs a search that stores on the candidates after the first `skip`, until it has examined `count` or matched `bytes`.
+pub(in crate::commands) fn search_part<'a>(
+    call: Call<'_>,
+    index: Option<Collection<'a>>,
+    mut skip: usize,
+    count: usize,
+    mut bytes: usize,
+) -> Result<Part<'a>, CommandError> {
+    let query = Query::parse(call.args, storing_form(call), index.map(SortedSet))?;
+    let (Some(index), options) = (index.map(SortedSet), query.options) else { return Ok(Part::default()) };
+    let all = candidates(index, &query)?;
+    let edges = if let Shape::Polygon(vertices) = &query.shape { vertices.len() } else { 1 };
+    let remaining = all.iter().flat_map(|ranks| {
+        let skipped = skip.min(ranks.len());
+        skip -= skipped;
+        index.range(ranks.start + skipped..ranks.end)
+    });
+    let (mut examined, mut matches) = (0, Vec::new());
+    let wanted = options.count.filter(|_| options.takes_any).unwrap_or(usize::MAX);
+    for candidate in remaining.take(count.min(EDGE_TESTS_PER_PART.div_ceil(edges))) {
+        examined += 1;
+        if let Some(found) = match_of(candidate, &query) {
+            bytes = bytes.saturating_sub(found.member.len());
+            matches.push(found);
+        }
+        if bytes == 0 || matches.len() == wanted {
+            break;
+        }
+    }
+    if options.count.is_some() && !options.takes_any {
+        arrange(&mut matches, options);
+    }
+    let sign = if options.order == Some(Order::FarthestFirst) { -1.0 } else { 1.0 };
+    let matches = matches.into_iter().map(|found| (found.stored(options), sign * found.distance)).collect();
+    Ok(Part { candidates: all.iter().map(Range::len).sum(), examined, matches })
 }
 
 const fn reading(syntax: Syntax) -> Form {

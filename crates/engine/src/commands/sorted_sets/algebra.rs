@@ -12,7 +12,7 @@ use crate::values::sorted_set::{Scored, scored};
 const MAX_REPEATED_MEMBERS: usize = 10_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operation {
+pub(in crate::commands) enum Operation {
     Union,
     Intersection,
     Difference,
@@ -20,7 +20,7 @@ enum Operation {
 
 /// What a command does with the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Output {
+pub(in crate::commands) enum Output {
     Reply,
     Store,
     Count,
@@ -28,7 +28,7 @@ enum Output {
 
 /// How the scores of a member in several inputs become one.
 #[derive(Clone, Copy, Debug)]
-enum Aggregate {
+pub(in crate::commands) enum Aggregate {
     Sum,
     Min,
     Max,
@@ -42,7 +42,7 @@ impl Aggregate {
     }
 
     /// The result is never NaN unless `total` is.
-    fn apply(self, total: f64, score: f64) -> f64 {
+    pub fn apply(self, total: f64, score: f64) -> f64 {
         match self {
             Self::Sum => zero_if_nan(total + score),
             Self::Min if score < total => score,
@@ -52,7 +52,7 @@ impl Aggregate {
     }
 }
 
-fn zero_if_nan(score: f64) -> f64 {
+pub(in crate::commands) fn zero_if_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
@@ -92,22 +92,57 @@ struct Request<'a> {
     limit: usize,
 }
 
+/// A parsed command without its data, for a coordinator that reads the inputs in pages.
+pub(in crate::commands) struct Recipe<'a> {
+    /// The keys and their weights, in the order of the arguments.
+    pub inputs: Vec<(&'a [u8], f64)>,
+    pub aggregate: Aggregate,
+    pub with_scores: bool,
+    pub limit: usize,
+}
+
+impl<'a> Recipe<'a> {
+    /// Parses the command and checks the types of its inputs.
+    pub fn parse(
+        txn: &mut Txn<'_>,
+        args: Args<'a>,
+        operation: Operation,
+        output: Output,
+    ) -> Result<Self, CommandError> {
+        let (Request { inputs, aggregate, with_scores, limit, .. }, keys) =
+            Request::parse(txn, args, operation, output)?;
+        let inputs = keys.iter().zip(inputs).map(|(key, input)| (*key, input.weight)).collect();
+        Ok(Self { inputs, aggregate, with_scores, limit })
+    }
+}
+
 impl<'a> Request<'a> {
-    /// Parses the command and reads its inputs. A wrong type is reported ahead of a wrong option.
+    /// Parses the command, and puts its inputs in the order of evaluation.
     fn read(txn: &'a mut Txn<'_>, args: Args<'_>, operation: Operation, output: Output) -> Result<Self, CommandError> {
-        let count_index = if output == Output::Store { 2 } else { 1 };
-        let key_count = parse_key_count(args, count_index)?;
-        let (keys, options) = args[count_index + 1..].split_at_checked(key_count).ok_or(CommandError::Syntax)?;
-        let collections = txn.read_all(keys, &[Kind::SortedSet, Kind::Set])?;
-        let inputs = collections.into_iter().map(|collection| Input { collection, weight: 1.0 }).collect();
-        let mut request = Self { operation, inputs, aggregate: Aggregate::Sum, with_scores: false, limit: usize::MAX };
-        request.parse_options(options, output)?;
-        check_repeats(keys, &request.inputs)?;
+        let (mut request, keys) = Self::parse(txn, args, operation, output)?;
+        check_repeats(keys.iter().zip(&request.inputs).map(|(key, input)| (*key, input.len())))?;
         if operation != Operation::Difference {
             // An intersection iterates over the smallest input. The order also decides how sums are rounded, as in Valkey.
             request.inputs.sort_by_key(|input| input.len());
         }
         Ok(request)
+    }
+
+    /// Parses the command and reads its inputs, whose keys it returns too. A wrong type is reported ahead of a wrong option.
+    fn parse<'k>(
+        txn: &'a mut Txn<'_>,
+        args: Args<'k>,
+        operation: Operation,
+        output: Output,
+    ) -> Result<(Self, &'k [&'k [u8]]), CommandError> {
+        let count_index = if output == Output::Store { 2 } else { 1 };
+        let key_count = parse_key_count(args, count_index)?;
+        let (keys, options) = args.0[count_index + 1..].split_at_checked(key_count).ok_or(CommandError::Syntax)?;
+        let collections = txn.read_all(keys, &[Kind::SortedSet, Kind::Set])?;
+        let inputs = collections.into_iter().map(|collection| Input { collection, weight: 1.0 }).collect();
+        let mut request = Self { operation, inputs, aggregate: Aggregate::Sum, with_scores: false, limit: usize::MAX };
+        request.parse_options(options, output)?;
+        Ok((request, keys))
     }
 
     fn parse_options(&mut self, mut options: &[&[u8]], output: Output) -> Result<(), CommandError> {
@@ -195,10 +230,12 @@ fn parse_limit(values: Args<'_>) -> Result<usize, CommandError> {
     }
 }
 
-fn check_repeats(keys: &[&[u8]], inputs: &[Input<'_>]) -> Result<(), CommandError> {
+/// Takes the key and the size of each input.
+pub(in crate::commands) fn check_repeats<'k>(
+    inputs: impl Iterator<Item = (&'k [u8], usize)>,
+) -> Result<(), CommandError> {
     let mut seen = BTreeSet::new();
-    let repeated: usize =
-        keys.iter().zip(inputs).filter(|(key, _)| !seen.insert(*key)).map(|(_, input)| input.len()).sum();
+    let repeated: usize = inputs.filter(|(key, _)| !seen.insert(*key)).map(|(_, len)| len).sum();
     if repeated > MAX_REPEATED_MEMBERS {
         let limit = MAX_REPEATED_MEMBERS;
         return Err(CommandError::other(format!(

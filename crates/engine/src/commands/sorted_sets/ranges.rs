@@ -5,7 +5,7 @@ use std::ops::{Bound, Range};
 use super::{CopiedMembers, GROW, READ_FAST, SORTED_SET, read, write_members};
 use crate::commands::args::integer;
 use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn};
-use crate::keyspace::Kind;
+use crate::keyspace::{Collection, Kind};
 use crate::values::sorted_set::{Interval, LexBound, SortedSet};
 
 /// What the two ends of an interval are.
@@ -170,6 +170,15 @@ fn zrangestore(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -
     let members: CopiedMembers = read(txn, args[2])?.into_iter().flat_map(|set| set.range(query.ranks(set))).collect();
     reply.count(members.store(txn, args[1], "zrangestore"));
     Ok(())
+}
+
+/// The ranks that a `ZRANGESTORE` selects. A wrong argument is reported ahead of the error of reading the source.
+pub(in crate::commands) fn stored_ranks(
+    args: Args<'_>,
+    source: Result<Option<Collection<'_>>, CommandError>,
+) -> Result<Range<usize>, CommandError> {
+    let query = Query::parse(&args[3..], Form::Store)?;
+    Ok(source?.map_or(0..0, |set| query.ranks(SortedSet(set))))
 }
 
 /// ZCOUNT or ZLEXCOUNT key min max

@@ -112,8 +112,10 @@ proptest! {
                     Operation::Not => !a,
                 };
                 let keys: &[&[u8]] = if operation == Operation::Not { &[b"a"] } else { &[b"a", b"b"] };
-                let blocks = operation.apply(&Str::read_all(txn, keys).expect("strings"), len, u64::MAX);
-                store(txn, b"result", len, blocks.expect("no limit")).expect("a short string");
+                let sources = Str::read_all(txn, keys).expect("strings");
+                let blocks = operation.apply(&sources, len, u64::MAX).expect("no limit");
+                let blocks = blocks.filter(|(_, block)| block.iter().any(|byte| *byte != 0)).collect();
+                store(txn, b"result", len, blocks).expect("a short string");
                 let result = Str::read(txn, b"result").expect("a string").expect("the key exists");
                 assert_eq!(result.to_bytes(), a.iter().zip(&b).map(combine).collect::<Vec<u8>>(), "{operation:?}");
             }

@@ -1,0 +1,75 @@
+//! The multi-key commands that compute a result from collections of any size, such as `SINTER`, `ZUNIONSTORE`, `ZRANGESTORE` and `SORT`.
+//!
+//! The coordinator copies only what the result needs, a page in each round. The first round locks the keys, and returns the type,
+//! the size and the first elements of each, which is all of a small operand.
+//!
+//! - The operands stay locked, so their ranks do not change between two pages.
+//! - A destination is written after the last read, so it may be an operand.
+//! - Arguments are parsed, and scores are combined, by the code of the commands' handlers.
+//!
+//! `read` is what the heads run, `reader` asks them for pages, and `output` writes results. The other files have the commands.
+
+mod output;
+mod read;
+mod reader;
+mod selections;
+mod sets;
+mod sort;
+mod strings;
+
+use keyval_messages::client::Reply;
+use keyval_types::FeatureLevel;
+
+pub use self::read::Read;
+use self::reader::Reader;
+use super::Failure;
+use super::executor::{Command, Executor};
+use crate::commands::sorted_sets::algebra::{Operation, Output};
+use crate::commands::{CommandError, KeyMap};
+
+/// Why a command ends early.
+enum Stop {
+    /// The command replies with this error, and its transaction goes on.
+    Error(Reply),
+    Failed(Failure),
+}
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Self {
+        Self::Error(error.into())
+    }
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl Executor<'_> {
+    /// Runs a command page by page if it is one of this module's, and otherwise on whole values.
+    pub(super) fn compute(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+        let reader = &Reader::new(self, command, map);
+        let result = match command.call.command.name {
+            // An older head does not know `Step::Read`.
+            _ if self.layout.level < FeatureLevel::LARGE_TRANSACTIONS => return self.gather(command, map),
+            "sinter" | "zinter" => sets::combine(reader, Operation::Intersection, Output::Reply),
+            "sunion" | "zunion" => sets::combine(reader, Operation::Union, Output::Reply),
+            "sdiff" | "zdiff" => sets::combine(reader, Operation::Difference, Output::Reply),
+            "sinterstore" | "zinterstore" => sets::combine(reader, Operation::Intersection, Output::Store),
+            "sunionstore" | "zunionstore" => sets::combine(reader, Operation::Union, Output::Store),
+            "sdiffstore" | "zdiffstore" => sets::combine(reader, Operation::Difference, Output::Store),
+            "sintercard" | "zintercard" => sets::combine(reader, Operation::Intersection, Output::Count),
+            "zrangestore" => selections::store_range(reader),
+            "geosearchstore" | "georadius" | "georadiusbymember" => selections::store_area(reader),
+            "sort" | "sort_ro" => sort::sort(reader),
+            "bitop" => strings::bitop(reader),
+            "pfcount" | "pfmerge" => strings::unite_sketches(reader),
+            _ => return self.gather(command, map),
+        };
+        match result {
+            Ok(reply) | Err(Stop::Error(reply)) => Ok(reply),
+            Err(Stop::Failed(failure)) => Err(failure),
+        }
+    }
+}

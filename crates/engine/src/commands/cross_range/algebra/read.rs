@@ -1,0 +1,166 @@
+//! The step that reads one page of a collection at its head.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use keyval_messages::client::Reply;
+use serde::{Deserialize, Serialize};
+
+use crate::commands::cross_range::Failure;
+use crate::commands::cross_range::executor::malformed;
+use crate::commands::geo::search;
+use crate::commands::sorted_sets::ranges;
+use crate::commands::{Args, Call, CommandError, Txn, arg_list};
+use crate::keyspace::{Collection, Element, Kind};
+use crate::values::sorted_set::scored;
+
+/// The most elements that one round reads or looks up.
+pub(super) const PAGE: usize = 2_048;
+
+/// A page ends early once its elements take this many bytes for each one that was asked for.
+pub(super) const BYTES_PER_ELEMENT: usize = 512;
+
+/// A reply names a type by its position here.
+const KINDS: [Kind; 6] = [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream];
+
+/// Asks for a page of a list, set or sorted set, and for the key's type.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Read {
+    pub(in crate::commands::cross_range) key: Bytes,
+    /// A `ZRANGESTORE` or a geo search that selects the candidates. Without one, all elements are candidates.
+    pub(super) selection: Vec<Bytes>,
+    /// The page begins after this many candidates.
+    pub(super) skip: usize,
+    /// The most candidates that it covers.
+    pub(super) count: usize,
+}
+
+/// An element of a list, or a member of a set or sorted set.
+#[derive(Clone, Debug)]
+pub(super) struct Member {
+    pub name: Bytes,
+    /// 1 except in a sorted set.
+    pub score: f64,
+}
+
+/// The result of a [`Read`].
+#[derive(Debug, Default)]
+pub(super) struct Page {
+    /// None if the key is missing.
+    pub kind: Option<Kind>,
+    /// The number of all candidates.
+    pub total: usize,
+    /// How many of them the page covers. A geo search returns only some of those.
+    pub covered: usize,
+    pub members: Vec<Member>,
+    /// From a geo search: one for each member. `COUNT` keeps the members with the lowest.
+    pub priorities: Vec<f64>,
+}
+
+impl Read {
+    /// About how many bytes the step takes in a request.
+    pub(in crate::commands::cross_range) fn bytes(&self) -> usize {
+        self.key.len() + self.selection.iter().map(|argument| argument.len() + 8).sum::<usize>()
+    }
+
+    /// Passes on the parts that tell this read from others.
+    pub(in crate::commands::cross_range) fn identify(&self, mut put: impl FnMut(&[u8])) {
+        put([self.skip, self.count].map(usize::to_le_bytes).as_flattened());
+        put(&self.key);
+        self.selection.iter().for_each(|argument| put(argument));
+    }
+
+    /// Replies with an encoded page, or with the error of the selecting command.
+    pub(in crate::commands::cross_range) fn run(&self, txn: &mut Txn<'_>) -> Reply {
+        if self.skip == 0 && self.count > 0 {
+            txn.touch(&self.key);
+        }
+        let (kind, collection) = txn.inspect(&self.key).map(|(entry, collection)| (entry.kind(), collection)).unzip();
+        self.page(kind, collection.flatten()).map_or_else(Reply::from, |page| Page { kind, ..page }.encode())
+    }
+
+    fn page(&self, kind: Option<Kind>, collection: Option<Collection<'_>>) -> Result<Page, CommandError> {
+        let collection = collection.filter(|it| matches!(it.kind(), Kind::List | Kind::Set | Kind::SortedSet));
+        if self.selection.is_empty() {
+            return Ok(collection.map(|it| self.page_of_ranks(it, 0..it.len())).unwrap_or_default());
+        }
+        let source = kind.is_none_or(|kind| kind == Kind::SortedSet).then_some(collection);
+        let (source, args) = (source.ok_or(CommandError::WrongType), arg_list(&self.selection));
+        let call = Call::new(Args(&args)).ok_or(CommandError::Syntax)?;
+        if call.command.name != "zrangestore" {
+            return self.page_of_area(call, source?);
+        }
+        let ranks = ranges::stored_ranks(call.args, source)?;
+        Ok(collection.map(|it| self.page_of_ranks(it, ranks)).unwrap_or_default())
+    }
+
+    fn page_of_ranks(&self, collection: Collection<'_>, ranks: Range<usize>) -> Page {
+        let (start, count) = (ranks.start + self.skip.min(ranks.len()), self.count.min(PAGE));
+        let (mut members, mut bytes) = (Vec::new(), 0);
+        for element in collection.range(start..ranks.end.min(start + count)) {
+            let member = Member::of(collection.kind(), element);
+            bytes += member.name.len();
+            members.push(member);
+            if bytes >= count * BYTES_PER_ELEMENT {
+                break;
+            }
+        }
+        Page { total: ranks.len(), covered: members.len(), members, ..Page::default() }
+    }
+
+    fn page_of_area(&self, call: Call<'_>, source: Option<Collection<'_>>) -> Result<Page, CommandError> {
+        let count = self.count.min(PAGE);
+        let part = search::search_part(call, source, self.skip, count, count * BYTES_PER_ELEMENT)?;
+        let copy = |((name, score), priority)| (Member { name: Bytes::copy_from_slice(name), score }, priority);
+        let (members, priorities) = part.matches.into_iter().map(copy).unzip();
+        Ok(Page { kind: None, total: part.candidates, covered: part.examined, members, priorities })
+    }
+}
+
+impl Member {
+    fn of(kind: Kind, element: Element<'_>) -> Self {
+        match kind {
+            Kind::List => Self { name: element.value.to_bytes(), score: 1.0 },
+            Kind::SortedSet => Self { name: Bytes::copy_from_slice(element.subkey), score: scored(element).1 },
+            _ => Self { name: Bytes::copy_from_slice(element.subkey), score: 1.0 },
+        }
+    }
+}
+
+impl Page {
+    fn encode(self) -> Reply {
+        let kind = KINDS.iter().position(|kind| Some(*kind) == self.kind).unwrap_or(KINDS.len());
+        let [kind, total, covered] = [kind, self.total, self.covered].map(|number| Reply::Integer(number as i64));
+        let scores = self.members.iter().filter(|_| self.kind == Some(Kind::SortedSet)).map(|member| member.score);
+        let (scores, priorities) = (pack(scores), pack(self.priorities.into_iter()));
+        let names = Reply::Array(self.members.into_iter().map(|member| Reply::Bulk(member.name)).collect());
+        Reply::Array(vec![kind, total, covered, names, scores, priorities])
+    }
+
+    pub fn decode(reply: Reply) -> Result<Self, Failure> {
+        use Reply::{Array, Bulk, Integer};
+        let Array(fields) = reply else { return Err(malformed()) };
+        let Ok([Integer(kind), Integer(total), Integer(covered), Array(names), Bulk(scores), Bulk(priorities)]) =
+            <[Reply; 6]>::try_from(fields)
+        else {
+            return Err(malformed());
+        };
+        let member = |(name, score)| if let Bulk(name) = name { Ok(Member { name, score }) } else { Err(malformed()) };
+        let members = names.into_iter().zip(unpack(&scores).chain(std::iter::repeat(1.0))).map(member);
+        Ok(Self {
+            kind: KINDS.get(kind as usize).copied(),
+            total: usize::try_from(total).map_err(|_| malformed())?,
+            covered: usize::try_from(covered).map_err(|_| malformed())?,
+            members: members.collect::<Result<_, _>>()?,
+            priorities: unpack(&priorities).collect(),
+        })
+    }
+}
+
+fn pack(numbers: impl Iterator<Item = f64>) -> Reply {
+    Reply::bulk(numbers.flat_map(f64::to_be_bytes).collect::<Vec<_>>())
+}
+
+fn unpack(bytes: &[u8]) -> impl Iterator<Item = f64> {
+    bytes.as_chunks().0.iter().copied().map(f64::from_be_bytes)
+}
