@@ -207,3 +207,11 @@ pub enum NotApplied {
     /// The node's queues are full.
     Busy,
 }
+
+// These are epochs that no range reaches, so a router that does not know them backs off and sends the command again.
+impl NotApplied {
+    /// The command waits for a transaction that is advancing. The router gives it more time, and sends it again at once.
+    pub const LOCKED: Self = Self::NotHead(Epoch(u64::MAX));
+    /// Like [`NotApplied::LOCKED`], but the head has no room for the command, so the router holds it for a while first.
+    pub const LOCKED_NO_ROOM: Self = Self::NotHead(Epoch(u64::MAX - 1));
+}

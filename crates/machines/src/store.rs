@@ -276,6 +276,16 @@ impl Store {
         self.shared.transactions.waits
     }
 
+    /// How often a request has been checked against the locks of cross-range transactions, on arrival or while it waited.
+    pub fn lock_operations(&self) -> u64 {
+        self.shared.transactions.lock_operations
+    }
+
+    /// How many requests this store's heads have received from the coordinators of cross-range transactions.
+    pub fn transaction_requests(&self) -> u64 {
+        self.shared.transactions.requests
+    }
+
     /// The numbers of expired and evicted keys.
     pub fn removed_keys(&self) -> RemovedKeys {
         self.shared.memory.gone()

@@ -25,6 +25,10 @@ pub struct WorkerStats {
     pub evicted: AtomicU64,
     /// Commands that have waited for a cross-range transaction.
     pub lock_waits: AtomicU64,
+    /// Checks of a request against the locks of cross-range transactions.
+    pub lock_operations: AtomicU64,
+    /// Requests that the heads have received from coordinators.
+    pub transaction_requests: AtomicU64,
     /// Bytes of changes that are not archived yet.
     pub unarchived: AtomicU64,
     /// The number of changes that are not archived yet.

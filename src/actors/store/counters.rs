@@ -28,8 +28,15 @@ impl Worker {
     /// Publishes this worker's statistics, recounting its keys if the last count is stale. Called at each health check.
     pub fn count_if_due(&self) {
         self.count_transfers();
-        self.node.stats[self.number].lock_waits.store(self.store().lock_waits(), Ordering::Relaxed);
+        self.count_transactions();
         self.count_if_older_than(MAX_AGE);
+    }
+
+    fn count_transactions(&self) {
+        let (stats, store) = (&self.node.stats[self.number], self.store());
+        stats.lock_waits.store(store.lock_waits(), Ordering::Relaxed);
+        stats.lock_operations.store(store.lock_operations(), Ordering::Relaxed);
+        stats.transaction_requests.store(store.transaction_requests(), Ordering::Relaxed);
     }
 
     /// Brings this worker's key and memory counts up to date, before one of its clients reads them with a command such as `INFO`.

@@ -375,8 +375,10 @@ impl RangeReplica {
             return false;
         }
         let before = self.applied;
+        let is_participant = cross_range::is_participant_request(&pending.request);
+        ctx.shared.transactions.requests += u64::from(is_participant);
         // A cross-range transaction's request skips the queue, because the queued writes may be waiting for that transaction to finish.
-        let is_behind_held = self.queue.holds_back(&pending) && !cross_range::is_participant_request(&pending.request);
+        let is_behind_held = self.queue.holds_back(&pending) && !is_participant;
         let blocked = if is_behind_held { Err(pending) } else { self.execute_request(pending, ctx) };
         if let Err(pending) = blocked {
             self.queue.hold(pending, ctx);

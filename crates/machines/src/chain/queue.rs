@@ -76,7 +76,11 @@ pub(super) struct Queue {
 impl PendingRequest {
     /// Refuses the command because this node is not the range's head in `epoch`.
     pub fn refuse_not_head(self, epoch: Epoch, ctx: &mut Context) {
-        ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::NotHead(epoch)));
+        self.refuse(NotApplied::NotHead(epoch), ctx);
+    }
+
+    pub(super) fn refuse(self, why: NotApplied, ctx: &mut Context) {
+        ctx.answer(self.ticket, self.place, Outcome::NotApplied(why));
     }
 
     /// Whether the command must be refused as busy: this step of the store has read too many bytes, or has refused its session before.
@@ -86,8 +90,13 @@ impl PendingRequest {
 
     /// Refuses the command as busy, so that its router sends it again.
     pub fn refuse_busy(self, ctx: &mut Context) {
-        ctx.shared.load.note_refused(&self);
-        ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::Busy));
+        self.refuse_with_session(NotApplied::Busy, ctx);
+    }
+
+    /// Refuses the command, and with it the later ones of its session in this step. All get the reason of the first.
+    pub(super) fn refuse_with_session(self, why: NotApplied, ctx: &mut Context) {
+        let why = ctx.shared.load.note_refused(&self, why);
+        self.refuse(why, ctx);
     }
 
     /// Sends the reply of an executed command.
@@ -158,6 +167,25 @@ impl Queue {
         self.behind_writes = false;
         self.count(&pending, ctx);
         self.held.push_front(pending);
+    }
+
+    /// Queues a command that has waited elsewhere, ahead of those that did not arrive before it.
+    pub fn hold_by_arrival(&mut self, pending: PendingRequest, ctx: &mut Context) {
+        let place = self.held.iter().take_while(|held| held.since < pending.since).count();
+        self.behind_writes = false;
+        self.count(&pending, ctx);
+        self.held.insert(place, pending);
+    }
+
+    /// Removes a session's commands, and returns them in order.
+    pub fn take_session(&mut self, session: Session, ctx: &mut Context) -> VecDeque<PendingRequest> {
+        if !self.sessions.contains_key(&session) {
+            return VecDeque::new();
+        }
+        let (taken, others): (VecDeque<_>, _) = self.held.drain(..).partition(|held| held.session() == session);
+        self.held = others;
+        taken.iter().for_each(|pending| self.uncount(pending, ctx));
+        taken
     }
 
     /// Whether a queued command must run before this one: it is of the same session, or both are writes.

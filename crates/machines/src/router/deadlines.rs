@@ -1,5 +1,5 @@
 //! Times out commands that are parked (held until their range has a reachable head) or sent, except while they wait behind the
-//! transfer of a large value that is making progress.
+//! transfer of a large value that is making progress, or for a live transaction.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Destination, Route, Sent};
 use super::{Effect, Router};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
+use keyval_messages::client::Request;
 use keyval_messages::ownership::MemberState;
 use keyval_types::{Instant, RangeId};
 
@@ -17,9 +18,42 @@ pub const GRACE: Duration = Duration::from_secs(1);
 /// How often the deadlines of overdue commands are checked again while they wait behind the transfer of a large value.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// How long a queue pauses when its head has no room for more commands that wait for locks.
+const NO_ROOM_PAUSE: Duration = Duration::from_millis(100);
+
 impl Router {
+    /// From when a command that would have to wait is refused instead. A transaction that may already have been applied gets no
+    /// extension: a later resend could arrive after the head has deleted the stored reply that prevents a second execution.
+    pub(super) fn command_deadline(&self, command: CommandId) -> Instant {
+        let batch = &self.batches[&command.batch];
+        let may_extend = !batch.is_withdrawn && self.uncertain_reply(command).is_none();
+        let queue = self.queues.get(self.request(command).range, batch.session).filter(|_| may_extend);
+        queue.map_or(batch.deadline, |queue| queue.extended_until.max(batch.deadline))
+    }
+
+    /// Holds a command that waits for a live transaction, and gives its whole queue more time. The range gets no backoff, because its
+    /// head serves the other keys.
+    pub(super) fn on_locked(&mut self, now: Instant, command: CommandId, has_room: bool, effects: &mut Vec<Effect>) {
+        let Request { range, session, .. } = *self.request(command);
+        let queue = self.queues.get_or_create(range, session);
+        queue.extended_until = now + self.config.park;
+        if !has_room {
+            queue.paused_until = now + NO_ROOM_PAUSE.min(self.config.park / 2);
+            self.paused_queues.insert((queue.paused_until, range, session));
+        }
+        self.park(now, command, ParkReason::Held, effects);
+    }
+
+    /// Enters a command in `parked`, or moves it there, to be checked at `deadline`.
+    pub(super) fn check_parked_at(&mut self, command: CommandId, deadline: Instant) {
+        let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
+        let earlier = std::mem::replace(&mut batch.commands[command.index as usize].check_at, deadline);
+        self.parked.remove(&(earlier, command));
+        self.parked.insert((deadline, command));
+    }
+
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        let parked = self.parked.first().map(|command| self.batches[&command.batch].deadline);
+        let parked = self.parked.first().map(|(at, _)| *at);
         let sent = self.sent.first_key_value().map(|(_, sent)| self.deadline_of(sent));
         let first = parked.into_iter().chain(sent).min()?;
         Some(self.recheck_at.unwrap_or(first))
@@ -31,9 +65,12 @@ impl Router {
 
     pub(super) fn time_out(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         self.recheck_at = None;
-        let overdue = self.parked.iter().take_while(|command| self.batches[&command.batch].deadline <= now);
-        for command in overdue.copied().collect::<Vec<_>>() {
-            if self.may_stay_parked(now, command) {
+        let overdue = self.parked.iter().take_while(|(at, _)| *at <= now);
+        for command in overdue.map(|(_, command)| *command).collect::<Vec<_>>() {
+            let deadline = self.command_deadline(command);
+            if now < deadline {
+                self.check_parked_at(command, deadline);
+            } else if self.may_stay_parked(now, command) {
                 self.recheck_at = Some(now + RECHECK_INTERVAL);
             } else {
                 self.refuse_parked(command, false, effects);

@@ -8,6 +8,7 @@
 //!   docs/protocol.md). A read may always be resent, and so may a transaction with an id (`resending`).
 //! - A command that is still parked after `client.park` is refused with an error that clients retry. A sent write whose reply
 //!   will never come gets `UNCERTAIN`, which no client retries automatically.
+//! - A command that waits for a live transaction does not time out: each time its head says so, its queue gets `client.park` again.
 //! - The commands of one session for one range form a *queue*, and keep their order. None is sent while an earlier one is parked or in
 //!   flight in another message, because a store keeps the order of the commands that it refuses only within one message.
 //! - A command that comes back not applied after a later one of its queue was applied is refused, not applied out of order.
@@ -186,8 +187,9 @@ pub struct Router {
     queues: Queues,
     /// The cached head and the retry backoff of each range, indexed by range id.
     range_states: Vec<RangeState>,
-    /// All parked commands (those held until they can be sent to a head), oldest first, which is also the order of their deadlines.
-    parked: BTreeSet<CommandId>,
+    /// All parked commands (those held until they can be sent to a head), by the deadline that each had when it was last
+    /// checked. A deadline may have been extended since.
+    parked: BTreeSet<(Instant, CommandId)>,
     /// The total size, in bytes, of the commands in `parked`.
     parked_bytes: usize,
     /// The range and session of each queue that has commands waiting to be sent.
@@ -197,6 +199,8 @@ pub struct Router {
     unblocked: Vec<(RangeId, u64)>,
     /// The ranges in backoff, ordered by the time of their next attempt.
     retries: BTreeSet<(Instant, RangeId)>,
+    /// The paused queues, by the end of their pause, range and session.
+    paused_queues: BTreeSet<(Instant, RangeId, u64)>,
     /// For each node that was recently unreachable: when to retry it, and until when clients are not redirected to it.
     links: BTreeMap<NodeId, LinkState>,
     /// The recent `MOVED` replies of the cluster port.
@@ -226,8 +230,9 @@ impl Machine for Router {
 
     fn deadline(&self) -> Option<Instant> {
         let retry = self.retries.first().map(|(at, _)| *at);
+        let pause = self.paused_queues.first().map(|(at, ..)| *at);
         let paths = self.links.values().filter_map(LinkState::deadline);
-        [self.next_timeout(), retry].into_iter().flatten().chain(paths).min()
+        [self.next_timeout(), retry, pause].into_iter().flatten().chain(paths).min()
     }
 }
 
@@ -275,6 +280,7 @@ impl Router {
             parked_queues: BTreeSet::new(),
             unblocked: Vec::new(),
             retries: BTreeSet::new(),
+            paused_queues: BTreeSet::new(),
             links: BTreeMap::new(),
             redirects: RecentRedirects::default(),
             large_transfers: Arc::default(),
@@ -300,7 +306,10 @@ impl Router {
         let ranges: Vec<(RangeId, bool)> = requests.iter().map(|request| (request.range, !request.write)).collect();
         let commands = requests.into_iter().map(|request| Entry::new(Request { session, ..request })).collect();
         let deadline = now + self.config.park;
-        self.batches.insert(batch, Batch { ticket, session, deadline, forwards, commands, unanswered, resendable });
+        self.batches.insert(
+            batch,
+            Batch { ticket, session, deadline, is_withdrawn: false, forwards, commands, unanswered, resendable },
+        );
         for (place, (range, reads)) in ranges.into_iter().enumerate() {
             let command = CommandId { batch, index: place as u32 };
             let is_next = !self.parked_queues.contains(&(range, session));

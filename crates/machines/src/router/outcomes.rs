@@ -61,6 +61,8 @@ impl Router {
             Outcome::Uncertain if write => {
                 return self.on_unknown_outcome(now, command, refusals::unconfirmed(), effects);
             }
+            Outcome::NotApplied(NotApplied::LOCKED) => return self.on_locked(now, command, true, effects),
+            Outcome::NotApplied(NotApplied::LOCKED_NO_ROOM) => return self.on_locked(now, command, false, effects),
             Outcome::Uncertain | Outcome::NotApplied(NotApplied::NotHead(_)) => ParkReason::Moving,
             Outcome::NotApplied(NotApplied::Held) => ParkReason::Held,
             Outcome::NotApplied(NotApplied::Busy) => ParkReason::Busy,

@@ -1,5 +1,6 @@
 //! Parks (holds) commands that cannot be sent yet, and sends them once their range has a reachable head.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,10 +37,11 @@ impl Router {
         entry.park_reason = reason;
         let Some(request) = &entry.request else { return };
         let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
-        if batch.deadline <= now && !self.may_stay_parked(now, command) {
+        let deadline = self.command_deadline(command);
+        if deadline <= now && !self.may_stay_parked(now, command) {
             return self.answer(command, self.refusal(command), effects);
         }
-        self.parked.insert(command);
+        self.check_parked_at(command, deadline);
         self.parked_bytes += bytes;
         self.parked_queues.insert((range, session));
         self.queues.get_or_create(range, session).parked.insert(command);
@@ -59,7 +61,7 @@ impl Router {
     fn unpark(&mut self, command: CommandId) {
         let request = self.request(command);
         let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
-        self.parked.remove(&command);
+        self.parked.remove(&(self.batches[&command.batch].commands[command.index as usize].check_at, command));
         self.parked_bytes -= bytes;
         let queue = self.queues.get_or_create(range, session);
         queue.parked.remove(&command);
@@ -76,11 +78,13 @@ impl Router {
     }
 
     pub(super) fn on_withdraw(&mut self, now: Instant, session: u64, effects: &mut Vec<Effect>) {
-        let parked = self.parked.iter().filter(|command| self.batches[&command.batch].session == session);
-        for command in parked.copied().collect::<Vec<_>>() {
+        let parked = self.parked.iter().map(|(_, command)| *command);
+        for command in parked.filter(|it| self.batches[&it.batch].session == session).collect::<BTreeSet<_>>() {
             self.refuse_parked(command, false, effects);
         }
-        self.batches.values_mut().filter(|batch| batch.session == session).for_each(|batch| batch.deadline = now);
+        for batch in self.batches.values_mut().filter(|batch| batch.session == session) {
+            (batch.deadline, batch.is_withdrawn) = (now, true);
+        }
     }
 
     /// Refuses the held commands of the same session and range that precede `by`. `by` may have been applied, so they would run out
@@ -203,7 +207,7 @@ impl Router {
     fn resume_queue(&mut self, now: Instant, range: RangeId, session: u64, effects: &mut Vec<Effect>) {
         let Route::To(to) = self.route(range) else { return self.request_creation(now, range, effects) };
         if self.range_state(range).not_before.is_some_and(|at| now < at)
-            || self.queues.get_or_create(range, session).in_flight > 0
+            || self.queues.get(range, session).is_some_and(|queue| queue.in_flight > 0 || now < queue.paused_until)
         {
             return;
         }
@@ -252,6 +256,10 @@ impl Router {
             self.retries.pop_first();
             self.range_state(range).not_before = None;
             self.resume(now, range, effects);
+        }
+        while let Some((_, range, session)) = self.paused_queues.first().copied().filter(|(at, ..)| *at <= now) {
+            self.paused_queues.pop_first();
+            self.unblocked.push((range, session));
         }
         if self.expire_link_backoffs(now) {
             self.resume_all(now, effects);

@@ -68,13 +68,15 @@ impl Router {
         reply: Reply,
         effects: &mut Vec<Effect>,
     ) {
+        let deadline = self.command_deadline(command);
         let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
         let (Some(resendable), Some(request)) = (&mut batch.resendable, &mut batch.commands[0].request) else {
             return self.answer_applied(command, reply, effects);
         };
-        if batch.deadline <= now {
+        if deadline <= now {
             return self.answer_applied(command, reply, effects);
         }
+        batch.deadline = deadline;
         request.words = TransactionId { is_resent: true, ..resendable.id }.prefix(&request.words);
         resendable.uncertain = Some(reply);
         self.park(now, command, ParkReason::Unreachable, effects);

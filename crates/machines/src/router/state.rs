@@ -43,8 +43,11 @@ pub(super) enum Route {
 pub(super) struct Batch {
     pub ticket: u64,
     pub session: u64,
-    /// From this instant on, commands of the batch that would have to wait for a head are refused instead.
+    /// From this instant on, commands of the batch that would have to wait for a head are refused instead, unless their queue has
+    /// been given more time.
     pub deadline: Instant,
+    /// The session no longer wants the commands run, so they get no more time.
+    pub is_withdrawn: bool,
     /// Whether commands for another node's ranges are forwarded, rather than answered with `MOVED`.
     pub forwards: bool,
     pub commands: Vec<Entry>,
@@ -60,11 +63,13 @@ pub(super) struct Entry {
     pub request: Option<Request>,
     /// Why the router last held the command back instead of sending it.
     pub park_reason: ParkReason,
+    /// While the command is parked: its time in `Router::parked`.
+    pub check_at: Instant,
 }
 
 impl Entry {
     pub fn new(request: Request) -> Self {
-        Self { request: Some(request), park_reason: ParkReason::Moving }
+        Self { request: Some(request), park_reason: ParkReason::Moving, check_at: Instant(0) }
     }
 }
 
@@ -115,6 +120,10 @@ pub(super) struct Queue {
     pub is_exclusive: bool,
     /// The commands that are held until they can be sent, in submission order.
     pub parked: BTreeSet<CommandId>,
+    /// The commands wait for a live transaction, and do not time out before this instant.
+    pub extended_until: Instant,
+    /// The head has no room for more commands that wait for locks, so this queue sends none before this instant.
+    pub paused_until: Instant,
 }
 
 /// Each session's queue of outstanding commands for each range. Empty queues are removed at the end of each step.

@@ -20,6 +20,10 @@ pub fn encode(out: &mut Output<'_>, node: &Node) -> fmt::Result {
     out.counter("cross_range_restarts", "Attempts that were rolled back and run again.", load(&all.restarts))?;
     out.counter("cross_range_lock_waits", "Their requests that waited for a lock.", load(&all.waits))?;
     out.counter("cross_range_lock_wait_seconds", "The time of those waits.", load(&all.waited_us) as f64 / 1e6)?;
+    let operations = node.sum(|stats| &stats.lock_operations);
+    out.counter("lock_operations", "Checks of a request against the locks of transactions on this node.", operations)?;
+    let requests = node.sum(|stats| &stats.transaction_requests);
+    out.counter("transaction_requests", "Requests of coordinators that this node's heads received.", requests)?;
     let delayed = node.sum(|stats| &stats.lock_waits);
     out.counter("cross_range_delayed_commands", "Other commands that waited for a transaction on this node.", delayed)
 }

@@ -1,12 +1,12 @@
 //! Admission control: bounds what waits in the queues of a store, and how many bytes it reads for replies in one step.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use crate::chain::queue::Session;
 use crate::chain::{Limits, PendingRequest};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_faults::sites::{self, Site};
-use keyval_messages::client::Reply;
+use keyval_messages::client::{NotApplied, Reply};
 use keyval_types::{NodeId, RangeId};
 
 /// The commands and replies that wait in all ranges of a store, and the bytes read in the current step.
@@ -20,8 +20,9 @@ pub(crate) struct Load {
     read_bytes: usize,
     /// Bytes that were copied for this step's replies, as opposed to shared with the keyspace.
     copied_bytes: usize,
-    /// The sessions that had a command refused as busy in this step, each with the range. Their later commands must not overtake it.
-    refused: BTreeSet<(Session, RangeId)>,
+    /// The sessions that had a command refused for lack of room in this step, each with the range, and the reason that was given. Their
+    /// later commands must not overtake it.
+    refused: BTreeMap<(Session, RangeId), NotApplied>,
 }
 
 impl Load {
@@ -51,11 +52,17 @@ impl Load {
         let copies = pending.from != me || pending.request.write;
         copies && self.read_bytes > limits.read_a_step
             || self.copied_bytes > limits.read_a_step
-            || self.refused.contains(&(pending.session(), pending.request.range))
+            || self.refused.contains_key(&(pending.session(), pending.request.range))
     }
 
-    pub fn note_refused(&mut self, pending: &PendingRequest) {
-        self.refused.insert((pending.session(), pending.request.range));
+    /// Returns the reason for which the session was first refused in this step.
+    pub fn note_refused(&mut self, pending: &PendingRequest, why: NotApplied) -> NotApplied {
+        *self.refused.entry((pending.session(), pending.request.range)).or_insert(why)
+    }
+
+    /// Whether at most half of the store's room for waiting commands and replies is taken.
+    pub fn is_half_empty(&self, limits: &Limits) -> bool {
+        self.waiting <= limits.waiting / 2 && self.waiting_bytes <= limits.waiting_bytes / 2
     }
 
     /// Counts a reply toward the bytes read in this step.

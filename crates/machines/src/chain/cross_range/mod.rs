@@ -3,13 +3,12 @@
 //! An *attempt* (one try of a transaction) first holds *locks*, which live in the head's memory together with its uncommitted
 //! changes (`locks`). The head may take them away at any time, and the transaction then restarts. `Prepare` turns them into an
 //! *intent*, which is replicated like any record and stays until the transaction commits or aborts. The commit record is called the
-//! *decision*. Commands that meet a lock or an intent wait in a queue of their own (`waiting`), so that they block no other
+//! *decision*. Commands that meet a lock or an intent wait in a queue of their own, so that they block no other
 //! commands. `overdue` finds the intents and decisions that their coordinator has left behind. `ages` serves reads that take no locks.
 
 mod ages;
 mod locks;
 mod overdue;
-mod waiting;
 
 use keyval_engine::commands::cross_range::{
     self, Environment, MAX_KEYS, ParticipantReply, ParticipantRequest, Plan, Step, StepResult, locks_of, steps_to_run,

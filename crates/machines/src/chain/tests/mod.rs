@@ -10,6 +10,7 @@ mod exhaustive;
 mod follow;
 mod guards;
 mod large;
+mod locks;
 mod membership;
 mod memory;
 mod random;

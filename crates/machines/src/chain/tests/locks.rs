@@ -1,0 +1,268 @@
+//! The locks of cross-range transactions at the head: who waits, for how long, and at what cost. C coordinates the transactions.
+
+use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest, Step};
+use keyval_messages::cross_range::{AttemptId, LockToken, REQUEST_NAME};
+use keyval_messages::ownership::MemberState;
+use keyval_wire::codec;
+
+use super::*;
+
+const LOCKED: Outcome = Outcome::NotApplied(NotApplied::LOCKED);
+const HALF_PARK_MS: u64 = PARK.as_millis() as u64 / 2;
+
+fn mesh() -> TestMesh {
+    TestMesh::chain_of(&[A, B], 3, 2)
+}
+
+/// A key of range [`R`].
+fn key(name: impl std::fmt::Display) -> String {
+    let tag = (0..).map(|tag: u32| tag.to_string()).find(|tag| RangeId::of_key(tag.as_bytes(), 16) == R);
+    format!("{{{}}}{name}", tag.expect("a tag"))
+}
+
+fn set(name: impl std::fmt::Display) -> String {
+    format!("SET {} v", key(name))
+}
+
+/// The attempt of the transaction with this age. The lower one is older.
+fn attempt(age: u64) -> AttemptId {
+    AttemptId { node: C, incarnation: Incarnation(1), worker: 0, serial: age }
+}
+
+impl TestMesh {
+    fn submit_as(&mut self, session: u64, requests: Vec<Request>) -> u64 {
+        let ticket = self.tickets;
+        self.tickets += requests.len() as u64;
+        let requests = requests.into_iter().map(|request| Request { session, ..request }).collect();
+        self.step(A, Input::Batch { ticket, from: C, requests });
+        self.deliver();
+        ticket
+    }
+
+    /// Sends a coordinator's request in a session of its own.
+    fn coordinate(&mut self, message: ParticipantRequest) -> u64 {
+        let write = matches!(message, ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. });
+        let words = vec![Bytes::from_static(REQUEST_NAME), codec::encode(&message).into()].into();
+        self.submit_as(1 << 32 | self.tickets, vec![Request { range: R, words, write, session: 0 }])
+    }
+
+    fn run_step(&mut self, age: u64, token: Option<LockToken>, line: &str) -> u64 {
+        let arguments = request(line).words.iter().cloned().collect();
+        let steps = vec![Step::Command { arguments, needs_memory: false, is_scripted: false }];
+        self.coordinate(ParticipantRequest::Run { id: attempt(age), priority: age, token, steps, plan: None })
+    }
+
+    fn participant_reply(&self, ticket: u64) -> ParticipantReply {
+        match self.outcome(ticket) {
+            Some(Outcome::Replied(Reply::Bulk(payload))) => codec::decode(payload).expect("a reply"),
+            other => panic!("no reply: {other:?}"),
+        }
+    }
+
+    fn lock_token(&self, ticket: u64) -> LockToken {
+        match self.participant_reply(ticket) {
+            ParticipantReply::Ran { token, .. } => token,
+            other => panic!("no locks: {other:?}"),
+        }
+    }
+
+    fn take_locks(&mut self, age: u64, line: &str) -> LockToken {
+        let ticket = self.run_step(age, None, line);
+        self.lock_token(ticket)
+    }
+
+    fn prepare_attempt(&mut self, age: u64, token: LockToken) {
+        let ticket = self.coordinate(ParticipantRequest::Prepare { id: attempt(age), token, primary: RangeId(1) });
+        assert_eq!(self.participant_reply(ticket), ParticipantReply::Done);
+    }
+
+    fn leave_intent(&mut self, age: u64, line: &str) {
+        let token = self.take_locks(age, line);
+        self.prepare_attempt(age, token);
+    }
+
+    fn status_of_attempt(&mut self, age: u64) -> ParticipantReply {
+        let ticket = self.coordinate(ParticipantRequest::Status { id: attempt(age), is_final: false });
+        self.participant_reply(ticket)
+    }
+
+    /// Advances time by a multiple of 50 ms, while the head keeps its leases.
+    fn advance_leased(&mut self, ms: u64) {
+        for _ in 0..ms / 50 {
+            self.advance(50);
+            self.lease_all();
+            self.deliver();
+        }
+    }
+
+    fn suspect_coordinator(&mut self) {
+        let (standing, evidence) = (MemberState::Suspect, String::new());
+        self.apply(&Command::Stand { node: C, incarnation: Incarnation(1), standing, evidence });
+        self.adopt_all();
+    }
+
+    /// The lock operations and the requests of coordinators so far.
+    fn lock_costs(&self) -> (u64, u64) {
+        let store = &self.nodes[&A].store;
+        (store.lock_operations(), store.transaction_requests())
+    }
+}
+
+/// What it costs to pass a hot key on five times while this many transactions wait for it.
+fn cost_of_handovers(waiters: u64, line: impl Fn(u64) -> String) -> (u64, u64) {
+    let mut mesh = mesh();
+    let tickets: Vec<u64> = (1..=waiters).map(|age| mesh.run_step(age, None, &line(age))).collect();
+    let before = mesh.lock_costs();
+    for (age, ticket) in (1..=5).zip(&tickets) {
+        assert_eq!(mesh.outcome(tickets[age as usize]), None, "a younger transaction waits");
+        mesh.prepare_attempt(age, mesh.lock_token(*ticket));
+        mesh.coordinate(ParticipantRequest::Apply(attempt(age)));
+    }
+    let after = mesh.lock_costs();
+    (after.0 - before.0, after.1 - before.1)
+}
+
+#[test]
+fn the_cost_of_a_transaction_does_not_grow_with_the_number_of_waiters() {
+    let lines: [fn(u64) -> String; 3] =
+        [|_| set("hot"), |age| format!("MSET {} v {} v {} v", key(age), key("hot"), key("warm")), |_| "DBSIZE".into()];
+    for line in lines {
+        let (operations, requests) = cost_of_handovers(10, line);
+        assert!((5..=25).contains(&operations) && requests == 10, "{operations} operations, {requests} requests");
+        assert_eq!(cost_of_handovers(2_000, line), (operations, requests));
+    }
+}
+
+#[test]
+fn waiters_cost_nothing_while_other_keys_are_locked_and_released() {
+    let cost = |waiters: u64| {
+        let mut mesh = mesh();
+        mesh.take_locks(1, &set("hot"));
+        let tickets: Vec<u64> = (0..waiters).map(|it| mesh.submit_as(it, vec![request(&set("hot"))])).collect();
+        let before = mesh.lock_costs().0;
+        mesh.leave_intent(2, &set("other"));
+        mesh.coordinate(ParticipantRequest::Apply(attempt(2)));
+        mesh.advance_leased(200);
+        let cost = mesh.lock_costs().0 - before;
+        mesh.coordinate(ParticipantRequest::Abort(attempt(1)));
+        assert!(tickets.iter().all(|ticket| mesh.ok(*ticket)));
+        assert_eq!(mesh.nodes[&A].store.waiting(), 0);
+        cost
+    };
+    assert_eq!((cost(10), cost(2_000)), (1, 1));
+}
+
+#[test]
+fn a_write_that_also_waits_for_another_key_holds_back_no_later_write() {
+    let mut mesh = mesh();
+    mesh.take_locks(1, &set("a"));
+    mesh.leave_intent(2, &set("b"));
+    let both = mesh.submit_as(1, vec![request(&format!("MSET {} v {} v", key("a"), key("b"))), request(&set("c"))]);
+    let one = mesh.submit_as(2, vec![request(&set("a"))]);
+    let younger = mesh.run_step(3, None, &set("a"));
+    mesh.coordinate(ParticipantRequest::Abort(attempt(1)));
+    assert!(mesh.ok(one));
+    assert_eq!([both, both + 1, younger].map(|ticket| mesh.outcome(ticket)), [None; 3]);
+    mesh.coordinate(ParticipantRequest::Apply(attempt(2)));
+    assert!(mesh.ok(both) && mesh.ok(both + 1));
+    mesh.lock_token(younger);
+}
+
+#[test]
+fn a_wounded_attempt_frees_all_its_keys_and_its_waiting_request_ends() {
+    let mut mesh = mesh();
+    mesh.take_locks(1, &set("c"));
+    let token = mesh.take_locks(3, &set("a"));
+    let second = mesh.run_step(3, Some(token), &set("b"));
+    let waiting = mesh.run_step(3, Some(mesh.lock_token(second)), &set("c"));
+    let write = mesh.submit_as(1, vec![request(&set("b"))]);
+    assert_eq!((mesh.outcome(waiting), mesh.outcome(write)), (None, None));
+    mesh.take_locks(2, &set("a"));
+    assert_eq!(mesh.participant_reply(waiting), ParticipantReply::Lost);
+    assert!(mesh.ok(write));
+}
+
+#[test]
+fn requests_behind_a_live_transaction_return_to_their_router_as_locked() {
+    let mut mesh = mesh();
+    mesh.take_locks(1, &set("hot"));
+    for _ in 0..10 {
+        let first = mesh.submit_as(1, vec![request(&set("hot")), request(&set("other"))]);
+        let step = mesh.run_step(2, None, &set("hot"));
+        mesh.coordinate(ParticipantRequest::Renew(attempt(1)));
+        mesh.advance_leased(HALF_PARK_MS);
+        assert_eq!([first, first + 1, step].map(|ticket| mesh.outcome(ticket)), [Some(&LOCKED); 3]);
+    }
+    assert_eq!(mesh.nodes[&A].store.lock_waits(), 1);
+}
+
+#[test]
+fn a_resent_write_keeps_its_age() {
+    let mut mesh = mesh();
+    mesh.take_locks(1, &set("hot"));
+    let write = mesh.submit_as(1, vec![request(&set("hot"))]);
+    mesh.advance_leased(HALF_PARK_MS);
+    assert_eq!(mesh.outcome(write), Some(&LOCKED));
+    mesh.coordinate(ParticipantRequest::Abort(attempt(1)));
+    mesh.take_locks(2, &set("hot"));
+    let (new, resent) = (mesh.submit_as(2, vec![request(&set("hot"))]), mesh.submit_as(1, vec![request(&set("hot"))]));
+    assert!(mesh.ok(resent) && mesh.ok(new));
+}
+
+#[test]
+fn a_waiter_without_room_is_not_refused_as_busy() {
+    let limits = Limits { waiting_a_range: 10, ..unthrottled() };
+    let mut mesh = TestMesh::with_limits(3, 2, limits).chained(&[A, B]);
+    mesh.take_locks(1, &set("hot"));
+    let pipeline = || vec![request(&set("hot")), request(&set("other"))];
+    let tickets: Vec<u64> = (0..2_000).map(|session| mesh.submit_as(session, pipeline())).collect();
+    let no_room = Outcome::NotApplied(NotApplied::LOCKED_NO_ROOM);
+    assert!(tickets[5..].iter().all(|it| [mesh.outcome(*it), mesh.outcome(it + 1)] == [Some(&no_room); 2]));
+    let other = mesh.submit_as(2_000, vec![request(&set("other"))]);
+    assert!(mesh.ok(other));
+}
+
+#[test]
+fn an_intent_is_waited_for_until_its_coordinator_is_suspect_or_it_is_old() {
+    for is_suspect in [true, false] {
+        let mut mesh = mesh();
+        mesh.leave_intent(1, &set("hot"));
+        let read = || vec![request(&format!("GET {}", key("hot")))];
+        let first = mesh.submit_as(1, read());
+        mesh.advance_leased(HALF_PARK_MS);
+        assert_eq!(mesh.outcome(first), Some(&LOCKED));
+        if is_suspect {
+            mesh.suspect_coordinator();
+        } else {
+            mesh.advance_leased(30_000);
+        }
+        let second = mesh.submit_as(1, read());
+        mesh.advance_leased(HALF_PARK_MS);
+        assert_eq!(mesh.outcome(second), None);
+        mesh.advance_leased(HALF_PARK_MS);
+        assert_eq!(mesh.outcome(second), Some(&held()));
+    }
+}
+
+#[test]
+fn locks_outlast_their_lease_until_their_coordinator_is_suspect() {
+    let mut mesh = mesh();
+    mesh.take_locks(1, &set("hot"));
+    mesh.advance_leased(1_000);
+    let write = mesh.submit_as(1, vec![request(&set("hot"))]);
+    assert_eq!((mesh.status_of_attempt(1), mesh.outcome(write)), (ParticipantReply::Pending, None));
+    mesh.suspect_coordinator();
+    mesh.advance_leased(100);
+    assert!(mesh.ok(write));
+    assert_eq!(mesh.status_of_attempt(1), ParticipantReply::Lost);
+}
+
+#[test]
+fn locks_that_are_never_renewed_are_dropped_although_their_coordinator_is_up() {
+    let mut mesh = mesh();
+    mesh.take_locks(1, &set("hot"));
+    mesh.advance_leased(1_900);
+    assert_eq!(mesh.nodes[&A].store.lock_holders(), 1);
+    mesh.advance_leased(100);
+    assert_eq!(mesh.nodes[&A].store.lock_holders(), 0);
+}
