@@ -9,6 +9,7 @@
 //!
 //! - One request is outstanding at a time. The router takes it to the current head, so the command outlasts moves and failovers.
 //! - An attempt with an unknown outcome is followed by another only after a head has confirmed that it took nothing.
+//! - `PRESUMED` blocks the client like `BLOCKED`, but a timeout ends the command only after a `BLOCKED` or a refusal.
 //! - A timeout or an interruption waits for an outstanding attempt, and a result takes precedence over both.
 
 #[cfg(test)]
@@ -37,6 +38,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The shortest time for which a head is asked to hold an `AWAIT`.
 const MIN_HOLD: Duration = Duration::from_millis(500);
+
+/// How long a cross-range attempt may go on after the timeout. Withdrawing it restarts the other pops of its group.
+const WITHDRAW_DELAY: Duration = Duration::from_millis(100);
 
 /// A longer timeout counts as none, so that deadlines cannot overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -107,6 +111,9 @@ pub struct BlockingCommand {
     attempted_at: Instant,
     /// Some head has put the command in line.
     has_joined: bool,
+    /// The keys have been seen to hold nothing for this client.
+    is_confirmed: bool,
+    withdraw_at: Option<Instant>,
     /// Why the last attempt was not run.
     refusal: Option<Reply>,
     interruption: Option<Interruption>,
@@ -126,11 +133,12 @@ impl Machine for BlockingCommand {
                     return effects.push(Effect::Finish(Some(result)));
                 }
             }
-            Input::Interrupt(interruption) => self.interrupt(interruption, effects),
+            Input::Interrupt(interruption) => self.interrupt(now, interruption, effects),
         }
         if self.timeout_at.take_if(|timeout_at| *timeout_at <= now).is_some() {
-            self.interrupt(Interruption::Timeout, effects);
+            self.interrupt(now, Interruption::Timeout, effects);
         }
+        effects.extend(self.withdraw_at.take_if(|at| *at <= now).map(|_| Effect::Withdraw));
         match self.interruption {
             Some(interruption) if self.may_end(interruption) => self.end(interruption, effects),
             _ if self.send_at.take_if(|send_at| *send_at <= now).is_some() => self.send(now, effects),
@@ -139,7 +147,7 @@ impl Machine for BlockingCommand {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.timeout_at.into_iter().chain(self.send_at).min()
+        self.timeout_at.into_iter().chain(self.send_at).chain(self.withdraw_at).min()
     }
 }
 
@@ -161,6 +169,8 @@ impl BlockingCommand {
             next_attempt: id.first_attempt,
             attempted_at: now,
             has_joined: false,
+            is_confirmed: false,
+            withdraw_at: None,
             refusal: None,
             interruption: None,
             error: None,
@@ -196,11 +206,18 @@ impl BlockingCommand {
     fn on_reply(&mut self, now: Instant, reply: BlockingReply) -> Option<Reply> {
         let may_recall = now < self.attempted_at + RECALL_WINDOW;
         let (step, pause) = match (self.step, reply) {
-            (Step::Await, BlockingReply::Idle) => (Step::Await, Duration::ZERO),
-            (Step::Await, BlockingReply::Result(_)) => (Step::Await, RETRY_PAUSE),
-            (Step::Await, _) => (Step::Attempt, Duration::ZERO),
-            (Step::Attempt, BlockingReply::Blocked(ids)) => {
+            (Step::Await, BlockingReply::Idle) if self.is_confirmed => (Step::Await, Duration::ZERO),
+            (Step::Await, BlockingReply::Result(error)) => {
+                self.refusal = Some(error);
+                (Step::Await, RETRY_PAUSE)
+            }
+            (Step::Attempt | Step::Await, BlockingReply::Blocked(ids)) => {
                 self.join(ids);
+                (Step::Await, Duration::ZERO)
+            }
+            (Step::Await, _) => (Step::Attempt, Duration::ZERO),
+            (Step::Attempt, BlockingReply::Presumed) => {
+                self.has_joined = true;
                 (Step::Await, Duration::ZERO)
             }
             (Step::Attempt, BlockingReply::Result(error)) if is_uncertain(&error) => (Step::Recall, Duration::ZERO),
@@ -214,13 +231,13 @@ impl BlockingCommand {
             (_, BlockingReply::Result(result)) => return Some(result),
             _ => return Some(errors::uncertain()),
         };
-        (self.step, self.send_at) = (step, Some(now + pause));
+        (self.step, self.send_at, self.withdraw_at) = (step, Some(now + pause), None);
         None
     }
 
     /// Notes that the command is in line. The IDs replace its last arguments.
     fn join(&mut self, ids: Vec<Bytes>) {
-        self.has_joined = true;
+        (self.has_joined, self.is_confirmed) = (true, true);
         if !ids.is_empty() {
             let kept = self.arguments.len().saturating_sub(ids.len());
             self.arguments = self.arguments[..kept].iter().cloned().chain(ids).collect();
@@ -237,7 +254,7 @@ impl BlockingCommand {
         self.error = Some(error);
     }
 
-    fn interrupt(&mut self, interruption: Interruption, effects: &mut Vec<Effect>) {
+    fn interrupt(&mut self, now: Instant, interruption: Interruption, effects: &mut Vec<Effect>) {
         if self
             .interruption
             .is_some_and(|earlier| earlier == Interruption::Close || interruption != Interruption::Close)
@@ -246,21 +263,23 @@ impl BlockingCommand {
         }
         self.interruption = Some(interruption);
         // However short the timeout, the first attempt waits for a head like any command.
-        let is_first = !self.has_joined && self.refusal.is_none() && interruption == Interruption::Timeout;
+        let is_first = !self.is_confirmed && self.refusal.is_none() && interruption == Interruption::Timeout;
         if self.step == Step::Attempt && self.is_in_doubt() && !is_first {
-            effects.push(Effect::Withdraw);
+            let is_delayed = interruption == Interruption::Timeout && self.range.spanned_database().is_some();
+            self.withdraw_at = is_delayed.then(|| now + WITHDRAW_DELAY);
+            effects.extend((!is_delayed).then_some(Effect::Withdraw));
         }
     }
 
     /// A timeout claims that there was nothing to take, so it needs an attempt that a head has run or that was refused.
     fn may_end(&self, interruption: Interruption) -> bool {
-        !self.is_in_doubt() && (interruption != Interruption::Timeout || self.has_joined || self.refusal.is_some())
+        !self.is_in_doubt() && (interruption != Interruption::Timeout || self.is_confirmed || self.refusal.is_some())
     }
 
     fn end(&mut self, interruption: Interruption, effects: &mut Vec<Effect>) {
         effects.extend(self.has_joined.then(|| self.leave()));
         effects.push(Effect::Finish(match interruption {
-            Interruption::Timeout if self.has_joined => Some(Reply::NullArray),
+            Interruption::Timeout if self.is_confirmed => Some(Reply::NullArray),
             Interruption::Timeout => self.refusal.take(),
             Interruption::Error => {
                 self.error.take().or(Some(Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")))
@@ -278,10 +297,19 @@ impl BlockingCommand {
                 self.request(words, self.writes)
             }
             // The client's later requests must not queue behind it in the router. The complement of a client id is no client's id.
-            Step::Await => Request { session: !self.id.client, ..self.request(self.id.wait(self.hold), false) },
+            Step::Await => Request { session: !self.id.client, ..self.request(self.id.wait(self.hold(now)), false) },
             Step::Recall => self.request(self.id.recall(self.next_attempt - 1), true),
         };
         effects.push(Effect::Send { request, may_redirect });
+    }
+
+    /// How long the next `AWAIT` is held. A command that is not confirmed makes another attempt when its timeout has passed.
+    fn hold(&self, now: Instant) -> Duration {
+        match (self.is_confirmed, self.interruption, self.timeout_at) {
+            (false, Some(_), _) => RETRY_PAUSE,
+            (false, None, Some(at)) => at.since(now).clamp(RETRY_PAUSE, self.hold),
+            _ => self.hold,
+        }
     }
 
     fn leave(&self) -> Effect {

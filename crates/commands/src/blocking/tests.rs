@@ -125,3 +125,22 @@ fn refusals_are_retried_and_reported_only_if_no_head_was_reached_in_time() {
     assert_eq!(case.reply(errors::try_again()), "TRYAGAIN");
     assert_eq!(Case::woken(0).reply(errors::database_moved()), "TRYAGAIN");
 }
+
+#[test]
+fn a_timeout_waits_until_the_keys_were_seen_empty() {
+    let mut case = Case::start("BLPOP k 0.1", 100);
+    assert_eq!(case.reply(BlockingReply::Presumed), "AWAIT 1-7-0 100");
+    assert!(case.command.is_blocked());
+    assert_eq!(case.after(SECOND), "");
+    assert_eq!(case.reply(BlockingReply::Idle), "ATTEMPT k 1-7-0 1 BLPOP k 0.1");
+    assert_eq!(case.reply(BlockingReply::Presumed), "AWAIT 1-7-0 20");
+    assert_eq!(case.reply(BlockingReply::Blocked(Vec::new())), "LEAVE 1-7-0; NullArray");
+}
+
+#[test]
+fn a_timeout_gets_the_refusal_if_the_keys_cannot_be_seen() {
+    let mut case = Case::start("BLPOP k 1", 1_000);
+    case.reply(BlockingReply::Presumed);
+    assert_eq!(case.after(SECOND), "");
+    assert_eq!(case.reply(errors::try_again()), "LEAVE 1-7-0; TRYAGAIN");
+}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest};
 use keyval_messages::client::{Reply, Request};
@@ -42,8 +43,11 @@ pub(super) enum Purpose {
     Cleanup(Task),
     /// The parts of the reads without locks that have this number.
     Snapshot(u64),
+    /// The requests of the coordinator's registration for a key that clients are blocked on.
     Join(WaiterId),
     Await(WaiterId),
+    /// The query for stream IDs that has this number.
+    Positions(u64),
     Ignored,
 }
 
@@ -107,6 +111,14 @@ impl Links {
         self.dictionary.as_ref().is_some_and(|known| known.feature_level() >= level)
     }
 
+    /// How the keys of the database with this spanning range map to ranges. The coordinator must have a dictionary.
+    pub fn key_map(&self, spanning: RangeId) -> KeyMap {
+        self.dictionary
+            .as_ref()
+            .expect("a dictionary is known")
+            .key_map(spanning.spanned_database().unwrap_or_default())
+    }
+
     pub fn park(&self) -> Duration {
         self.config.router.park
     }
@@ -115,6 +127,17 @@ impl Links {
     pub fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
+    }
+
+    /// A number that is unique on this node, and is no client's id.
+    pub fn next_own_id(&mut self) -> u64 {
+        let number = self.next_number() & ((1 << WORKER_SHIFT) - 1);
+        OWN_SESSION | (self.config.worker as u64) << WORKER_SHIFT | number
+    }
+
+    /// A new name under which the coordinator itself waits at a head. `owner` is from [`Links::next_own_id`].
+    pub fn own_waiter(&mut self, owner: u64) -> WaiterId {
+        WaiterId { incarnation: self.config.router.incarnation, client: owner, first_attempt: self.next_number() }
     }
 
     pub fn next_attempt(&mut self) -> AttemptId {
@@ -147,8 +170,7 @@ impl Links {
 
     /// Submits requests in a router session of their own, so that they queue behind no others.
     pub fn submit(&mut self, purpose: Purpose, requests: Vec<Request>) {
-        let number = self.next_number() & ((1 << WORKER_SHIFT) - 1);
-        let session = OWN_SESSION | (self.config.worker as u64) << WORKER_SHIFT | number;
+        let session = self.next_own_id();
         self.submit_as(session, (true, false), purpose, requests);
     }
 

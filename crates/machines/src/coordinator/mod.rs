@@ -23,7 +23,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use keyval_engine::commands::blocking::WaiterId;
+use keyval_engine::commands::blocking::{BlockingRequest, WaiterId};
 use keyval_engine::commands::cross_range::{Confinement, ParticipantReply, ParticipantRequest, may_escape};
 use keyval_engine::commands::errors;
 use keyval_engine::commands::scripting::{Clock, MAX_RUNNING_SCRIPTS, ScriptLimits};
@@ -36,7 +36,7 @@ use self::links::{Links, Purpose, decode};
 use self::pipeline::{Origin, Pipeline};
 use self::snapshots::Snapshots;
 use self::transaction::{Member, Transaction};
-use self::waits::Wait;
+use self::waits::{Action, Waits};
 use crate::Machine;
 use crate::router::{self, Effect, Input, Router};
 
@@ -70,7 +70,9 @@ pub struct Coordinator {
     lanes: [Lane; 2],
     lines: Lines,
     snapshots: Snapshots,
-    waits: BTreeMap<WaiterId, Wait>,
+    /// How many transactions each session has in the lines and in groups, so that most withdrawals search neither.
+    sessions: BTreeMap<u64, usize>,
+    waits: Waits,
     cleanup: Cleanup,
 }
 
@@ -117,7 +119,7 @@ impl Machine for Coordinator {
 
     fn deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        [self.router.deadline(), timer, self.cleanup.deadline()].into_iter().flatten().min()
+        [self.router.deadline(), timer, self.cleanup.deadline(), self.waits.deadline()].into_iter().flatten().min()
     }
 }
 
@@ -133,7 +135,8 @@ impl Coordinator {
             lanes: Default::default(),
             lines: Lines::default(),
             snapshots: Snapshots::new(),
-            waits: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            waits: Waits::default(),
             cleanup: Cleanup::default(),
         }
     }
@@ -146,16 +149,28 @@ impl Coordinator {
     /// Updates the coordinator's own state from an input that is meant for the router.
     fn observe(&mut self, input: &Input) {
         match input {
-            Input::Adopt(adoption) => self.links.dictionary = Some(adoption.published.dictionary.clone()),
-            Input::Timer => self.on_timer(),
-            Input::Withdraw(session) => {
-                self.lines.withdraw(*session).into_iter().for_each(|member| self.answer(member, errors::try_again()));
-                let entries = self.transactions.iter().filter(|(_, entry)| entry.transaction.has_session(*session));
-                for number in entries.map(|(number, _)| *number).collect::<Vec<_>>() {
-                    self.with_transaction(number, |it, links| it.cancel(*session, links));
+            Input::Adopt(adoption) => {
+                let dictionary = &adoption.published.dictionary;
+                let old = self.links.dictionary.replace(dictionary.clone());
+                if old.is_some_and(|old| old.settings.pin_zero != dictionary.settings.pin_zero) {
+                    self.with_waits(Waits::on_keys_moved);
                 }
             }
+            Input::Timer => self.on_timer(),
+            Input::Withdraw(session) => self.on_withdraw(*session),
             _ => {}
+        }
+    }
+
+    fn on_withdraw(&mut self, session: u64) {
+        self.with_waits(|waits, links| waits.on_withdraw(session, links.now.instant));
+        if !self.sessions.contains_key(&session) {
+            return;
+        }
+        self.lines.withdraw(session).into_iter().for_each(|member| self.answer(member, errors::try_again()));
+        let entries = self.transactions.iter().filter(|(_, entry)| entry.transaction.has_session(session));
+        for number in entries.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.with_transaction(number, |it, links| it.cancel(session, links));
         }
     }
 
@@ -165,6 +180,7 @@ impl Coordinator {
             self.with_transaction(number, Transaction::on_timer);
         }
         self.cleanup.on_timer(&mut self.links);
+        self.with_waits(|waits, links| waits.on_timer(links.now.instant));
     }
 
     /// Submits the coordinator's requests to the router, and takes their answers out of the effects from `start` on, until nothing
@@ -203,9 +219,25 @@ impl Coordinator {
             }
             Purpose::Cleanup(task) => self.cleanup.on_reply(task, decode(reply), &mut self.links),
             Purpose::Snapshot(number) => self.on_snapshot_reply(number, place, reply),
-            Purpose::Join(waiter) => self.on_joined(waiter, range, reply.into()),
-            Purpose::Await(waiter) => self.on_awaited(waiter, range, reply.into()),
+            Purpose::Join(waiter) => self.with_waits(|waits, links| waits.on_joined(waiter, reply, links)),
+            Purpose::Await(waiter) => self.with_waits(|waits, links| waits.on_awaited(waiter, reply, links)),
+            Purpose::Positions(query) => self.with_waits(|waits, links| waits.on_positions(query, place, reply, links)),
             Purpose::Ignored => {}
+        }
+    }
+
+    fn on_blocking(&mut self, waiter: WaiterId, blocking: BlockingRequest<'_>, origin: Origin, whole: Request) {
+        self.with_waits(|waits, links| waits.on_request((waiter, blocking), origin, whole, links));
+    }
+
+    /// Calls `step` on the blocked clients, and then does what they need.
+    fn with_waits(&mut self, step: impl FnOnce(&mut Waits, &mut Links)) {
+        step(&mut self.waits, &mut self.links);
+        while let Some(action) = self.waits.next_action(&mut self.links) {
+            match action {
+                Action::Answer(origin, reply) => self.complete(origin, reply),
+                Action::Try(request, origin, waiter) => self.begin_attempt(request, origin, waiter),
+            }
         }
     }
 
@@ -223,6 +255,7 @@ impl Coordinator {
     }
 
     fn enter_line(&mut self, members: Vec<Member>) {
+        members.iter().for_each(|member| *self.sessions.entry(member.request.session).or_default() += 1);
         if !self.links.has_level(FeatureLevel::LARGE_TRANSACTIONS) {
             self.queue(members, None);
         } else if let Some((members, turn)) = self.lines.enter(members) {
@@ -242,15 +275,27 @@ impl Coordinator {
     fn separate(&mut self, mut members: Vec<Member>) {
         while let Some(member) = members.pop() {
             match members.last() {
-                Some(previous) if previous.origin.0 == member.origin.0 => self.postpone(member.origin, member.request),
+                Some(previous) if previous.origin.0 == member.origin.0 => {
+                    self.count_out(member.request.session);
+                    self.postpone(member.origin, member.request);
+                }
                 _ => self.queue(vec![member], None),
             }
         }
     }
 
-    fn answer(&mut self, Member { origin, waiter, .. }: Member, reply: Reply) {
+    fn count_out(&mut self, session: u64) {
+        let count = self.sessions.get_mut(&session).expect("the transaction was counted");
+        *count -= 1;
+        if *count == 0 {
+            self.sessions.remove(&session);
+        }
+    }
+
+    fn answer(&mut self, Member { request, origin, waiter, .. }: Member, reply: Reply) {
+        self.count_out(request.session);
         match waiter {
-            Some(waiter) => self.on_attempted(waiter, origin, reply),
+            Some(waiter) => self.with_waits(|waits, links| waits.on_tried(waiter, origin, reply, links)),
             None => self.complete(origin, reply),
         }
     }

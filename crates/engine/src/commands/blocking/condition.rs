@@ -24,6 +24,23 @@ impl Condition {
         !matches!(self, Self::EntryAfter(_))
     }
 
+    /// How many elements a key has for commands that wait for this state. `usize::MAX` if it ends any number of them.
+    pub fn elements(&self, keyspace: &Keyspace, key: &[u8], wall_ms: u64) -> usize {
+        if !self.is_met(keyspace, key, wall_ms) {
+            return 0;
+        }
+        let collection = keyspace.get(key, wall_ms).and_then(|entry| keyspace.collection(entry));
+        let count = collection.and_then(|collection| match self {
+            Self::Holds(_) => Some(collection.len()),
+            Self::Undelivered(name) if collection.kind() == Kind::Stream => {
+                let stream = Stream::of(collection);
+                Some(stream.entries(read::unread(stream, stream.group(name)?.last_id)?).len())
+            }
+            Self::Undelivered(_) | Self::EntryAfter(_) => None,
+        });
+        count.unwrap_or(usize::MAX)
+    }
+
     /// Whether a key is in this state.
     pub fn is_met(&self, keyspace: &Keyspace, key: &[u8], wall_ms: u64) -> bool {
         let collection = keyspace.get(key, wall_ms).and_then(|entry| keyspace.collection(entry));

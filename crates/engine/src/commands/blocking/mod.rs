@@ -2,9 +2,10 @@
 //!
 //! The handler of a blocking command makes one attempt, and replies with a null if there is nothing to take. That is all that `MULTI`
 //! and scripts get. Otherwise the client's session repeats the attempt when the head wakes it: `request` has the requests between the
-//! two, and `condition` says what a command waits for.
+//! two, and `condition` and `interest` say what a command waits for.
 
 mod condition;
+mod interest;
 mod lists;
 mod request;
 #[cfg(test)]
@@ -13,8 +14,9 @@ mod tests;
 use std::time::Duration;
 
 pub use condition::{Condition, conditions};
+pub use interest::{Interest, Waiting};
 pub(super) use lists::COMMANDS;
-pub use request::{BlockingReply, BlockingRequest, WaiterId};
+pub use request::{BlockingReply, BlockingRequest, Supply, WaiterId};
 
 use super::streams::read;
 use super::{Call, CommandError, Flags, long_double};

@@ -1,9 +1,9 @@
 //! The requests that a session sends to a head for a blocking command, and their replies.
 //!
 //! ```text
-//! ATTEMPT routing-key waiter number command argument...    the command's reply, or BLOCKED
-//! JOIN waiter command argument...                          BLOCKED (feature level 8)
-//! AWAIT waiter milliseconds                                WOKEN, or IDLE after that time
+//! ATTEMPT routing-key waiter number command argument...    the command's reply, BLOCKED, or PRESUMED (feature level 9)
+//! JOIN waiter command argument...                          BLOCKED, with a `Supply` if the command has one key (feature level 8)
+//! AWAIT waiter milliseconds                                WOKEN, or IDLE after that time; BLOCKED from a coordinator
 //! LEAVE waiter                                             OK
 //! RECALL waiter number                                     the attempt's reply, NOTAPPLIED or FORGOTTEN
 //! ```
@@ -115,6 +115,8 @@ pub enum BlockingReply {
     Result(Reply),
     /// The waiter is in line. For `XREAD`, holds the IDs that its further attempts must use.
     Blocked(Vec<Bytes>),
+    /// The waiter is in line, but a key may hold an element that nobody else will take. So a timeout must wait for `Blocked`.
+    Presumed,
     /// The waiter is to make another attempt.
     Woken,
     /// The waiter keeps its place if it sends another `AWAIT`.
@@ -125,6 +127,43 @@ pub enum BlockingReply {
     Forgotten,
 }
 
+/// What the key of a `JOIN` holds. It is an integer at the end of `BLOCKED`, which a node of version 0.2.0 skips.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Supply {
+    /// Nothing to take.
+    Empty,
+    /// A value of another type. That fails a new command, and does not end one that waits.
+    WrongType,
+    /// Elements, of which this many are the waiter's if they are dealt out to its line in turn.
+    Share(u32),
+}
+
+impl Supply {
+    /// The reply to a `JOIN`.
+    pub fn reply(self, ids: Vec<Bytes>) -> Reply {
+        let mut reply = Reply::from(BlockingReply::Blocked(ids));
+        if let Reply::Array(items) = &mut reply {
+            items.push(Reply::Integer(match self {
+                Self::WrongType => -2,
+                Self::Empty => -1,
+                Self::Share(share) => share.into(),
+            }));
+        }
+        reply
+    }
+
+    /// None if the reply to a `JOIN` does not tell.
+    pub fn of(reply: &Reply) -> Option<Self> {
+        let Reply::Array(items) = reply else { return None };
+        match items.last()? {
+            Reply::Integer(-2) => Some(Self::WrongType),
+            Reply::Integer(-1) => Some(Self::Empty),
+            Reply::Integer(share) => u32::try_from(*share).ok().map(Self::Share),
+            _ => None,
+        }
+    }
+}
+
 impl From<BlockingReply> for Reply {
     fn from(reply: BlockingReply) -> Self {
         let marker = |name: &'static str| Self::Simple(name.into());
@@ -133,6 +172,7 @@ impl From<BlockingReply> for Reply {
             BlockingReply::Blocked(ids) => {
                 Self::Array(std::iter::once(marker("BLOCKED")).chain(ids.into_iter().map(Self::Bulk)).collect())
             }
+            BlockingReply::Presumed => marker("PRESUMED"),
             BlockingReply::Woken => marker("WOKEN"),
             BlockingReply::Idle => marker("IDLE"),
             BlockingReply::NotApplied => marker("NOTAPPLIED"),
@@ -148,6 +188,7 @@ impl From<Reply> for BlockingReply {
             Reply::Array(items) if matches!(items.first(), Some(Reply::Simple(_))) => {
                 Self::Blocked(items.into_iter().filter_map(bulk).collect())
             }
+            Reply::Simple(name) if name == "PRESUMED" => Self::Presumed,
             Reply::Simple(name) if name == "WOKEN" => Self::Woken,
             Reply::Simple(name) if name == "IDLE" => Self::Idle,
             Reply::Simple(name) if name == "NOTAPPLIED" => Self::NotApplied,

@@ -46,11 +46,21 @@ fn requests_and_replies_parse_to_what_they_were_made_from() {
     for reply in [
         BlockingReply::Result(Reply::Array(vec![Reply::text("BLOCKED"), Reply::text("WOKEN")])),
         BlockingReply::Blocked(vec!["1-0".into()]),
+        BlockingReply::Presumed,
         BlockingReply::Woken,
         BlockingReply::Idle,
         BlockingReply::NotApplied,
         BlockingReply::Forgotten,
     ] {
         assert_eq!(BlockingReply::from(Reply::from(reply.clone())), reply);
+    }
+}
+
+#[test]
+fn a_supply_does_not_change_what_else_the_reply_says() {
+    for supply in [Supply::Empty, Supply::WrongType, Supply::Share(0), Supply::Share(u32::MAX)] {
+        let reply = supply.reply(vec!["1-0".into()]);
+        assert_eq!(Supply::of(&reply), Some(supply));
+        assert_eq!(BlockingReply::from(reply), BlockingReply::Blocked(vec!["1-0".into()]));
     }
 }

@@ -28,7 +28,7 @@ use keyval_types::RangeId;
 
 pub use draft::{Draft, Environment, locks_of, steps_to_run};
 pub use executor::{Executed, Finished, Job, Layout, execute};
-pub use parts::{Part, blocking_parts};
+pub use parts::{Part, blocking_parts, with_first_keys};
 pub use placeholders::apply;
 pub use protocol::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
 pub use reach::{Confinement, Footprint, exec_request, is_escape, may_escape, widen};

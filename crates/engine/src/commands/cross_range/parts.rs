@@ -33,6 +33,11 @@ pub fn blocking_parts(call: Call<'_>, map: KeyMap) -> Vec<Part> {
     numbers.into_iter().map(part).collect()
 }
 
+/// A pop with only its first `count` keys.
+pub fn with_first_keys(call: Call<'_>, count: usize) -> Vec<Bytes> {
+    with_keys(call, &(0..count).collect::<Vec<_>>())
+}
+
 /// A pop or a stream read with only the keys at these positions. The command must have a key.
 pub(super) fn with_keys(call: Call<'_>, numbers: &[usize]) -> Vec<Bytes> {
     let mut places = call.command.key_places(call.args.0);

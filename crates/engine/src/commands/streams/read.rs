@@ -175,6 +175,14 @@ pub(in crate::commands) fn timeout(args: Args<'_>, has_group: bool, wall_ms: u64
     Request::parse(args, has_group, wall_ms).ok()?.timeout
 }
 
+/// The group, the consumer and the count of a well-formed `XREADGROUP` that asks only for new entries.
+pub(in crate::commands) fn new_entries_reader(args: Args<'_>) -> Option<(&[u8], &[u8], usize)> {
+    let request = Request::parse(args, true, 0).ok()?;
+    let reader =
+        request.reader.filter(|_| request.ids.iter().all(|id| group_position(id).ok() == Some(UNDELIVERED)))?;
+    Some((reader.group, reader.consumer, request.count))
+}
+
 /// What a read waits for if it finds nothing. None if it will fail, or reads a consumer's history.
 pub(in crate::commands) fn conditions<'a>(
     txn: &mut Txn<'_>,

@@ -13,10 +13,10 @@ mod waiters;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::commands::blocking::{BlockingReply, BlockingRequest, Condition, WaiterId, conditions};
+use keyval_engine::commands::blocking::{BlockingReply, BlockingRequest, Condition, Supply, WaiterId, conditions};
 use keyval_engine::commands::{Args, Call, ReplyWriter, Txn, errors};
 use keyval_messages::client::{NotApplied, Outcome, Reply};
-use keyval_types::{Instant, NodeId};
+use keyval_types::{FeatureLevel, Instant, NodeId};
 
 pub(super) use receipts::Purge;
 pub use receipts::RECEIPT_LIFETIME;
@@ -43,6 +43,8 @@ type Conditions<'a> = Vec<(&'a [u8], Condition)>;
 enum Update<'a> {
     None,
     Join(Conditions<'a>),
+    /// Like `Join`, for a coordinator.
+    JoinAsProxy(Conditions<'a>),
     Leave,
 }
 
@@ -115,7 +117,7 @@ impl RangeReplica {
         self.update_waiters(status, caller, update, ctx)
     }
 
-    /// Adds a blocked client to the wait queues of its keys in this range. It is woken at once if one of the keys is ready.
+    /// Adds a coordinator to the wait queues of some keys in this range. It is woken at once if one of the keys is ready.
     fn join(
         &mut self,
         invocation: &Invocation<'_>,
@@ -129,20 +131,45 @@ impl RangeReplica {
             let result;
             (result, update) = match Call::new(command).map(|call| replica.conditions(call, ctx)) {
                 None => (errors::syntax(), Update::None),
-                // The command will fail, so the client is not queued. Its `AWAIT` then returns at once, and the retry reports the error.
-                Some(conditions) if conditions.is_empty() => (BlockingReply::Blocked(Vec::new()).into(), Update::Leave),
-                Some(conditions) => replica.enter_line(caller, conditions, ctx),
+                Some(_) if ctx.shared.databases.is_unused(replica.range) => (errors::database_moved(), Update::Leave),
+                // The command will fail, so nobody is queued. An `AWAIT` then returns at once, and each client's try reports the error.
+                Some(conditions) if conditions.is_empty() => (Supply::Share(u32::MAX).reply(Vec::new()), Update::Leave),
+                Some(conditions) => match replica.enter_line(caller, conditions, ctx) {
+                    (blocked, Update::Join(conditions)) => {
+                        let supply = replica.supply(caller, &conditions, ctx.now.wall_ms);
+                        (
+                            supply.map_or(blocked, |it| it.reply(resolved_ids(&conditions))),
+                            Update::JoinAsProxy(conditions),
+                        )
+                    }
+                    refused => refused,
+                },
             };
             reply.replace(result);
         });
         self.update_waiters(status, caller, update, ctx)
     }
 
+    /// What the key of a `JOIN` holds for the caller. None if there are several keys.
+    fn supply(&self, caller: Caller, conditions: &Conditions<'_>, wall_ms: u64) -> Option<Supply> {
+        let [(key, condition)] = conditions.as_slice() else { return None };
+        let elements = condition.elements(&self.keyspace, key, wall_ms);
+        let share = self.waiters.as_ref().map_or(elements, |it| it.share(caller, (key, condition), elements));
+        Some(match elements {
+            0 if matches!(condition, Condition::Holds(_)) && self.keyspace.get(key, wall_ms).is_some() => {
+                Supply::WrongType
+            }
+            0 => Supply::Empty,
+            _ => Supply::Share(u32::try_from(share).unwrap_or(u32::MAX)),
+        })
+    }
+
     /// Applies `update` to the wait queues, unless the request could not be executed. Returns `status` unchanged.
     fn update_waiters(&mut self, status: Status, caller: Caller, update: Update<'_>, ctx: &mut Context) -> Status {
         match update {
             _ if status == Status::Blocked => {}
-            Update::Join(conditions) => self.waiters.get_or_insert_default().join(caller, conditions, ctx),
+            Update::Join(conditions) => self.waiters.get_or_insert_default().join(caller, conditions, false, ctx),
+            Update::JoinAsProxy(conditions) => self.waiters.get_or_insert_default().join(caller, conditions, true, ctx),
             Update::Leave => self.leave(caller, ctx),
             Update::None => {}
         }
@@ -179,7 +206,14 @@ impl RangeReplica {
                 result => return (result, Update::Leave),
             }
         }
-        self.enter_line(caller, conditions, ctx)
+        let may_presume =
+            ctx.shared.mesh.dictionary().is_some_and(|known| known.feature_level() >= FeatureLevel::LARGE_TRANSACTIONS);
+        let is_offered = |waiters: &_| Waiters::is_offered_to_proxy(waiters, &conditions, &self.keyspace, now.wall_ms);
+        let is_presumed = may_presume && self.waiters.as_deref().is_some_and(is_offered);
+        match self.enter_line(caller, conditions, ctx) {
+            (_, update @ Update::Join(_)) if is_presumed => (BlockingReply::Presumed.into(), update),
+            entered => entered,
+        }
     }
 
     fn enter_line<'a>(&self, caller: Caller, conditions: Conditions<'a>, ctx: &Context) -> (Reply, Update<'a>) {

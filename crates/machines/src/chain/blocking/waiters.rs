@@ -41,6 +41,8 @@ pub(in crate::chain) struct Waiters {
 struct Waiter {
     caller: Caller,
     conditions: Vec<(Bytes, Condition)>,
+    /// Whether this is a coordinator, which may have no client for the element that it is woken for.
+    is_proxy: bool,
     is_woken: bool,
     /// Where to answer the client's pending `AWAIT`, the long-poll request with which it waits to be woken.
     listener: Option<ReplyTo>,
@@ -94,6 +96,27 @@ impl Waiters {
         self.is_behind(arrival, conditions, keyspace, wall_ms)
     }
 
+    /// Whether a coordinator is first in line for one of these keys, and the key is ready.
+    pub(super) fn is_offered_to_proxy(&self, conditions: &Conditions<'_>, keyspace: &Keyspace, wall_ms: u64) -> bool {
+        conditions.iter().any(|(key, condition)| {
+            let first = self.line(key, condition).and_then(BTreeSet::first);
+            first.is_some_and(|first| self.waiters[first].is_proxy) && condition.is_met(keyspace, key, wall_ms)
+        })
+    }
+
+    /// How many of a key's elements the caller gets if they are dealt out to the line, which the caller is in or about to join.
+    pub(super) fn share(&self, caller: Caller, (key, condition): (&[u8], &Condition), elements: usize) -> usize {
+        let Some(line) = self.line(key, condition).filter(|_| condition.is_exclusive()) else { return elements };
+        let arrival = self.arrivals.get(&caller).copied().unwrap_or(Arrival::MAX);
+        let length = line.len() + usize::from(!line.contains(&arrival));
+        let rest = elements % length;
+        elements / length + usize::from(line.range(..arrival).take(rest).count() < rest)
+    }
+
+    fn line(&self, key: &[u8], condition: &Condition) -> Option<&BTreeSet<Arrival>> {
+        self.lines.get(key)?.get(condition)
+    }
+
     fn is_behind(
         &self,
         arrival: Arrival,
@@ -102,19 +125,21 @@ impl Waiters {
         wall_ms: u64,
     ) -> bool {
         conditions.iter().filter(|(_, condition)| condition.is_exclusive()).any(|(key, condition)| {
-            let first = self.lines.get(key.as_ref()).and_then(|lines| lines.get(condition)?.first());
+            let first = self.line(key.as_ref(), condition).and_then(BTreeSet::first);
             first.is_some_and(|first| *first < arrival) && condition.is_met(keyspace, key.as_ref(), wall_ms)
         })
     }
 
     /// Puts a blocked client at the end of the line of each of its keys. A client that is in line already keeps its place.
-    pub(super) fn join(&mut self, caller: Caller, conditions: Conditions<'_>, ctx: &mut Context) {
+    pub(super) fn join(&mut self, caller: Caller, conditions: Conditions<'_>, is_proxy: bool, ctx: &mut Context) {
         let known = self.arrivals.get(&caller).copied();
         let arrival = known.unwrap_or_else(|| self.insert(caller, conditions, ctx));
         let waiter = self.waiters.get_mut(&arrival).expect("every arrival has its waiter");
-        waiter.is_woken = false;
+        (waiter.is_woken, waiter.is_proxy) = (false, is_proxy);
         // A client that has to let another go first on one key may itself be first on another, so all its keys are checked again.
-        self.changed.extend(waiter.conditions.iter().map(|(key, _)| key.clone()));
+        // A reader lets nobody go first and has just found nothing, and a check for each would scan all the other readers.
+        let unchecked = waiter.conditions.iter().filter(|(_, condition)| is_proxy || condition.is_exclusive());
+        self.changed.extend(unchecked.map(|(key, _)| key.clone()));
         if waiter.listener.is_none() {
             self.set_deadline(arrival, ctx.instant() + GRACE);
         }
@@ -130,8 +155,10 @@ impl Waiters {
             self.lines.entry(key.clone()).or_default().entry(condition.clone()).or_default().insert(arrival);
         }
         self.arrivals.insert(caller, arrival);
-        self.waiters
-            .insert(arrival, Waiter { caller, conditions, is_woken: false, listener: None, deadline: Instant(0) });
+        self.waiters.insert(
+            arrival,
+            Waiter { caller, conditions, is_proxy: false, is_woken: false, listener: None, deadline: Instant(0) },
+        );
         arrival
     }
 

@@ -105,6 +105,16 @@ fn waiters_are_served_in_the_order_of_their_arrival() {
 }
 
 #[test]
+fn a_waiter_behind_a_coordinator_is_not_told_that_the_key_is_empty() {
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.send(A, waiter(1).join(&request("BLPOP k 0").words), false);
+    mesh.execute(A, "RPUSH k a");
+    assert_eq!(mesh.attempt(A, 2, 0, "BLPOP k 0"), BlockingReply::Presumed);
+    mesh.send(A, waiter(1).leave(), false);
+    assert_eq!(mesh.attempt(A, 2, 1, "BLPOP k 0"), popped("k", "a"));
+}
+
+#[test]
 fn a_waiter_that_finds_its_element_gone_keeps_its_place() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     let [_, second] = [1, 2].map(|client| mesh.block(client, "BLPOP k 0"));

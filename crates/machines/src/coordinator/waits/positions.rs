@@ -1,0 +1,105 @@
+//! Has the heads turn the `$` and `+` of an `XREAD` into IDs, without locks.
+//!
+//! An ID must be read after its command has arrived. So clients with the same command that arrive while a query is under way share
+//! the next one.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use keyval_engine::commands::blocking::BlockingReply;
+use keyval_engine::commands::cross_range::{Part, blocking_parts};
+use keyval_engine::commands::{Args, Call, arg_list};
+use keyval_messages::client::{Reply, Request};
+use keyval_types::RangeId;
+
+use super::{Arrival, read_request};
+use crate::coordinator::links::{Links, Purpose};
+
+/// The spanning range of a database, and the arguments of an `XREAD`.
+type Command = (RangeId, Vec<Bytes>);
+
+#[derive(Clone, Debug)]
+pub(super) enum Resolution {
+    /// The command with IDs only.
+    Resolved(Vec<Bytes>),
+    /// A key holds no stream, which a try of the command will report.
+    Invalid,
+    Failed(Reply),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Positions {
+    queries: BTreeMap<u64, Query>,
+    /// For each command with a query under way, the clients that have arrived since.
+    next: BTreeMap<Command, Vec<Arrival>>,
+}
+
+#[derive(Debug)]
+struct Query {
+    command: Command,
+    clients: Vec<Arrival>,
+    /// Each part is sent as a `JOIN`, which reports the IDs, and a `LEAVE`.
+    parts: Vec<Part>,
+    outstanding: usize,
+    resolution: Resolution,
+}
+
+impl Positions {
+    pub fn resolve(&mut self, arrival: Arrival, request: &Request, links: &mut Links) {
+        let command = (request.range, request.words.to_vec());
+        match self.next.get_mut(&command) {
+            Some(clients) => clients.push(arrival),
+            None => self.ask(command, vec![arrival], links),
+        }
+    }
+
+    fn ask(&mut self, command: Command, clients: Vec<Arrival>, links: &mut Links) {
+        let parts = {
+            let args = arg_list(&command.1);
+            blocking_parts(Call::new(Args(&args)).expect("it is a valid XREAD"), links.key_map(command.0))
+        };
+        let number = links.next_own_id();
+        let waiter = links.own_waiter(number);
+        let pair = |part: &Part| [waiter.join(&part.arguments), waiter.leave()].map(|it| read_request(part.range, it));
+        links.submit(Purpose::Positions(number), parts.iter().flat_map(pair).collect());
+        self.next.insert(command.clone(), Vec::new());
+        let (outstanding, resolution) = (parts.len(), Resolution::Resolved(command.1.clone()));
+        self.queries.insert(number, Query { command, clients, parts, outstanding, resolution });
+    }
+
+    /// Returns the result and its clients once all heads have replied.
+    pub fn on_reply(
+        &mut self,
+        (number, place): (u64, u32),
+        reply: Reply,
+        links: &mut Links,
+    ) -> Option<(Resolution, Vec<Arrival>)> {
+        let (part, is_join) = (place as usize / 2, place.is_multiple_of(2));
+        let query = self.queries.get_mut(&number).filter(|_| is_join)?;
+        query.note(part, reply.into());
+        if query.outstanding > 0 {
+            return None;
+        }
+        let Query { command, clients, resolution, .. } = self.queries.remove(&number)?;
+        if let Some(next) = self.next.remove(&command).filter(|next| !next.is_empty()) {
+            self.ask(command, next, links);
+        }
+        Some((resolution, clients))
+    }
+}
+
+impl Query {
+    fn note(&mut self, part: usize, reply: BlockingReply) {
+        self.outstanding -= 1;
+        let numbers = &self.parts[part].key_numbers;
+        let Resolution::Resolved(arguments) = &mut self.resolution else { return };
+        match reply {
+            BlockingReply::Blocked(ids) if ids.len() == numbers.len() => {
+                let first = arguments.len() - self.parts.iter().map(|it| it.key_numbers.len()).sum::<usize>();
+                numbers.iter().zip(ids).for_each(|(number, id)| arguments[first + number] = id);
+            }
+            BlockingReply::Result(error) => self.resolution = Resolution::Failed(error),
+            _ => self.resolution = Resolution::Invalid,
+        }
+    }
+}
