@@ -122,6 +122,7 @@ pub fn locks_of(steps: &[Step]) -> LockSet {
             | Step::Export { key, .. }
             | Step::ExportPage { key, .. }
             | Step::Stage { key, .. } => _ = keys.insert(key.clone()),
+            Step::Read(read) => _ = keys.insert(read.key.clone()),
             Step::Adopt { header, .. } => keys.extend(ChangeRef::from(header).key().map(Bytes::copy_from_slice)),
             Step::ExportAll => return LockSet::All,
             Step::Write { changes, .. } if changes.contains(&Change::Clear) => return LockSet::All,
@@ -413,6 +414,7 @@ pub(super) fn run_step(
             let has_expired = txn.changed_bytes_since(start) > 0;
             Reply::Integer((!has_expired && (environment.is_unchanged)(key, *token)).into())
         }
+        Step::Read(read) => read.run(&mut txn),
         Step::Export { key, with_value } => return export_key(&mut txn, key, *with_value, room),
         Step::ExportPage { key, from } => {
             if *from == 0 && txn.peek(key).is_some() {

@@ -38,7 +38,7 @@ pub use draft::{Draft, Environment, locks_of, steps_to_run};
 pub use executor::{Executed, Finished, Job, Layout, execute};
 pub use oversized::{is_oversized, is_oversized_reply, may_be_oversized, oversized};
 pub use pages::Page;
-pub use parts::{Part, blocking_parts};
+pub use parts::{Part, blocking_parts, with_first_keys};
 pub use placeholders::apply;
 pub use protocol::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
 pub use reach::{Confinement, Footprint, exec_request, is_escape, may_escape, widen};

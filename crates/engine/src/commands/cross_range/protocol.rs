@@ -14,6 +14,7 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::RangeId;
 use serde::{Deserialize, Serialize};
 
+use super::algebra::Read;
 use super::pages::Page;
 use super::placeholders::size_of_changes;
 use crate::commands::{Args, Txn, arg_list};
@@ -145,6 +146,8 @@ pub enum Step {
         /// The keyspace notifications to publish when the transaction commits.
         messages: Vec<Publication>,
     },
+    /// Replies with a page of a collection's members.
+    Read(Read),
 }
 
 impl Step {
@@ -154,7 +157,7 @@ impl Step {
             Self::Command { arguments, .. } | Self::Probe(arguments) => {
                 Txn::lookup(Args(&arg_list(arguments))).is_some_and(|command| command.is_keyed())
             }
-            Self::Unchanged(..) | Self::Export { .. } => true,
+            Self::Unchanged(..) | Self::Export { .. } | Self::Read(_) => true,
             Self::ExportAll | Self::ExportPage { .. } | Self::Stage { .. } | Self::Adopt { .. } => !self.is_bulk(),
             Self::Write { changes, .. } => !changes.contains(&Change::Clear),
         }
@@ -175,6 +178,7 @@ impl Step {
         match self {
             Self::Command { arguments, .. } | Self::Probe(arguments) => arguments.iter().map(|it| it.len() + 8).sum(),
             Self::Unchanged(key, _) | Self::Export { key, .. } | Self::ExportPage { key, .. } => key.len(),
+            Self::Read(read) => read.bytes(),
             Self::ExportAll => 0,
             Self::Write { changes, .. } | Self::Stage { elements: changes, .. } => size_of_changes(changes),
             Self::Adopt { header, .. } => size_of_changes(std::slice::from_ref(header)),

@@ -56,6 +56,10 @@ impl Digest {
                 put(buffer, key);
             }
             Step::ExportAll => buffer.push(4),
+            Step::Read(read) => {
+                buffer.push(16);
+                read.identify(|part| put(buffer, part));
+            }
             Step::Write { changes, messages, needs_memory } => {
                 buffer.extend([5, u8::from(*needs_memory)]);
                 put_write(buffer, changes, messages);

@@ -15,6 +15,7 @@ use crate::commands::transaction::exec_call;
 use crate::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, arg_list};
 use crate::keyspace::{Amount, Keyspace, Ledger};
 
+mod algebra;
 mod lookahead;
 mod staging;
 
