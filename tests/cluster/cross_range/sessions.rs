@@ -1,6 +1,7 @@
-//! Permissions, messages and the cluster port.
+//! Permissions, messages, closed connections and the cluster port.
 
 use super::*;
+use crate::mesh::until;
 
 #[test]
 fn a_user_reaches_no_forbidden_database_or_key() {
@@ -101,4 +102,64 @@ fn the_cluster_port_refuses_other_slots_and_applies_nothing() {
         ("DBSIZE", "0"),
     ];
     expect(client, &exchanges);
+}
+
+/// Sends the commands in one write on a new connection, and closes it without reading.
+fn send_and_close(mesh: &Mesh, lines: &str) {
+    send(&mut connect(mesh, 0), lines).expect("the node reads");
+}
+
+#[test]
+fn the_commands_behind_any_barrier_run_after_the_client_has_closed() {
+    let mesh = three_nodes();
+    let client = &mut connect(&mesh, 1);
+    let barriers = [
+        "MULTI;SET a 1;SET b 1;EXEC",
+        "PING;EVAL \"return(redis.call('MSET','a',1,'b',1))\" 0",
+        "PING;MSETNX a 1 b 1;KEYS *;PUBLISH news 1",
+        "PING;SCRIPT LOAD \"return(1)\";CONFIG SET hz 20",
+        "BLPOP empty 0",
+    ];
+    for barrier in barriers {
+        (0..10).for_each(|_| send_and_close(&mesh, &format!("{barrier};LPUSH c x;{barrier};LPUSH c x")));
+        until(barrier, PATIENCE, || pipeline(client, "LLEN c") == "20");
+        expect(client, &[("DEL c", "1")]);
+    }
+}
+
+#[test]
+fn input_that_is_still_in_the_socket_runs_after_the_client_has_closed() {
+    let mesh = start(plan(1, 1));
+    let (client, mut leaving) = (&mut connect(&mesh, 0), connect(&mesh, 0));
+    expect(client, &[("CLIENT PAUSE 60000 WRITE", "OK")]);
+    // The node reads nothing more while the pause holds the first write.
+    send(&mut leaving, "PING;MSETNX a 1 b 1").expect("the node reads");
+    assert_eq!(receive(&mut leaving), "PONG");
+    send(&mut leaving, &["MSETNX a 1 b 1;INCR c"; 200].join(";")).expect("the socket has room");
+    drop(leaving);
+    expect(client, &[("CLIENT UNPAUSE", "OK")]);
+    until("all commands have run", PATIENCE, || pipeline(client, "GET c") == "200");
+}
+
+#[test]
+fn a_client_that_has_gone_pops_nothing_and_quit_or_a_protocol_error_ends_its_input() {
+    let mesh = start(plan(1, 1));
+    let client = &mut connect(&mesh, 0);
+    for rest in ["BLPOP c 0;RPUSH c x;BLPOP c 0", "QUIT;RPUSH c y", "*1;!;RPUSH c z"] {
+        send_and_close(&mesh, &format!("MULTI;INCR a;INCR b;EXEC;{rest}"));
+    }
+    until("the transactions have run", PATIENCE, || pipeline(client, "GET a") == "3");
+    let has_ended =
+        |list: String| ["blpop", "rpush", "exec", "quit"].iter().all(|it| !list.contains(&format!("cmd={it}")));
+    until("the sessions have ended", PATIENCE, || has_ended(pipeline(client, "CLIENT LIST")));
+    expect(client, &[("LRANGE c 0 -1", "[x]")]);
+}
+
+#[test]
+fn a_client_that_only_stops_sending_gets_a_reply_to_every_command() {
+    let mesh = start(plan(1, 1));
+    let client = &mut connect(&mesh, 0);
+    send(client, "BLPOP a 0;MSETNX a 1 b 1;GET b").expect("the node reads");
+    client.end().expect("the connection is open");
+    assert_eq!([(); 3].map(|()| receive(client)), ["UNBLOCKED", "1", "1"]);
 }

@@ -20,7 +20,7 @@ use keyval_settings::Settings;
 use keyval_types::{Database, NodeId, RangeId, Version};
 
 use super::reply_cache::is_cached;
-use super::{Later, Session};
+use super::{Later, Session, departure};
 use crate::actors::client::admin;
 use crate::actors::client::slot_map_delay::SlotMapDelay;
 use crate::actors::runtime::mailbox::deliver;
@@ -213,6 +213,9 @@ impl Session {
             && let Some(timeout) = self.blocking_timeout(command, &arguments)
             && !self.transaction.queues(spec)
         {
+            if self.has_departed() {
+                return self.reply(departure::unblocked());
+            }
             return self.on_blocking(spec, arguments, timeout, context);
         }
         match spec.work {

@@ -4,7 +4,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context as Task, Poll, ready};
 use std::time::Duration;
 
-use actix::{ActorContext, ActorFuture, Context};
+use actix::{ActorFuture, Context};
 use tokio::io::AsyncWrite;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
@@ -46,12 +46,15 @@ impl ActorFuture<Session> for Draining {
             }
         }
         let Some(writer) = &mut session.writer else { return Poll::Ready(()) };
-        let Ok(count) = ready!(Pin::new(writer).poll_write(task, &session.output)) else {
-            context.stop();
-            return Poll::Ready(());
+        let written = match session.output_lost {
+            true => None,
+            false => ready!(Pin::new(writer).poll_write(task, &session.output)).ok(),
         };
         self.0.as_mut().reset(Instant::now() + STUCK_AFTER);
-        session.wrote(count);
+        match written {
+            Some(count) => session.wrote(count),
+            None => session.lose_output(context),
+        }
         session.settle(context);
         if session.output.is_empty() {
             session.draining = false;

@@ -3,13 +3,14 @@
 //! The commands of one read are a batch (`pipeline`). Nothing more is read while replies of a batch are outstanding. The client's next
 //! commands wait in the socket's buffer, so a client that sends faster than the mesh answers is slowed down rather than refused.
 //! Replies are written as soon as they are known. A client that does not read them is disconnected by a limit and a deadline, and
-//! until then its input is buffered (`read_ahead`).
+//! until then its input is buffered (`read_ahead`). The commands of a client that has gone still run (`departure`).
 
 mod batch;
 mod blocking;
 mod bundles;
 mod census;
 mod control;
+mod departure;
 mod direct;
 mod direct_transaction;
 mod dispatch;
@@ -183,6 +184,8 @@ pub struct Session {
     closing: bool,
     /// The client has closed its side.
     input_closed: bool,
+    /// A write to the client has failed, so replies are dropped.
+    output_lost: bool,
     activity: ClientActivity,
 }
 
@@ -241,6 +244,7 @@ impl Session {
             stuck: false,
             closing: false,
             input_closed: false,
+            output_lost: false,
             activity: ClientActivity::default(),
         }
     }
@@ -394,14 +398,14 @@ impl Session {
 
     fn flush(&mut self, context: &mut Context<Self>) {
         while !self.output.is_empty() {
-            let Some(writer) = &mut self.writer else {
+            let Some(writer) = self.writer.as_mut().filter(|_| !self.output_lost) else {
                 self.output.clear();
                 return;
             };
             match writer.try_write(&self.output) {
                 Ok(count) => self.wrote(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return self.drain(context),
-                Err(_) => return context.stop(),
+                Err(_) => self.lose_output(context),
             }
         }
         // An idle connection keeps no buffer, and a large one is not reused.

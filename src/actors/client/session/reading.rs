@@ -64,12 +64,14 @@ impl ActorFuture<Session> for Reading {
             }
             if !session.accepts_commands() && session.writer.is_some() {
                 let watches = session.blocking.is_running() && !session.closing;
-                if (watches || session.reads_ahead()) && self.buffer_input(session, context, task) {
+                let reads = !session.input_closed && (watches || session.reads_ahead());
+                if reads && self.buffer_input(session, context, task) {
                     break;
                 }
                 return Poll::Pending;
             }
-            let ready = if session.read_ahead.is_empty() { ready!(self.0.poll_read_ready(task)) } else { Ok(()) };
+            let needs_socket = session.read_ahead.is_empty() && !session.input_closed;
+            let ready = if needs_socket { ready!(self.0.poll_read_ready(task)) } else { Ok(()) };
             if had_turn {
                 break;
             }
@@ -105,6 +107,9 @@ impl Reading {
         task: &mut Task<'_>,
     ) -> Poll<io::Result<ReadResult>> {
         let result_of = |is_whole| if is_whole { ReadResult::Commands } else { ReadResult::Bytes };
+        if session.input_closed && session.read_ahead.is_empty() {
+            return Poll::Ready(Ok(ReadResult::End));
+        }
         let is_discarding = session.writer.is_none();
         if is_discarding {
             session.input.clear();
@@ -126,8 +131,8 @@ impl Reading {
         read
     }
 
-    /// Reads a bounded amount of input into `read_ahead` without executing it, and returns whether there may be more. End of input
-    /// cancels a blocking command. Without one, it is handled later, after the buffered commands or when a write fails.
+    /// Reads a bounded amount of input into `read_ahead` without executing it, and returns whether the future must be polled again,
+    /// because there may be more input or a blocking command may have ended.
     fn buffer_input(&mut self, session: &mut Session, context: &mut Context<Session>, task: &mut Task<'_>) -> bool {
         let (mut buffer, mut reads, before) =
             (session.worker.borrow(BufferKind::Input, MAX_READ_BYTES), 0, session.read_ahead.held());
@@ -146,8 +151,10 @@ impl Reading {
         session.worker.give_back(BufferKind::Input, buffer);
         // At the limit the session stops reading, and could no longer notice that a blocked client has gone, so it closes.
         let is_over_limit = session.read_ahead.held() >= session.node.settings.client.query_limit;
-        if session.blocking.is_running() && (has_ended || is_over_limit) {
-            (session.closing, session.input_closed) = (true, has_ended);
+        if has_ended {
+            session.note_end_of_input(context);
+        } else if session.blocking.is_running() && is_over_limit {
+            session.closing = true;
             session.settle(context);
         }
         // The client is making real progress in sending, so extend its deadline, unless its unread replies exceed the limit.
@@ -157,7 +164,7 @@ impl Reading {
                 session.set_timeout(Some(STALL_TIMEOUT));
             }
         }
-        reads == MAX_READS_PER_TURN
+        has_ended || reads == MAX_READS_PER_TURN
     }
 
     /// Reads the client's next bytes: first from `read_ahead`, then from the socket.
