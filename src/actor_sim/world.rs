@@ -9,7 +9,7 @@ use bytes::Bytes;
 use keyval_machines::election::Published;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, Replica};
-use keyval_settings::{ArchiveMode, OnTerm, Settings};
+use keyval_settings::{AllSettings, ArchiveMode, OnTerm};
 use keyval_sim::clock::Time;
 use keyval_sim::network::{Host, between};
 use keyval_sim::world::RequestOutcome;
@@ -298,9 +298,9 @@ fn is_consistent(text: &[u8]) -> bool {
     serde_json::from_slice::<serde_json::Value>(text).is_ok_and(|it| it["well"] == serde_json::Value::Bool(true))
 }
 
-fn settings(plan: Plan, index: usize) -> Settings {
+fn settings(plan: Plan, index: usize) -> AllSettings {
     let at = |index: usize, port| SocketAddr::from((Ipv4Addr::new(127, 0, 1, index as u8 + 1), port));
-    let mut settings = Settings::default();
+    let mut settings = AllSettings::default();
     settings.archive.mode = ArchiveMode::Off;
     settings.node.name = format!("n{}", index + 1);
     settings.node.workers = Some(plan.workers);

@@ -47,3 +47,4 @@ pub(crate) mod supervisor;
 
 pub(crate) use preflight::check;
 pub use process::run;
+pub(crate) use process::run_with_all;

@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 
 use actix::System;
 use keyval_os::allocator;
-use keyval_settings::Settings;
+use keyval_settings::{AllSettings, Settings};
 use keyval_storage::journal::{self, Journal};
 
 use crate::actors::archive::directory;
@@ -23,8 +23,12 @@ use crate::actors::supervisor::{Listeners, Resources, Supervisor, own_drain};
 use crate::io::streams::Listener;
 use crate::io::{privacy, sockets};
 
-/// Runs a node until it is stopped or fails.
-pub fn run(mut settings: Settings) -> ExitCode {
+/// Runs a node until it is stopped or fails. A setting that has no field in [`Settings`] has its default.
+pub fn run(settings: Settings) -> ExitCode {
+    run_with_all(settings.into())
+}
+
+pub(crate) fn run_with_all(mut settings: AllSettings) -> ExitCode {
     privacy::create_files_privately();
     if let Some(exit_code) = stay_away_if_drained(&settings) {
         return exit_code;
@@ -71,7 +75,7 @@ fn stay_away_if_drained(settings: &Settings) -> Option<ExitCode> {
 
 /// Opens the node's ports and files. Ports come first, because one in use means that another node may be using the data directory.
 /// Each step here that can fail needs a read-only counterpart in `preflight::check`.
-fn open(mut settings: Settings) -> Result<Resources, String> {
+fn open(mut settings: AllSettings) -> Result<Resources, String> {
     settings.peer.listen = keyval_settings::peer_listen_address(&settings);
     let tls = Tls::open(&settings.tls).map_err(|error| error.to_string())?;
     let listeners = Listeners {

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::Args;
 use keyval_os::output::say;
 use keyval_os::parent;
-use keyval_settings::{LogFormat, Settings, Sources};
+use keyval_settings::{AllSettings, LogFormat, Sources};
 
 use super::log::{self, StartupLog};
 use crate::actors;
@@ -79,20 +79,20 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-fn start(arguments: &Arguments, settings: Settings) -> Result<ExitCode, String> {
+fn start(arguments: &Arguments, settings: AllSettings) -> Result<ExitCode, String> {
     if let Some(parent) = arguments.parent {
         parent::exit_with_parent(parent)?;
     }
     let filter = log::filter(&settings.log)?;
     log::install(settings.log.format, filter);
     if arguments.check {
-        actors::check(settings.clone())?;
+        actors::check(settings.released.clone())?;
         settings.entries().iter().for_each(|(key, value)| say(format_args!("{key} = {value:?}")));
         return Ok(ExitCode::SUCCESS);
     }
     #[cfg(feature = "planted")]
     keyval_faults::planted::plant(arguments.plant);
-    Ok(actors::run(settings))
+    Ok(actors::run_with_all(settings))
 }
 
 impl Arguments {
@@ -124,6 +124,7 @@ fn key_and_value(text: &str) -> Result<(String, String), String> {
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use keyval_settings::Settings;
 
     use super::*;
 

@@ -8,7 +8,7 @@ use keyval_messages::ownership::{GiveUp, Role};
 use keyval_types::SLOTS;
 
 use super::text::Text;
-use super::{Settings, SettingsError, address, keys};
+use super::{AllSettings, ScriptSettings, SettingsError, address, keys};
 
 /// More workers than this in one process bring no benefit.
 pub(super) const MAX_WORKERS: usize = 256;
@@ -29,17 +29,18 @@ pub const MIN_MEMORY: usize = 4 << 20;
 type Verdict = Result<(), SettingsError>;
 
 /// Checks every rule. `explicit` lists the keys that some source has set.
-pub(super) fn check(settings: &Settings, explicit: &[&str]) -> Verdict {
+pub(super) fn check(settings: &AllSettings, explicit: &[&str]) -> Verdict {
     check_times(settings)?;
     check_node(settings, explicit)?;
     check_mesh(settings)?;
     check_memory(settings)?;
     check_clients(settings)?;
+    check_scripts(settings)?;
     check_tls(settings)?;
     check_ports(settings)
 }
 
-fn check_tls(settings: &Settings) -> Verdict {
+fn check_tls(settings: &AllSettings) -> Verdict {
     let tls = &settings.tls;
     for (key, is_set) in [("tls.key", tls.key.is_some()), ("tls.ca", tls.ca.is_some())] {
         require(settings, !is_set || tls.cert.is_some(), &[key], || "TLS stays off unless tls.cert is set too".into())?;
@@ -49,7 +50,7 @@ fn check_tls(settings: &Settings) -> Verdict {
     })
 }
 
-fn check_times(settings: &Settings) -> Verdict {
+fn check_times(settings: &AllSettings) -> Verdict {
     let timeout = settings.times.failure_timeout;
     require(settings, (MIN_TIMEOUT..=MAX_TIMEOUT).contains(&timeout), &["failure_timeout"], || {
         "must be from 100ms to 60s: heartbeats are sent at a fifth of this interval, and three must fit into it even if one \
@@ -88,7 +89,7 @@ fn check_times(settings: &Settings) -> Verdict {
     })
 }
 
-fn check_node(settings: &Settings, explicit: &[&str]) -> Verdict {
+fn check_node(settings: &AllSettings, explicit: &[&str]) -> Verdict {
     let node = &settings.node;
     let witness = node.role == Role::Witness;
     require(
@@ -114,7 +115,7 @@ fn check_node(settings: &Settings, explicit: &[&str]) -> Verdict {
     require(settings, node.grace <= Duration::from_secs(3600), &["node.grace"], || "must be at most 1h".into())
 }
 
-fn check_mesh(settings: &Settings) -> Verdict {
+fn check_mesh(settings: &AllSettings) -> Verdict {
     let ranges = settings.mesh.ranges;
     require(settings, ranges.is_power_of_two() && (16..=SLOTS).contains(&ranges), &["mesh.ranges"], || {
         format!("must be a power of two from 16 to {SLOTS}")
@@ -139,14 +140,14 @@ fn check_mesh(settings: &Settings) -> Verdict {
     })
 }
 
-fn check_memory(settings: &Settings) -> Verdict {
+fn check_memory(settings: &AllSettings) -> Verdict {
     let max = settings.memory.max;
     require(settings, max == 0 || max >= MIN_MEMORY, &["memory.max"], || {
         "must be at least 4MiB, or 0 for no limit".into()
     })
 }
 
-fn check_clients(settings: &Settings) -> Verdict {
+fn check_clients(settings: &AllSettings) -> Verdict {
     let client = &settings.client;
     require(settings, client.park <= MAX_PARK, &["client.park"], || "must be at most 60s".into())?;
     require(settings, client.max_clients > 0, &["client.max_clients"], || "must be at least 1".into())?;
@@ -155,7 +156,16 @@ fn check_clients(settings: &Settings) -> Verdict {
     require(settings, client.output_limit >= 1 << 20, &["client.output_limit"], || "must be at least 1MiB".into())
 }
 
-fn check_ports(settings: &Settings) -> Verdict {
+fn check_scripts(settings: &AllSettings) -> Verdict {
+    let scripts = settings.scripts;
+    let is_measurable = scripts.time_limit.is_none_or(|limit| limit >= Duration::from_millis(1));
+    require(settings, is_measurable, &["scripts.time_limit"], || "must be at least 1ms, or 0 for no limit".into())?;
+    require(settings, scripts.memory_limit >= ScriptSettings::MIN_MEMORY, &["scripts.memory_limit"], || {
+        "must be at least 16MiB".into()
+    })
+}
+
+fn check_ports(settings: &AllSettings) -> Verdict {
     let doors: [(&str, &str, SocketAddr, &str); 4] = [
         ("client.listen", "client.announce", settings.client.listen, &settings.client.announce),
         ("cluster.listen", "cluster.announce", settings.cluster.listen, &settings.cluster.announce),
@@ -188,7 +198,7 @@ pub(super) fn is_name(name: &str) -> bool {
     !name.is_empty() && name.chars().count() <= MAX_NAME_LENGTH && name.chars().all(fits)
 }
 
-fn require(settings: &Settings, holds: bool, names: &[&str], why: impl FnOnce() -> String) -> Verdict {
+fn require(settings: &AllSettings, holds: bool, names: &[&str], why: impl FnOnce() -> String) -> Verdict {
     if holds {
         return Ok(());
     }

@@ -2,8 +2,8 @@
 
 use super::log_level::LogLevel;
 use super::sentinel::ServiceNames;
-use super::text::{self, Bytes, Drift, Text};
-use super::{Settings, redis_conf};
+use super::text::{self, Bytes, Drift, Text, TimeLimit};
+use super::{AllSettings, redis_conf};
 
 /// A setting key.
 pub struct Key {
@@ -16,9 +16,9 @@ pub struct Key {
     /// Whether it holds a list.
     pub list: bool,
     /// Parses a value and stores it in the settings. The error describes what was expected.
-    pub(super) read: fn(&mut Settings, &str) -> Result<(), String>,
+    pub(super) read: fn(&mut AllSettings, &str) -> Result<(), String>,
     /// The value as it could be written in a file.
-    pub(super) show: fn(&Settings) -> String,
+    pub(super) show: fn(&AllSettings) -> String,
 }
 
 /// Whether a setting applies to one node or to the whole mesh.
@@ -84,6 +84,7 @@ keys! {
     Node "client.query_limit" client.query_limit as Bytes,
     Node "client.memory_limit" client.memory_limit as Bytes,
     Node "client.idle_timeout" client.idle_timeout,
+    Node "client.multi_key" client_multi_key,
     Node "acl.file" acl.file,
     Node "acl.protect_monitoring" acl.protect_monitoring,
     Node "sentinel.names" sentinel.names as ServiceNames,
@@ -116,6 +117,8 @@ keys! {
     Mesh "databases.pin_zero" databases.pin_zero,
     Node "memory.max" memory.max as Bytes,
     Node "memory.policy" memory.policy,
+    Node "scripts.time_limit" scripts.time_limit as TimeLimit,
+    Node "scripts.memory_limit" scripts.memory_limit as Bytes,
     Node "archive.mode" archive.mode,
     Node "archive.url" archive.url,
     Node "archive.url_file" archive.url_file,
@@ -145,12 +148,12 @@ pub fn keys() -> &'static [Key] {
 /// Checks one value of a known key.
 pub fn check_value(name: &str, value: &str) -> Result<(), String> {
     let key = KEYS.iter().find(|key| key.name == name).expect("a key of the table");
-    (key.read)(&mut Settings::default(), value)
+    (key.read)(&mut AllSettings::default(), value)
 }
 
 /// A value of a mesh-wide setting in the lower case that a running mesh expects. An invalid value is left for the mesh to refuse.
 pub fn normalize(name: &str, value: &str) -> String {
-    let is_valid = KEYS.iter().any(|key| key.name == name && (key.read)(&mut Settings::default(), value).is_ok());
+    let is_valid = KEYS.iter().any(|key| key.name == name && (key.read)(&mut AllSettings::default(), value).is_ok());
     if is_valid { text::clean(value).to_lowercase() } else { value.to_owned() }
 }
 

@@ -1,6 +1,9 @@
 //! Tests of the precedence of sources and of the error messages.
 
 use std::io::Write;
+use std::time::Duration;
+
+use keyval_messages::ownership::GiveUp;
 
 use super::*;
 
@@ -18,17 +21,18 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-fn load(text: &str, environment: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Settings, SettingsError> {
+fn load(text: &str, environment: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<AllSettings, SettingsError> {
     let file = file(text);
-    Settings::load(&Sources {
-        file: Some(file.path().to_owned()),
-        environment: Some(pairs(environment)),
-        flags: pairs(flags),
-    })
+    let sources =
+        Sources { file: Some(file.path().to_owned()), environment: Some(pairs(environment)), flags: pairs(flags) };
+    load_with_warnings(&sources, &mut Vec::new())
 }
 
-fn with(flags: &[(&str, &str)]) -> Result<Settings, SettingsError> {
-    Settings::load(&Sources { environment: Some(Vec::new()), flags: pairs(flags), ..Sources::default() })
+fn with(flags: &[(&str, &str)]) -> Result<AllSettings, SettingsError> {
+    load_with_warnings(
+        &Sources { environment: Some(Vec::new()), flags: pairs(flags), ..Sources::default() },
+        &mut Vec::new(),
+    )
 }
 
 /// The error message for these settings, which must be one line that names the keys.
@@ -43,8 +47,8 @@ fn error_message(flags: &[(&str, &str)]) -> String {
 
 #[test]
 fn default_toml_matches_the_built_in_defaults() {
-    assert_eq!(load(DEFAULTS, &[], &[]), Ok(Settings::default()));
-    assert_eq!(load("", &[], &[]), Ok(Settings::default()));
+    assert_eq!(load(DEFAULTS, &[], &[]), Ok(AllSettings::default()));
+    assert_eq!(load("", &[], &[]), Ok(AllSettings::default()));
 }
 
 #[test]
@@ -67,9 +71,9 @@ fn default_toml_explains_every_key() {
 
 #[test]
 fn shown_values_can_be_parsed_again() {
-    let settings = Settings::default();
+    let settings = AllSettings::default();
     for key in keys() {
-        let mut again = Settings::default();
+        let mut again = AllSettings::default();
         (key.read)(&mut again, &(key.show)(&settings)).unwrap_or_else(|why| panic!("{}: {why}", key.name));
         assert_eq!(again, settings, "{}", key.name);
     }
@@ -178,6 +182,8 @@ fn inconsistent_sets_are_refused_by_name() {
         (&[("node.name", "two words")], "letters"),
         (&[("election.voters", "0")], "1 to 15"),
         (&[("node.workers", "0")], "auto"),
+        (&[("scripts.memory_limit", "1MiB")], "at least 16MiB"),
+        (&[("scripts.time_limit", "1us")], "at least 1ms"),
     ] {
         let line = error_message(flags);
         assert!(line.contains(why), "{line}");
@@ -211,7 +217,7 @@ fn a_witness_has_weight_zero() {
 
 #[test]
 fn an_unresponsive_replica_is_given_up_only_at_replication_factor_1() {
-    let settings = Settings::default().mesh_settings();
+    let settings = AllSettings::default().mesh_settings();
     assert_eq!((settings.factor, settings.give_up_after()), (2, None));
     let alone = with(&[("replication.factor", "1")]).unwrap();
     assert_eq!(alone.mesh_settings().give_up_after(), Some(alone.timing().sole_lease()));
@@ -226,8 +232,20 @@ fn mesh_settings_are_reported_as_they_were_set() {
     assert!(told.contains(&("replication.factor", "3".into())) && !told.iter().any(|(key, _)| *key == "node.name"));
     // A joining node is warned only about differing values that it has set explicitly.
     let later = with(&[("replication.factor", "2"), ("replication.min_copies", "2")]).unwrap();
-    let usual = Settings::default();
+    let usual = AllSettings::default();
     let overruled = later.overridden_by_mesh(&founder.mesh_settings());
     assert_eq!(overruled, [("replication.min_copies", "2".to_owned(), usual.replication.min_copies.to_string())]);
     assert_eq!(usual.overridden_by_mesh(&founder.mesh_settings()), []);
+}
+
+#[test]
+fn settings_outside_the_released_types_come_from_every_source() {
+    let environment = [("KEYVAL__CLIENT__MULTI_KEY", "split")];
+    let settings = load("[scripts]\ntime_limit = 0", &environment, &[("scripts.memory_limit", "1GiB")]).unwrap();
+    assert_eq!(settings.scripts, ScriptSettings { time_limit: None, memory_limit: 1 << 30 });
+    assert_eq!((settings.client_multi_key, &settings.released), (MultiKey::Split, &Settings::default()));
+    assert!(settings.entries().contains(&("scripts.time_limit", "0s".into())));
+    for none in ["0s", "never"] {
+        assert_eq!(with(&[("scripts.time_limit", none)]).unwrap().scripts.time_limit, None);
+    }
 }

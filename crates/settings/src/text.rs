@@ -7,7 +7,7 @@ use std::time::Duration;
 use keyval_messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
 use keyval_types::Eviction;
 
-use super::{ArchiveMode, LogFormat, OnTerm, Secret, TlsMode, units};
+use super::{ArchiveMode, LogFormat, MultiKey, OnTerm, Secret, TlsMode, units};
 
 /// The default port for addresses in `mesh.join`.
 const PEER_PORT: u16 = 16234;
@@ -172,6 +172,34 @@ impl Text for Option<Duration> {
     }
 }
 
+/// A duration, or none for zero and for `never`.
+pub(super) struct TimeLimit(Option<Duration>);
+
+impl Text for TimeLimit {
+    fn read(text: &str) -> Result<Self, String> {
+        if clean(text) == "0" {
+            return Ok(Self(None));
+        }
+        Ok(Self(Option::<Duration>::read(text)?.filter(|limit| !limit.is_zero())))
+    }
+
+    fn show(&self) -> String {
+        self.0.unwrap_or_default().show()
+    }
+}
+
+impl From<Option<Duration>> for TimeLimit {
+    fn from(limit: Option<Duration>) -> Self {
+        Self(limit)
+    }
+}
+
+impl From<TimeLimit> for Option<Duration> {
+    fn from(limit: TimeLimit) -> Self {
+        limit.0
+    }
+}
+
 impl Text for GiveUp {
     fn read(text: &str) -> Result<Self, String> {
         if is_same_name(text, "auto") {
@@ -215,6 +243,7 @@ words!(ReplicationMode: "value" => Self::Value, "command" => Self::Command);
 words!(OnTotalLoss: "recover" => Self::Recover, "wait" => Self::Wait);
 words!(ArchiveMode: "off" => Self::Off, "behind" => Self::Behind, "through" => Self::Through);
 words!(TlsMode: "required" => Self::Required, "optional" => Self::Optional);
+words!(MultiKey: "atomic" => Self::Atomic, "split" => Self::Split);
 words!(LogFormat: "text" => Self::Text, "plain" => Self::Plain, "json" => Self::Json);
 
 impl Text for Eviction {

@@ -15,7 +15,7 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_machines::{election, founding};
 use keyval_messages::ownership::Role;
 use keyval_messages::peer::PeerKey;
-use keyval_settings::Settings;
+use keyval_settings::AllSettings;
 use keyval_storage::archive::Archive;
 use keyval_storage::journal::Journal;
 use keyval_types::MeshId;
@@ -36,7 +36,7 @@ pub const WITNESS_CANNOT_FOUND: &str =
 
 /// Everything that is opened before the first actor starts.
 pub struct Resources {
-    pub settings: Settings,
+    pub settings: AllSettings,
     pub environment: Environment,
     pub journal: Journal,
     pub archive: Option<Arc<dyn Archive>>,

@@ -1,17 +1,17 @@
 //! Combines a node's own settings with the parameters of `CONFIG SET`.
 
 use keyval_messages::config::RuntimeConfig;
-use keyval_settings::Settings;
+use keyval_settings::AllSettings;
 
 use super::Node;
 
 impl Node {
     /// This node's settings, with the values of `CONFIG SET` in place of its own.
-    pub fn effective_settings(&self) -> Settings {
+    pub fn effective_settings(&self) -> AllSettings {
         self.observed().map_or_else(|| self.settings.clone(), |it| self.settings_with(&it.dictionary.config))
     }
 
-    fn settings_with(&self, config: &RuntimeConfig) -> Settings {
+    fn settings_with(&self, config: &RuntimeConfig) -> AllSettings {
         let mut settings = self.settings.clone();
         let max_memory = config.max_memory.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         settings.memory.max = max_memory.unwrap_or(settings.memory.max);

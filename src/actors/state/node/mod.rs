@@ -18,7 +18,7 @@ use keyval_commands::view::Identity;
 use keyval_machines::election;
 use keyval_machines::event_log::EventLog;
 use keyval_messages::ownership::NodeDescriptor;
-use keyval_settings::Settings;
+use keyval_settings::AllSettings;
 use keyval_types::{Instant, Now};
 use tokio::sync::Notify;
 
@@ -52,7 +52,7 @@ use mesh::MeshView;
 use peer_keys::PeerKeys;
 
 pub struct Node {
-    pub settings: Settings,
+    pub settings: AllSettings,
     pub environment: Environment,
     /// This node as it presents itself to peers.
     pub me: NodeDescriptor,
@@ -97,7 +97,7 @@ pub struct Node {
 
 impl Node {
     pub fn new(
-        settings: Settings,
+        settings: AllSettings,
         environment: Environment,
         tls: Option<Arc<Tls>>,
         me: NodeDescriptor,
@@ -225,7 +225,7 @@ impl Node {
     }
 }
 
-fn identity(settings: &Settings, me: &NodeDescriptor) -> Identity {
+fn identity(settings: &AllSettings, me: &NodeDescriptor) -> Identity {
     Identity {
         node: me.id,
         incarnation: me.incarnation,

@@ -1,0 +1,80 @@
+//! All settings of a node, including those that came after release 0.2.0.
+
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+
+use crate::{Key, Settings, keys};
+
+/// The released [`Settings`], whose shape is fixed, and all later ones. It dereferences to the former, so that code reads any setting
+/// as `settings.section.key`. The `keyval` crate does not export this type.
+///
+/// A new setting needs a field and a default here, a line in the table of `keys`, and a paragraph in config/default.toml. Its bounds go
+/// into `check`. A new section is a struct, and a new key of a released section is a field named `section_key`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct AllSettings {
+    /// The settings of release 0.2.0.
+    pub released: Settings,
+    /// `client.multi_key`.
+    pub client_multi_key: MultiKey,
+    /// `[scripts]`.
+    pub scripts: ScriptSettings,
+}
+
+impl AllSettings {
+    /// Every key with its value, as it could be written in a file; secrets are hidden.
+    pub fn entries(&self) -> Vec<(&'static str, String)> {
+        let shown = |key: &Key| if key.secret { "(hidden)".to_owned() } else { (key.show)(self) };
+        keys().iter().map(|key| (key.name, shown(key))).collect()
+    }
+}
+
+impl From<Settings> for AllSettings {
+    fn from(released: Settings) -> Self {
+        Self { released, ..Self::default() }
+    }
+}
+
+impl Deref for AllSettings {
+    type Target = Settings;
+
+    #[inline]
+    fn deref(&self) -> &Settings {
+        &self.released
+    }
+}
+
+impl DerefMut for AllSettings {
+    fn deref_mut(&mut self) -> &mut Settings {
+        &mut self.released
+    }
+}
+
+/// How the client port runs `MGET`, `MSET`, `DEL` and their like when the keys lie in several ranges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum MultiKey {
+    /// As one atomic operation.
+    #[default]
+    Atomic,
+    /// As an independent command for each range.
+    Split,
+}
+
+/// `[scripts]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScriptSettings {
+    /// None: no limit. Never zero.
+    pub time_limit: Option<Duration>,
+    /// In bytes.
+    pub memory_limit: usize,
+}
+
+impl ScriptSettings {
+    /// The lowest `memory_limit`, which is what a script may use on a worker.
+    pub const MIN_MEMORY: usize = 16 << 20;
+}
+
+impl Default for ScriptSettings {
+    fn default() -> Self {
+        Self { time_limit: Some(Duration::from_secs(5)), memory_limit: 256 << 20 }
+    }
+}
