@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::config::ConfigChange;
-use keyval_messages::statistics::Config;
 use keyval_types::FeatureLevel;
 
 use super::action::{CommandOutcome, ServerAction};
@@ -101,6 +100,7 @@ fn set(view: &View, pairs: &[Bytes]) -> Result<CommandOutcome, Reply> {
     let mut seen = BTreeSet::new();
     let find = |pair: &[Bytes]| find(view, &pair[0], &mut seen);
     let found: Vec<(String, &Parameter)> = pairs.chunks(2).map(find).collect::<Result<_, _>>()?;
+    let level = found.iter().map(|(_, parameter)| parameter.level()).fold(FeatureLevel::TRANSACTIONS, Ord::max);
     let mut changes: Vec<ConfigChange> = Vec::new();
     for ((name, parameter), pair) in found.into_iter().zip(pairs.chunks(2)) {
         changes.extend(parameter.change(view, &pair[1]).map_err(|why| failed(&name, &why))?);
@@ -108,9 +108,6 @@ fn set(view: &View, pairs: &[Bytes]) -> Result<CommandOutcome, Reply> {
     if changes.is_empty() {
         return Ok(Reply::ok().into());
     }
-    let is_statistic =
-        |change: &_| matches!(change, ConfigChange::Remember { name, .. } if Config::has_parameter(name));
-    let level = if changes.iter().any(is_statistic) { FeatureLevel::OBSERVABILITY } else { FeatureLevel::TRANSACTIONS };
     require_feature_level(view, "config|set", level)?;
     Ok(ServerAction::Configure(changes).then(Reply::ok()))
 }

@@ -36,13 +36,18 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    /// Executes the command, or only checks that it is allowed.
-    pub fn serve(&self, host: &mut dyn Host, meter: &Meter, executes: bool) -> Result<()> {
+    /// Executes the command, or only checks that it is allowed. With None it pauses instead, which may happen while a command is
+    /// being stored or its reply is waiting, and so touches neither.
+    pub fn serve(&self, host: &mut dyn Host, meter: &Meter, executes: Option<bool>) -> Result<()> {
+        let Some(executes) = executes else {
+            host.pause().map_err(|reason| meter.stop(reason))?;
+            meter.begin_slice();
+            return Ok(());
+        };
         let (bytes, ends) = (self.bytes.borrow(), self.ends.borrow());
         let starts = std::iter::once(&0).chain(ends.iter());
         let args: SmallVec<[&[u8]; 8]> = starts.zip(ends.iter()).map(|(start, end)| &bytes[*start..*end]).collect();
         let reply = match executes {
-            _ if args.is_empty() => host.pause().map(|()| Reply::Null),
             true => host.call(&args),
             false => Ok(host.is_allowed(&args).map_or(Reply::Null, Reply::Boolean)),
         };
@@ -51,13 +56,6 @@ impl Exchange {
             meter.begin_slice();
         }
         Ok(())
-    }
-
-    /// Gives control to the host, as a command without arguments. A library that is being loaded has no host.
-    pub fn pause(&self) -> Result<()> {
-        let Some(host) = self.host.borrow().clone() else { return Ok(()) };
-        self.ends.borrow_mut().clear();
-        host.call(true)
     }
 
     fn send(&self, call: &Call<'_>, executes: bool) -> Result<Reply> {

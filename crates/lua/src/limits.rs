@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use mlua::Function;
+
 /// The clock and the kill flag are checked after this many steps. One instruction may copy megabytes, so the number is small.
 pub(crate) const STEPS_PER_CHECK: u32 = 200;
 
@@ -34,7 +36,7 @@ pub struct Limits {
 /// The part of a run between two moments at which its host has control.
 #[derive(Clone, Copy, Debug)]
 pub struct Slice {
-    /// The run calls [`Host::pause`](crate::Host::pause) at the first instruction after this many steps without a command.
+    /// The run calls [`Host::pause`](crate::Host::pause) after this many steps without a command, also inside a library function.
     pub steps: u64,
     /// The run stops if a slice takes longer.
     pub time: Duration,
@@ -67,6 +69,8 @@ pub(crate) struct Meter {
     callers: Cell<usize>,
     held: Cell<usize>,
     stop: Cell<Option<Stop>>,
+    /// Gives control to the host when it is called without arguments. A library that is being loaded has no host.
+    pub pause: RefCell<Option<Function>>,
 }
 
 impl Meter {
@@ -79,6 +83,7 @@ impl Meter {
             callers: Cell::new(0),
             held: Cell::new(0),
             stop: Cell::new(None),
+            pause: RefCell::new(None),
         }
     }
 
@@ -94,12 +99,12 @@ impl Meter {
     pub fn begin_slice(&self) {
         let mut limits = self.limits.borrow_mut();
         let Some(slice) = limits.slice.filter(|_| self.stop.get().is_none()) else { return };
-        limits.deadline = limits.deadline.map(|(clock, _)| (clock, clock() + slice.time));
+        limits.deadline = limits.deadline.map(|(clock, _)| (clock, clock().saturating_add(slice.time)));
         self.steps.set(0);
         self.next_check.set(STEPS_PER_CHECK.into());
     }
 
-    pub fn has_ended_slice(&self) -> bool {
+    fn has_ended_slice(&self) -> bool {
         self.limits.borrow().slice.is_some_and(|slice| self.steps.get() >= slice.steps)
     }
 
@@ -164,6 +169,12 @@ impl Meter {
     }
 
     fn check(&self) -> mlua::Result<()> {
+        self.check_limits()?;
+        let pause = self.has_ended_slice().then(|| self.pause.borrow().clone()).flatten();
+        pause.map_or(Ok(()), |pause| pause.call(()))
+    }
+
+    fn check_limits(&self) -> mlua::Result<()> {
         let limits = self.limits.borrow();
         let is_killed = limits.kill.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed));
         let is_late = self.steps.get() > limits.steps || limits.deadline.is_some_and(|(clock, end)| clock() >= end);

@@ -230,3 +230,68 @@ fn a_library_that_one_vm_checked_runs_on_another() {
     let endless = vm().check_library(b"#!lua name=lib\nwhile true do end", &LIMITS);
     assert_eq!(endless, Err(Error::Stopped(Stop::Time)));
 }
+
+/// Stops the run at a command named `stop`, and counts the pauses.
+#[derive(Default)]
+struct Impatient {
+    pauses: usize,
+}
+
+impl Host for Impatient {
+    fn call(&mut self, args: &[&[u8]]) -> Result<Reply, Stop> {
+        if args[0] == b"stop" { Err(Stop::Host) } else { Ok(Reply::Integer(args.concat().len() as i64)) }
+    }
+
+    fn pause(&mut self) -> Result<(), Stop> {
+        self.pauses += 1;
+        Ok(())
+    }
+
+    fn is_allowed(&self, _: &[&[u8]]) -> Option<bool> {
+        None
+    }
+}
+
+impl Impatient {
+    fn run(&mut self, vm: &mut Vm, program: Program<'_>, command: &str) -> Result<Reply, Error> {
+        let slice = Some(Slice { steps: 10_000, time: Duration::MAX });
+        let limits = &Limits { slice, ..LIMITS };
+        vm.run(&Invocation { program, keys: &[], arguments: &[command.as_bytes()], seed: 1, limits }, self)
+    }
+}
+
+#[test]
+fn a_script_that_its_host_has_stopped_stays_compiled() {
+    let (mut vm, mut host, source) = (vm(), Impatient::default(), b"return redis.call(ARGV[1])");
+    let sha = Sha::of(source);
+    assert_eq!(host.run(&mut vm, Program::Script { sha, source }, "stop"), Err(Error::Stopped(Stop::Host)));
+    assert_eq!(host.run(&mut vm, Program::Script { sha, source: b"not Lua" }, "get"), Ok(Reply::Integer(3)));
+}
+
+#[test]
+fn a_library_whose_function_was_stopped_stays_compiled_and_gets_new_variables() {
+    let source = b"#!lua name=l\nlocal n = 0 redis.register_function('f', function(_, a) n = n + 1 redis.call(a[1]) return n end)";
+    let (mut vm, mut host) = (vm(), Impatient::default());
+    let mut library = vm.check_library(source, &LIMITS).expect("it is valid");
+    let stopped = host.run(&mut vm, Program::Function { library: &library, name: "f" }, "stop");
+    assert_eq!(stopped, Err(Error::Stopped(Stop::Host)));
+    library.source = "not Lua".into();
+    for count in [1, 2] {
+        let program = Program::Function { library: &library, name: "f" };
+        assert_eq!(host.run(&mut vm, program, "get"), Ok(Reply::Integer(count)));
+    }
+}
+
+#[test]
+fn a_library_function_and_the_conversion_of_a_reply_pause_at_the_end_of_each_slice() {
+    let table = "local t, s = {}, ('x'):rep(160) for i = 1, 15000 do t[i] = s end";
+    let pauses = |end: &str| {
+        let (mut host, source) = (Impatient::default(), format!("{table} {end}"));
+        let program = Program::Script { sha: Sha::of(source.as_bytes()), source: source.as_bytes() };
+        assert!(host.run(&mut vm(), program, "").is_ok(), "{end}");
+        host.pauses
+    };
+    for end in ["return t", "return #cjson.encode(t)", "assert(redis.call(unpack(t, 1, 7000)) == 7000 * 160)"] {
+        assert!(pauses(end) >= pauses("") + 5, "{end}");
+    }
+}

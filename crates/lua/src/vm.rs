@@ -70,7 +70,13 @@ pub struct Vm {
     /// Registry keys, because `mlua` can hold only 8,000 direct references.
     scripts: BTreeMap<Sha, RegistryKey>,
     /// By the SHA-1 of their source.
-    libraries: BTreeMap<String, Registered>,
+    libraries: BTreeMap<String, CompiledLibrary>,
+}
+
+struct CompiledLibrary {
+    top_level: RegistryKey,
+    /// What the last run of the top level has registered. None if it must run before the next call.
+    registered: Option<Registered>,
 }
 
 impl From<mlua::Error> for Error {
@@ -104,9 +110,6 @@ impl Vm {
         let hooked = state.clone();
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(STEPS_PER_CHECK), move |_, _| {
             hooked.meter.charge(STEPS_PER_CHECK as usize)?;
-            if hooked.meter.has_ended_slice() {
-                hooked.exchange.pause()?;
-            }
             Ok(VmState::Continue)
         })?;
         Ok(Self {
@@ -126,18 +129,20 @@ impl Vm {
     /// # Errors
     /// When it does not compile, raises an error or is stopped.
     pub fn run(&mut self, invocation: &Invocation<'_>, host: &mut dyn Host) -> Result<Reply, Error> {
-        self.within(invocation.limits, |vm| {
+        let result = self.within(invocation.limits, |vm| {
             let (runner, code) = match invocation.program {
                 Program::Script { sha, source } => (vm.run_script.clone(), vm.script(sha, source)?),
                 Program::Function { library, name } => (vm.run_function.clone(), vm.function(library, name)?),
             };
-            let result = vm.call(&runner, code, invocation, host)?;
-            let value = vm.outcome(result, |text, frame| match frame {
-                Some((chunk, line)) => format!("{text} script: on @{chunk}:{line}."),
-                None => text,
-            })?;
-            Ok(vm.without_memory_limit(|| convert::to_reply(&vm.state, &value))?)
-        })
+            vm.call(&runner, code, invocation, host)?
+        });
+        // A stopped function may have left the variables of its library half updated.
+        if let (Err(Error::Stopped(_)), Program::Function { library, .. }) = (&result, invocation.program)
+            && let Some(compiled) = self.libraries.get_mut(&library.sha)
+        {
+            compiled.registered = None;
+        }
+        result
     }
 
     /// Compiles a script without running it.
@@ -155,7 +160,7 @@ impl Vm {
     /// When it is invalid, registers no function or is stopped.
     pub fn check_library(&mut self, source: &[u8], limits: &Limits) -> Result<Library, Error> {
         let name = header::library_name(source)?;
-        let registered = self.within(limits, |vm| vm.load_library(source))?;
+        let registered = self.within(limits, |vm| vm.load_library(vm.compile_library(source)?))?;
         let functions = registered.functions.into_iter().map(|(key, (function, _))| (key, function)).collect();
         Ok(Library { name, sha: Sha::of(source).as_str().into(), source: Bytes::copy_from_slice(source), functions })
     }
@@ -163,11 +168,13 @@ impl Vm {
     /// Does `work` under limits, and bounds what the state keeps afterwards.
     fn within<T>(&mut self, limits: &Limits, work: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
         self.state.meter.start(limits);
+        self.state.failure.take();
         self.lua.set_memory_limit(self.lua.used_memory().saturating_add(limits.memory))?;
         let result = work(self);
         let result = self.state.meter.stopped().map_or(result, |reason| Err(Error::Stopped(reason)));
-        // A stopped function may have left the variables of its library half updated.
-        if matches!(result, Err(Error::Stopped(_))) || self.lua.used_memory() > MAX_IDLE_BYTES && !self.shrink() {
+        // A run that has met a limit may leave a huge stack or heap behind. A host stops runs as a matter of course.
+        let has_met_limit = matches!(result, Err(Error::Stopped(reason)) if reason != Stop::Host);
+        if has_met_limit || self.lua.used_memory() > MAX_IDLE_BYTES && !self.shrink() {
             *self = Self::new(self.state.format_double);
         }
         result
@@ -185,7 +192,7 @@ impl Vm {
         code: Function,
         invocation: &Invocation<'_>,
         host: &mut dyn Host,
-    ) -> mlua::Result<(bool, Value)> {
+    ) -> mlua::Result<Result<Reply, Error>> {
         let state = &*self.state;
         state.resp3.set(false);
         state.random.set(invocation.seed);
@@ -197,11 +204,22 @@ impl Vm {
                 let serve = scope.create_function_mut(|_, executes| state.exchange.serve(host, &state.meter, executes));
                 Ok((serve?, self.strings(invocation.keys)?, self.strings(invocation.arguments)?))
             })?;
+            state.meter.pause.replace(Some(serve.clone()));
             state.exchange.host.replace(Some(serve));
-            let result = runner.call((code, keys, arguments));
+            let result = runner.call((code, keys, arguments)).map(|returned| self.reply(returned));
             state.exchange.host.take();
+            state.meter.pause.take();
             result
         })
+    }
+
+    /// Converts what an entry point returned. That may take several slices, so the host must still be at hand.
+    fn reply(&self, returned: (bool, Value)) -> Result<Reply, Error> {
+        let value = self.outcome(returned, |text, frame| match frame {
+            Some((chunk, line)) => format!("{text} script: on @{chunk}:{line}."),
+            None => text,
+        })?;
+        Ok(self.without_memory_limit(|| convert::to_reply(&self.state, &value))?)
     }
 
     /// Does work that runs no Lua code and whose allocations are bounded otherwise. Under a memory limit, `mlua` wraps each operation
@@ -254,17 +272,25 @@ impl Vm {
             if self.libraries.len() >= MAX_COMPILED {
                 self.libraries.clear();
             }
-            self.libraries.insert(library.sha.clone(), self.load_library(&library.source)?);
+            let top_level = self.lua.create_registry_value(self.compile_library(&library.source)?)?;
+            self.libraries.insert(library.sha.clone(), CompiledLibrary { top_level, registered: None });
         }
-        let function = self.libraries[&library.sha].functions.get(name);
+        if let CompiledLibrary { top_level, registered: None } = &self.libraries[&library.sha] {
+            let registered = self.load_library(self.lua.registry_value(top_level)?)?;
+            self.libraries.get_mut(&library.sha).expect("it is compiled").registered = Some(registered);
+        }
+        let function = self.libraries[&library.sha].registered.as_ref().and_then(|it| it.functions.get(name));
         let (_, key) = function.ok_or_else(|| Error::failed("Function not found"))?;
         Ok(self.lua.registry_value(key)?)
     }
 
-    fn load_library(&self, source: &[u8]) -> Result<Registered, Error> {
-        let library = self.compile(source, "@user_function", "Error compiling function")?;
+    fn compile_library(&self, source: &[u8]) -> Result<Function, Error> {
+        self.compile(source, "@user_function", "Error compiling function")
+    }
+
+    fn load_library(&self, top_level: Function) -> Result<Registered, Error> {
         self.state.registered.replace(Some(Registered::default()));
-        let result = self.run_library.call(library);
+        let result = self.run_library.call(top_level);
         let mut registered = self.state.registered.take().unwrap_or_default();
         self.outcome(result?, |text, _| format!("ERR Error registering functions: {text}"))?;
         match registered.refusal.take() {

@@ -27,6 +27,7 @@ pub mod ownership;
 pub mod placement;
 pub mod preview;
 pub mod router;
+pub mod scripts;
 pub mod store;
 
 /// The fast path, on which a client session executes commands directly on its worker's store, bypassing the router.

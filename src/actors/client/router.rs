@@ -11,7 +11,6 @@ use std::sync::Arc;
 use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
 use bytes::Bytes;
 use keyval_commands::blocking::WaiterId;
-use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_machines::coordinator::{self, Coordinator};
 use keyval_machines::router::{self, Effect, Input};
 use keyval_machines::{heartbeat, ownership};
@@ -128,14 +127,14 @@ impl Router {
         let config =
             router::Config { me: node.me.id, incarnation: node.me.incarnation, park: node.settings.client.park };
         let confinement = node.scripts.confinement.clone();
-        let script_limits = ScriptLimits::default();
-        let machine = Coordinator::new(coordinator::Config {
+        let mut machine = Coordinator::new(coordinator::Config {
             router: config,
             worker,
             clock: Some(script_clock),
-            script_limits,
+            script_limits: node.script_limits(),
             confinement,
         });
+        machine.list_long_scripts_in(node.scripts.long_scripts.clone());
         Self {
             node,
             stores,

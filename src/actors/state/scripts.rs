@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use keyval_commands::scripting::EvalCache;
 use keyval_engine::commands::cross_range::Confinement;
+use keyval_machines::scripts::LongScripts;
 use tokio::sync::Semaphore;
 
 /// The most client requests (script, user or config changes) on their way to the commander at once. The ownership state machine
@@ -17,6 +18,8 @@ pub struct NodeScripts {
     pub orders: Semaphore,
     /// Which scripts have so far used the keys of only one range, so that they can be pipelined with later commands.
     pub confinement: Arc<Confinement>,
+    /// The cross-range scripts that `SCRIPT KILL` stops.
+    pub long_scripts: Arc<LongScripts>,
 }
 
 /// The scripts of `EVAL` that the commander has not committed yet.
@@ -29,7 +32,12 @@ pub struct Uncommitted {
 
 impl Default for NodeScripts {
     fn default() -> Self {
-        Self { uncommitted: Mutex::default(), orders: Semaphore::new(MAX_ORDERS), confinement: Arc::default() }
+        Self {
+            uncommitted: Mutex::default(),
+            orders: Semaphore::new(MAX_ORDERS),
+            confinement: Arc::default(),
+            long_scripts: Arc::default(),
+        }
     }
 }
 

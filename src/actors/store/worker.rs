@@ -125,6 +125,7 @@ impl Worker {
     /// Creates a worker around its store state machine, and registers it on the current thread.
     pub fn create(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
         store.allow_script_jobs(script_clock);
+        keyval_machines::scripts::configure_store(&mut store, node.script_limits(), node.scripts.long_scripts.clone());
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
         store.tally().enable(node.pubsub.has_monitors.clone());
         let worker = Rc::new(Self {

@@ -62,3 +62,56 @@ fn full_memory_refuses_a_growing_transaction_whole_and_allows_one_that_frees() {
     expect(client, &[("FLUSHALL", "OK")]);
     crate::mesh::until("there is memory again", PATIENCE, || pipeline(client, UNTOUCHED.0) == UNTOUCHED.1);
 }
+
+/// The keys of a script that runs at a head, and of one that runs on a coordinator.
+const PLACES: [&str; 2] = ["1 a", "2 a b"];
+
+#[test]
+fn the_settings_and_config_set_limit_scripts_at_heads_and_on_coordinators() {
+    let mesh =
+        start(plan(2, 1).with("KEYVAL__SCRIPTS__TIME_LIMIT", "300ms").with("KEYVAL__SCRIPTS__MEMORY_LIMIT", "32MiB"));
+    let (client, admin) = (&mut connect(&mesh, 0), &mut connect(&mesh, 1));
+    let endless = |keys| format!("EVAL \"redis.call('SET','a',1) while true do end\" {keys}");
+    let large = |keys| format!("EVAL \"return #('x'):rep(7e7)\" {keys}");
+    for keys in PLACES {
+        expect_error(client, &endless(keys), "time limit");
+        expect_error(client, &large(keys), "32 MiB");
+    }
+    expect_error(client, &endless(PLACES[0]), "time limit of 300ms");
+    expect(admin, &[("CONFIG GET lua-time-limit;CONFIG SET lua-time-limit 400", "[lua-time-limit 300] OK")]);
+    expect(client, &[("CONFIG GET busy-* scripts.time*", "[busy-reply-threshold 400 scripts.time_limit 400ms]")]);
+    PLACES.into_iter().for_each(|keys| expect_error(client, &endless(keys), "time limit of 400ms"));
+    expect(admin, &[("CONFIG SET busy-reply-threshold 0 lua-memory-limit 1gb", "OK")]);
+    PLACES.into_iter().for_each(|keys| expect(client, &[(&large(keys), "70000000")]));
+    expect(admin, &[("CONFIG SET lua-memory-limit 1mb;CONFIG SET lua-time-limit default", "ERR OK")]);
+    expect(client, &[("CONFIG GET lua-time-limit", "[lua-time-limit 300]"), UNTOUCHED]);
+}
+
+#[test]
+fn script_kill_on_any_node_stops_a_cross_range_script_without_a_time_limit() {
+    let mesh = start(plan(2, 1).with("KEYVAL__SCRIPTS__TIME_LIMIT", "0"));
+    let client = &mut connect(&mesh, 0);
+    let bodies = [
+        "while true do end",
+        "while true do redis.call('INCR','b') end",
+        "string.find(('a'):rep(99), ('.-'):rep(20) .. 'b')",
+    ];
+    for (number, body) in bodies.into_iter().enumerate() {
+        send(client, &format!("EVAL \"redis.call('MSET','a',1,'b',1) do {body} end\" 2 a b")).expect("the node reads");
+        let killer = &mut connect(&mesh, number % 2);
+        crate::mesh::until("the script counts as long", PATIENCE, || pipeline(killer, "SCRIPT KILL") == "OK");
+        let reply = client.reply().expect("a reply");
+        assert!(matches!(&reply, Reply::Error(text) if text.contains("killed")), "{reply:?}");
+        expect(client, &[UNTOUCHED]);
+    }
+}
+
+#[test]
+fn long_scripts_wait_for_a_thread() {
+    let mesh = start(plan(1, 1).with("KEYVAL__NODE__WORKERS", "1").with("KEYVAL__SCRIPTS__TIME_LIMIT", "300ms"));
+    let mut clients: Vec<Client> = (0..12).map(|_| connect(&mesh, 0)).collect();
+    for (number, client) in clients.iter_mut().enumerate() {
+        send(client, &format!("EVAL \"while true do end\" 1 key{number}")).expect("the node reads");
+    }
+    clients.iter_mut().for_each(|client| assert_eq!(receive(client), "ERR"));
+}

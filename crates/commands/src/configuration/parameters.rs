@@ -1,7 +1,9 @@
 //! The parameters that `CONFIG` knows under Valkey's names.
 
+use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::statistics::{Config, Percentiles};
+use keyval_types::FeatureLevel;
 
 use super::values;
 use crate::measurements::LogKind;
@@ -28,6 +30,8 @@ enum Kind {
     Remembered(&'static str, Validator),
     /// It takes effect on every node, and is stored as text under this name, which an alias shares.
     Statistic(&'static str, fn(&Config) -> String, Validator),
+    /// A limit of scripts, which is stored like a statistic.
+    Script(&'static str, Validator),
     /// It can only be set to the value that it has.
     ReadOnly(Getter),
 }
@@ -115,6 +119,14 @@ pub(super) static PARAMETERS: &[Parameter] = &[
         |config| config.percentiles.to_string(),
         |text| Ok(String::from_utf8_lossy(text).parse::<Percentiles>()?.to_string()),
     ),
+    Parameter { name: "lua-time-limit", kind: Kind::Script(ScriptLimits::TIME_PARAMETER, count) },
+    Parameter { name: ScriptLimits::TIME_PARAMETER, kind: Kind::Script(ScriptLimits::TIME_PARAMETER, count) },
+    Parameter {
+        name: ScriptLimits::MEMORY_PARAMETER,
+        kind: Kind::Script(ScriptLimits::MEMORY_PARAMETER, |text| {
+            Ok(values::within(values::memory(text)?.into(), ScriptLimits::MIN_MEMORY as i64..=i64::MAX)?.to_string())
+        }),
+    },
     remembered("save", "", values::save_points),
     remembered("hz", "10", |text| Ok(values::integer(text, 0..=INT_MAX)?.clamp(1, 500).to_string())),
     remembered("hash-max-listpack-entries", "512", count),
@@ -148,10 +160,24 @@ impl Parameter {
         std::iter::once(self.name.to_owned()).chain(has_alias.then(|| self.name.replace("listpack", "ziplist")))
     }
 
+    /// The feature level from which every node obeys it.
+    pub fn level(&self) -> FeatureLevel {
+        match self.kind {
+            Kind::Script(..) => FeatureLevel::LARGE_TRANSACTIONS,
+            Kind::Statistic(..) => FeatureLevel::OBSERVABILITY,
+            _ => FeatureLevel::TRANSACTIONS,
+        }
+    }
+
     pub fn value(&self, view: &View) -> String {
         match self.kind {
             Kind::Effective(get, _) | Kind::ReadOnly(get) => get(view),
             Kind::Statistic(_, get, _) => view.facts.as_ref().map(|facts| get(&facts.statistics)).unwrap_or_default(),
+            Kind::Script(stored, _) => {
+                let own = ScriptLimits::default().with_parameters(&view.me.settings);
+                let values = view.config().map_or(own, |config| own.overridden_by(config)).parameters();
+                values.into_iter().find(|(name, _)| *name == stored).map(|(_, value)| value).unwrap_or_default()
+            }
             Kind::Remembered(default, _) => {
                 let stored = view.config().and_then(|config| config.remembered.get(self.name));
                 stored.map_or(default, String::as_str).into()
@@ -166,7 +192,7 @@ impl Parameter {
             Kind::Remembered(_, validate) => {
                 Ok(Some(ConfigChange::Remember { name: self.name.into(), value: validate(text)? }))
             }
-            Kind::Statistic(name, _, validate) => {
+            Kind::Statistic(name, _, validate) | Kind::Script(name, validate) => {
                 let value = unless_default(text, validate)?.unwrap_or_else(|| "default".into());
                 Ok(Some(ConfigChange::Remember { name: name.into(), value }))
             }

@@ -88,6 +88,7 @@ pub(super) use queue::PendingRequest;
 use queue::Queue;
 use reconcile::{Predecessor, Successor};
 use script::Loan;
+pub(crate) use script::ScriptState;
 pub use script::{ScriptJob, kill_request};
 use sweep::Sweep;
 use transfer::{CatchUpGate, Piece};
@@ -370,7 +371,7 @@ impl RangeReplica {
 
     /// Executes or queues a request at the head. Returns whether the caller must call `settle`.
     pub fn submit(&mut self, pending: PendingRequest, ctx: &mut Context) -> bool {
-        if self.is_lent() && self.kill_script(&pending.request) {
+        if self.kill_scripts(&pending.request, ctx) {
             pending.answer(Reply::ok(), ctx);
             return false;
         }

@@ -7,15 +7,16 @@
 //! - It still forwards, acknowledges and answers earlier writes.
 //! - The chain of the range does not change meanwhile: the store interrupts the script and defers the change (`store::scripts`).
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyval_acl::Users;
 use keyval_engine::commands::cross_range::is_escape;
-use keyval_engine::commands::scripting::{Clock, Retry, Scripting};
+use keyval_engine::commands::scripting::{Clock, Retry, ScriptLimits, Scripting};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
-    Args, Audience, Call, CallRules, ChangeLog, KeyScope, Options, ReplyWriter, Txn, arg_list,
+    Args, Audience, Call, CallRules, ChangeLog, KeyScope, Options, ReplyWriter, Txn, arg_list, check_write_size,
 };
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::{CommandArgs, Reply, Request};
@@ -23,8 +24,9 @@ use keyval_messages::scripts::Scripts;
 use keyval_types::{Now, RangeId};
 
 use crate::chain::{Context, PendingRequest, RangeReplica, StoreContext};
+use crate::scripts::LongScripts;
 
-/// How many long scripts the ranges of one store run at a time. Each has a thread and its own memory limit.
+/// How many long scripts the ranges of one store run at a time. Each has a thread and its own memory limit. Further ones wait.
 const MAX_LONG_SCRIPTS: usize = 4;
 
 const KILL: [&[u8]; 2] = [b"SCRIPT", b"KILL"];
@@ -44,10 +46,14 @@ pub(super) fn nothing_to_kill(request: &Request) -> Option<Reply> {
 pub struct ScriptState {
     /// Present if the store's actor can run scripts on other threads.
     pub(crate) clock: Option<Clock>,
+    /// The node's own limits, without the changes of `CONFIG SET`.
+    pub(crate) limits: ScriptLimits,
+    /// The long scripts of the node's coordinators.
+    pub(crate) coordinated: Arc<LongScripts>,
     /// The ranges whose keyspace is lent to a script's thread.
     pub(crate) lent: Vec<RangeId>,
-    /// The long scripts that the store's actor has yet to start on a thread.
-    pub(crate) jobs: Vec<ScriptJob>,
+    /// The long scripts that the store's actor has yet to start on a thread, oldest first. Their ranges are in `lent`.
+    jobs: VecDeque<ScriptJob>,
     /// Whether a deferred input waits for all scripts to return their keyspaces, so that no new long script may start.
     pub(crate) is_reclaiming: bool,
     /// Set by the running command if its script must be rolled back and run again, for example on a thread of its own.
@@ -61,6 +67,13 @@ pub struct ScriptState {
 }
 
 impl ScriptState {
+    /// The next long script to start, unless too many are running.
+    #[inline]
+    pub(crate) fn take_job(&mut self) -> Option<ScriptJob> {
+        let has_room = self.lent.len() < self.jobs.len() + MAX_LONG_SCRIPTS;
+        self.jobs.pop_front_if(|_| has_room)
+    }
+
     /// Records whether a rolled-back command needs a thread. A command on the fast path gets one only when it is resent as a request.
     #[cold]
     pub(super) fn note_blocked(&mut self, is_direct: bool) {
@@ -94,6 +107,7 @@ pub struct ScriptJob {
     users: Option<Arc<Users>>,
     audience: Option<Arc<dyn Audience>>,
     clock: Clock,
+    limits: ScriptLimits,
     stop: Arc<AtomicBool>,
     /// The command's reply. None until the job has run, or if the script must run again.
     reply: Option<Reply>,
@@ -106,6 +120,7 @@ impl ScriptJob {
         let args = arg_list(&self.arguments);
         let call = Call::new(Args(&args)).or_else(|| exec_call(Args(&args))).expect("the command has run before");
         let scripting = Scripting::on_own_thread(self.scripts.clone(), self.clock, self.stop.clone())
+            .with_limits(self.limits)
             .with_users(self.users.clone());
         let (mut txn, mut reply) = (Txn::new(&mut self.keyspace, &mut self.log, self.now), ReplyWriter::building());
         txn.configure(self.options);
@@ -114,7 +129,7 @@ impl ScriptJob {
         txn.set_rules(CallRules { scope: self.scope, read_only: false, out_of_memory: self.out_of_memory.as_ref() });
         txn.set_scripting(&scripting);
         txn.set_audience(self.audience.as_deref());
-        if let Err(error) = call.run(&mut txn, &mut reply) {
+        if let Err(error) = call.run(&mut txn, &mut reply).and_then(|()| check_write_size(&self.log, &reply)) {
             self.log.roll_back(&mut self.keyspace);
             reply.replace(error.into());
         }
@@ -129,7 +144,7 @@ impl ScriptJob {
 }
 
 fn busy() -> Reply {
-    Reply::error("BUSY too many long scripts are running; the command was not applied")
+    Reply::error("BUSY the node cannot start a thread for a long script; the command was not applied")
 }
 
 impl StoreContext {
@@ -165,10 +180,9 @@ impl RangeReplica {
 
     /// Moves the keyspace into a job, so that a command with a long script can run on a thread of its own.
     pub(super) fn lend(&mut self, pending: PendingRequest, ctx: &mut Context) {
-        let state = &ctx.shared.scripts;
-        let Some(clock) = state.clock.filter(|_| state.lent.len() < MAX_LONG_SCRIPTS) else {
-            return pending.answer(busy(), ctx);
-        };
+        let ScriptState { clock, limits, .. } = ctx.shared.scripts;
+        let Some(clock) = clock else { return pending.answer(busy(), ctx) };
+        let limits = ctx.shared.mesh.dictionary().map_or(limits, |dictionary| limits.overridden_by(&dictionary.config));
         let stop = Arc::new(AtomicBool::new(false));
         let job = ScriptJob {
             range: self.range,
@@ -185,21 +199,26 @@ impl RangeReplica {
             keyspace: std::mem::take(&mut self.keyspace),
             log: ctx.shared.change_log().fork(),
             clock,
+            limits,
             stop: stop.clone(),
             reply: None,
             was_stopped: false,
         };
         ctx.shared.scripts.lent.push(self.range);
-        ctx.shared.scripts.jobs.push(job);
+        ctx.shared.scripts.jobs.push_back(job);
         self.loan = Some(Box::new(Loan { pending, stop, is_killed: false }));
     }
 
-    /// Stops the long script if this is a [`kill_request`]. Returns whether it did.
-    pub(super) fn kill_script(&mut self, request: &Request) -> bool {
-        let Some(loan) = self.loan.as_mut().filter(|_| *request.words == KILL) else { return false };
-        loan.is_killed = true;
+    /// If this is a [`kill_request`], stops the long script of the range and those of the node's coordinators. Returns whether there
+    /// was one.
+    #[inline]
+    pub(super) fn kill_scripts(&mut self, request: &Request, ctx: &Context) -> bool {
+        if *request.words != KILL {
+            return false;
+        }
+        self.loan.iter_mut().for_each(|loan| loan.is_killed = true);
         self.interrupt_script();
-        true
+        ctx.shared.scripts.coordinated.kill() || self.is_lent()
     }
 
     /// Asks the long script to stop, so that the keyspace returns soon.

@@ -5,21 +5,31 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use keyval_engine::commands::cross_range::{self, Executed, Failure, Layout, Ranges, Results, Work};
+use keyval_engine::commands::errors;
 use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, THREAD_STACK_BYTES};
-use keyval_messages::client::Request;
+use keyval_messages::client::{Reply, Request};
 use keyval_types::Now;
 
+use super::Coordinator;
 use crate::dictionary::Dictionary;
+use crate::scripts::LongScripts;
 
 /// The coroutine stack size of a transaction without scripts. Only the pages that are used take memory.
 const STACK_BYTES: usize = 1 << 20;
 
 /// How many unused coroutine stacks of each size are kept for reuse.
 const MAX_IDLE_STACKS: usize = 64;
+
+/// `SCRIPT KILL` spares a script until it has made this many round trips, so that it does not hit those that merely wait for a lock.
+const LONG_SCRIPT_ROUNDS: usize = 1_000;
+
+/// A slice of computation counts as this many round trips.
+const ROUNDS_PER_SLICE: usize = 100;
 
 /// What a transaction's suspended coroutine waits for.
 pub(super) enum Suspension {
@@ -37,13 +47,24 @@ pub(super) enum Progress {
 /// What a coroutine is resumed with: the results from each range, or None to make it give up and return.
 type Resumption = Option<Vec<Results>>;
 
-/// Unused coroutine stacks: the small ones (index 0), and the large ones for scripts (index 1).
+/// What the coroutines of a coordinator are started with.
 #[derive(Default)]
-pub(super) struct Stacks([Vec<DefaultStack>; 2]);
+pub(super) struct Stacks {
+    /// Unused stacks: the small ones (index 0), and the large ones for scripts (index 1).
+    idle: [Vec<DefaultStack>; 2],
+    long_scripts: Arc<LongScripts>,
+}
+
+impl Coordinator {
+    /// Lists this coordinator's long scripts in `long_scripts`, through which they can be killed.
+    pub fn list_long_scripts_in(&mut self, long_scripts: Arc<LongScripts>) {
+        self.links.stacks.long_scripts = long_scripts;
+    }
+}
 
 impl fmt::Debug for Stacks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.iter().map(Vec::len)).finish()
+        f.debug_list().entries(self.idle.iter().map(Vec::len)).finish()
     }
 }
 
@@ -73,6 +94,7 @@ impl Job {
         let limits = self.limits.overridden_by(&dictionary.config);
         let scripting = &|| {
             Scripting::on_coordinator(dictionary.scripts.clone(), clock, self.can_retry)
+                .with_limits(limits)
                 .with_users(Some(dictionary.users.clone()))
         };
         cross_range::execute(&self.requests, &cross_range::Job { layout, now, seed, limits, clock, scripting }, ranges)
@@ -83,6 +105,32 @@ pub(super) struct Program {
     /// The coroutine that runs the commands. None once it has ended and its stack was taken for reuse.
     coroutine: Option<Coroutine<Resumption, Suspension, Result<Executed, Failure>>>,
     has_script: bool,
+    /// Present if the transaction has a script.
+    kill_switch: Option<KillSwitch>,
+}
+
+/// Lets `SCRIPT KILL` stop a script once it has run for long.
+struct KillSwitch {
+    long_scripts: Arc<LongScripts>,
+    is_exec: bool,
+    rounds: usize,
+    flag: Option<Arc<AtomicBool>>,
+}
+
+impl KillSwitch {
+    fn count(&mut self, suspension: &Suspension) {
+        self.rounds += if matches!(suspension, Suspension::Pause) { ROUNDS_PER_SLICE } else { 1 };
+        if self.rounds >= LONG_SCRIPT_ROUNDS && self.flag.is_none() {
+            self.flag = Some(self.long_scripts.enter());
+        }
+    }
+
+    /// The client's reply, if the script has been killed.
+    fn error(&self) -> Option<Reply> {
+        self.flag.as_ref().filter(|flag| flag.load(Ordering::Relaxed))?;
+        let killed = Reply::error("ERR Script killed by user with SCRIPT KILL; it was rolled back");
+        Some(if self.is_exec { Reply::error(errors::exec_aborted_by(&killed)) } else { killed })
+    }
 }
 
 impl fmt::Debug for Program {
@@ -107,28 +155,40 @@ impl Program {
     /// Creates a transaction's coroutine, which starts with the first [`Program::resume`]. None if the system has no memory for its
     /// stack.
     pub fn new(job: Job, stacks: &mut Stacks) -> Option<Self> {
-        let has_script = job.has_script;
+        let (has_script, is_exec) = (job.has_script, job.requests[0].words[0] == "EXEC");
         let new_stack = || DefaultStack::new(if has_script { THREAD_STACK_BYTES } else { STACK_BYTES }).ok();
-        let stack = stacks.0[usize::from(has_script)].pop().or_else(new_stack)?;
+        let stack = stacks.idle[usize::from(has_script)].pop().or_else(new_stack)?;
         let coroutine =
             Coroutine::with_stack(stack, move |yielder: &Yielder<Resumption, Suspension>, start: Resumption| {
                 start.ok_or(Failure::Abandoned)?;
                 job.run(&Suspender(yielder))
             });
-        Some(Self { coroutine: Some(coroutine), has_script })
+        let kill_switch = has_script.then(|| KillSwitch {
+            long_scripts: stacks.long_scripts.clone(),
+            is_exec,
+            rounds: 0,
+            flag: None,
+        });
+        Some(Self { coroutine: Some(coroutine), has_script, kill_switch })
     }
 
     /// Runs the transaction's commands until they must wait or have finished.
     pub fn resume(&mut self, results: Vec<Results>) -> Progress {
+        if let Some(killed) = self.kill_switch.as_ref().and_then(KillSwitch::error) {
+            return Progress::Finished(Err(Failure::Refused(killed)));
+        }
         match self.coroutine.as_mut().expect("it has not been retired").resume(Some(results)) {
-            CoroutineResult::Yield(suspension) => Progress::Suspended(suspension),
+            CoroutineResult::Yield(suspension) => {
+                self.kill_switch.iter_mut().for_each(|switch| switch.count(&suspension));
+                Progress::Suspended(suspension)
+            }
             CoroutineResult::Return(result) => Progress::Finished(result),
         }
     }
 
     /// Ends the coroutine, and keeps its stack for another transaction.
     pub fn retire(mut self, stacks: &mut Stacks) {
-        let idle = &mut stacks.0[usize::from(self.has_script)];
+        let idle = &mut stacks.idle[usize::from(self.has_script)];
         idle.extend(self.end().filter(|_| idle.len() < MAX_IDLE_STACKS));
     }
 

@@ -8,7 +8,7 @@ use keyval_types::{Now, RangeId};
 
 use super::{Effect, Input, Store, chain_of};
 use crate::Machine;
-use crate::chain::{RangeReplica, ScriptJob};
+use crate::chain::{RangeReplica, ScriptJob, ScriptState};
 
 impl Store {
     /// Lets long scripts run on threads of their own. The caller must run each job from [`Store::take_script_job`], and return it
@@ -20,7 +20,11 @@ impl Store {
     /// The next long script that the caller must run on another thread.
     #[inline]
     pub fn take_script_job(&mut self) -> Option<ScriptJob> {
-        self.shared.scripts.jobs.pop()
+        self.shared.scripts.take_job()
+    }
+
+    pub(crate) fn script_state(&mut self) -> &mut ScriptState {
+        &mut self.shared.scripts
     }
 
     /// Returns `input`, or defers it and returns `Input::Timer` if it must wait for a script to return a borrowed keyspace.

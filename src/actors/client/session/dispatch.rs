@@ -133,6 +133,7 @@ impl Connection {
         identity
             .settings
             .extend(node.effective_settings().entries().into_iter().map(|(key, value)| (key.into(), value)));
+        identity.settings.extend(node.script_limits().parameters().map(|(name, value)| (name.into(), value)));
         if let Some(published) = &self.published {
             let of_mesh = Settings::mesh_entries(&published.dictionary.settings).into_iter();
             identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));

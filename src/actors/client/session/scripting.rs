@@ -15,6 +15,7 @@ use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_types::FeatureLevel;
 
 use super::Session;
+use crate::actors::client::router::Notify;
 use crate::actors::client::script_orders;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
@@ -117,6 +118,11 @@ impl Session {
             }
             Ok(Step::Kill) => {
                 let (requests, merge) = kill_requests(dictionary.chains.len());
+                // No request would reach this node's own scripts if it heads no range.
+                if self.node.scripts.long_scripts.kill() {
+                    deliver(&self.router, Notify { client: self.client.id, requests });
+                    return self.reply(Reply::ok());
+                }
                 self.batch.add_multi_range(self.connection.protocol(), requests, merge);
             }
         }

@@ -1,14 +1,23 @@
 //! Combines a node's own settings with the parameters of `CONFIG SET`.
 
+use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_messages::config::RuntimeConfig;
-use keyval_settings::AllSettings;
+use keyval_settings::{AllSettings, ScriptSettings};
 
 use super::Node;
+
+const _: () = assert!(ScriptSettings::MIN_MEMORY == ScriptLimits::MIN_MEMORY);
 
 impl Node {
     /// This node's settings, with the values of `CONFIG SET` in place of its own.
     pub fn effective_settings(&self) -> AllSettings {
         self.observed().map_or_else(|| self.settings.clone(), |it| self.settings_with(&it.dictionary.config))
+    }
+
+    /// This node's own limits for scripts, without the values of `CONFIG SET`.
+    pub fn script_limits(&self) -> ScriptLimits {
+        let ScriptSettings { time_limit: time, memory_limit: memory } = self.settings.scripts;
+        ScriptLimits { time, memory, node_memory: Some(self.settings.memory.max).filter(|bytes| *bytes > 0) }
     }
 
     fn settings_with(&self, config: &RuntimeConfig) -> AllSettings {
@@ -20,6 +29,8 @@ impl Node {
         settings.client.idle_timeout = self.server.idle_timeout();
         let statistics = keyval_settings::statistics(&self.settings).with(config);
         (settings.commandlog, settings.latency) = ((&statistics).into(), (&statistics).into());
+        let limits = self.script_limits().overridden_by(config);
+        settings.scripts = ScriptSettings { time_limit: limits.time, memory_limit: limits.memory };
         settings
     }
 

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::caller::{self, Caller};
 use super::host::TxnHost;
-use super::{MAX_SCRIPT_TIME, Retry, Scripting, split_revision, with_vm};
+use super::{MAX_MESSAGE_BYTES, Retry, Scripting, split_revision, with_vm};
 use crate::commands::cross_range::{ESCAPE, is_escape};
 use crate::commands::{
     Args, CallRules, CommandError, DataCommand, DataWork, Flags, Handler, MovableKeys, ReplyWriter, Txn,
@@ -139,7 +139,7 @@ impl Attempt<'_, '_> {
         }
         let invocation = Invocation { program, keys, arguments, seed: self.txn.random(), limits };
         self.txn.set_rules(rules);
-        let mut host = TxnHost::new(self.txn, limits.memory, self.caller.as_ref());
+        let mut host = TxnHost::new(self.txn, self.scripting.write_bytes, self.caller.as_ref());
         host.checks_memory &= flags.is_none_or(|flags| !flags.has(ScriptFlags::ALLOW_OOM));
         let result = with_vm(|vm| vm.run(&invocation, &mut host));
         drop(host);
@@ -148,6 +148,9 @@ impl Attempt<'_, '_> {
             // This script has had its effect, so it must not be taken for one that was rolled back.
             Ok(reply) if is_escape(&reply) => Ok(Reply::error(format!("{ESCAPE}."))),
             Err(Error::Failed(text)) if text == ESCAPE => Ok(Reply::error(format!("{ESCAPE}."))),
+            Ok(reply) if limits.memory > MAX_MESSAGE_BYTES && reply.bulk_bytes() > MAX_MESSAGE_BYTES => {
+                Err(self.stopped(Stop::Memory, program))
+            }
             Ok(reply) => Ok(reply),
             // A reply, unlike an error of the handler, keeps the writes that the script has made.
             Err(Error::Failed(text)) => Ok(Reply::error(text)),
@@ -173,13 +176,20 @@ impl Attempt<'_, '_> {
             }
             Stop::Time if limits.slice.is_some() => {
                 self.scripting.retry.set(self.scripting.can_move.then_some(Retry::Later));
-                "one operation of it took too long for a cross-range script".into()
+                "one operation of it exceeded the time limit".into()
             }
             Stop::Recursion => "stack overflow, it recursed too deeply".into(),
             _ if self.scripting.can_move && limits.slice.is_none() => return self.retry(Retry::OnOwnThread),
-            Stop::Time if limits.deadline.is_some() => format!("it exceeded the time limit of {MAX_SCRIPT_TIME:?}"),
-            Stop::Time => format!("it exceeded the limit of {} steps", limits.steps),
-            Stop::Memory => format!("its memory, writes or reply exceeded the limit of {} MiB", limits.memory >> 20),
+            Stop::Time => match self.scripting.time {
+                Some(time) => format!("it exceeded the time limit of {time:?}"),
+                None => format!("it exceeded the limit of {} steps", limits.steps),
+            },
+            Stop::Memory => format!(
+                "it exceeded the limit of {} MiB for its memory, {} MiB for its reply or {} MiB for its writes (scripts.memory_limit)",
+                limits.memory >> 20,
+                limits.memory.min(MAX_MESSAGE_BYTES) >> 20,
+                self.scripting.write_bytes >> 20
+            ),
             Stop::Depth => format!("it nested values more than {} levels deep", limits.depth),
         };
         self.scripting.was_stopped.set(true);

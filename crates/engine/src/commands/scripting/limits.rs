@@ -1,5 +1,6 @@
 //! The limits of scripts that an operator can set.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyval_messages::config::RuntimeConfig;
@@ -25,10 +26,33 @@ impl Default for ScriptLimits {
 }
 
 impl ScriptLimits {
+    /// The `CONFIG` parameter of [`Self::time`], in milliseconds. Zero is no limit.
+    pub const TIME_PARAMETER: &str = "busy-reply-threshold";
+
+    /// The `CONFIG` parameter of [`Self::memory`], in bytes.
+    pub const MEMORY_PARAMETER: &str = "lua-memory-limit";
+
+    /// The lowest limit on memory. A script on a worker may always use this much.
+    pub const MIN_MEMORY: usize = 16 << 20;
+
     /// These limits with the changes that `CONFIG SET` has made.
     pub fn overridden_by(self, config: &RuntimeConfig) -> Self {
         let node_memory = config.max_memory.map_or(self.node_memory, |bytes| (bytes > 0).then_some(bytes as usize));
-        Self { node_memory, ..self }
+        Self { node_memory, ..self }.with_parameters(&config.remembered)
+    }
+
+    /// These limits with the values of the two parameters. One that is missing or `default` changes nothing.
+    pub fn with_parameters(self, parameters: &BTreeMap<String, String>) -> Self {
+        let number = |name: &str| parameters.get(name)?.parse::<u64>().ok();
+        let time = number(Self::TIME_PARAMETER).map_or(self.time, |ms| (ms > 0).then(|| Duration::from_millis(ms)));
+        let memory = number(Self::MEMORY_PARAMETER).map_or(self.memory, |bytes| bytes as usize);
+        Self { time, memory, ..self }
+    }
+
+    /// The name and value of each parameter.
+    pub fn parameters(self) -> [(&'static str, String); 2] {
+        let milliseconds = self.time.unwrap_or_default().as_millis();
+        [(Self::TIME_PARAMETER, milliseconds.to_string()), (Self::MEMORY_PARAMETER, self.memory.to_string())]
     }
 
     /// The most bytes that a script may write. Its changes are held outside `memory.max` until it commits, so they get half of that.

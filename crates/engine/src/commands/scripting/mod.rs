@@ -24,11 +24,10 @@ pub use self::caller::caller_argument;
 pub(super) use self::eval::COMMANDS;
 pub use self::eval::{ScriptKind, no_script};
 pub use self::limits::ScriptLimits;
-use super::transaction::MAX_TRANSACTION_BYTES;
 use crate::resp;
 
-/// A script that runs for longer on its own thread is stopped.
-pub const MAX_SCRIPT_TIME: Duration = Duration::from_secs(5);
+/// The limit on a script's reply, and on its writes within one range, whatever the settings. Each must fit into a peer frame.
+const MAX_MESSAGE_BYTES: usize = 512 << 20;
 
 /// The stack that a thread needs for [`Scripting::on_own_thread`].
 pub const THREAD_STACK_BYTES: usize = 32 << 20;
@@ -38,10 +37,10 @@ const WORKER_TIME: Duration = Duration::from_millis(20);
 
 /// The limits on a worker. The steps take about twice [`WORKER_TIME`], and bound a script where there is no clock.
 const WORKER_LIMITS: Limits =
-    Limits { steps: 10_000_000, memory: 16 << 20, depth: 64, deadline: None, kill: None, slice: None };
+    Limits { steps: 10_000_000, memory: ScriptLimits::MIN_MEMORY, depth: 64, deadline: None, kill: None, slice: None };
 
-const THREAD_LIMITS: Limits =
-    Limits { steps: u64::MAX, memory: MAX_TRANSACTION_BYTES, depth: 1000, deadline: None, kill: None, slice: None };
+/// The limits on a script's own thread, to which [`Scripting::with_limits`] adds time and memory.
+const THREAD_LIMITS: Limits = Limits { steps: u64::MAX, depth: 1000, ..WORKER_LIMITS };
 
 /// How long the top level of a library may run when it is loaded.
 const LOAD_TIME: Duration = Duration::from_millis(500);
@@ -52,14 +51,10 @@ pub const MAX_RUNNING_SCRIPTS: usize = 64;
 /// A thread keeps all interpreters that it can need at once, because a new one must compile its scripts again.
 const MAX_IDLE_VMS: usize = MAX_RUNNING_SCRIPTS + 1;
 
-/// The limits on a coordinator. A script pauses after each slice of steps, so that the worker serves others. The slice's time bounds
-/// what cannot pause, such as one call of a library function.
-const COORDINATOR_LIMITS: Limits = Limits {
-    steps: 50_000_000,
-    memory: 64 << 20,
-    slice: Some(Slice { steps: 500_000, time: Duration::from_millis(200) }),
-    ..THREAD_LIMITS
-};
+/// The limits on a coordinator. A script pauses after each slice of steps, so that the worker serves others, and the coordinator adds
+/// up its time. `steps` bounds one operation that cannot pause, such as hashing a string.
+const COORDINATOR_LIMITS: Limits =
+    Limits { steps: 1 << 30, slice: Some(Slice { steps: 500_000, time: Duration::MAX }), ..THREAD_LIMITS };
 
 thread_local! {
     /// A script that waits for other ranges keeps its interpreter, so a thread may need several.
@@ -98,6 +93,10 @@ pub struct Scripting {
     scripts: Arc<Scripts>,
     users: Option<Arc<Users>>,
     limits: Limits,
+    /// The time that a script was given, for its error.
+    time: Option<Duration>,
+    /// How many bytes a script may add to its range's replicated write.
+    write_bytes: usize,
     /// The command comes straight from a client's buffer, so no session has seen its script.
     is_direct: bool,
     /// A script that exceeds the limits gets another attempt on its own thread.
@@ -126,22 +125,35 @@ impl Scripting {
 
     /// For a command on a thread with [`THREAD_STACK_BYTES`]. Setting `kill` stops its scripts.
     pub fn on_own_thread(scripts: Arc<Scripts>, clock: Clock, kill: Arc<AtomicBool>) -> Self {
-        Self::new(
-            scripts,
-            Limits { deadline: Some((clock, clock() + MAX_SCRIPT_TIME)), kill: Some(kill), ..THREAD_LIMITS },
-        )
+        let limits = Limits { deadline: Some((clock, Duration::MAX)), kill: Some(kill), ..THREAD_LIMITS };
+        Self::new(scripts, limits).with_limits(ScriptLimits::default())
     }
 
-    /// For a cross-range transaction, on a stack of [`THREAD_STACK_BYTES`]. With `can_retry`, a slice that takes too long asks for a
-    /// retry, because the thread may only have been descheduled.
+    /// For a cross-range transaction, on a stack of [`THREAD_STACK_BYTES`]. With `can_retry`, a single slice that exceeds the time limit
+    /// asks for a retry, because the thread may only have been descheduled.
     pub fn on_coordinator(scripts: Arc<Scripts>, clock: Option<Clock>, can_retry: bool) -> Self {
         let limits = Limits { deadline: clock.map(|clock| (clock, Duration::MAX)), ..COORDINATOR_LIMITS };
         Self { can_move: can_retry && clock.is_some(), ..Self::new(scripts, limits) }
+            .with_limits(ScriptLimits::default())
+    }
+
+    /// The same with an operator's limits in place of the default ones. The time counts from now. Not for a worker.
+    pub fn with_limits(self, given: ScriptLimits) -> Self {
+        let time = given.time.unwrap_or(Duration::MAX);
+        let limits = Limits {
+            memory: given.memory,
+            deadline: self.limits.deadline.map(|(clock, _)| (clock, clock().saturating_add(time))),
+            slice: self.limits.slice.map(|slice| Slice { time, ..slice }),
+            ..self.limits
+        };
+        Self { limits, time: given.time, write_bytes: given.write_bytes().min(MAX_MESSAGE_BYTES), ..self }
     }
 
     fn new(scripts: Arc<Scripts>, limits: Limits) -> Self {
         Self {
             scripts,
+            time: None,
+            write_bytes: limits.memory,
             limits,
             users: None,
             is_direct: false,

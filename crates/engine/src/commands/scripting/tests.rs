@@ -86,3 +86,27 @@ fn a_head_waits_for_the_scripts_that_the_session_knew() {
     assert_eq!(attempt(known, true), Ok(Reply::Integer(7)));
     assert_eq!(attempt(&unknown, true), Err(Retry::Later));
 }
+
+#[test]
+fn config_set_overrides_the_limits_until_it_restores_the_default() {
+    let own = ScriptLimits { time: Some(Duration::from_secs(9)), memory: 32 << 20, node_memory: None };
+    let with = |time: &str, memory: &str| {
+        let values = [(ScriptLimits::TIME_PARAMETER, time), (ScriptLimits::MEMORY_PARAMETER, memory)];
+        let limits = own.with_parameters(&values.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+        (limits.time, limits.memory)
+    };
+    assert_eq!(with("250", "default"), (Some(Duration::from_millis(250)), own.memory));
+    assert_eq!(with("0", "1073741824"), (None, 1 << 30));
+    assert_eq!(with("default", "default"), (own.time, own.memory));
+}
+
+#[test]
+fn a_script_on_its_own_thread_writes_at_most_half_of_the_nodes_memory() {
+    let source = "local s = ('x'):rep(2 ^ 20) for i = 1, 24 do redis.call('set', i, s) end";
+    let changes = [None, Some(40 << 20)].map(|node_memory| {
+        let scripting = Scripting::on_own_thread(Arc::default(), STOPPED_CLOCK, Arc::default());
+        let scripting = scripting.with_limits(ScriptLimits { node_memory, ..ScriptLimits::default() });
+        run(&scripting, CallRules::default(), &["EVAL", source, "0"]).1
+    });
+    assert!(matches!(changes, [24.., 0]), "{changes:?}");
+}

@@ -84,7 +84,7 @@ const REASONS: &[(Verdict, &str, &str)] = &[
     ),
     (NoEquivalent, "array-* vset-* stream-idmp-* key-memory-*", "keyval does not have this feature of Redis 8."),
     (NoEquivalent, "maxmemory-* lfu-*", "Eviction has no settings besides memory.policy (docs/sizing.md)."),
-    (NoEquivalent, "busy-reply-threshold lua-*", "Scripts have fixed limits (docs/scripts.md)."),
+    (NoEquivalent, "lua-*", "Scripts have no such option (docs/scripts.md)."),
     (
         NoEquivalent,
         "proto-max-bulk-len tracking-table-max-keys",

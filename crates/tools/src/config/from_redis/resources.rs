@@ -1,6 +1,6 @@
 //! Converts the directives for persistence, memory, clients, replication and logging.
 
-use keyval_settings::{MIN_MEMORY, show_size};
+use keyval_settings::{MIN_MEMORY, ScriptSettings, show_size};
 use keyval_types::Database;
 use keyval_types::KeyspaceEvents;
 
@@ -62,7 +62,27 @@ impl Conversion {
         }
         self.size_limit("client-query-buffer-limit", "client.query_limit", MIN_CLIENT_LIMIT)?;
         self.client_memory(max_memory)?;
+        self.script_time()?;
         self.take_all("client-output-buffer-limit").iter().try_for_each(|limit| self.output_limit(limit))
+    }
+
+    /// Redis lets a script run on beyond its threshold, so a lower one than keyval's default must not become a limit.
+    fn script_time(&mut self) -> Result<(), String> {
+        let Some(threshold) = self.take("busy-reply-threshold") else { return Ok(()) };
+        let default = ScriptSettings::default().time_limit.unwrap_or_default();
+        match threshold.integer()? {
+            ..=0 => self.report.convert(&threshold, "scripts.time_limit", "0s"),
+            ms if ms as u128 > default.as_millis() => {
+                self.report.convert(&threshold, "scripts.time_limit", format!("{ms}ms"))
+            }
+            _ => {
+                let reason = format!(
+                    "Other clients never get BUSY. A script is rolled back after scripts.time_limit, {default:?} by default."
+                );
+                self.report.note(Verdict::NoEquivalent, &threshold, reason);
+                Ok(())
+            }
+        }
     }
 
     /// Converts the size directive `name` to the setting `key`. Returns the directive's value in bytes, or 0 if there is no limit.

@@ -264,3 +264,10 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_time_limit_of_scripts_is_only_ever_raised() {
+    assert!(converted("lua-time-limit 60000").toml.contains("time_limit = \"60000ms\""));
+    assert!(converted("busy-reply-threshold 0").toml.contains("time_limit = \"0s\""));
+    assert!(!converted("lua-time-limit 100").toml.contains("[scripts]"));
+}
