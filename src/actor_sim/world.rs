@@ -9,7 +9,7 @@ use bytes::Bytes;
 use keyval_machines::election::Published;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, Replica};
-use keyval_settings::{AllSettings, ArchiveMode, OnTerm};
+use keyval_settings::{AllSettings, ArchiveMode, MultiKey, OnTerm};
 use keyval_sim::clock::Time;
 use keyval_sim::network::{Host, between};
 use keyval_sim::world::RequestOutcome;
@@ -52,6 +52,7 @@ pub struct Plan {
     pub clients: usize,
     pub on_term: OnTerm,
     pub read_any: bool,
+    pub multi_key: MultiKey,
 }
 
 impl Plan {
@@ -63,6 +64,7 @@ impl Plan {
         clients: 6,
         on_term: OnTerm::Restart,
         read_any: false,
+        multi_key: MultiKey::Atomic,
     };
 
     pub fn draw(random: &mut ChaCha8Rng) -> Self {
@@ -74,6 +76,7 @@ impl Plan {
             clients: random.gen_range(4..=8),
             on_term: if random.gen_ratio(1, 3) { OnTerm::Leave } else { OnTerm::Restart },
             read_any: random.gen_ratio(1, 3),
+            ..Self::DEFAULT
         }
     }
 }
@@ -310,6 +313,7 @@ fn settings(plan: Plan, index: usize) -> AllSettings {
     settings.cluster.listen = at(index, 7234);
     settings.console.listen = at(index, 8234);
     settings.peer.listen = at(index, 16234);
+    settings.client_multi_key = plan.multi_key;
     settings.mesh.ranges = RANGES;
     settings.mesh.found = index == 0;
     settings.mesh.join = (0..plan.servers).filter(|it| *it != index).map(|it| at(it, 16234).to_string()).collect();

@@ -65,3 +65,51 @@ fn a_script_that_has_once_left_its_range_keeps_its_place_from_then_on() {
         }
     }
 }
+
+#[test]
+fn a_plain_read_never_sees_half_of_a_plain_write() {
+    const ROUNDS: usize = 150;
+    let mesh = three_nodes();
+    let write = |client: &mut Client, value: usize| {
+        let lines = format!("MSET a {value} b {value} c {value} d {value}");
+        expect(client, &[(&lines, "OK")]);
+        assert!(matches!(&*pipeline(client, &format!("UNLINK d c b a;{lines}")), "0 OK" | "4 OK"));
+    };
+    let read = |client: &mut Client| {
+        let values = pipeline(client, "MGET a b c d");
+        let distinct: std::collections::BTreeSet<&str> = values.trim_matches(['[', ']']).split(' ').collect();
+        assert!(values.starts_with('[') && distinct.len() == 1, "{values}");
+        assert!(matches!(&*pipeline(client, "EXISTS a b c d"), "0" | "4"));
+    };
+    std::thread::scope(|scope| {
+        for node in 0..3 {
+            let (mut writer, mut reader) = (connect(&mesh, node), connect(&mesh, node));
+            let writing = scope.spawn(move || (0..ROUNDS).for_each(|round| write(&mut writer, 3 * round + node)));
+            scope.spawn(move || {
+                while !writing.is_finished() {
+                    read(&mut reader);
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn a_series_of_multi_key_commands_keeps_its_place_among_other_commands() {
+    let mesh = three_nodes();
+    let lines = "SET a 0;MGET a b;MSET a 1 b 1;MSET b 2 c 2;DEL a;MSET a;MGET a b c;EXISTS a b;INCR b;MSET a 4 c 4;GET c;\
+                 MSET c 5 d 5;SELECT 1;MGET c d;SELECT 0;TOUCH a d;DEL a b c d;GET a";
+    let replies = "OK [0 nil] OK OK 1 ERR [nil 2 2] 1 3 OK 4 OK OK [nil nil] OK 2 4 nil";
+    (0..12).for_each(|round| expect(&mut connect(&mesh, round % 3), &[(lines, replies)]));
+    expect_error(&mut connect(&mesh, 0), "MSET a 1 b 1;MSET a 1 b", "wrong number of arguments");
+}
+
+#[test]
+fn only_the_split_form_of_a_write_is_no_transaction() {
+    for (form, is_transaction) in [("atomic", true), ("split", false)] {
+        let mesh = start(plan(1, 1).with("KEYVAL__CLIENT__MULTI_KEY", form));
+        let client = &mut connect(&mesh, 0);
+        expect(client, &[("CONFIG SET slowlog-log-slower-than 0", "OK"), ("MSET a 1 b 2;MGET a b", "OK [1 2]")]);
+        assert_eq!(pipeline(client, "SLOWLOG GET").contains("MSET a 1 b 2 (cross-range: ranges=2"), is_transaction);
+    }
+}

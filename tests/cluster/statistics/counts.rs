@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{PATIENCE, info, keys_headed_by, number, pipeline, settled_mesh};
 use crate::mesh::{Mesh, until};
-use crate::pinned::{ask, connect, expect};
+use crate::pinned::{ask, connect, expect, plan, start};
 
 /// The calls, rejected calls and failed calls of a command on each node.
 fn calls(mesh: &Mesh, command: &str) -> Vec<[u64; 3]> {
@@ -23,7 +23,9 @@ fn reset_stats(mesh: &Mesh) {
 
 #[test]
 fn a_command_is_counted_once_on_its_clients_node_whatever_its_route() {
-    let mesh = settled_mesh();
+    // An atomic `MGET` reads keys again that have just changed, and each read counts as a hit.
+    let mesh = start(plan(3, 2).with("KEYVAL__CLIENT__MULTI_KEY", "split"));
+    mesh.until_spread(0, PATIENCE);
     let (local, all) = (keys_headed_by(&mesh, 0), (0..120).map(|number| format!("k{number}")).collect::<Vec<_>>());
     // Local keys run directly or in bundles. A read right behind a write of its key is declined there, and runs again.
     for keys in [&local, &all] {

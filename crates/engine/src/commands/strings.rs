@@ -396,7 +396,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         keys: KeyPlaces::ALL,
         key_flags: &["RO", "access"],
         tips: &["request_policy:multi_shard"],
-        summary: "Returns the values of several keys. Not atomic across slots.",
+        summary: "Returns the values of several keys.",
         complexity: "O(N) in the number of keys",
         work: DataWork::new(Route::Split(Join::Values), mget),
         ..STRING
@@ -409,7 +409,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         key_flags: &["OW", "update"],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         since: "1.0.1",
-        summary: "Sets several keys. Not atomic across slots.",
+        summary: "Sets several keys.",
         complexity: "O(N) in the number of keys",
         work: DataWork::new(Route::Split(Join::Ok), mset),
         ..STRING

@@ -38,6 +38,8 @@ pub struct Batch {
     large_reply: LargeReply,
     /// No more commands may be added, because the last one takes several steps and a later one could overtake it.
     is_sealed: bool,
+    /// The batch is sealed only by a series of atomic multi-key commands, which more of them may join (see `multi_key`).
+    has_open_series: bool,
     /// The positions of the commands whose replies are dropped because of `CLIENT REPLY`, in order.
     muted: VecDeque<u32>,
 }
@@ -121,6 +123,19 @@ impl Batch {
 
     /// Accepts no more commands until the batch is done.
     pub fn seal(&mut self) {
+        (self.is_sealed, self.has_open_series) = (true, false);
+    }
+
+    /// Whether an atomic multi-key command may be added although the batch is sealed.
+    #[inline]
+    pub fn has_open_series(&self) -> bool {
+        self.has_open_series
+    }
+
+    /// Adds an atomic multi-key command, and accepts only more of those until the batch is done.
+    pub fn add_to_series(&mut self, protocol: Protocol, request: Request) {
+        self.add_single_range(protocol, request);
+        self.has_open_series |= !self.is_sealed;
         self.is_sealed = true;
     }
 
@@ -407,7 +422,7 @@ impl Batch {
             self.written += 1;
         }
         (self.written, self.submitted, self.in_flight, self.requested) = (0, 0..0, 0, [0; 4]);
-        self.is_sealed = false;
+        (self.is_sealed, self.has_open_series) = (false, false);
         self.places.clear();
         // Batches with this many requests are rare, so free the memory.
         if self.places.capacity() > 4096 {

@@ -149,6 +149,7 @@ impl Session {
     }
 
     /// Runs a command once per key, if this store can read all of them now. Returns false, without any output, if not.
+    /// All keys are read at one instant and none has an intent, so the command is atomic (guard T5 in docs/protocol.md).
     fn execute_per_key(&mut self, call: Call<'_>, length: usize, store: &mut Store, turn: &mut Turn) -> bool {
         if !self.runs_per_key(call) || !self.batch.is_done() || !self.has_room() {
             return false;

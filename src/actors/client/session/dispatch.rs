@@ -339,6 +339,9 @@ impl Session {
         self.mark_script(spec, &mut arguments);
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
+        if self.is_for_series(spec, &arguments, layout) {
+            return self.add_to_series(spec, arguments, layout);
+        }
         if self.connection.port == PortKind::Cluster && covers_all_ranges {
             if self.connection.published.is_none() {
                 return self.reply(errors::joining());

@@ -19,6 +19,7 @@ mod large_reply;
 mod large_value;
 mod login;
 mod monitor;
+mod multi_key;
 mod pipeline;
 mod pubsub;
 mod read_ahead;

@@ -66,9 +66,13 @@ impl Session {
     /// Whether there is room for one more reply.
     #[inline]
     pub(super) fn has_room(&self) -> bool {
+        !self.batch.is_sealed() && self.has_room_unless_sealed()
+    }
+
+    #[inline]
+    fn has_room_unless_sealed(&self) -> bool {
         self.output.len() + self.batch.held() < MAX_UNREAD_BYTES
             && self.batch.len() < MAX_BATCH_COMMANDS
-            && !self.batch.is_sealed()
             && self.held_command.is_none()
             && self.suspension.is_none()
     }
@@ -95,7 +99,7 @@ impl Session {
         if self.closing || !self.connection.is_authenticated() || self.transaction.is_open() {
             return 0;
         }
-        if self.is_controlled(turn.now.instant) {
+        if self.batch.is_sealed() || self.is_controlled(turn.now.instant) {
             return 0;
         }
         let is_routed_elsewhere = self.worker.is_routed_elsewhere(self.connection.database(), input);
@@ -144,7 +148,8 @@ impl Session {
 
     /// Parses and dispatches one command. Returns false if no more commands can be started now.
     fn parse_next(&mut self, turn: &mut Turn, context: &mut Context<Self>) -> bool {
-        let is_full = turn.parsed_commands.max(self.batch.requests()) >= MAX_BATCH_COMMANDS || !self.has_room();
+        let has_room = self.has_room_unless_sealed() && (!self.batch.is_sealed() || self.continues_series());
+        let is_full = turn.parsed_commands.max(self.batch.requests()) >= MAX_BATCH_COMMANDS || !has_room;
         if self.closing || self.bundles.is_some() || is_full {
             self.unparsed = !self.closing;
             return false;

@@ -3,7 +3,8 @@
 //!
 //! All commands for one range are in one bundle, so they are applied in the order in which the client sent them.
 //!
-//! Only reads may follow a read that is split by key, such as `MGET`. If a part fails, that read and all after it can then be retried.
+//! An `MGET` that need not be atomic (see `multi_key`) is split by key. Only reads may follow it, so that it and all after it can be
+//! retried if a part fails.
 
 use std::cell::RefMut;
 
@@ -149,6 +150,7 @@ impl Session {
         let sent = Sent { command, start: start as u32, length: length as u32 };
         match call.routing_key_in(assembly.map) {
             Some(key) => self.add_keyed(call, key, sent, assembly)?.extend_from_slice(&input[..length]),
+            None if self.is_multi_key_atomic(Some(assembly.dictionary.feature_level())) => return None,
             None if self.runs_per_key(call) && args.len() - 1 <= room => self.add_per_key(call, sent, assembly)?,
             None => return None,
         }
