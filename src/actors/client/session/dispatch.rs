@@ -20,7 +20,7 @@ use keyval_settings::Settings;
 use keyval_types::{Database, NodeId, RangeId, Version};
 
 use super::reply_cache::is_cached;
-use super::{Later, Session};
+use super::{Later, Session, departure};
 use crate::actors::client::admin;
 use crate::actors::client::slot_map_delay::SlotMapDelay;
 use crate::actors::runtime::mailbox::deliver;
@@ -133,6 +133,7 @@ impl Connection {
         identity
             .settings
             .extend(node.effective_settings().entries().into_iter().map(|(key, value)| (key.into(), value)));
+        identity.settings.extend(node.script_limits().parameters().map(|(name, value)| (name.into(), value)));
         if let Some(published) = &self.published {
             let of_mesh = Settings::mesh_entries(&published.dictionary.settings).into_iter();
             identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
@@ -213,6 +214,9 @@ impl Session {
             && let Some(timeout) = self.blocking_timeout(command, &arguments)
             && !self.transaction.queues(spec)
         {
+            if self.has_departed() {
+                return self.reply(departure::unblocked());
+            }
             return self.on_blocking(spec, arguments, timeout, context);
         }
         match spec.work {
@@ -335,6 +339,9 @@ impl Session {
         self.mark_script(spec, &mut arguments);
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
+        if self.is_for_series(spec, &arguments, layout) {
+            return self.add_to_series(spec, arguments, layout);
+        }
         if self.connection.port == PortKind::Cluster && covers_all_ranges {
             if self.connection.published.is_none() {
                 return self.reply(errors::joining());
