@@ -37,6 +37,11 @@ fn data_types_are_measured_and_a_missing_peer_gets_an_install_hint() {
 }
 
 #[test]
+fn a_single_cross_range_load_is_measured() {
+    assert_has(&measure("cross-range", "MSETNX"), &["MSETNX of two keys pipeline=1", "| MSETNX of two keys | 50 |"]);
+}
+
+#[test]
 fn the_pause_after_a_freeze_is_measured() {
     assert_has(&measure("failover", "drone frozen"), &["| drone frozen |"]);
 }

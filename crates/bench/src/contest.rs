@@ -49,7 +49,10 @@ pub(super) fn contest_by(
             stage.progress(format_args!("{title}, round {} of {rounds}, {name}", round + 1))?;
             let one = measure(index, round).map_err(|why| format!("{title}, {name}: {why}"))?;
             if one.commands == 0 {
-                return Err(format!("{title}, {name}: no command was completed in {:?}", one.elapsed));
+                return Err(format!(
+                    "{title}, {name}: no command was completed in {:?}, and {} failed",
+                    one.elapsed, one.errors
+                ));
             }
             seen[index].push(one);
         }
@@ -93,6 +96,7 @@ fn figures(rounds: &[Measurement]) -> Figures {
         p999_us: over(rounds, |seen| seen.percentile_us(99.9)),
         busy: over(rounds, |seen| part(seen.server_cpu, seen.elapsed)),
         client_ns: over(rounds, |seen| seen.client_cpu.as_nanos() as f64 / seen.commands as f64),
+        errors: rounds.iter().map(|seen| seen.errors).sum(),
     }
 }
 
@@ -111,7 +115,7 @@ fn ratios(ours: &[Measurement], theirs: &[Measurement]) -> Ratios {
 /// The line that is printed when a case finishes.
 fn line(case: &Case) -> String {
     let mut text = case.title();
-    for (name, Figures { cpu_ns, rate, p50_us, p99_us, busy, .. }) in &case.peers {
+    for (name, Figures { cpu_ns, rate, p50_us, p99_us, busy, errors, .. }) in &case.peers {
         text += &format!(
             "\n    {name:<16} {:>7.0} ns CPU/command  {:>9.0}/s  p50 {:>7.0} us  p99 {:>7.0} us  busy {:>3.0} %",
             cpu_ns.median,
@@ -120,6 +124,9 @@ fn line(case: &Case) -> String {
             p99_us.median,
             busy.median * 100.0
         );
+        if *errors > 0 {
+            text += &format!("  {errors} errors");
+        }
     }
     for (name, error) in &case.refused {
         text += &format!("\n    {name:<16} refused: {}", error.replace(char::is_control, " "));

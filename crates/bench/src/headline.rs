@@ -87,7 +87,7 @@ fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(Vec<P
 }
 
 /// A primary and its replica, or `None` if the server is not installed.
-fn with_replica(name: &str, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
+pub(super) fn with_replica(name: &str, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
     let options = ["--appendonly", "yes", "--repl-diskless-sync-delay", "0"];
     let Some(primary) = servers::redis(name, folder, &options, cores)? else { return Ok(None) };
     let (host, port) = primary.addresses[0].rsplit_once(':').expect("an address has a port");
@@ -179,7 +179,7 @@ fn loading(stage: &Stage, peers: &[Peer], cores: &Cores) -> Result<Option<Case>,
 }
 
 /// Waits until the servers together use less than a tenth of a core, or for [`TIMEOUT`] at most.
-fn wait_until_idle(peers: &[Peer]) -> Result<(), String> {
+pub(super) fn wait_until_idle(peers: &[Peer]) -> Result<(), String> {
     const INTERVAL: Duration = Duration::from_millis(300);
     let cpu = Cpu(peers.iter().flat_map(|peer| peer.cpu.0.clone()).collect());
     let began = Instant::now();

@@ -9,6 +9,7 @@ mod archive;
 mod cluster;
 mod compare;
 mod contest;
+mod cross_range;
 mod data_types;
 mod echo;
 mod failover;
@@ -84,10 +85,10 @@ struct RunArguments {
     /// Run only cases whose title contains one of these texts, such as "GET pipeline=16".
     #[arg(long, value_name = "TEXT,...")]
     filter: Option<String>,
-    /// Rounds per server and case. Defaults to 5.
+    /// Rounds per server and case. Defaults to 5, or to 3 if cross-range is the only part.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rounds: Option<u16>,
-    /// Length of a timed round. Defaults to 2.
+    /// Length of a timed round. Defaults to 2, or to 1 if cross-range is the only part.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     seconds: Option<f64>,
     /// The results file. Defaults to benches/results/DATE-COMMIT.json.
@@ -116,6 +117,8 @@ enum Part {
     Moves,
     /// How long writes pause after the commander or a drone is killed or frozen.
     Failover,
+    /// Transactions, scripts and multi-key commands over several ranges of three nodes, against Valkey with a replica.
+    CrossRange,
 }
 
 /// A program and the process it ends with.
@@ -195,6 +198,7 @@ impl Part {
             Self::Memory => memory::run(stage, results),
             Self::Moves => moves::run(stage, results),
             Self::Failover => failover::run(stage, results),
+            Self::CrossRange => cross_range::run(stage, results),
         }
     }
 }
@@ -220,6 +224,7 @@ impl Results {
             stalls: Vec::new(),
             moves: Vec::new(),
             failovers: Vec::new(),
+            large_copies: Vec::new(),
             failures: Vec::new(),
         })
     }

@@ -31,6 +31,8 @@ pub(super) struct Results {
     pub(super) stalls: Vec<Stall>,
     pub(super) moves: Vec<Move>,
     pub(super) failovers: Vec<Failover>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) large_copies: Vec<LargeCopy>,
     /// Parts that could not be finished, and why.
     pub(super) failures: Vec<String>,
 }
@@ -73,7 +75,7 @@ impl Spread {
 /// One load, with each server's results.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Case {
-    /// headline, types, compare, echo, replicated, archive.
+    /// headline, types, compare, echo, replicated, archive, cross-range.
     pub(super) part: String,
     /// The workload, such as "GET".
     pub(super) what: String,
@@ -118,6 +120,9 @@ pub(super) struct Figures {
     pub(super) busy: Spread,
     /// The CPU time of the load generator per command.
     pub(super) client_ns: Spread,
+    /// Commands that got an error reply, in all rounds. Only cross-range loads go on after one.
+    #[serde(default)]
+    pub(super) errors: u64,
 }
 
 /// keyval's figure over a peer's.
@@ -179,6 +184,21 @@ pub(super) struct Stall {
     /// The recurring stall for each thousand keys, in nanoseconds.
     #[serde(skip)]
     pub(super) recurring: Vec<u64>,
+}
+
+/// One server's results for a command that copies a large value.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct LargeCopy {
+    /// The command, such as "COPY within a range".
+    pub(super) what: String,
+    pub(super) peer: String,
+    pub(super) elements: u32,
+    /// From the command to its reply.
+    pub(super) seconds: Spread,
+    /// The longest wait of a client that writes other keys meanwhile.
+    pub(super) longest_wait_ms: Spread,
+    /// The error replies to that client, in all rounds.
+    pub(super) errors: u64,
 }
 
 /// The measurement of one drone joining.

@@ -128,11 +128,21 @@ impl Mesh {
         settings: &[(&str, &str)],
         cores: &Cores,
     ) -> Result<Self, String> {
+        Self::of_nodes(Self::lay_out(folder, all, settings)?, first, copies, cores)
+    }
+
+    /// Gives `all` nodes their ports, directories and settings.
+    pub(super) fn lay_out(folder: &Folder, all: u16, settings: &[(&str, &str)]) -> Result<Vec<Node>, String> {
         let free = (0..100).map(|_| OsRng.gen_range(PORTS)).find(|port| layout::is_free(*port, all));
         let mut nodes = layout::lay_out(all, free.ok_or("cannot find free ports")?, &folder.path().join(fresh_name()))?;
         let own = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
         let settings = [&[("archive.mode", "off")], settings].concat();
         nodes.iter_mut().for_each(|node| node.settings = settings.iter().map(own).collect());
+        Ok(nodes)
+    }
+
+    /// Starts the `first` of these nodes.
+    pub(super) fn of_nodes(nodes: Vec<Node>, first: usize, copies: u8, cores: &Cores) -> Result<Self, String> {
         let running = on(&cores.server, || nodes::start(&nodes[..first], Some(copies)))?;
         let mut mesh = Self { described: running.described(), nodes, copies, running: KeyvalNodes(Box::new(running)) };
         mesh.until_ready()?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::RunArguments;
+use super::{Part, RunArguments};
 use keyval_local::stop::Stop;
 use keyval_os::output::say;
 
@@ -24,7 +24,11 @@ pub(super) struct Stage {
 
 impl Stage {
     pub(super) fn new(arguments: &RunArguments) -> Result<Self, String> {
-        let (rounds, seconds) = if arguments.quick { (3, 0.1) } else { (5, 2.0) };
+        let (rounds, seconds) = match arguments.parts[..] {
+            _ if arguments.quick => (3, 0.1),
+            [Part::CrossRange] => (3, 1.0),
+            _ => (5, 2.0),
+        };
         let bar = if std::io::stderr().is_terminal() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
         let style = ProgressStyle::with_template("{spinner} {elapsed}  step {pos}  {msg}");
         bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));

@@ -18,6 +18,8 @@ pub(super) struct Connection {
     replies_read: usize,
     /// When the current batch was sent.
     pub(super) sent_at: Instant,
+    /// Commands that got an error reply. [`Progress`] leaves them out.
+    pub(super) errors: u64,
     output: Vec<u8>,
     written: usize,
     /// The start of an incomplete reply.
@@ -44,6 +46,7 @@ impl Connection {
             outstanding: 0..0,
             replies_read: 0,
             sent_at,
+            errors: 0,
             output: Vec::new(),
             written: 0,
             rest: Vec::new(),
@@ -121,13 +124,14 @@ impl Connection {
     fn take(&mut self, sequence: &Sequence, codec: &Codec, input: &[u8], count: &mut usize) -> Result<usize, String> {
         let mut taken = 0;
         while let Some(op) = (!self.outstanding.is_empty()).then(|| sequence.at(self.outstanding.start)).flatten() {
-            match codec.check(op, self.replies_read, &input[taken..])? {
-                Some(length) => taken += length,
-                None => break,
+            let Some(length) = codec.check(op, self.replies_read, &input[taken..])? else { break };
+            match codec.has_failed(&input[taken..][..length]) {
+                true => self.errors += 1,
+                false => *count += 1,
             }
+            taken += length;
             self.outstanding.start += 1;
             self.replies_read += 1;
-            *count += 1;
         }
         Ok(taken)
     }

@@ -66,6 +66,8 @@ pub(super) struct Span {
 pub(super) struct Measurement {
     /// The commands completed during the measurement.
     pub(super) commands: u64,
+    /// The commands that got an error reply during the whole run. They do not count as completed.
+    pub(super) errors: u64,
     pub(super) elapsed: Duration,
     /// The CPU time of all server processes.
     pub(super) server_cpu: Duration,
@@ -171,6 +173,7 @@ impl Load {
             phase.0.store(OVER, Ordering::Relaxed);
             let mut seen = Measurement {
                 commands: 0,
+                errors: 0,
                 elapsed,
                 server_cpu: after.saturating_sub(before),
                 client_cpu: mine,
@@ -181,6 +184,7 @@ impl Load {
             for worker in workers {
                 let part = worker.join().map_err(|_| "a load thread panicked".to_owned())??;
                 seen.commands += part.commands;
+                seen.errors += part.errors;
                 seen.longest.extend(part.longest);
                 seen.latency.add(&part.latency).expect("of one form");
                 seen.probe.add(&part.probe).expect("of one form");

@@ -99,6 +99,11 @@ impl Codec {
             Self::Etcd(etcd) => etcd.check(input),
         }
     }
+
+    /// Whether a reply that has passed [`Self::check`] is an error.
+    pub(super) fn has_failed(&self, reply: &[u8]) -> bool {
+        matches!(self, Self::Template(template) if template.has_failed(reply))
+    }
 }
 
 impl Resp {

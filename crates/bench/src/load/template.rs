@@ -1,7 +1,7 @@
 //! Loads of arbitrary commands, described as text and encoded once.
 //!
 //! `<n>` and `<m>` in an argument stand for two numbers of twelve digits, which are patched into the encoded request. Each reply must
-//! begin with its expected text, and must contain no error and no null.
+//! begin with its expected text, and must contain no error and no null. A template may accept an error in place of a whole reply.
 
 use keyval_client::command;
 
@@ -22,6 +22,7 @@ pub(crate) struct Template {
     reply_prefixes: Vec<Vec<u8>>,
     /// Both numbers are below this.
     limit: u32,
+    accepts_errors: bool,
 }
 
 impl Template {
@@ -38,7 +39,24 @@ impl Template {
             reply_prefixes: steps.iter().map(|(_, prefix)| prefix.as_bytes().to_vec()).collect(),
             request,
             limit,
+            accepts_errors: false,
         }
+    }
+
+    /// Makes an error reply count as a failed operation, instead of ending the run.
+    pub(crate) fn accepting_errors(self) -> Self {
+        Self { accepts_errors: true, ..self }
+    }
+
+    /// Whether the complete replies to one request include an accepted error.
+    pub(super) fn has_failed(&self, mut replies: &[u8]) -> bool {
+        if !self.accepts_errors {
+            return false;
+        }
+        while let Ok(Some(length)) = reply_length(replies) {
+            replies = &replies[length..];
+        }
+        replies.starts_with(b"-")
     }
 
     /// Appends the request for `key`.
@@ -58,6 +76,11 @@ impl Template {
         let mut length = 0;
         for prefix in &self.reply_prefixes {
             let rest = &input[length..];
+            if self.accepts_errors && rest.starts_with(b"-") {
+                let Some(end) = memchr::memchr(b'\n', rest) else { return Ok(None) };
+                length += end + 1;
+                continue;
+            }
             let known = rest.len().min(prefix.len());
             if rest[..known] != prefix[..known] {
                 return Err(unexpected(prefix, rest));
@@ -118,6 +141,18 @@ mod tests {
         for reply in ["-ERR no\r\n", ":1\r\n", "*-1\r\n", "*1\r\n$-1\r\n", "*2\r\n:1\r\n-WRONGTYPE no\r\n"] {
             assert!(template.check(reply.as_bytes()).is_err(), "{reply}");
         }
+    }
+
+    #[test]
+    fn an_accepted_error_completes_the_operation_as_failed() {
+        let template = Template::new(&[("MULTI", "+OK\r\n"), ("EXEC", "*1\r\n")], 1).accepting_errors();
+        for (replies, has_failed) in [("+OK\r\n-TRYAGAIN later\r\n", true), ("+OK\r\n*1\r\n$2\r\n-1\r\n", false)] {
+            let replies = replies.as_bytes();
+            (0..replies.len()).for_each(|cut| assert_eq!(template.check(&replies[..cut]), Ok(None), "{cut}"));
+            assert_eq!(template.check(replies), Ok(Some(replies.len())));
+            assert_eq!(template.has_failed(replies), has_failed);
+        }
+        assert!(template.check(b"+OK\r\n:1\r\n").is_err());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! Only the text between two marks of a page is replaced.
 
 mod comparison;
+mod cross_range;
 mod failover;
 mod format;
 mod other_parts;
@@ -91,6 +92,7 @@ fn sections(runs: &[Results]) -> Vec<Section> {
         comparison::headline(headline),
         comparison::shortfalls(headline, data_types),
         comparison::data_types(data_types),
+        Section::text(cross_range::section(runs)),
         failover::section(newest(runs, |run| !run.failovers.is_empty())),
         Section::text(other_parts::sections(runs)),
         Section::text(other_parts::hardware(runs)),
@@ -140,7 +142,7 @@ mod tests {
 
     use super::*;
     use crate::contest::case;
-    use crate::results::{Case, Figures, Ratios, Spread};
+    use crate::results::{Case, Figures, LargeCopy, Ratios, Spread};
 
     fn run_with(cases: &[Case], failovers: &Value) -> Results {
         let run = json!({
@@ -197,6 +199,23 @@ mod tests {
             summary(&runs)
                 .contains("than Valkey 9.1 for 1 of 2 common commands; the geometric mean of the ratios is 0.50.")
         );
+    }
+
+    #[test]
+    fn cross_range_loads_show_their_errors_and_both_ratios() {
+        let mut mget = measured("cross-range", "MGET of ten keys", 1, 3.0);
+        mget.peers.get_mut("keyval").unwrap().errors = 7;
+        mget.ratios.insert("split".into(), Ratios { cpu: Spread::of(vec![1.25]), ..Ratios::default() });
+        let mut run = run_with(&[mget], &json!([]));
+        let (what, peer) = ("COPY within a range".into(), "keyval".into());
+        let (seconds, longest_wait_ms) = (Spread::of(vec![2.0]), Spread::of(vec![40.0]));
+        run.large_copies.push(LargeCopy { what, peer, elements: 1_000, seconds, longest_wait_ms, errors: 0 });
+        let expected = [
+            "| MGET of ten keys | 50 | 0.00 | 0.00 | 7 | 3.00 | 1.00 | 3.00 (3.00 to 3.00) |\n",
+            "| MGET of ten keys | 3.00 | – | 1.25 (1.25 to 1.25) |\n",
+            "| COPY within a range, 1000 members | keyval | 2.00 | 40.0 (40.0 to 40.0) | 0 |\n",
+        ];
+        assert_page_has(&[run], &expected);
     }
 
     #[test]

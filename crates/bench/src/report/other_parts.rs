@@ -56,6 +56,7 @@ fn parts(run: &Results) -> String {
         ("growth latency", run.stalls.is_empty()),
         ("moves", run.moves.is_empty()),
         ("failover", run.failovers.is_empty()),
+        (crate::cross_range::PART, run.large_copies.is_empty()),
     ];
     let others = others.into_iter().filter(|(_, is_empty)| !is_empty).map(|(name, _)| name);
     distinct(run.cases.iter().map(|case| case.part.as_str()).chain(others)).join(", ")
