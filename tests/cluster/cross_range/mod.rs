@@ -5,6 +5,7 @@ mod blocking;
 mod copies;
 mod failures;
 mod limits;
+mod loads;
 mod order;
 mod sessions;
 
