@@ -24,7 +24,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use keyval_engine::commands::blocking::{BlockingRequest, WaiterId};
-use keyval_engine::commands::cross_range::{Confinement, ParticipantReply, ParticipantRequest, may_be_oversized, may_escape};
+use keyval_engine::commands::cross_range::{
+    Confinement, ParticipantReply, ParticipantRequest, may_be_oversized, may_escape,
+};
 use keyval_engine::commands::errors;
 use keyval_engine::commands::scripting::{Clock, MAX_RUNNING_SCRIPTS, ScriptLimits};
 use keyval_messages::client::{Reply, Request};
@@ -100,9 +102,11 @@ impl Machine for Coordinator {
         let start = effects.len();
         match input {
             Input::Submit { ticket, session, requests, passes_on, reads_here }
-                if requests
-                    .iter()
-                    .any(|it| it.range.spanned_database().is_some() || may_be_oversized(&it.words) || passes_on && may_escape(&it.words)) =>
+                if requests.iter().any(|it| {
+                    it.range.spanned_database().is_some()
+                        || may_be_oversized(&it.words)
+                        || passes_on && may_escape(&it.words)
+                }) =>
             {
                 self.on_pipeline(Pipeline::new((ticket, session), requests, (passes_on, reads_here)));
             }

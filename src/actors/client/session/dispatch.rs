@@ -11,7 +11,7 @@ use keyval_commands::sentinel;
 use keyval_commands::server::runs_alone;
 use keyval_commands::view::{ConnectionState, Identity, NodeStats, PortKind, View, headed_ranges};
 use keyval_commands::{Flags, KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
-use keyval_engine::commands::cross_range::may_escape;
+use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_engine::resp::{self, Limits, Protocol};
 use keyval_machines::election::Published;
@@ -368,6 +368,7 @@ impl Session {
     /// Adds a single-request command to the batch. If it may touch keys of any range, later commands wait until it has finished.
     pub(super) fn add_request(&mut self, request: Request) {
         let is_barrier = request.range.spanned_database().is_some()
+            || may_be_oversized(&request.words)
             || may_escape(&request.words) && !self.is_confined(Args(&arg_list(&request.words)));
         self.batch.add_single_range(self.connection.protocol(), request);
         if is_barrier {
