@@ -32,7 +32,7 @@ fn the_replies_of_all_ranges_count_toward_one_limit() {
         client.ask(&["SET", key, &value]).expect("a reply");
     }
     let reads = keys.map(|key| format!("GET {key};").repeat(6)).concat();
-    expect_error(client, &format!("MULTI;SET a 1;{reads}EXEC"), "reads at most 256 MiB");
+    expect_error(client, &format!("MULTI;SET a 1;{reads}EXEC"), "reads 256 MiB at a time");
     expect(client, &[UNTOUCHED]);
 }
 

@@ -217,7 +217,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         name: "del",
         flags: Flags::WRITE,
         key_flags: &["RM", "delete"],
-        summary: "Deletes keys and returns how many existed. Not atomic across slots.",
+        summary: "Deletes keys and returns how many existed.",
         work: DataWork::new(Route::Split(Join::Sum), del),
         ..MANY
     },

@@ -87,6 +87,11 @@ struct Admission {
 }
 
 impl<'a> Invocation<'a> {
+    /// Whether the command is a script or an `EXEC`.
+    pub fn is_compound(&self) -> bool {
+        matches!(self.operation, Operation::Data(call, _) if call.command.work.is_compound)
+    }
+
     /// The data command, if it accesses only the keys among its arguments.
     #[inline(always)]
     fn keyed(&self) -> Option<Call<'a>> {
@@ -199,7 +204,7 @@ impl RangeReplica {
             {
                 Status::Blocked
             }
-            () if has_transactions && !ctx.shared.change_log().is_empty() && !self.may_expire(invocation, ctx) => {
+            () if has_transactions && !ctx.shared.change_log().is_empty() && !self.may_change(invocation, ctx) => {
                 Status::Blocked
             }
             () if !ctx.shared.change_log().outbox.is_empty() => self.finish_messages(invocation, admission, reply, ctx),
@@ -208,6 +213,9 @@ impl RangeReplica {
         };
         if status == Status::Blocked {
             ctx.shared.scripts.note_blocked(invocation.is_direct);
+            if ctx.shared.scripts.needs_thread && self.locks.holder_count() > 0 {
+                ctx.shared.scripts.needs_thread = self.may_lend(invocation, ctx);
+            }
             ctx.shared.change_log().roll_back(&mut self.keyspace);
             ctx.shared.change_log().tally.roll_back_to(tally);
             reply.restart_as_value();

@@ -108,5 +108,5 @@ fn a_script_on_its_own_thread_writes_at_most_half_of_the_nodes_memory() {
         let scripting = scripting.with_limits(ScriptLimits { node_memory, ..ScriptLimits::default() });
         run(&scripting, CallRules::default(), &["EVAL", source, "0"]).1
     });
-    assert!(matches!(changes, [24.., 0]), "{changes:?}");
+    assert!(matches!(changes, [(24..), 0]), "{changes:?}");
 }

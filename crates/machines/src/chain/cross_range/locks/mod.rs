@@ -276,7 +276,8 @@ impl RangeReplica {
     /// Whether the locks let a command that is not part of a cross-range transaction run now (guard T5).
     #[inline(never)]
     pub(in crate::chain) fn passes_locks(&mut self, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
-        if self.locks.holder_count() == 0 && !self.keyspace.has_ledger(Ledger::Intents) {
+        // A script or an `EXEC` may read locked keys like any read. The keys that it changes are checked once it has run.
+        if (self.locks.holder_count() == 0 || invocation.is_compound()) && !self.keyspace.has_ledger(Ledger::Intents) {
             return true;
         }
         let claim = match invocation.operation {
@@ -287,15 +288,24 @@ impl RangeReplica {
         claim.is_none_or(|claim| self.admits(claim, invocation, ctx))
     }
 
-    /// Whether the locks let a read delete the expired keys that it found (guard T12).
+    /// Whether the locks allow the changes that could not be foreseen: those of a script or an `EXEC` (guard T5), and the deletion of
+    /// the expired keys that a read has found (guard T12).
     #[inline(never)]
-    pub(in crate::chain) fn may_expire(&mut self, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
-        if invocation.writes || matches!(invocation.operation, Operation::Participant) {
+    pub(in crate::chain) fn may_change(&mut self, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
+        let is_checked = invocation.writes && (!invocation.is_compound() || self.locks.holder_count() == 0);
+        if is_checked || matches!(invocation.operation, Operation::Participant) {
             return true;
         }
         let changes = ctx.shared.change_log().changes().filter(|change| !change.is_element());
-        let claim = Claim { keys: key_set(changes.filter_map(ChangeRef::key)), access: Access::Write };
-        self.admits(claim, invocation, ctx)
+        let flushes = changes.clone().any(|change| change.key().is_none());
+        let keys = if flushes { LockSet::All } else { key_set(changes.filter_map(ChangeRef::key)) };
+        self.admits(Claim { keys, access: Access::Write }, invocation, ctx)
+    }
+
+    /// Whether a long script may borrow the keyspace. It waits for the lock holders, whose requests could not be served meanwhile.
+    #[cold]
+    pub(in crate::chain) fn may_lend(&mut self, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
+        self.admits(Claim { keys: LockSet::All, access: Access::Write }, invocation, ctx)
     }
 
     fn admits(&mut self, claim: Claim, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
