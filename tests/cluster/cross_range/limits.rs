@@ -16,10 +16,11 @@ fn too_many_keys_and_too_many_bytes_are_refused() {
     expect_error(client, "EXEC", "at most 100000 keys");
     expect(client, &[UNTOUCHED]);
 
-    let value = "v".repeat(15 << 20);
+    // A longer value would be staged, and then counts toward the memory of its range instead.
+    let value = "v".repeat(3 << 20);
     client.ask(&["SET", "{a}large", &value]).expect("a reply");
-    let copies: String = (0..9).map(|number| format!("COPY {{a}}large {{a}}{number};")).collect();
-    expect_error(client, &format!("MULTI;SET b 1;{copies}EXEC"), "at most 128 MiB");
+    let copies: String = (0..90).map(|number| format!("COPY {{a}}large copy{number};")).collect();
+    expect_error(client, &format!("MULTI;SET b 1;{copies}EXEC"), "changes at most 256 MiB");
     expect(client, &[UNTOUCHED, ("DBSIZE", "1")]);
 }
 

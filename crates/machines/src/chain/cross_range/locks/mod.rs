@@ -297,8 +297,9 @@ impl RangeReplica {
             return true;
         }
         let changes = ctx.shared.change_log().changes().filter(|change| !change.is_element());
-        let flushes = changes.clone().any(|change| change.key().is_none());
-        let keys = if flushes { LockSet::All } else { key_set(changes.filter_map(ChangeRef::key)) };
+        // A flush has no key.
+        let keys = changes.map(ChangeRef::key).collect::<Option<Vec<_>>>();
+        let keys = keys.map_or(LockSet::All, |keys| key_set(keys.into_iter()));
         self.admits(Claim { keys, access: Access::Write }, invocation, ctx)
     }
 
