@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_engine::commands::ChangeLog;
-use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
+use keyval_engine::commands::cross_range::{Page, ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
 use keyval_engine::keyspace::Keyspace;
 use keyval_engine::keyspace::Ledger;
 use keyval_messages::changes::{put_change, read_all};
@@ -12,6 +12,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockToken, REQUEST_NAME};
 use keyval_messages::pubsub::Publication;
 use keyval_types::RangeId;
+use keyval_wire::codec;
 
 use crate::golden::{Golden, case, wrap};
 use crate::samples::*;
@@ -47,6 +48,10 @@ fn requests_and_replies_keep_their_bytes() {
         Export { key: KEY, with_value: true },
         ExportAll,
         Write { changes: all_changes(), messages: messages(), needs_memory: true },
+        ExportPage { key: KEY, from: 256 },
+        Stage { key: KEY, is_first: true, elements: all_changes() },
+        Adopt { header: all_changes().remove(0), messages: messages() },
+        Read(codec::decode(&codec::encode(&(KEY, [DATA], 3, 4))).expect("a key, a selection and two counts")),
     );
     let replies = variants!(ParticipantReply:
         Ran { token: TOKEN, results: Vec::new(), writes: true, clock: 78, waited: Some(Duration::from_micros(1_500)), draft_bytes: None },
@@ -56,8 +61,9 @@ fn requests_and_replies_keep_their_bytes() {
         Paused,
         Refused(Reply::error("OOM full")),
     );
+    let page = Page { records: all_changes(), next: Some(256) };
     let results =
-        variants!(StepResult: Reply(Reply::Bulk(DATA)), Records(all_changes()), Refused(Reply::error("OOM full")));
+        variants!(StepResult: Reply(Reply::Bulk(DATA)), Records(all_changes()), Refused(Reply::error("OOM full")), Page(page));
     let mut golden = Golden::open("cross-range.txt").cbor(requests).cbor(steps).cbor(replies).cbor(results);
     let plan = Some(Plan { keep: 3, certain: 1, write_room: 1 << 20, reply_room: 1 << 21 });
     let planned = ParticipantRequest::Run { id: ID, priority: 77, token: None, steps: Vec::new(), plan };

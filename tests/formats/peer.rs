@@ -359,6 +359,7 @@ fn blocking_requests_and_replies_keep_their_bytes() {
     ];
     let replies = [
         case("blocked", BlockingReply::Blocked(vec!["5-1".into()])),
+        case("presumed", BlockingReply::Presumed),
         case("woken", BlockingReply::Woken),
         case("idle", BlockingReply::Idle),
         case("not_applied", BlockingReply::NotApplied),
