@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::model::Step::{Read, Write};
+use super::model::Step::{Guess, Read, Write};
 use super::model::{Event, Guard, Model, State, Step, Violation};
 
 type Programs = [&'static [Step]; 2];
@@ -12,6 +12,8 @@ const WRITER_AND_READER: Programs = [&[Write(0), Write(1)], &[Read(1), Read(0)]]
 const READER_AND_WRITER: Programs = [&[Read(0), Read(1)], &[Write(1), Write(0)]];
 const WRITE_SKEW: Programs = [&[Read(0), Write(1)], &[Read(1), Write(0)]];
 const THREE_RANGES: Programs = [&[Write(0), Read(1), Write(2)], &[Write(1)]];
+const WRONG_GUESS: Programs = [&[Guess(1), Write(0)], &[Write(0), Write(1)]];
+const ONE_WRITER: Programs = [&[Write(0), Write(1)], &[]];
 
 /// Returns the number of states, or a violation with the shortest run that leads to it.
 fn search(model: Model) -> Result<usize, (Violation, Vec<Event>)> {
@@ -34,23 +36,40 @@ fn search(model: Model) -> Result<usize, (Violation, Vec<Event>)> {
     Ok(found.len())
 }
 
-fn assert_no_violation(cases: &[Programs]) {
+fn assert_no_violation(cases: &[Programs], has_snapshots: bool) {
     for &programs in cases {
-        let states =
-            search(Model { programs, without: None }).unwrap_or_else(|found| panic!("{programs:?}: {found:?}"));
+        let states = search(Model { programs, has_snapshots, without: None })
+            .unwrap_or_else(|found| panic!("{programs:?}: {found:?}"));
         eprintln!("{programs:?}: {states} states");
     }
 }
 
 #[test]
 fn with_all_guards_every_run_is_atomic_strictly_serializable_and_never_stuck() {
-    assert_no_violation(&[OPPOSITE_WRITERS, WRITER_AND_READER, READER_AND_WRITER]);
+    assert_no_violation(&[OPPOSITE_WRITERS, WRITER_AND_READER, READER_AND_WRITER], false);
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn a_wrong_guess_leaves_no_trace() {
+    assert_no_violation(&[WRONG_GUESS], false);
+}
+
+#[test]
+fn a_read_without_locks_sees_a_transaction_whole_or_not_at_all() {
+    assert_no_violation(&[ONE_WRITER], true);
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn a_read_without_locks_is_atomic_among_conflicting_transactions() {
+    assert_no_violation(&[OPPOSITE_WRITERS], true);
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
 fn the_same_holds_with_ranges_that_a_writer_only_reads() {
-    assert_no_violation(&[WRITE_SKEW, THREE_RANGES]);
+    assert_no_violation(&[WRITE_SKEW, THREE_RANGES], false);
 }
 
 #[test]
@@ -73,10 +92,15 @@ fn without_any_one_guard_a_rule_is_broken() {
         (Guard::T11HeadAsksPrimary, OPPOSITE_WRITERS, "for ever"),
         (Guard::T14DecisionOutlivesIntents, OPPOSITE_WRITERS, "serializable"),
         (Guard::T14DecisionOutlivesDoubt, OPPOSITE_WRITERS, "has committed"),
+        (Guard::T15GuessedRangeAborts, WRONG_GUESS, "serializable"),
+        (Guard::T16KeysAreUnchanged, ONE_WRITER, "not atomic"),
+        (Guard::T16ApplyIsAChange, ONE_WRITER, "not atomic"),
+        (Guard::T16ReadWaitsForIntent, ONE_WRITER, "not atomic"),
         (Guard::G25CommitIsSentOnce, OPPOSITE_WRITERS, "has committed"),
     ];
     for (guard, programs, expected) in cases {
-        let (violation, run) = search(Model { programs, without: Some(guard) }).expect_err(&format!("{guard:?}"));
+        let model = Model { programs, has_snapshots: programs == ONE_WRITER, without: Some(guard) };
+        let (violation, run) = search(model).expect_err(&format!("{guard:?}"));
         eprintln!("without {guard:?}, {violation}: {run:?}");
         assert!(violation.contains(expected), "without {guard:?}, {violation}: {run:?}");
     }

@@ -3,3 +3,4 @@
 
 mod exhaustive;
 mod model;
+mod snapshot;

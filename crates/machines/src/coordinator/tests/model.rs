@@ -6,15 +6,18 @@
 //! - A head may lose its locks at any time. That stands for a lease that ends, and for a change of head.
 //! - A head may die with a write that it has not replicated. Its copy may come back until the range is written again.
 //! - A coordinator may give up or die at any time. A restart is just another transaction, so each has one attempt.
+//! - Optionally, a third client reads two ranges without locks (`snapshot`).
 //!
 //! The model keeps the values that a serial execution would have, in which a transaction takes effect at its `Commit`, or at its
 //! last step if it only reads. Both instants lie between its request and its reply, so agreement with those values implies strict
 //! serializability.
 
+use super::snapshot::{self, Snapshot};
+
 const RANGES: usize = 3;
 
 /// A key's value, modelled as the set of writers that it reflects: one bit for each transaction, and [`PLAIN_WRITER`].
-type Value = u8;
+pub type Value = u8;
 
 const PLAIN_WRITER: Value = 1 << 2;
 
@@ -24,6 +27,8 @@ pub enum Step {
     Read(usize),
     /// Reads the key, and writes a value that depends on it.
     Write(usize),
+    /// A write that the coordinator has sent on a wrong guess, and that is no part of the transaction.
+    Guess(usize),
 }
 
 /// A safety rule of docs/protocol.md that a search can disable, to show that the rule is needed.
@@ -46,13 +51,19 @@ pub enum Guard {
     T11HeadAsksPrimary,
     T14DecisionOutlivesIntents,
     T14DecisionOutlivesDoubt,
+    T15GuessedRangeAborts,
+    T16KeysAreUnchanged,
+    T16ApplyIsAChange,
+    T16ReadWaitsForIntent,
     G25CommitIsSentOnce,
 }
 
 /// What a search explores: the commands of two transactions, of which the first is older, and the safety rule to disable.
+/// A transaction without commands does not exist.
 #[derive(Clone, Copy, Debug)]
 pub struct Model {
     pub programs: [&'static [Step]; 2],
+    pub has_snapshots: bool,
     pub without: Option<Guard>,
 }
 
@@ -66,6 +77,7 @@ pub struct State {
     stray_copy: Option<(u8, Stored)>,
     has_head_died: bool,
     has_plain_write: bool,
+    snapshot: Snapshot,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,6 +140,9 @@ pub enum Event {
     LosesLock(usize),
     StrayCopyReturns,
     PlainWrite(usize),
+    SendsSnapshot,
+    /// The head of a range runs its part of the read without locks.
+    ReadsSnapshot(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,7 +182,7 @@ impl Request {
 
 impl Step {
     fn range(self) -> usize {
-        let (Self::Read(range) | Self::Write(range)) = self;
+        let (Self::Read(range) | Self::Write(range) | Self::Guess(range)) = self;
         range
     }
 }
@@ -182,12 +197,17 @@ impl Model {
                 .filter(|range| self.uses(0, *range))
                 .flat_map(|it| [Event::LosesLock(it), Event::PlainWrite(it)]),
         );
-        for id in 0..2 {
+        if self.has_snapshots {
+            events.extend((0..snapshot::RANGES).map(Event::ReadsSnapshot).chain([Event::SendsSnapshot]));
+        }
+        for id in (0..2).filter(|id| !self.programs[*id].is_empty()) {
             events.extend([Event::SendsCommit(id), Event::GivesUp(id), Event::CoordinatorDies(id)]);
             for range in self.ranges(id) {
-                let is_primary = self.primary(id) == Some(range);
-                let requests: &[_] =
-                    if is_primary { &[Run, Commit, Status, Abort, Forget] } else { &[Run, Confirm, Apply, Abort] };
+                let requests: &[_] = match () {
+                    () if self.primary(id) == Some(range) => &[Run, Commit, Status, Abort, Forget],
+                    () if self.is_unused(id, range) => &[Run, Abort],
+                    () => &[Run, Confirm, Apply, Abort],
+                };
                 for request in requests {
                     events.extend(request.fates().iter().map(|fate| Event::Arrives(id, range, *request, *fate)));
                 }
@@ -198,6 +218,7 @@ impl Model {
 
     /// The state after an event. None if the event is not possible.
     pub fn after(&self, mut state: State, event: Event) -> Option<State> {
+        let before = state.ranges.map(|range| range.stored.value);
         match event {
             Event::Arrives(id, range, request, fate) => self.arrive(&mut state, (id, range), request, fate)?,
             Event::SendsCommit(id) => self.send_commit(&mut state.attempts[id], id)?,
@@ -219,7 +240,16 @@ impl Model {
                 self.write(&mut state, range.into(), stored);
             }
             Event::PlainWrite(range) => self.write_plainly(&mut state, range)?,
+            Event::SendsSnapshot => state.snapshot.send()?,
+            Event::ReadsSnapshot(range) => {
+                let Stored { value, intent, .. } = state.ranges[range].stored;
+                require(intent.is_none() || !self.has(Guard::T16ReadWaitsForIntent))?;
+                state.snapshot.read(range, value)?;
+            }
         }
+        let is_apply = matches!(event, Event::Arrives(_, _, Request::Apply, _));
+        let is_noticed = self.has(Guard::T16KeysAreUnchanged) && (!is_apply || self.has(Guard::T16ApplyIsAChange));
+        state.snapshot.observe(&state.serial, |range| is_noticed && state.ranges[range].stored.value != before[range]);
         for attempt in state.attempts.iter_mut().filter(|attempt| attempt.phase != Phase::Running) {
             attempt.drop_history(state.stray_copy.is_some());
         }
@@ -233,6 +263,7 @@ impl Model {
         let is_any = |is_bad: fn(&Attempt) -> bool| state.attempts.iter().any(is_bad);
         match () {
             () if state.ranges.iter().zip(state.serial).any(is_wrong) => Err("a plain read is not serializable"),
+            () if state.snapshot.is_torn() => Err("a read without locks is not atomic"),
             () if is_any(|it| it.phase == Phase::Committed && !it.has_taken_effect) => {
                 Err("a reply is not serializable")
             }
@@ -277,13 +308,22 @@ impl Model {
         self.programs[id].contains(&Step::Write(range))
     }
 
+    fn guesses(&self, id: usize, range: usize) -> bool {
+        self.programs[id].contains(&Step::Guess(range))
+    }
+
+    /// Whether the coordinator aborts the attempt in this range only, and commits without it.
+    fn is_unused(&self, id: usize, range: usize) -> bool {
+        self.guesses(id, range) && self.has(Guard::T15GuessedRangeAborts)
+    }
+
     fn primary(&self, id: usize) -> Option<usize> {
         (0..RANGES).find(|range| self.writes(id, *range))
     }
 
     fn others(&self, id: usize) -> impl Iterator<Item = usize> {
         let primary = self.primary(id);
-        self.ranges(id).filter(move |range| Some(*range) != primary)
+        self.ranges(id).filter(move |range| Some(*range) != primary && !self.is_unused(id, *range))
     }
 
     fn has_run(&self, attempt: &Attempt, id: usize) -> bool {
@@ -291,7 +331,7 @@ impl Model {
     }
 
     fn has_read_serially(&self, state: &State, id: usize) -> bool {
-        self.ranges(id).all(|range| state.attempts[id].reads[range] == state.serial[range])
+        self.ranges(id).all(|range| self.guesses(id, range) || state.attempts[id].reads[range] == state.serial[range])
     }
 
     fn must_wait(&self, id: usize, lock: Option<Lock>) -> bool {
@@ -372,8 +412,8 @@ impl Model {
         require(step <= attempt.steps && !self.must_wait(id, *lock))?;
         require(stored.intent.is_none() || !self.has(Guard::T1StepWaitsForIntent))?;
         let is_known = is_answered && step == attempt.steps && attempt.phase == Phase::Running;
-        *lock =
-            Some(Lock { attempt: id as u8, draft: stored.value | u8::from(self.writes(id, range)) << id, is_known });
+        let writes = self.writes(id, range) || self.guesses(id, range);
+        *lock = Some(Lock { attempt: id as u8, draft: stored.value | u8::from(writes) << id, is_known });
         if is_known {
             (attempt.steps, attempt.reads[range]) = (step + 1, stored.value);
             let is_last_read = self.has_run(attempt, id) && self.primary(id).is_none();
@@ -432,6 +472,7 @@ impl Model {
         let (attempt, Range { stored, lock }) = (&state.attempts[id], &mut state.ranges[range]);
         require(match applies {
             true => attempt.has_taken_effect && self.primary(id).is_some() || !self.has(Guard::T10ApplyNeedsDecision),
+            false if self.is_unused(id, range) && self.has_run(attempt, id) => true,
             false => attempt.is_abort_sent || !self.has(Guard::T10AbortNeedsDecision),
         })?;
         lock.take_if(|lock| usize::from(lock.attempt) == id);
