@@ -8,7 +8,9 @@
 mod collections;
 pub(crate) mod commands;
 pub mod lists;
+pub(crate) mod mirrors;
 mod objects;
+pub(crate) mod relocations;
 pub mod teller;
 mod values;
 

@@ -87,21 +87,27 @@ impl Keys {
         self.key("purse", number)
     }
 
-    pub(super) fn list(self, number: usize) -> String {
+    pub(crate) fn list(self, number: usize) -> String {
         self.key("list", number)
     }
 
-    fn key(self, kind: &str, number: usize) -> String {
+    /// The keys that `MSET` sets to one value, one in each range.
+    pub(super) fn mirrors(self) -> [String; 3] {
+        [0, 1, 2].map(|number| self.key("mirror", number))
+    }
+
+    /// A key of this kind, in the range that its number selects.
+    pub(crate) fn key(self, kind: &str, number: usize) -> String {
         match self {
             Self::Bank => format!("{{bank}}{number}"),
             Self::Round(round) => format!("{}{kind}{number}:{round}", Self::TAGS[number % Self::TAGS.len()]),
         }
     }
 
-    /// The names of all account and list keys in this set, so that they can be deleted.
+    /// The names of all account, list and mirror keys in this set, so that they can be deleted.
     pub fn all(self) -> impl Iterator<Item = String> {
         let money = (0..ACCOUNTS).flat_map(move |number| [self.account(number), self.purse(number)]);
-        money.chain((0..LISTS).map(move |number| self.list(number)))
+        money.chain((0..LISTS).map(move |number| self.list(number))).chain(self.mirrors())
     }
 }
 

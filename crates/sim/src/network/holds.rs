@@ -1,4 +1,4 @@
-//! Manual control of connections for scenarios: holding back the traffic of one lane (control, data or bulk) in one direction, and
+//! Manual control of connections for scenarios and targeted faults: holding back the traffic of one lane (control, data or bulk) in one direction, and
 //! resetting connections.
 //!
 //! A hold models a slow network, not a partition. Connections do not time out, new ones can be opened, and held frames arrive in order
@@ -19,9 +19,14 @@ impl Network {
         }
     }
 
+    /// Exempts future connections from the holds from `from` to `to`, so that their frames overtake the delayed ones.
+    pub(crate) fn exempt_new_connections(&mut self, from: Host, to: Host) {
+        self.holds.retain(|held| (held.0, held.1) != (from, to));
+    }
+
     /// Delivers the frames from `from` to `to` that `hold` has delayed, and stops delaying them.
     pub fn release(&mut self, from: Host, to: Host, context: &mut Context<'_>) {
-        self.holds.retain(|held| (held.0, held.1) != (from, to));
+        self.exempt_new_connections(from, to);
         for (id, connection) in self.connections.iter_mut() {
             let Some(way) = connection.direction(from, to) else { continue };
             if std::mem::take(&mut connection.directions[way].stopped) {

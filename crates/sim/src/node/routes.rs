@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use super::{BatchCommand, BatchSource, MachineInput, Node, Out, PendingBatch};
 use keyval_machines::{election, heartbeat, joining, ownership, router, store};
 use keyval_messages::client::{Outcome, RelayMessage, Request};
@@ -13,9 +15,10 @@ use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{NodeId, RangeId};
 
-/// The requests that belong to cross-range transactions.
+/// The requests that belong to cross-range transactions, or to cross-range reads without locks.
 fn of_coordinators(requests: &[Request]) -> impl Iterator<Item = Request> {
-    requests.iter().filter(|request| request.words.first().is_some_and(|name| name == REQUEST_NAME)).cloned()
+    let is_own = |name: &Bytes| name == REQUEST_NAME || name == "AGED";
+    requests.iter().filter(move |request| request.words.first().is_some_and(is_own)).cloned()
 }
 
 impl Node {

@@ -219,7 +219,7 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     }
     let spans = spans_ranges(seed) && options.harm >= MIN_FAULT_TIME_FOR_SPANNING;
     if spans {
-        (0..options.clients * 3 / 2).for_each(|_| world.add_spanning_teller(Method::SPANNING));
+        (0..options.clients * 2).for_each(|_| world.add_spanning_teller(Method::SPANNING));
         world.job_queue.spans = one_in(3, seed ^ 0x5B0B);
         nemesis.aim_at_transactions(options.faults.as_deref());
     } else {
@@ -229,7 +229,8 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
         (0..options.clients / 2).for_each(|_| world.add_teller(&[Method::Announced]));
     }
     if has_job_queue(seed) && options.clients > 0 && options.harm >= MIN_FAULT_TIME_FOR_QUEUE {
-        world.start_job_queue((options.clients * 3).div_ceil(4));
+        let consumers = if world.job_queue.spans { options.clients * 2 } else { (options.clients * 3).div_ceil(4) };
+        world.start_job_queue(consumers);
     }
     let until = world.now() + options.harm;
     while world.now() < until && world.checkers.violation().is_none() {

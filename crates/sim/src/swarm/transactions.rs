@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use keyval_engine::keyspace::Ledger;
+use keyval_messages::peer::Lane;
 use rand::Rng;
 use rand::seq::SliceRandom;
 
@@ -17,6 +18,12 @@ use crate::world::{Teller, Watch, WatchAction, WatchHit, World};
 const STEPS: [&str; 12] =
     ["run", "run", "run", "validate", "prepare", "prepare", "prepare", "commit", "commit", "apply", "abort", "forget"];
 
+/// The requests that a slow link may hold back. `aged` is a part of a read without locks.
+const DELAYED_STEPS: [&str; 7] = ["run", "aged", "aged", "validate", "prepare", "apply", "abort"];
+
+/// A head gives up the locks of a silent coordinator within this many failure timeouts.
+const FENCED_WITHIN: u32 = 5;
+
 /// How long the fault injector waits for the chosen transaction request to occur before it gives up.
 const STEP_WITHIN: Duration = Duration::from_secs(2);
 
@@ -29,9 +36,54 @@ const FORGOTTEN_WITHIN: Duration = Duration::from_secs(110);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Nemesis {
+    /// Injects a fault at one step of a transaction.
+    pub(super) fn disrupt_transaction(&mut self, world: &mut World) -> Option<()> {
+        let (delay, timeout) = (world.network.weather.delay.1, world.settings.timing.failure_timeout);
+        match self.random.gen_range(0..8) {
+            0 => {
+                let step = *DELAYED_STEPS.choose(&mut self.random)?;
+                let longest = *[delay * 30, timeout * 2].choose(&mut self.random)?;
+                self.delay_request(world, step, (Duration::ZERO, longest))
+            }
+            // The head must have time to find its intent overdue, and to ask the primary range.
+            1 => self.delay_request(world, "apply", (timeout, timeout * 2)),
+            2 => self.overtake_commit(world),
+            3 => lose_commit_reply(world),
+            _ => self.disrupt_steps(world),
+        }
+    }
+
+    /// Holds back one request, and what follows it on its link, while the requests to other heads arrive.
+    fn delay_request(&mut self, world: &mut World, step: &str, bounds: (Duration, Duration)) -> Option<()> {
+        let (coordinator, head) = hold_next(world, step)?;
+        let until = world.now() + between(&mut self.random, bounds);
+        self.wait(world, until);
+        world.release(coordinator, head);
+        Some(())
+    }
+
+    /// Holds back a `Commit` until its head has been asked for the transaction's outcome (guard T9 in docs/protocol.md). Either the
+    /// coordinator asks on a new connection, or it freezes and a head with an intent asks.
+    fn overtake_commit(&mut self, world: &mut World) -> Option<()> {
+        let (coordinator, head) = hold_next(world, "commit")?;
+        let timeout = world.settings.timing.failure_timeout;
+        if self.random.gen_ratio(2, 3) {
+            world.reset(coordinator, head);
+            world.network.exempt_new_connections(coordinator, head);
+        } else {
+            world.pause(coordinator);
+            let until = world.now() + between(&mut self.random, (timeout, timeout * FENCED_WITHIN));
+            self.wait(world, until);
+            self.undo.push((until + timeout, Undo::Resume(coordinator)));
+        }
+        world.wait_for(Watch::anywhere(WatchAction::Hears, "status"), timeout);
+        world.release(coordinator, head);
+        Some(())
+    }
+
     /// Injects a fault into a transaction's coordinator, a participating head or their links, just after a request was sent or
     /// received.
-    pub(super) fn disrupt_transaction(&mut self, world: &mut World) -> Option<()> {
+    fn disrupt_steps(&mut self, world: &mut World) -> Option<()> {
         let step = *STEPS.choose(&mut self.random)?;
         self.disrupt_step(world, step)?;
         // Sometimes also strike at the `status` request, which asks for the outcome of the interrupted transaction.
@@ -82,6 +134,29 @@ impl Nemesis {
         hosts.retain(|host| world.places[host.0].runs());
         hosts.into_iter().for_each(|host| self.kill(world, host, true));
     }
+}
+
+/// Waits until a coordinator sends this request to another node, and holds it in the network. Returns the two hosts.
+fn hold_next(world: &mut World, step: &str) -> Option<(Host, Host)> {
+    let until = world.now() + STEP_WITHIN;
+    loop {
+        let WatchHit { host, peer, .. } =
+            world.wait_for(Watch::anywhere(WatchAction::Says, step), until.since(world.now()))?;
+        if let Some(head) = world.find_host(peer).filter(|head| *head != host) {
+            world.hold(host, head, Lane::Data);
+            return Some((host, head));
+        }
+    }
+}
+
+/// Breaks a coordinator's connection just after its `Commit` has arrived, so that it does not learn the outcome (guard T8 in
+/// docs/protocol.md).
+fn lose_commit_reply(world: &mut World) -> Option<()> {
+    let (coordinator, head) = hold_next(world, "commit")?;
+    world.release(coordinator, head);
+    world.wait_for(Watch::anywhere(WatchAction::Hears, "commit"), STEP_WITHIN)?;
+    world.reset(coordinator, head);
+    Some(())
 }
 
 /// Checks that transactions leave nothing behind once the clients stop: no locks, no prepared writes and, optionally, no commit

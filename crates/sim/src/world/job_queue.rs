@@ -180,7 +180,9 @@ impl World {
     }
 
     fn connect(&mut self) -> Option<Connection> {
-        let host = Host(self.random.gen_range(0..self.places.len()));
+        // A node's clients that are blocked on keys in several ranges share its coordinator, so most of them use the first two nodes.
+        let hosts = if self.job_queue.spans && self.random.gen_ratio(3, 4) { 2 } else { usize::MAX };
+        let host = Host(self.random.gen_range(0..self.places.len().min(hosts)));
         let (_, incarnation) = self.places[host.0].node.as_ref()?.me();
         let next_command = WaiterId { incarnation, client: self.next_id(), first_attempt: 0 };
         Some(Connection { host, process: self.places[host.0].process, next_command })

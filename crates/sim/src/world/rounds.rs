@@ -9,16 +9,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_types::Generation;
 use rand::Rng;
+use rand_chacha::ChaCha8Rng;
 
 use super::tellers::Work;
 use super::{Requester, World};
 use crate::checker::Fact;
-use crate::client::lists::ListTask;
+use crate::client::lists::{LISTS, ListTask};
+use crate::client::mirrors::MirrorTask;
+use crate::client::relocations::Relocation;
 use crate::client::teller::{Keys, Method, Task};
+use crate::clock::Time;
 use crate::network::Host;
 
 /// After this many transactions on one set of keys (a round), clients only read them, and then move on to fresh keys.
-const TASKS: u64 = 80;
+const TASKS: u64 = 120;
+
+const MAX_PIPELINED: usize = 4;
 
 const DELETION_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -32,6 +38,39 @@ pub(super) struct Round {
     /// How many running transactions may write. The final reads of the keys start only when this is zero.
     writers: usize,
     has_audited_accounts: bool,
+    /// The keys that only one task uses, of the previous round and of this one.
+    private_keys: [Vec<String>; 2],
+}
+
+impl Round {
+    /// The round's number and a new id for a task.
+    fn next_name(&mut self) -> (u64, u64) {
+        self.started += 1;
+        (self.number, self.started)
+    }
+
+    /// A new key in a random one of the round's ranges.
+    fn private_key(&mut self, random: &mut ChaCha8Rng) -> String {
+        let (keys, tags) = (&mut self.private_keys[1], Keys::TAGS.len());
+        let key = Keys::Round(self.number).key("private", keys.len() * tags + random.gen_range(0..tags));
+        keys.push(key.clone());
+        key
+    }
+
+    fn draw(&mut self, now: Time, methods: &[Method], random: &mut ChaCha8Rng) -> Work {
+        let name = self.next_name();
+        match random.gen_range(0..20) {
+            0..5 => Work::Bank(Task::draw(Keys::Round(self.number), methods, random)),
+            5..8 => Work::Mirrors(MirrorTask::draw(name, now, random)),
+            8 => Work::Relocation(Relocation::draw(&[(); 2].map(|()| self.private_key(random)), random)),
+            9 => Work::Lists(ListTask::read_by_copy(name, now, random.gen_range(0..LISTS), &self.private_key(random))),
+            10 | 11 => {
+                let count = random.gen_range(2..=MAX_PIPELINED);
+                Work::Pipeline((0..count).map(|_| ListTask::draw(self.next_name(), now, true, random)).collect())
+            }
+            _ => Work::Lists(ListTask::draw(name, now, true, random)),
+        }
+    }
 }
 
 /// Which round (batch with its own keys) a client's transaction belongs to, and whether it writes or is a final read.
@@ -43,23 +82,23 @@ pub(super) struct Assignment {
 }
 
 impl World {
-    /// Draws a client's next cross-range transaction: a random one, or a final read once the current keys get no more writes.
-    pub(super) fn assign(&mut self, methods: &[Method]) -> (Work, Assignment) {
+    /// Draws a client's next cross-range transaction: a random one, or a final read once the current keys get no more writes. With
+    /// `read_back`, it is a plain read of that list.
+    pub(super) fn assign(&mut self, methods: &[Method], read_back: Option<usize>) -> (Work, Assignment) {
         self.end_round_after_loss();
         let (now, round, random) = (self.queue.now(), &mut self.round, &mut self.random);
-        round.started += 1;
-        let (name, keys, may_write) =
-            ((round.number, round.started), Keys::Round(round.number), round.started <= TASKS);
-        let is_final_audit = !may_write && round.writers == 0;
-        let work = match is_final_audit {
-            true if round.has_audited_accounts => Work::Lists(ListTask::audit(name, now)),
-            true => Work::Bank(Task::audit(keys)),
-            false if may_write && random.gen_ratio(1, 3) => Work::Bank(Task::draw(keys, methods, random)),
-            false => Work::Lists(ListTask::draw(name, now, may_write, random)),
+        let may_write = round.started < TASKS;
+        let is_final_audit = !may_write && round.writers == 0 && read_back.is_none();
+        let work = match read_back {
+            Some(list) => Work::Lists(ListTask::read(round.next_name(), now, list)),
+            None if may_write => round.draw(now, methods, random),
+            None if !is_final_audit => Work::Lists(ListTask::draw(round.next_name(), now, false, random)),
+            None if round.has_audited_accounts => Work::Lists(ListTask::audit(round.next_name(), now)),
+            None => Work::Bank(Task::audit(Keys::Round(round.number))),
         };
         let assignment = Assignment { round: round.number, writes: work.writes(), is_final_audit };
         round.writers += usize::from(assignment.writes);
-        if let Work::Lists(task) = &work {
+        for task in work.list_tasks() {
             self.checkers.observe(now, &Fact::ListTransaction(&task.transaction));
         }
         (work, assignment)
@@ -76,7 +115,7 @@ impl World {
         match work {
             _ if !(assignment.is_final_audit && has_succeeded) => {}
             Work::Bank(_) => self.round.has_audited_accounts = true,
-            Work::Lists(_) => self.start_round(),
+            _ => self.start_round(),
         }
         true
     }
@@ -90,9 +129,10 @@ impl World {
     /// Moves the clients on to fresh keys (a new round). Deletes the keys of the last two rounds, since the previous deletion may
     /// have failed.
     fn start_round(&mut self) {
-        let last = self.round.number;
-        self.round = Round { number: last + 1, generation: self.generation_of(&Keys::TAGS), ..Round::default() };
-        let keys = (last.saturating_sub(1)..=last).flat_map(|round| Keys::Round(round).all());
+        let Round { number: last, private_keys: [older, newer], .. } = std::mem::take(&mut self.round);
+        let (generation, private_keys) = (self.generation_of(&Keys::TAGS), [newer.clone(), Vec::new()]);
+        self.round = Round { number: last + 1, generation, private_keys, ..Round::default() };
+        let keys = (last.saturating_sub(1)..=last).flat_map(|round| Keys::Round(round).all()).chain(older).chain(newer);
         let command = std::iter::once("DEL".to_owned()).chain(keys).map(Bytes::from).collect();
         let at = Host(self.random.gen_range(0..self.places.len()));
         self.send_command(at, command, Requester::Nobody, DELETION_TIMEOUT);

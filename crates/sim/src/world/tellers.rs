@@ -6,16 +6,21 @@ use bytes::Bytes;
 use keyval_commands as commands;
 use keyval_commands::Layout;
 use keyval_commands::transaction::{Continuation, Routing, Step, Transaction};
+use keyval_engine::commands::cross_range::exec_request;
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use rand::Rng;
+use rand::seq::IteratorRandom;
 
 use super::requests::Payload;
 use super::rounds::Assignment;
 use super::{Event, RequestOutcome, Requester, World};
 use crate::checker::{Fact, ListOutcome};
 use crate::client::is_refusal;
-use crate::client::lists::ListTask;
+use crate::client::lists::{ListTask, check_pipeline};
+use crate::client::mirrors::MirrorTask;
+use crate::client::relocations::Relocation;
 use crate::client::teller::{Finished, Keys, Method, Task};
+use crate::clock::Time;
 use crate::network::{Host, between};
 
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -30,30 +35,69 @@ const BURST_INTERVAL: Duration = Duration::from_millis(800);
 /// Transactions that should start together are spread over this many network delays.
 const BURST_DELAYS: u32 = 8;
 
+/// In every nth burst, all clients use the same node.
+const CROWDED_PERIOD: usize = 3;
+
 /// A client's reply timeout for cross-range transactions, which is long enough for their coordinator to give up first.
 const SPANNING_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// What a transfer client is running: a transaction on accounts, or one on lists.
+/// What a transfer client is running.
 #[derive(Debug)]
 pub(super) enum Work {
     Bank(Task),
     Lists(ListTask),
+    /// Transactions on lists that are sent together.
+    Pipeline(Vec<ListTask>),
+    Mirrors(MirrorTask),
+    Relocation(Relocation),
 }
 
 impl Work {
-    fn command(&self) -> &str {
-        match self {
-            Self::Bank(task) => task.command(),
-            Self::Lists(task) => task.command(),
-        }
-    }
-
     pub fn writes(&self) -> bool {
         match self {
             Self::Bank(task) => task.writes(),
-            Self::Lists(task) => task.writes(),
+            Self::Lists(_) | Self::Pipeline(_) => self.list_tasks().iter().any(ListTask::writes),
+            Self::Mirrors(task) => task.writes(),
+            Self::Relocation(_) => true,
         }
     }
+
+    pub fn list_tasks(&self) -> &[ListTask] {
+        match self {
+            Self::Lists(task) => std::slice::from_ref(task),
+            Self::Pipeline(tasks) => tasks,
+            _ => &[],
+        }
+    }
+
+    /// Handles the reply to the command in flight. Returns the result, or None if more commands follow.
+    fn receive(&mut self, reply: &Reply, now: Time) -> Option<Finished> {
+        let has_ended = match self {
+            Self::Bank(task) => return task.receive(reply),
+            Self::Lists(task) => task.receive(reply, now),
+            Self::Pipeline(tasks) => {
+                tasks.iter_mut().zip(each_reply(reply).cycle()).all(|(task, reply)| task.receive(reply, now))
+            }
+            Self::Mirrors(_) => true,
+            Self::Relocation(task) => task.receive(reply),
+        };
+        has_ended.then_some(Finished::Nothing)
+    }
+
+    /// Whether a reply is an error that no fault explains.
+    fn is_surprised_by(&self, reply: &Reply) -> bool {
+        match self {
+            Self::Pipeline(_) => each_reply(reply).any(is_unexpected),
+            // A loss of data explains a missing source. Without one, the task's own check fails.
+            Self::Relocation(_) if *reply == Reply::error("ERR no such key") => false,
+            _ => is_unexpected(reply),
+        }
+    }
+}
+
+/// The replies to the commands of a pipeline, or the one error that has ended all of them.
+fn each_reply(reply: &Reply) -> std::slice::Iter<'_, Reply> {
+    if let Reply::Array(replies) = reply { replies.iter() } else { std::slice::from_ref(reply).iter() }
 }
 
 /// A client that transfers money between accounts, and the state of its connection.
@@ -71,6 +115,8 @@ pub struct Teller {
     at: Host,
     task: Option<Work>,
     assignment: Option<Assignment>,
+    /// A list that the client has just appended to, and reads next. Its range may not have applied the append yet.
+    read_back: Option<usize>,
     transaction: Transaction,
     continuation: Option<Continuation>,
 }
@@ -106,6 +152,7 @@ impl World {
             at,
             task: None,
             assignment: None,
+            read_back: None,
             transaction,
             continuation: None,
         });
@@ -117,9 +164,22 @@ impl World {
             self.start_task(index);
         }
         let teller = &mut self.tellers[index];
-        let Some(task) = &teller.task else { return };
-        let arguments: CommandArgsVec = task.command().split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+        let arguments = split(match &mut teller.task {
+            None => return,
+            Some(Work::Bank(task)) => task.command(),
+            Some(Work::Lists(task)) => task.command(),
+            Some(Work::Mirrors(task)) => task.command(),
+            Some(Work::Relocation(task)) => task.command(),
+            Some(Work::Pipeline(tasks)) => {
+                let commands: Vec<_> = tasks.iter_mut().map(|it| (it.take_queued(), split(it.command()))).collect();
+                let requests = commands.into_iter().map(|(queued, last)| self.request_for(last, &queued)).collect();
+                return self.teller_sends(index, requests, None);
+            }
+        });
         let spec = commands::resolve(&arguments).expect("a teller sends valid commands");
+        if matches!(spec.name, "mget" | "mset") {
+            return self.teller_sends(index, vec![self.request_for(arguments, &[])], None);
+        }
         if !teller.transaction.queues(spec) && !matches!(spec.work, commands::Work::Transaction(_)) {
             let (at, timeout) = (teller.at, teller.timeout());
             self.send_command(at, arguments.into_vec(), Requester::Teller(index), timeout);
@@ -141,16 +201,44 @@ impl World {
         }
     }
 
+    /// The request for a command, or for an `EXEC` of the `queued` commands. All but single-key commands go to the coordinator.
+    fn request_for(&self, arguments: CommandArgsVec, queued: &[String]) -> Request {
+        let resolve = |arguments: &CommandArgsVec| commands::resolve(arguments).expect("a teller sends valid commands");
+        let (spec, spanning) = (resolve(&arguments), self.database.spanning_range());
+        let queued: Vec<_> = queued.iter().map(|command| split(command)).collect();
+        let (range, write, words) = match spec.name {
+            "exec" => (spanning, queued.iter().any(|it| resolve(it).writes()), exec_request(Vec::new(), queued)),
+            "eval" | "mget" | "mset" => (spanning, spec.name != "mget", arguments.into_iter().collect()),
+            _ => (self.key_map().range_of(&arguments[1]), spec.writes(), arguments.into_iter().collect()),
+        };
+        Request { range, words, write, session: 0 }
+    }
+
     fn start_task(&mut self, index: usize) {
-        let Teller { methods, spans, .. } = self.tellers[index];
+        let Teller { methods, spans, read_back, .. } = self.tellers[index];
         if methods.contains(&Method::Announced) {
             self.turn_notifications_on();
         }
         let at = Host(self.random.gen_range(0..self.places.len()));
-        let (task, assignment) = spans.then(|| self.assign(methods)).unzip();
+        let preferred = read_back.map_or_else(|| self.crowded_host(), |list| self.head_of_list(list));
+        let at = preferred.filter(|_| spans).unwrap_or(at);
+        let (task, assignment) = spans.then(|| self.assign(methods, read_back)).unzip();
         let task = task.unwrap_or_else(|| Work::Bank(Task::draw(Keys::Bank, methods, &mut self.random)));
         let teller = &mut self.tellers[index];
-        (teller.at, teller.task, teller.assignment) = (at, Some(task), assignment);
+        (teller.at, teller.task, teller.assignment, teller.read_back) = (at, Some(task), assignment, None);
+    }
+
+    /// The host of a list's head, where a read arrives sooner than a coordinator's `Apply`.
+    fn head_of_list(&self, list: usize) -> Option<Host> {
+        let range = self.key_map().range_of(Keys::Round(self.round.number).list(list).as_bytes());
+        self.find_host(self.newest_chain(range)?.head()?.node)
+    }
+
+    /// The host that all clients use in this burst, if any. One coordinator then has several transactions on the same keys, and
+    /// commits them as a group.
+    fn crowded_host(&self) -> Option<Host> {
+        let burst = (self.now().0 / BURST_INTERVAL.as_nanos() as u64) as usize;
+        burst.is_multiple_of(CROWDED_PERIOD).then(|| Host(burst / CROWDED_PERIOD % self.places.len()))
     }
 
     fn teller_sends(&mut self, index: usize, requests: Vec<Request>, continuation: Option<Continuation>) {
@@ -173,20 +261,23 @@ impl World {
 
     fn teller_receives(&mut self, index: usize, reply: &Reply) {
         let (now, teller) = (self.now(), &mut self.tellers[index]);
-        if teller.spans && is_unexpected(reply) {
-            self.checkers.violate(now, "replies", format!("{:?} got {reply:?}", teller.task));
+        let work = teller.task.as_mut().expect("a task is running");
+        if teller.spans && work.is_surprised_by(reply) {
+            self.checkers.violate(now, "replies", format!("{work:?} got {reply:?}"));
         }
-        let finished = match teller.task.as_mut().expect("a task is running") {
-            Work::Bank(task) => task.receive(reply),
-            Work::Lists(task) => task.receive(reply, now).then_some(Finished::Nothing),
-        };
+        let finished = work.receive(reply, now);
+        if let Some(task) = work.list_tasks().last().filter(|task| is_committed(task) && self.random.gen_ratio(1, 2)) {
+            teller.read_back = task.appended_lists().choose(&mut self.random);
+        }
         let pause = match (finished.is_some(), teller.spans) {
             (false, false) => between(&mut self.random, REACT),
             (true, false) => between(&mut self.random, THINK),
             (false, true) => Duration::ZERO,
+            // Real time orders the read after the append only if it starts at a later instant.
+            (true, true) if teller.read_back.is_some() => Duration::from_nanos(1),
             (true, true) => self.until_next_burst(),
         };
-        finished.into_iter().for_each(|finished| self.finish_task(index, finished));
+        finished.into_iter().for_each(|finished| self.finish_task(index, finished, reply));
         self.later(pause, Event::Teller(index));
     }
 
@@ -196,7 +287,7 @@ impl World {
         BURST_INTERVAL - elapsed + between(&mut self.random, (Duration::ZERO, spread))
     }
 
-    fn finish_task(&mut self, index: usize, finished: Finished) {
+    fn finish_task(&mut self, index: usize, finished: Finished, last_reply: &Reply) {
         let (now, teller) = (self.now(), &mut self.tellers[index]);
         // Drop the transaction state without unwatching its keys, like a client whose connection vanishes.
         teller.transaction = Transaction::default();
@@ -204,16 +295,37 @@ impl World {
         let (work, assignment) = (teller.task.take().expect("a task is running"), teller.assignment.take());
         let has_succeeded = match &work {
             Work::Bank(_) => finished != Finished::Nothing,
-            Work::Lists(task) => matches!(task.transaction.outcome, ListOutcome::Committed(_)),
+            _ => work.list_tasks().iter().all(is_committed),
         };
-        match (assignment.is_none_or(|it| self.complete_assignment(it, &work, has_succeeded)), work, finished) {
-            (true, Work::Lists(task), _) => self.checkers.observe(now, &Fact::ListTransaction(&task.transaction)),
-            (true, _, Finished::Audit(balances)) if balances.iter().sum::<i64>() != 0 => {
-                self.checkers.violate(now, "total", format!("the balances {balances:?} do not add up to zero"));
-            }
-            _ => {}
+        let is_current = assignment.is_none_or(|it| self.complete_assignment(it, &work, has_succeeded));
+        for task in work.list_tasks().iter().filter(|_| is_current) {
+            self.checkers.observe(now, &Fact::ListTransaction(&task.transaction));
         }
+        let (checker, verdict) = match (work, finished) {
+            // A write counts even after its round, because earlier reads may have seen it.
+            (Work::Mirrors(task), _) => {
+                let operation = task.operation(is_current.then_some(last_reply), now);
+                operation.iter().flatten().for_each(|it| self.checkers.observe(now, &Fact::Operation(it)));
+                ("mirrors", operation.map(drop))
+            }
+            _ if !is_current => return,
+            (Work::Pipeline(tasks), _) => ("pipelines", check_pipeline(&tasks)),
+            (Work::Relocation(task), _) => ("relocations", task.verdict),
+            (_, Finished::Audit(balances)) if balances.iter().sum::<i64>() != 0 => {
+                ("total", Err(format!("the balances {balances:?} do not add up to zero")))
+            }
+            _ => return,
+        };
+        verdict.unwrap_or_else(|what| self.checkers.violate(now, checker, what));
     }
+}
+
+fn split(command: &str) -> CommandArgsVec {
+    command.split(' ').map(|word| Bytes::from(word.to_owned())).collect()
+}
+
+fn is_committed(task: &ListTask) -> bool {
+    matches!(task.transaction.outcome, ListOutcome::Committed(_))
 }
 
 /// Whether a reply is an error that no fault explains. `CROSSSLOT` is expected until a new mesh has enabled cross-range transactions.
