@@ -62,8 +62,7 @@ fn requests_and_replies_keep_their_bytes() {
         Refused(Reply::error("OOM full")),
     );
     let page = Page { records: all_changes(), next: Some(256) };
-    let results =
-        variants!(StepResult: Reply(Reply::Bulk(DATA)), Records(all_changes()), Refused(Reply::error("OOM full")), Page(page));
+    let results = variants!(StepResult: Reply(Reply::Bulk(DATA)), Records(all_changes()), Refused(Reply::error("OOM full")), Page(page));
     let mut golden = Golden::open("cross-range.txt").cbor(requests).cbor(steps).cbor(replies).cbor(results);
     let plan = Some(Plan { keep: 3, certain: 1, write_room: 1 << 20, reply_room: 1 << 21 });
     let planned = ParticipantRequest::Run { id: ID, priority: 77, token: None, steps: Vec::new(), plan };

@@ -247,13 +247,13 @@ impl Coordinator {
 
     /// Queues one try of a blocking command whose keys span several ranges.
     fn begin_attempt(&mut self, request: Request, origin: Origin, waiter: WaiterId) {
-        let member = Member::new(request, origin, Some(waiter), &mut self.links);
+        let member = Member::new(request, origin, Some(waiter), &self.links);
         self.enter_line(vec![member]);
     }
 
     /// Queues consecutive transactions of one pipeline.
     fn begin_all(&mut self, requests: Vec<(Origin, Request)>) {
-        let members = requests.into_iter().map(|(origin, request)| Member::new(request, origin, None, &mut self.links));
+        let members = requests.into_iter().map(|(origin, request)| Member::new(request, origin, None, &self.links));
         let members = members.collect();
         self.enter_line(members);
     }

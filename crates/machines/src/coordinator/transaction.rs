@@ -78,15 +78,17 @@ pub(super) struct Member {
     arrived: Instant,
     /// How long it has waited for that turn.
     waited: Option<Duration>,
-    priority: u64,
+    /// Its age in lock conflicts, which a restart keeps (guard T2 in docs/protocol.md). It counts from the first attempt and not from the
+    /// arrival, so that a group which has waited for its turn does not abort the groups that have taken the locks meanwhile.
+    priority: Option<u64>,
     /// How long it has tried in vain to reach its heads.
     troubled: Duration,
     is_cancelled: bool,
 }
 
 impl Member {
-    pub fn new(request: Request, origin: Origin, waiter: Option<WaiterId>, links: &mut Links) -> Self {
-        let (priority, arrived) = (links.next_priority(), links.now.instant);
+    pub fn new(request: Request, origin: Origin, waiter: Option<WaiterId>, links: &Links) -> Self {
+        let arrived = links.now.instant;
         Self {
             request,
             origin,
@@ -94,7 +96,7 @@ impl Member {
             is_in_line: false,
             arrived,
             waited: None,
-            priority,
+            priority: None,
             troubled: Duration::ZERO,
             is_cancelled: false,
         }
@@ -133,6 +135,7 @@ pub(super) struct Transaction {
 #[derive(Debug)]
 struct Attempt {
     id: AttemptId,
+    priority: u64,
     started: Instant,
     renew_at: Instant,
     /// The ranges that have not answered their last request to renew the locks. They get no other, so that a slow head is not flooded.
@@ -232,13 +235,15 @@ impl Transaction {
             }
             Some(known) => known,
         };
-        let id = links.next_attempt();
+        let (id, priority) = (links.next_attempt(), self.members[0].priority.unwrap_or_else(|| links.next_priority()));
+        self.members.iter_mut().for_each(|member| member.priority = Some(priority));
         let Some(program) = Program::new(self.job(id, dictionary, links), &mut links.stacks) else {
             return self.fail(errors::busy(), links);
         };
         self.stalled_since = None;
         self.attempt = Some(Attempt {
             id,
+            priority,
             started: now,
             renew_at: now + 2 * links.timing().heartbeat_interval(),
             renewing: BTreeSet::new(),
@@ -382,7 +387,8 @@ impl Transaction {
     }
 
     fn send_steps(&mut self, work: Vec<Work>, links: &mut Links) {
-        let (attempt, priority) = (self.attempt.as_mut().expect("an attempt is under way"), self.members[0].priority);
+        let attempt = self.attempt.as_mut().expect("an attempt is under way");
+        let priority = attempt.priority;
         let request = |Work { range, steps, plan }| {
             attempt.publisher = attempt.publisher.or(steps.iter().any(publishes).then_some(range));
             attempt.asked.push(range);

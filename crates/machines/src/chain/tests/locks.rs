@@ -248,13 +248,24 @@ fn an_intent_is_waited_for_until_its_coordinator_is_suspect_or_it_is_old() {
 fn locks_outlast_their_lease_until_their_coordinator_is_suspect() {
     let mut mesh = mesh();
     mesh.take_locks(1, &set("hot"));
-    mesh.advance_leased(1_000);
+    mesh.advance_leased(600);
     let write = mesh.submit_as(1, vec![request(&set("hot"))]);
     assert_eq!((mesh.status_of_attempt(1), mesh.outcome(write)), (ParticipantReply::Pending, None));
     mesh.suspect_coordinator();
     mesh.advance_leased(100);
     assert!(mesh.ok(write));
     assert_eq!(mesh.status_of_attempt(1), ParticipantReply::Lost);
+}
+
+#[test]
+fn locks_of_a_stalled_coordinator_yield_after_two_failure_timeouts() {
+    let mut mesh = mesh();
+    mesh.take_locks(1, &set("hot"));
+    mesh.advance_leased(900);
+    let write = mesh.submit_as(1, vec![request(&set("hot"))]);
+    assert_eq!(mesh.outcome(write), None);
+    mesh.advance_leased(100);
+    assert!(mesh.ok(write));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The transaction attempts that hold locks in a range, indexed by key, by age and by the end of their lease.
 //!
-//! A holder is *live* while its lease runs, and for some time afterwards if the dictionary lists its coordinator as up, because a busy
+//! A holder is *live* while its lease runs, and for one more failure timeout if the dictionary lists its coordinator as up, because a busy
 //! worker may renew late. Then it *lapses*, and any request may take its locks (guard T11 in docs/protocol.md).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -199,19 +199,21 @@ impl Holders {
         self.checks.first().map(|(at, _)| *at)
     }
 
-    /// Looks at the holders whose lease has expired: lets them lapse if their coordinator is down, and drops them in the end.
+    /// Looks at the holders whose lease has expired: lets them lapse, at once if their coordinator is down, and drops them in the end.
     pub fn check_leases(&mut self, lines: &mut Lines, ctx: &Context) {
-        let (now, heartbeat) = (ctx.instant(), ctx.shared.mesh.timing().heartbeat_interval());
+        let (now, timing) = (ctx.instant(), ctx.shared.mesh.timing());
+        let heartbeat = timing.heartbeat_interval();
         while let Some(&(due, id)) = self.checks.first().filter(|(due, _)| *due <= now) {
-            let Some(dropped_at) = self.get(id).map(|holder| holder.dropped_at(ctx)).filter(|at| due < *at) else {
+            let Some(holder) = self.get(id).filter(|holder| due < holder.dropped_at(ctx)) else {
                 self.remove(id, lines);
                 continue;
             };
-            if !is_up(id, ctx) {
+            let (lapses_at, dropped_at) = (holder.lease_until + timing.failure_timeout, holder.dropped_at(ctx));
+            if !is_up(id, ctx) || due >= lapses_at {
                 self.schedule(id, dropped_at, true);
                 self.wake_waiters(id, lines);
-            } else if now < dropped_at {
-                self.schedule(id, dropped_at.min(now + heartbeat), false);
+            } else if now < lapses_at {
+                self.schedule(id, lapses_at.min(now + heartbeat), false);
             } else {
                 // This check is late, so this worker was busy itself, and a renewal may be waiting in its mailbox.
                 self.schedule(id, now + heartbeat, false);

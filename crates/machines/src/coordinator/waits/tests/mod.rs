@@ -176,7 +176,8 @@ fn a_command_may_wait_on_hundreds_of_keys() {
     let mut node = Node::new();
     let keys: Vec<String> = (0..500).map(|number| format!("q{number}")).collect();
     let clients = node.block(0, 20, &format!("BZPOPMIN {} 0", keys.join(" ")));
-    assert_eq!((node.count("JOIN"), node.count("TXN")), (500, 0));
+    // Each key gets one look for the first client, and one for all that arrive while that look is under way.
+    assert_eq!((node.count("JOIN"), node.count("TXN")), (2 * 500, 0));
     node.run("ZADD q499 1 x 2 y");
     assert_eq!(served(&node), clients[..2]);
 }
