@@ -52,6 +52,7 @@ fn requests_and_replies_keep_their_bytes() {
         Stage { key: KEY, is_first: true, elements: all_changes() },
         Adopt { header: all_changes().remove(0), messages: messages() },
         Read(codec::decode(&codec::encode(&(KEY, [DATA], 3, 4))).expect("a key, a selection and two counts")),
+        LargeKeys,
     );
     let replies = variants!(ParticipantReply:
         Ran { token: TOKEN, results: Vec::new(), writes: true, clock: 78, waited: Some(Duration::from_micros(1_500)), draft_bytes: None },

@@ -7,7 +7,8 @@
 //!                                        └─ outcome unknown ─> InDoubt ─────┘
 //! ```
 //!
-//! - An attempt that has lost a lock or cannot reach a head is aborted, and the transaction restarts with its old priority.
+//! - An attempt that has lost a lock or cannot reach a head is aborted, and the transaction restarts. After its first
+//!   conflict it yields to the others, and after later ones it has its old priority.
 //! - Once `Commit` is sent, only the *primary* range, which stores the commit record, can tell that the attempt has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -237,6 +238,10 @@ impl Transaction {
         };
         let (id, priority) = (links.next_attempt(), self.members[0].priority.unwrap_or_else(|| links.next_priority()));
         self.members.iter_mut().for_each(|member| member.priority = Some(priority));
+        // With its old age, the loser of a conflict would abort the next holder of a hot key, which would abort the next, and so on.
+        // So it queues once as the youngest.
+        let has_lost_once = self.report.restarts == 1 && !self.has_waited;
+        let priority = if has_lost_once { links.next_priority() } else { priority };
         let Some(program) = Program::new(self.job(id, dictionary, links), &mut links.stacks) else {
             return self.fail(errors::busy(), links);
         };

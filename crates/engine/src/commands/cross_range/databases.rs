@@ -1,11 +1,15 @@
 //! `MOVE`, `COPY` with `DB`, and `SWAPDB`, which copy values between the ranges of two databases.
 
-use keyval_messages::chain::Change;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::client::Reply;
-use keyval_types::{Database, FeatureLevel};
+use keyval_types::{Database, FeatureLevel, RangeId};
 
 use super::Failure;
 use super::executor::{Command, Executor, malformed};
+use super::gather::Scratch;
 use super::moves::Transfer;
 use super::protocol::{Step, StepResult};
 use crate::commands::generic::{CopyOptions, database_number, same_objects};
@@ -61,23 +65,61 @@ impl Executor<'_> {
                 let replaces = CopyOptions::parse(args).is_ok_and(|options| options.replaces);
                 self.transfer(command, Transfer::Copy { replaces }, source, (other, args[2]))
             }
-            _ => swapped(args).map_or_else(|error| Ok(error.into()), |databases| self.swap(databases)),
+            _ => swapped(args).map_or_else(|error| Ok(error.into()), |databases| self.swap(command, databases)),
         }
     }
 
-    fn swap(&self, databases: [Database; 2]) -> Result<Reply, Failure> {
+    fn swap(&self, command: Command<'_>, databases: [Database; 2]) -> Result<Reply, Failure> {
         let (first, second) = match databases.map(|database| self.layout.key_map(database)) {
             _ if databases[0] == databases[1] => return Ok(Reply::ok()),
             [KeyMap::Pinned(first), KeyMap::Pinned(second)] => (first, second),
             _ => return Ok(Reply::error("ERR SWAPDB works between pinned databases, and database 0 is sharded")),
         };
+        let (large_of_first, large_of_second) = (self.take_large_values(first)?, self.take_large_values(second)?);
         let [of_first, of_second] = records(self.round(vec![(first, Step::ExportAll), (second, Step::ExportAll)])?)?;
-        let replace = |records: Vec<Change>| {
-            let changes = std::iter::once(Change::Clear).chain(records).collect();
-            Step::Write { changes, messages: Vec::new(), needs_memory: false }
+        // A flush would also delete the values that are staged afterwards.
+        let clear = |old: &[Change], incoming: &Scratch| match incoming.keyspace.is_empty() {
+            true => vec![Change::Clear],
+            false => {
+                let keys = old.iter().map(ChangeRef::from).filter(|it| !it.is_element()).filter_map(ChangeRef::key);
+                keys.map(|key| Change::Delete(Bytes::copy_from_slice(key))).collect()
+            }
         };
-        self.round(vec![(first, replace(of_second)), (second, replace(of_first))]).map(|_| Reply::ok())
+        let (clear_first, clear_second) = (clear(&of_first, &large_of_second), clear(&of_second, &large_of_first));
+        let (to_first, to_second) =
+            (clear_first.into_iter().chain(of_second), clear_second.into_iter().chain(of_first));
+        self.round(vec![(first, write(to_first.collect())), (second, write(to_second.collect()))])?;
+        self.store_all(command, first, large_of_second)?;
+        self.store_all(command, second, large_of_first).map(|()| Reply::ok())
     }
+
+    /// Copies the large values of a pinned database to the coordinator, and deletes them there.
+    fn take_large_values(&self, range: RangeId) -> Result<Scratch, Failure> {
+        let mut scratch = self.scratch();
+        if !self.can_stage() {
+            return Ok(scratch);
+        }
+        self.require_certainty()?;
+        let Reply::Array(keys) = self.reply(range, Step::LargeKeys)? else { return Err(malformed()) };
+        let key = |key| if let Reply::Bulk(key) = key { Ok((key, true)) } else { Err(malformed()) };
+        let keys: BTreeMap<Bytes, bool> = keys.into_iter().map(key).collect::<Result<_, _>>()?;
+        if !keys.is_empty() {
+            self.fetch(&keys, KeyMap::Pinned(range), &mut scratch)?;
+            self.reply(range, write(keys.into_keys().map(Change::Delete).collect()))?;
+        }
+        Ok(scratch)
+    }
+
+    fn store_all(&self, command: Command<'_>, range: RangeId, mut scratch: Scratch) -> Result<(), Failure> {
+        for key in scratch.keyspace.keys().map(|entry| entry.to_key()).collect::<Vec<_>>() {
+            self.store(command, KeyMap::Pinned(range), &key, &mut scratch, Vec::new())?;
+        }
+        self.discard(scratch)
+    }
+}
+
+fn write(changes: Vec<Change>) -> Step {
+    Step::Write { changes, messages: Vec::new(), needs_memory: false }
 }
 
 fn records(results: Vec<StepResult>) -> Result<[Vec<Change>; 2], Failure> {

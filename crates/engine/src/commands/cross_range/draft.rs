@@ -15,7 +15,7 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::Now;
 
 use super::MAX_BYTES;
-use super::pages::Page;
+use super::pages::{Page, large_keys};
 use super::placeholders::{self, Base, id_of, size_of_changes, stage};
 use super::protocol::{Plan, Step, StepResult};
 use super::staging::Staged;
@@ -124,7 +124,7 @@ pub fn locks_of(steps: &[Step]) -> LockSet {
             | Step::Stage { key, .. } => _ = keys.insert(key.clone()),
             Step::Read(read) => _ = keys.insert(read.key.clone()),
             Step::Adopt { header, .. } => keys.extend(ChangeRef::from(header).key().map(Bytes::copy_from_slice)),
-            Step::ExportAll => return LockSet::All,
+            Step::ExportAll | Step::LargeKeys => return LockSet::All,
             Step::Write { changes, .. } if changes.contains(&Change::Clear) => return LockSet::All,
             Step::Write { changes, .. } => {
                 let of_keys = changes.iter().map(ChangeRef::from).filter(|change| !change.is_element());
@@ -425,6 +425,9 @@ pub(super) fn run_step(
             return Ok(page);
         }
         Step::Stage { .. } | Step::Adopt { .. } => return Err(Stop::Refused(nothing_staged())),
+        Step::LargeKeys => {
+            Reply::Array(large_keys(txn.keyspace(), environment.page_elements).map(Reply::Bulk).collect())
+        }
         Step::ExportAll => {
             let keyspace = txn.keyspace();
             return placeholders::export(keyspace, keyspace.keys(), room).map(StepResult::Records).ok_or(Stop::NoRoom);

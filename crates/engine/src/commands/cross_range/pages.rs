@@ -78,6 +78,17 @@ impl Page {
     }
 }
 
+/// The keys whose values take more than a few pages.
+pub(super) fn large_keys(keyspace: &Keyspace, first_elements: usize) -> impl Iterator<Item = Bytes> {
+    let is_large = move |entry: &Entry<'_>| match entry.collection_id().and(keyspace.collection(*entry)) {
+        Some(large) => {
+            large.len() > first_elements.saturating_mul(GROWTH) || large.data_bytes() > MAX_WHOLE_STRING_BYTES
+        }
+        None => entry.data().len() > MAX_WHOLE_STRING_BYTES,
+    };
+    keyspace.keys().filter(is_large).map(|entry| entry.to_key())
+}
+
 /// The change that puts an element into a collection.
 pub(super) fn put_element(id: CollectionId, element: Element<'_>) -> Change {
     let value = Value { data: element.value.to_bytes(), expires_ms: element.expires_ms };

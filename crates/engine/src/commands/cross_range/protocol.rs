@@ -148,6 +148,8 @@ pub enum Step {
     },
     /// Replies with a page of a collection's members.
     Read(Read),
+    /// Locks the whole range, and replies with the keys whose values should move in pages.
+    LargeKeys,
 }
 
 impl Step {
@@ -159,6 +161,7 @@ impl Step {
             }
             Self::Unchanged(..) | Self::Export { .. } | Self::Read(_) => true,
             Self::ExportAll | Self::ExportPage { .. } | Self::Stage { .. } | Self::Adopt { .. } => !self.is_bulk(),
+            Self::LargeKeys => false,
             Self::Write { changes, .. } => !changes.contains(&Change::Clear),
         }
     }
@@ -179,7 +182,7 @@ impl Step {
             Self::Command { arguments, .. } | Self::Probe(arguments) => arguments.iter().map(|it| it.len() + 8).sum(),
             Self::Unchanged(key, _) | Self::Export { key, .. } | Self::ExportPage { key, .. } => key.len(),
             Self::Read(read) => read.bytes(),
-            Self::ExportAll => 0,
+            Self::ExportAll | Self::LargeKeys => 0,
             Self::Write { changes, .. } | Self::Stage { elements: changes, .. } => size_of_changes(changes),
             Self::Adopt { header, .. } => size_of_changes(std::slice::from_ref(header)),
         }

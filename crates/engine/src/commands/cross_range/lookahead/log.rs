@@ -56,6 +56,7 @@ impl Digest {
                 put(buffer, key);
             }
             Step::ExportAll => buffer.push(4),
+            Step::LargeKeys => buffer.push(9),
             Step::Read(read) => {
                 buffer.push(16);
                 read.identify(|part| put(buffer, part));

@@ -288,7 +288,8 @@ impl<'a> Lookahead<'a> {
         let room = allowance.saturating_sub(self.waste + cost);
         let is_small = missing.len() <= MAX_SMALL_ROUND_STEPS
             && missing.iter().map(|it| it.step.bytes()).sum::<usize>() <= MAX_SMALL_ROUND_BYTES;
-        if is_last || room == 0 || !is_small {
+        // A few guesses would not be worth the repetition of the run so far.
+        if is_last || room < GUESSES_PER_TRANSACTION + 2 * steps || !is_small {
             return false;
         }
         self.waste += cost;

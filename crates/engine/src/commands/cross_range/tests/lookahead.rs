@@ -25,6 +25,14 @@ fn independent_writes_need_few_rounds() {
 }
 
 #[test]
+fn a_long_computation_delays_guessing_but_does_not_end_it() {
+    let script = "for i=1,1000000 do end for i=1,20000 do redis.call('set','k'..i,i) end return 1";
+    let (replies, rounds) = Mesh::default().exec_group(&[eval(script)]);
+    assert_eq!(replies, [integer(1)]);
+    assert!(rounds <= 1_000, "{rounds} rounds and pauses");
+}
+
+#[test]
 fn emptying_a_queue_of_jobs_needs_few_rounds() {
     let mesh = Mesh::default();
     mesh.exec(&eval("for i=1,1000 do redis.call('rpush','q',i) redis.call('set','job'..i,1) end"));

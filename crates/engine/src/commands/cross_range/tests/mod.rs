@@ -294,6 +294,17 @@ fn collections_keep_their_elements_across_a_flush_and_between_databases() {
 }
 
 #[test]
+fn swapping_databases_moves_large_values_in_pages() {
+    let (mesh, elements) = (Mesh::default(), |count| " LONG".repeat(count));
+    mesh.exec(&["SELECT 1", &format!("RPUSH both{}", elements(40)), "SET small 1", "RPUSH short LONG LONG"]);
+    mesh.exec(&["SELECT 2", &format!("RPUSH both{}", elements(30)), &format!("RPUSH other{}", elements(20))]);
+    mesh.exec(&["SWAPDB 1 2"]);
+    let sizes = |database| mesh.exec(&[database, "LLEN both", "LLEN other", "LLEN short", "EXISTS small", "DBSIZE"]);
+    assert_eq!(sizes("SELECT 1"), Reply::Array([30, 20, 0, 0, 2].map(Reply::Integer).into()));
+    assert_eq!(sizes("SELECT 2"), Reply::Array([40, 0, 2, 1, 3].map(Reply::Integer).into()));
+}
+
+#[test]
 fn a_flush_keeps_the_ledger() {
     let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());
     log.put_ledger(Ledger::Decisions, b"id", b"value");
