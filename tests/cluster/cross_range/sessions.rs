@@ -118,7 +118,6 @@ fn the_commands_behind_any_barrier_run_after_the_client_has_closed() {
         "PING;EVAL \"return(redis.call('MSET','a',1,'b',1))\" 0",
         "PING;MSETNX a 1 b 1;KEYS *;PUBLISH news 1",
         "PING;SCRIPT LOAD \"return(1)\";CONFIG SET hz 20",
-        "BLPOP empty 0",
     ];
     for barrier in barriers {
         (0..10).for_each(|_| send_and_close(&mesh, &format!("{barrier};LPUSH c x;{barrier};LPUSH c x")));
@@ -142,24 +141,24 @@ fn input_that_is_still_in_the_socket_runs_after_the_client_has_closed() {
 }
 
 #[test]
-fn a_client_that_has_gone_pops_nothing_and_quit_or_a_protocol_error_ends_its_input() {
+fn a_client_that_has_gone_ends_its_input_at_a_blocking_command_quit_or_a_protocol_error() {
     let mesh = start(plan(1, 1));
     let client = &mut connect(&mesh, 0);
-    for rest in ["BLPOP c 0;RPUSH c x;BLPOP c 0", "QUIT;RPUSH c y", "*1;!;RPUSH c z"] {
+    for rest in ["BLPOP c 0;RPUSH c x", "QUIT;RPUSH c y", "*1;!;RPUSH c z"] {
         send_and_close(&mesh, &format!("MULTI;INCR a;INCR b;EXEC;{rest}"));
     }
     until("the transactions have run", PATIENCE, || pipeline(client, "GET a") == "3");
     let has_ended =
         |list: String| ["blpop", "rpush", "exec", "quit"].iter().all(|it| !list.contains(&format!("cmd={it}")));
     until("the sessions have ended", PATIENCE, || has_ended(pipeline(client, "CLIENT LIST")));
-    expect(client, &[("LRANGE c 0 -1", "[x]")]);
+    expect(client, &[("LRANGE c 0 -1", "[]")]);
 }
 
 #[test]
 fn a_client_that_only_stops_sending_gets_a_reply_to_every_command() {
     let mesh = start(plan(1, 1));
     let client = &mut connect(&mesh, 0);
-    send(client, "BLPOP a 0;MSETNX a 1 b 1;GET b").expect("the node reads");
+    send(client, "MSETNX a 1 b 1;MSETNX a 1 b 1;GET b").expect("the node reads");
     client.end().expect("the connection is open");
-    assert_eq!([(); 3].map(|()| receive(client)), ["UNBLOCKED", "1", "1"]);
+    assert_eq!([(); 3].map(|()| receive(client)), ["1", "0", "1"]);
 }

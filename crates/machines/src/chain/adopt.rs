@@ -44,11 +44,8 @@ impl RangeReplica {
         self.sole = self.is_sole();
         self.begin_generation(&before, ctx);
         self.start_lease_wait(&before, promises, ctx);
-        if !before.was_head || before.chain.generation != chain.generation {
-            // An earlier head may go on returning older values until its leases have expired (guard T16).
-            let timing = ctx.shared.mesh.timing();
-            self.times.note_all_changed(ctx.instant() + timing.for_grantor(timing.sole_lease().max(timing.lease())));
-        }
+        // An earlier head may go on returning older values until its leases have expired (guard T16).
+        self.times.note_all_changed(self.leases.wait_until().max(ctx.instant()));
         self.reset_epoch_state();
         self.connect_neighbours(ctx);
         if planted::is(Bug::HeadIsClean) && self.is_head() {

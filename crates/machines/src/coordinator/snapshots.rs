@@ -18,8 +18,8 @@ use super::links::Purpose;
 use super::pipeline::Origin;
 use crate::chain::{aged_request, split_aged_reply};
 
-/// A key that was written just before the first try is old enough by the third.
-const MAX_TRIES: u32 = 3;
+/// A key that was written just before the first try is old enough by the third, unless the round trips keep getting longer.
+const MAX_TRIES: u32 = 8;
 
 pub(super) type Snapshots = BTreeMap<u64, Snapshot>;
 
@@ -59,7 +59,7 @@ impl Coordinator {
             let map = dictionary.key_map(request.range.spanned_database().unwrap_or_default());
             let (split, parts) = SplitCommand::new(&request.words, map).expect("such a read has only keys");
             splits.push((split, parts.len()));
-            requests.extend(parts.into_iter().map(|(range, part)| aged_request(range, part)));
+            requests.extend(parts.into_iter().map(|(range, part)| aged_request(range, part, history.tries == 0)));
         }
         let (number, session, outstanding) = (self.links.next_number(), reads[0].1.session, requests.len());
         let (replies, sent) = (vec![Reply::Null; outstanding], self.links.now.instant);

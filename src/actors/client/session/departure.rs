@@ -1,17 +1,12 @@
 //! What a session does once its client has closed the connection, or one direction of it.
 //!
 //! - Every complete command that has arrived runs, also those that are still in the socket. Only its reply may be dropped.
-//! - A blocking command ends without taking anything, unless its result is already on the way. The commands behind it run.
+//! - A blocking command ends without taking anything, unless its result is already on the way. As in Valkey, the input ends
+//!   with it: the commands behind it may rely on its result.
 
 use actix::Context;
-use keyval_messages::client::Reply;
 
 use super::Session;
-
-/// The reply to a blocking command of a client that has gone. One that has only closed its sending side can still read it.
-pub(super) fn unblocked() -> Reply {
-    Reply::error("UNBLOCKED the client has closed the connection")
-}
 
 impl Session {
     /// Whether the client is known to have closed at least one direction of the connection.
@@ -22,21 +17,17 @@ impl Session {
     /// Drops the output after a failed write, and all later output.
     pub(super) fn lose_output(&mut self, context: &mut Context<Self>) {
         (self.output_lost, self.stuck) = (true, false);
-        self.deny_blocking(unblocked(), context);
+        self.closing |= self.blocking.is_running();
+        self.interrupt_if_closing(context);
         self.output.clear();
     }
 
     /// Handles the end of the socket's input while the session is not ready for more commands.
     pub(super) fn note_end_of_input(&mut self, context: &mut Context<Self>) {
         self.input_closed = true;
-        if !self.blocking.is_running() {
-            return;
-        }
-        if self.input.is_empty() && self.read_ahead.is_empty() {
+        if self.blocking.is_running() {
             self.closing = true;
-        } else {
-            self.deny_blocking(unblocked(), context);
+            self.settle(context);
         }
-        self.settle(context);
     }
 }

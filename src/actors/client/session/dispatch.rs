@@ -20,7 +20,7 @@ use keyval_settings::Settings;
 use keyval_types::{Database, NodeId, RangeId, Version};
 
 use super::reply_cache::is_cached;
-use super::{Later, Session, departure};
+use super::{Later, Session};
 use crate::actors::client::admin;
 use crate::actors::client::slot_map_delay::SlotMapDelay;
 use crate::actors::runtime::mailbox::deliver;
@@ -215,7 +215,8 @@ impl Session {
             && !self.transaction.queues(spec)
         {
             if self.has_departed() {
-                return self.reply(departure::unblocked());
+                self.closing = true;
+                return self.reply(Reply::error("UNBLOCKED the client has closed the connection"));
             }
             return self.on_blocking(spec, arguments, timeout, context);
         }

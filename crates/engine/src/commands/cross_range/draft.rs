@@ -187,19 +187,6 @@ impl Draft {
         if self.locks_all { LockSet::All } else { LockSet::Keys(self.keys.clone()) }
     }
 
-    /// Whether the draft depends on a key.
-    pub fn has_locked(&self, key: &[u8]) -> bool {
-        self.locks_all || self.keys.contains(key)
-    }
-
-    /// Whether the draft depends on any of these keys.
-    pub fn overlaps(&self, other: &LockSet) -> bool {
-        match other {
-            LockSet::All => self.locks_all || !self.keys.is_empty(),
-            LockSet::Keys(keys) => keys.iter().any(|key| self.has_locked(key)),
-        }
-    }
-
     /// Those of the keys that the draft does not depend on yet.
     pub fn missing(&self, wanted: LockSet) -> LockSet {
         match wanted {

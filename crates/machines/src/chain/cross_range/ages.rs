@@ -1,7 +1,7 @@
 //! Tells how long keys have been unchanged, so that a coordinator can read several ranges atomically without locks (guard T16 in
 //! docs/protocol.md).
 //!
-//! The request `AGED command...` runs a read, and replies with an array of that *age* in nanoseconds and the read's reply. An age may
+//! The request `AGED try command...` runs a read, and replies with an array of that *age* in nanoseconds and the read's reply. An age may
 //! be too low, and never too high. Each range knows when it was last written. While such reads meet recent writes, the store also
 //! keeps the times of writes by the hash of their keys.
 
@@ -18,6 +18,10 @@ use crate::chain::{Context, Invocation, Operation, RangeReplica, Status};
 
 const REQUEST_NAME: &[u8] = b"AGED";
 
+/// Only the first try of a read counts in the statistics of hits and misses.
+const FIRST_TRY: &[u8] = b"first";
+const LATER_TRY: &[u8] = b"again";
+
 /// The number of times that the store keeps by key. Keys with the same index share one.
 const KEY_TIMES: usize = 16_384;
 
@@ -26,8 +30,9 @@ const RECENT: Duration = Duration::from_millis(100);
 const KEPT_FOR: Duration = Duration::from_secs(10);
 
 /// The request that runs a read and reports the age of its keys. It needs feature level 9.
-pub(crate) fn aged_request(range: RangeId, read: Vec<Bytes>) -> Request {
-    let words = std::iter::once(Bytes::from_static(REQUEST_NAME)).chain(read).collect();
+pub(crate) fn aged_request(range: RangeId, read: Vec<Bytes>, is_first: bool) -> Request {
+    let header = [REQUEST_NAME, if is_first { FIRST_TRY } else { LATER_TRY }];
+    let words = header.into_iter().map(Bytes::from_static).chain(read).collect();
     Request { range, words, write: false, session: 0 }
 }
 
@@ -42,10 +47,11 @@ pub(crate) fn split_aged_reply(reply: Reply) -> (Option<Duration>, Reply) {
     }
 }
 
-/// The read of such a request.
-pub(in crate::chain) fn aged_read(args: Args<'_>) -> Option<Call<'_>> {
-    let [REQUEST_NAME, read @ ..] = args.0 else { return None };
-    Call::new(Args(read)).filter(|call| call.command.is_keyed() && !call.command.writes())
+/// The read of such a request, and whether this is its first try.
+pub(in crate::chain) fn aged_read(args: Args<'_>) -> Option<(Call<'_>, bool)> {
+    let [REQUEST_NAME, which, read @ ..] = args.0 else { return None };
+    let call = Call::new(Args(read)).filter(|call| call.command.is_keyed() && !call.command.writes())?;
+    Some((call, *which == FIRST_TRY))
 }
 
 /// When a range last changed.
@@ -109,14 +115,18 @@ impl RangeReplica {
     /// Executes the read of an `AGED` request. `reply` is as for [`RangeReplica::execute`].
     pub(in crate::chain) fn execute_aged(
         &mut self,
-        call: Call<'_>,
+        (call, is_first): (Call<'_>, bool),
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> Status {
         let invocation = Invocation { operation: Operation::Data(call, None), replica_reads: false, ..*invocation };
         self.execute_with(&invocation, reply, ctx, |replica, reply, ctx| {
+            let tally = ctx.shared.change_log().tally.mark();
             replica.run(&invocation, reply, ctx);
+            if !is_first {
+                ctx.shared.change_log().tally.roll_back_to(tally);
+            }
             let (age, value) = (replica.age(call, ctx), reply.take_value().expect("every handler replies"));
             reply.replace(Reply::Array(vec![Reply::Integer(age.as_nanos().try_into().unwrap_or(i64::MAX)), value]));
         })

@@ -30,8 +30,11 @@ pub(super) fn store_range(reader: &Reader<'_>) -> Result<Reply, Stop> {
 pub(super) fn store_area(reader: &Reader<'_>) -> Result<Reply, Stop> {
     let Storing { source, destination, event, keep } = Storing::of(reader.command.call);
     let Some(destination) = destination else {
-        // The call is malformed or only reads. Which error comes first depends on the source.
-        let reply = reader.round(vec![(source, Step::Probe(owned(&reader.command.call.args)))], 0)?.pop();
+        // The call is malformed or only reads. Which error comes first depends on the source, whose head takes no keys of other ranges.
+        let call = reader.command.call;
+        let mut arguments = owned(&call.args);
+        call.command.key_places(call.args.0).for_each(|index| arguments[index] = Bytes::copy_from_slice(source));
+        let reply = reader.round(vec![(source, Step::Probe(arguments))], 0)?.pop();
         return Ok(reply.ok_or_else(malformed)?);
     };
     let (mut selection, mut effects) = Selection::open(reader, source, destination, event)?;

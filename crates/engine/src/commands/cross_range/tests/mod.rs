@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Request};
+use keyval_messages::cross_range::LockSet;
 use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 use proptest::prelude::*;
 
@@ -75,7 +76,7 @@ impl Ranges for Mesh {
             assert_eq!((keyspace.digest(), keyspace.record_count()), before, "a draft changed the keyspace");
             self.commit(log, keyspace);
             assert_eq!(keyspace.digest(), before.0, "staged elements are visible");
-            if !draft.has_locked(b"other") {
+            if matches!(draft.locks(), LockSet::Keys(keys) if !keys.contains(&b"other"[..])) {
                 disturb(keyspace, draft, round);
             }
             Ok(Results { results, draft_bytes: draft.bytes() })
