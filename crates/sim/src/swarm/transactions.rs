@@ -39,7 +39,7 @@ impl Nemesis {
     /// Injects a fault at one step of a transaction.
     pub(super) fn disrupt_transaction(&mut self, world: &mut World) -> Option<()> {
         let (delay, timeout) = (world.network.weather.delay.1, world.settings.timing.failure_timeout);
-        match self.random.gen_range(0..8) {
+        match self.random.gen_range(0..9) {
             0 => {
                 let step = *DELAYED_STEPS.choose(&mut self.random)?;
                 let longest = *[delay * 30, timeout * 2].choose(&mut self.random)?;
@@ -49,6 +49,7 @@ impl Nemesis {
             1 => self.delay_request(world, "apply", (timeout, timeout * 2)),
             2 => self.overtake_commit(world),
             3 => lose_commit_reply(world),
+            4 => overtake_prepare(world),
             _ => self.disrupt_steps(world),
         }
     }
@@ -147,6 +148,17 @@ fn hold_next(world: &mut World, step: &str) -> Option<(Host, Host)> {
             return Some((host, head));
         }
     }
+}
+
+/// Breaks a coordinator's connection while a `Prepare` is held back on it, and lets later requests arrive first on a new one (guard T7
+/// in docs/protocol.md).
+fn overtake_prepare(world: &mut World) -> Option<()> {
+    let (coordinator, head) = hold_next(world, "prepare")?;
+    world.reset(coordinator, head);
+    world.network.exempt_new_connections(coordinator, head);
+    world.advance(world.settings.timing.heartbeat_interval() * 2);
+    world.release(coordinator, head);
+    Some(())
 }
 
 /// Breaks a coordinator's connection just after its `Commit` has arrived, so that it does not learn the outcome (guard T8 in
