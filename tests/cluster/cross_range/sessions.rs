@@ -161,4 +161,9 @@ fn a_client_that_only_stops_sending_gets_a_reply_to_every_command() {
     send(client, "MSETNX a 1 b 1;MSETNX a 1 b 1;GET b").expect("the node reads");
     client.end().expect("the connection is open");
     assert_eq!([(); 3].map(|()| receive(client)), ["1", "0", "1"]);
+    let client = &mut connect(&mesh, 0);
+    expect(client, &[("RPUSH c x", "1")]);
+    send(client, "BLPOP c 0;INCR b").expect("the node reads");
+    client.end().expect("the connection is open");
+    assert_eq!([(); 2].map(|()| receive(client)), ["[c x]", "2"]);
 }

@@ -275,16 +275,19 @@ impl Coordinator {
         self.links.has_queued_transaction = true;
     }
 
-    /// Runs the members of a failed group one by one, so that only the transaction that has caused the failure gets its error.
+    /// Splits a failed group, so that only the transaction that has caused the failure gets its error: first by client, and then within
+    /// one client's pipeline.
     fn separate(&mut self, mut members: Vec<Member>) {
-        while let Some(member) = members.pop() {
-            match members.last() {
-                Some(previous) if previous.origin.0 == member.origin.0 => {
-                    self.count_out(member.request.session);
-                    self.postpone(member.origin, member.request);
-                }
-                _ => self.queue(vec![member], None),
+        let Some(first) = members.first().map(|member| member.origin.0) else { return };
+        if members.iter().all(|member| member.origin.0 == first) {
+            for member in members.drain(1..).rev() {
+                self.count_out(member.request.session);
+                self.postpone(member.origin, member.request);
             }
+        }
+        while let Some(pipeline) = members.first().map(|member| member.origin.0) {
+            let count = members.iter().take_while(|member| member.origin.0 == pipeline).count();
+            self.queue(members.drain(..count).collect(), None);
         }
     }
 
@@ -330,7 +333,8 @@ impl Coordinator {
             entry.timer = deadline;
         }
         // A group that waits for a head to come back must not hold up transactions that may not need that head.
-        let turn = entry.turn.take_if(|_| !entry.transaction.is_advancing());
+        let is_troubled = entry.transaction.is_troubled();
+        let mut turn = entry.turn.take_if(|_| is_troubled || entry.transaction.is_over());
         let outcome = entry.transaction.take_outcome();
         if entry.transaction.is_over() {
             self.lanes[usize::from(entry.transaction.has_script())].running -= usize::from(!entry.is_queued);
@@ -345,8 +349,10 @@ impl Coordinator {
             self.report(member.origin, report);
             self.answer(member, reply);
         }
-        if let Some((members, turn)) = turn.and_then(|turn| self.lines.leave(turn)) {
-            self.queue(members, Some(turn));
+        while let Some((members, next)) = turn.take().and_then(|turn| self.lines.leave(turn)) {
+            // After a failure the whole line starts, so that its groups do not wait out the same failure one after the other.
+            let held = if is_troubled { turn.replace(next) } else { Some(next) };
+            self.queue(members, held);
         }
     }
 }

@@ -111,7 +111,7 @@ type Committed = (AttemptId, RangeId, Vec<Vec<RangeId>>);
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub replies: Vec<(Member, Reply, Report)>,
-    /// The members that must try again, each by itself.
+    /// The members that must try again, apart from each other.
     pub separated: Vec<Member>,
     pub committed: Option<Committed>,
 }
@@ -201,9 +201,9 @@ impl Transaction {
         self.members.is_empty()
     }
 
-    /// Whether the transaction is under way, and has met no failure that it must wait out.
-    pub fn is_advancing(&self) -> bool {
-        !self.is_over() && !self.has_waited
+    /// Whether the transaction has met a failure that it must wait out, or that has split it.
+    pub fn is_troubled(&self) -> bool {
+        self.has_waited || !self.outcome.separated.is_empty()
     }
 
     fn writes(&self) -> bool {
@@ -518,7 +518,7 @@ impl Transaction {
     fn restart_later(&mut self, error: Reply, links: &mut Links) {
         let lasted = self.attempt.as_ref().map(|attempt| links.now.instant.since(attempt.started)).unwrap_or_default();
         self.members.iter_mut().for_each(|member| member.troubled += lasted.min(links.park()) + RETRY_PAUSE);
-        if self.members.len() > 1 || self.members[0].troubled >= PATIENCE_PARKS * links.park() {
+        if !self.shares_fate(&error) || self.members[0].troubled >= PATIENCE_PARKS * links.park() {
             self.fail_or_separate(error, links);
         } else if self.prepare_restart(links) {
             self.wait(links);
@@ -533,9 +533,15 @@ impl Transaction {
         !self.is_over()
     }
 
-    /// Fails a single member. Several try again one by one, because the failure may concern only one of them.
+    /// Whether all members get this error together. One client's commands share the wait for a head, which would otherwise add up.
+    fn shares_fate(&self, error: &Reply) -> bool {
+        let is_one_pipeline = self.members.iter().all(|member| member.origin.0 == self.members[0].origin.0);
+        self.members.len() == 1 || is_one_pipeline && (has_code(error, "TRYAGAIN") || has_code(error, "CLUSTERDOWN"))
+    }
+
+    /// Fails the members, or has them try again apart if the failure may concern only some of them.
     fn fail_or_separate(&mut self, error: Reply, links: &mut Links) {
-        if self.members.len() == 1 {
+        if self.shares_fate(&error) {
             return self.fail(error, links);
         }
         self.prepare_restart(links);

@@ -87,8 +87,13 @@ impl Session {
     #[inline]
     pub(super) fn interrupt_if_closing(&mut self, context: &mut Context<Self>) {
         if self.closing {
-            self.step_blocking(Input::Interrupt(Interruption::Close), context);
+            self.cancel_blocking(context);
         }
+    }
+
+    /// Ends the blocking command and the connection, unless a request in flight still returns a result.
+    pub(super) fn cancel_blocking(&mut self, context: &mut Context<Self>) {
+        self.step_blocking(Input::Interrupt(Interruption::Close), context);
     }
 
     /// The arguments of the blocking command that is running, if any.
@@ -138,6 +143,7 @@ impl Session {
             Effect::Finish(reply) => {
                 (self.blocking.command, self.suspension, self.answered) = (None, Suspension::None, true);
                 self.node.clients.set_blocked(&self.client, false);
+                self.closing |= reply.is_none();
                 self.end_command(reply.as_ref());
                 let is_mute = std::mem::take(&mut self.is_suspended_mute);
                 reply.into_iter().filter(|_| !is_mute).for_each(|reply| self.reply(reply));

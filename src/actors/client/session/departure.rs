@@ -1,8 +1,8 @@
 //! What a session does once its client has closed the connection, or one direction of it.
 //!
 //! - Every complete command that has arrived runs, also those that are still in the socket. Only its reply may be dropped.
-//! - A blocking command ends without taking anything, unless its result is already on the way. As in Valkey, the input ends
-//!   with it: the commands behind it may rely on its result.
+//! - A blocking command ends without taking anything, unless its result is already on the way. Without a result the input
+//!   ends with it, as in Valkey: the commands behind it may rely on that result.
 
 use actix::Context;
 
@@ -17,8 +17,7 @@ impl Session {
     /// Drops the output after a failed write, and all later output.
     pub(super) fn lose_output(&mut self, context: &mut Context<Self>) {
         (self.output_lost, self.stuck) = (true, false);
-        self.closing |= self.blocking.is_running();
-        self.interrupt_if_closing(context);
+        self.cancel_blocking(context);
         self.output.clear();
     }
 
@@ -26,7 +25,7 @@ impl Session {
     pub(super) fn note_end_of_input(&mut self, context: &mut Context<Self>) {
         self.input_closed = true;
         if self.blocking.is_running() {
-            self.closing = true;
+            self.cancel_blocking(context);
             self.settle(context);
         }
     }

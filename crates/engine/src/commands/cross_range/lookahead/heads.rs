@@ -77,13 +77,17 @@ impl<'a> Heads<'a> {
         while !self.queues.is_empty() {
             let (work, queued) = (self.next_wave(width, read_until.saturating_sub(self.received)), self.queued());
             let sent: Vec<(RangeId, usize)> = work.iter().map(|work| (work.range, work.steps.len())).collect();
-            let mut replies = self.ranges.run(work)?.into_iter();
+            let (mut replies, written) = (self.ranges.run(work)?.into_iter(), self.written);
             let mut obstacle = None;
             for &(range, count) in &sent {
                 obstacle = obstacle.or(self.enter(range, count, replies.next().ok_or_else(malformed)?)?);
             }
-            // No step had room in its share of the limits, so fewer ranges share them next time.
-            if obstacle.is_none() && self.queued() == queued {
+            // Without a plan, each head limits only its own results.
+            if !self.can_plan && self.received > read_until {
+                obstacle = Some(Obstacle::TooLarge);
+            }
+            // No step had room in its share of the limits, and no undone guess has made room. So fewer ranges share them next time.
+            if obstacle.is_none() && self.queued() == queued && self.written >= written {
                 width = sent.len() / 2;
                 obstacle = (width == 0).then_some(Obstacle::TooLarge);
             }
