@@ -63,13 +63,14 @@ pub fn idle_workers(mesh: &Mesh, size: Size) {
 
 /// Sidekiq's enqueue, from few clients and then from many.
 pub fn hot_queue(mesh: &Mesh, size: Size) {
-    let transactions = size.pick(300, 20_000);
+    // Each client runs many transactions, so that the conflicts of the simultaneous start do not dominate.
+    let runs = size.pick([(10, 300), (100, 2_000)], [(10, 20_000), (500, 20_000)]);
     let read_costs = || {
         std::thread::sleep(size.counter_lag()); // deliberate delay: the workers publish their counters periodically
         COSTS.map(|name| counter(mesh, name))
     };
     let mut totals = read_costs();
-    let [few, many] = [10, size.pick(100, 500)].map(|clients| {
+    let [few, many] = runs.map(|(clients, transactions)| {
         enqueue(mesh, clients, transactions);
         let before = std::mem::replace(&mut totals, read_costs());
         [0, 1, 2].map(|index| (totals[index] - before[index]) / transactions as f64)
