@@ -111,7 +111,7 @@ impl LockTable {
     }
 
     /// The next request that no lock is known to block. A session that has got its turn goes on first, so that a pipeline does not
-    /// queue anew for each of its commands.
+    /// queue again for each of its commands.
     fn next_unblocked(&mut self, keyspace: &Keyspace, ctx: &Context) -> Option<WaiterNumber> {
         if let Some(number) = self.waiters.next_untried() {
             return Some(number);
