@@ -15,6 +15,7 @@ pub mod deprecated;
 pub mod dictionary;
 pub mod election;
 pub mod event_log;
+pub mod exactly_once;
 pub mod founding;
 pub mod heartbeat;
 pub mod history;

@@ -50,6 +50,10 @@ impl FeatureLevel {
     /// together with the level above.
     pub const LARGE_TRANSACTIONS: Self = Self::UNATTENDED_RECOVERY;
 
+    /// Lets nodes number their writes and replicate the replies, so that a lost write can be sent again. It also lets a node wait
+    /// until published messages have arrived. It arrived together with the levels above.
+    pub const EXACTLY_ONCE: Self = Self::UNATTENDED_RECOVERY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::UNATTENDED_RECOVERY;

@@ -1,0 +1,129 @@
+//! The id of a numbered command, and the prefix in which a request carries it.
+//!
+//! ```text
+//! NUMBERED id command ...
+//! ```
+//!
+//! The id is seven big-endian 64-bit numbers: node, incarnation, source, number, low-water mark, dictionary version and attempt. The
+//! attempt is 0 for the first, 1 for a repeat, and otherwise 2 plus the generation of [`Attempt::InDoubt`].
+
+use bytes::Bytes;
+use keyval_messages::client::CommandArgs;
+use keyval_types::{Generation, Incarnation, NodeId, Version};
+
+/// One sequence of numbers: that of a worker's router, or that of its sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Sender {
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+    /// Tells the senders of one process apart.
+    pub source: u32,
+}
+
+impl Sender {
+    /// The router of a worker.
+    pub fn router(node: NodeId, incarnation: Incarnation, worker: usize) -> Self {
+        Self { node, incarnation, source: 2 * worker as u32 }
+    }
+
+    /// The sessions of a worker, for the commands that bypass the router.
+    pub fn sessions(node: NodeId, incarnation: Incarnation, worker: usize) -> Self {
+        Self { node, incarnation, source: 2 * worker as u32 + 1 }
+    }
+}
+
+/// What has become of the earlier sends of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attempt {
+    /// There were none.
+    First,
+    /// All were refused, or changed nothing. A head may still have recorded a reply, which it must then use.
+    Repeat,
+    /// One has an unknown outcome. The range had at least this generation when the command was first sent.
+    InDoubt(Generation),
+}
+
+/// Names a command in the mesh, with what a head needs to run it at most once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteId {
+    pub sender: Sender,
+    pub number: u64,
+    /// The sender will never again send a command with a lower number. At most `number`.
+    pub low_water: u64,
+    /// The version of the dictionary by which this send was routed. A node that has become the head since then refuses the command.
+    pub version: Version,
+    pub attempt: Attempt,
+}
+
+impl WriteId {
+    /// The first argument of a request that has an id.
+    pub const NAME: &'static [u8] = b"NUMBERED";
+
+    pub fn to_bytes(self) -> [u8; 56] {
+        let attempt = match self.attempt {
+            Attempt::First => 0,
+            Attempt::Repeat => 1,
+            Attempt::InDoubt(generation) => 2 + generation.0,
+        };
+        let Sender { node, incarnation, source } = self.sender;
+        let numbers = [node.0, incarnation.0, source.into(), self.number, self.low_water, self.version.0, attempt];
+        numbers.map(u64::to_be_bytes).as_flattened().try_into().expect("seven numbers of eight bytes")
+    }
+
+    /// None if the bytes are no valid id.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (numbers, []) = bytes.as_chunks() else { return None };
+        let [node, incarnation, source, number, low_water, version, attempt] =
+            <[[u8; 8]; 7]>::try_from(numbers).ok()?.map(u64::from_be_bytes);
+        let sender =
+            Sender { node: NodeId(node), incarnation: Incarnation(incarnation), source: source.try_into().ok()? };
+        let attempt = match attempt {
+            0 => Attempt::First,
+            1 => Attempt::Repeat,
+            _ => Attempt::InDoubt(Generation(attempt - 2)),
+        };
+        let is_valid = low_water <= number && number < u64::MAX / 2;
+        is_valid.then_some(Self { sender, number, low_water, version: Version(version), attempt })
+    }
+
+    /// A command's arguments with this id in front.
+    pub fn prefix(self, command: &[Bytes]) -> CommandArgs {
+        let prefix = [Bytes::from_static(Self::NAME), Bytes::copy_from_slice(&self.to_bytes())];
+        prefix.into_iter().chain(command.iter().cloned()).collect()
+    }
+
+    /// The id in front of a request's arguments, and the command behind it. None if there is no valid id.
+    #[inline]
+    pub fn split(arguments: &[Bytes]) -> Option<(Self, &[Bytes])> {
+        match arguments {
+            [name, id, command @ ..] if name == Self::NAME => Some((Self::from_bytes(id)?, command)),
+            _ => None,
+        }
+    }
+
+    /// Removes the id from a request's arguments, if they have one.
+    #[inline]
+    pub fn strip(arguments: &mut CommandArgs) -> Option<Self> {
+        let (id, command) = Self::split(arguments)?;
+        *arguments = command.iter().cloned().collect();
+        Some(id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_of_an_id_is_stable() {
+        let (sender, attempt) = (Sender::sessions(NodeId(1), Incarnation(2), 1), Attempt::InDoubt(Generation(5)));
+        let id = WriteId { sender, number: 9, low_water: 4, version: Version(6), attempt };
+        assert_eq!(id.to_bytes(), [1_u64, 2, 3, 9, 4, 6, 7].map(u64::to_be_bytes).as_flattened());
+        let command = [Bytes::from("INCR"), Bytes::from("a")];
+        let mut arguments = id.prefix(&command);
+        assert_eq!((WriteId::strip(&mut arguments), &arguments[..]), (Some(id), &command[..]));
+        assert_eq!(WriteId::strip(&mut arguments), None);
+        assert_eq!(WriteId::from_bytes(&WriteId { low_water: 10, ..id }.to_bytes()), None);
+        assert_eq!(WriteId::from_bytes(&id.to_bytes()[1..]), None);
+    }
+}

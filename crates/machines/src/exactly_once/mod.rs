@@ -1,0 +1,23 @@
+//! What the senders of writes share, so that a write whose reply is lost can be sent again and still runs once. The design follows RIFL
+//! (Lee et al., SOSP 2015). docs/protocol.md has the guards, and `chain::replies` is the other end.
+//!
+//! - A sender numbers each write. It also numbers a read that a write to the same range follows, because a repeated read could see that write.
+//! - The number and the reply travel down the chain with the write. So any later head either has both or neither.
+//! - Each id carries its sender's low-water mark, below which the replicas forget.
+//! - After a loss the sender repeats the commands in their order. The head answers from its table, or runs them.
+
+mod id;
+mod numbers;
+
+pub use id::{Attempt, Sender, WriteId};
+pub use numbers::Numbers;
+
+use keyval_types::FeatureLevel;
+
+use crate::dictionary::Dictionary;
+
+/// Whether all nodes of the mesh understand numbered commands.
+#[inline]
+pub fn is_supported(dictionary: &Dictionary) -> bool {
+    dictionary.feature_level() >= FeatureLevel::EXACTLY_ONCE
+}
