@@ -1,26 +1,16 @@
-//! Receives a batch of raw commands that a peer has forwarded: splits it into one bundle per worker, and sends back their replies.
+//! Receives a batch of raw commands that a peer has forwarded: splits it into one bundle per worker, and encodes their replies.
 //!
 //! Each worker replies for its own part. Whatever is not a data command for a range that this node heads is declined.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
-use keyval_engine::commands::{ArgList, Args, Call, KeyMap};
-use keyval_engine::resp::borrow_arguments;
+use keyval_engine::commands::KeyMap;
 use keyval_engine::resp::{self, Protocol};
-use keyval_machines::direct::MAX_ARGUMENTS;
 use keyval_messages::client::Reply;
-use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MAX_BATCH_COMMANDS, ReplyInfo};
-use keyval_messages::peer::PeerMessage;
-use keyval_types::{Database, RangeId};
-use keyval_wire::frame::DATA_LIMIT;
+use keyval_messages::forwarding::{BatchReplies, CommandBatch, MAX_BATCH_COMMANDS, ReplyInfo};
+use keyval_types::Database;
 use smallvec::SmallVec;
 
-use crate::actors::state::connections;
-use crate::actors::state::node::Node;
-use crate::actors::state::outbox::{Outbox, SendError};
-use crate::actors::store::bundle::{Answer, Bundle, ClientState, Cost, Origin};
-use crate::actors::store::waiting::reply_too_long;
+use super::{Answer, Bundle, Numbering, Settings, first_command};
 
 /// A longer reply is sent to the peer as a `Reply` value rather than as RESP bytes, so that the peer can write it to its client in
 /// chunks.
@@ -29,44 +19,44 @@ pub(super) const MAX_ENCODED_BYTES: usize = 16 << 10;
 /// Once the replies to one worker's share of a forwarded batch reach this size, its remaining commands are declined.
 pub(super) const MAX_REPLY_BYTES: usize = 1 << 20;
 
-/// Identifies the peer's batch that a worker's commands came from, so that their replies can be sent back.
+/// Which commands of a peer's batch a bundle has.
 #[derive(Debug)]
-pub struct PeerOrigin {
-    /// The send queue of the connection on which the batch arrived.
-    pub outbox: Arc<Outbox>,
-    pub id: u64,
-    /// The position of each of this worker's commands in the peer's batch. Empty if the batch was not split.
+pub(super) struct PeerPart {
+    id: u64,
+    /// The position of each command in the peer's batch. Empty if the batch was not split.
     pub positions: Bytes,
-    /// Whether the peer counts the keyspace hits and misses itself, so that they are returned with the replies.
-    pub counts_lookups: bool,
 }
 
 /// A peer's batch of commands split by worker: each worker's number with its share.
-pub type Parts = SmallVec<[(usize, Bundle); 1]>;
+pub type PeerBundles = SmallVec<[(usize, Bundle); 1]>;
 
-/// Splits a peer's batch of commands among the workers. `None` if it is invalid. With only one worker the commands are not parsed
-/// here, so an invalid one is declined when it is reached.
+/// Splits a peer's batch of commands among the workers. If it is invalid, returns the reply that none of them has run. With only one
+/// worker the commands are not parsed here, so an invalid one is declined when it is reached.
 pub fn divide(
     batch: &CommandBatch,
-    outbox: &Arc<Outbox>,
     workers: usize,
     key_map: impl FnOnce(Database) -> Option<KeyMap>,
-) -> Option<Parts> {
+) -> Result<PeerBundles, BatchReplies> {
+    let declined = || BatchReplies { id: batch.id, ..BatchReplies::default() };
     let protocol = if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-    let client = ClientState { protocol, replica_reads: false, database: Database::new(batch.database.into())? };
+    let database = Database::new(batch.database.into()).ok_or_else(declined)?;
+    let settings = Settings { protocol, replica_reads: false, database, counts_lookups: batch.counts_lookups };
     let bundle = |commands: Bytes, positions| {
-        let origin =
-            PeerOrigin { outbox: outbox.clone(), id: batch.id, positions, counts_lookups: batch.counts_lookups };
         // Guess the number and size of the replies from the commands' size, which usually avoids a reallocation.
         let capacity = (MAX_BATCH_COMMANDS.min(commands.len() / 32 + 1), MAX_ENCODED_BYTES.min(3 * commands.len()));
-        Bundle::new(Origin::Peer(origin), client, commands, capacity)
+        Bundle { peer: Some(PeerPart { id: batch.id, positions }), ..Bundle::new(settings, commands, capacity) }
     };
     if workers == 1 {
-        return Some([(0, bundle(batch.commands.clone(), Bytes::new()))].into());
+        return Ok([(0, bundle(batch.commands.clone(), Bytes::new()))].into());
     }
-    let parts = sort_by_worker(&batch.commands, key_map(client.database)?, workers)?.into_iter().enumerate();
-    let parts = parts.filter(|(_, (commands, _))| !commands.is_empty());
-    Some(parts.map(|(worker, (commands, positions))| (worker, bundle(commands.freeze(), positions.into()))).collect())
+    let (commands, numbering) = Numbering::split(&batch.commands);
+    let parts = key_map(database).filter(|_| !commands.is_empty()).and_then(|map| sort_by_worker(commands, map, workers));
+    let parts = parts.ok_or_else(declined)?.into_iter().enumerate().filter(|(_, (commands, _))| !commands.is_empty());
+    let numbered = |(worker, (mut commands, positions)): (usize, (BytesMut, Vec<u8>))| {
+        numbering.iter().for_each(|numbering| numbering.append_to(&mut commands));
+        (worker, bundle(commands.freeze(), positions.into()))
+    };
+    Ok(parts.map(numbered).collect())
 }
 
 /// Each worker's commands, with their positions in `input`. `None` if there are too many, or if any of them needs the router.
@@ -82,26 +72,11 @@ fn sort_by_worker(mut input: &[u8], map: KeyMap, workers: usize) -> Option<Vec<(
     Some(parts)
 }
 
-/// The range and byte length of the command at the front of `input`. `None` unless it is a complete, single-range data command.
-pub(super) fn first_command(input: &[u8], map: KeyMap) -> Option<(RangeId, usize)> {
-    let mut args = ArgList::new();
-    let length = borrow_arguments(input, MAX_ARGUMENTS, &mut args)?;
-    Some((map.range_of(Call::new(Args(&args))?.routing_key_in(map)?), length))
-}
-
-/// Reports that no command of a batch has run.
-pub fn decline(id: u64, outbox: &Outbox) {
-    send(outbox, BatchReplies { id, ..BatchReplies::default() });
-}
-
-impl PeerOrigin {
-    /// Sends one worker's replies back to the peer. None of them may still be waiting for replication.
-    pub(super) fn reply(
-        self,
-        answers: impl ExactSizeIterator<Item = (Answer, Cost)>,
-        encoded: BytesMut,
-        (protocol, node): (Protocol, &Node),
-    ) {
+impl Bundle {
+    /// The message with the replies, for a bundle from [`divide`]. None of them may still be waiting for replication.
+    pub fn into_replies(self) -> BatchReplies {
+        let Self { answers, encoded, settings: Settings { protocol, .. }, peer, .. } = self;
+        let PeerPart { id, positions } = peer.expect("a peer has sent the bundle");
         let (mut replies, mut values) = (Vec::with_capacity(answers.len()), Vec::new());
         let mut output = Interleaved { original: encoded, taken: 0, merged: BytesMut::new() };
         for (answer, cost) in answers {
@@ -120,10 +95,7 @@ impl PeerOrigin {
                 lookups: (cost.lookups.hits, cost.lookups.misses),
             });
         }
-        // Copying large values into the frame takes time, so suspend the timeouts of the commands that wait for this node.
-        node.record_progress(values.iter().map(|reply| reply.bulk_bytes().max(reply.footprint())).sum());
-        let Self { outbox, id, positions, .. } = self;
-        send(&outbox, BatchReplies { id, positions, replies, encoded: output.finish(), values });
+        BatchReplies { id, positions, replies, encoded: output.finish(), values }
     }
 }
 
@@ -165,22 +137,5 @@ impl Interleaved {
 
     fn finish(self) -> Bytes {
         if self.merged.is_empty() { self.original } else { self.merged }.freeze()
-    }
-}
-
-/// Sends replies to the peer, replacing one that is too long for a frame with an error. Any other failure means that the connection
-/// is gone, and the peer then reports the outcome as unknown.
-fn send(outbox: &Outbox, replies: BatchReplies) {
-    let may_fit = replies.values.iter().map(Reply::bulk_bytes).sum::<usize>() <= DATA_LIMIT;
-    let message = PeerMessage::Batch(BatchMessage::Replies(replies));
-    if may_fit && connections::push(outbox, &message) != Err(SendError::TooLong) {
-        return;
-    }
-    // Only the last reply can be too long, because execution stops once the replies exceed `MAX_REPLY_BYTES`.
-    if let PeerMessage::Batch(BatchMessage::Replies(mut replies)) = message
-        && let Some(last) = replies.values.last_mut()
-    {
-        *last = reply_too_long();
-        let _ = connections::push(outbox, &PeerMessage::Batch(BatchMessage::Replies(replies)));
     }
 }

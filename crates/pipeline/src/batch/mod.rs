@@ -1,19 +1,34 @@
 //! Keeps the replies of one batch in command order, whatever the order in which they arrive.
 
+mod large_reply;
+mod large_value;
+mod requests;
+#[cfg(test)]
+mod tests;
+
 use std::collections::VecDeque;
-use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use keyval_commands::key_walk::{KeyWalk, Step};
 use keyval_commands::{Merge, Spec, errors, transaction};
-use keyval_engine::resp::Protocol;
+use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
+use keyval_engine::resp::{self, Protocol};
+use keyval_faults::planted::{self, Bug};
+use keyval_machines::exactly_once::WriteId;
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_types::RangeId;
 
-use super::large_reply::LargeReply;
+use large_reply::LargeReply;
+pub(crate) use large_value::CHUNK_BYTES;
+use requests::{Part, Requests, Unsent};
 
-/// The most arguments that are sent to the router at a time, which is a few milliseconds of work. A larger request is sent alone.
-const MAX_SUBMITTED_ARGUMENTS: usize = 8192;
+use crate::host::Client;
+use crate::order::{Access, Failure, Level, Ordering, Stages};
+use crate::pipeline::MAX_UNREAD_BYTES;
+
+/// A longer reply is encoded only when the client is ready for it.
+const MAX_EAGER_REPLY_BYTES: usize = 16 << 10;
 
 /// The commands from one socket read whose replies are not written yet.
 #[derive(Debug, Default)]
@@ -22,23 +37,17 @@ pub struct Batch {
     slots: VecDeque<Slot>,
     /// The number of replies already written and removed from `slots`. A command's position is this plus its index in `slots`.
     written: usize,
-    /// The requests that have not been sent to the router yet, in order.
-    requests: Vec<Request>,
-    /// For each request: the position of its command, and its index among that command's requests.
-    places: Vec<(u32, u32)>,
-    /// The indexes in `places` of the requests that were last sent to the router.
-    submitted: Range<usize>,
-    /// The number of submitted requests that have no reply yet.
-    in_flight: usize,
-    /// A bitmap of the ranges for which this batch has requests: one bit per range number, modulo 256.
-    requested: [u64; 4],
+    requests: Requests,
+    stages: Stages,
+    /// Outlasts the batch, until the client can know of the failure.
+    failure: Option<Failure>,
     /// The bytes of memory held by all replies in `slots`.
     held: usize,
     /// The unwritten rest of the first reply, once writing it has begun.
     large_reply: LargeReply,
     /// No more commands may be added, because the last one takes several steps and a later one could overtake it.
     is_sealed: bool,
-    /// The batch is sealed only by a series of atomic multi-key commands, which more of them may join (see `multi_key`).
+    /// The batch is sealed only by a series of atomic multi-key commands, which more of them may join.
     has_open_series: bool,
     /// The positions of the commands whose replies are dropped because of `CLIENT REPLY`, in order.
     muted: VecDeque<u32>,
@@ -48,8 +57,8 @@ pub struct Batch {
 struct Slot {
     /// The connection's protocol when the command arrived.
     protocol: Protocol,
-    /// Whether the command may write, so that an unknown outcome must be reported as `UNCERTAIN`.
-    write: bool,
+    /// The command's level if it may write, in which case an unknown outcome must be reported as `UNCERTAIN`.
+    write: Option<Level>,
     state: State,
     /// The bytes of memory that the command's replies took when last counted.
     held: usize,
@@ -100,6 +109,10 @@ impl Slot {
 }
 
 impl Batch {
+    pub(crate) fn new(ordering: Ordering) -> Self {
+        Self { stages: Stages::new(ordering), ..Self::default() }
+    }
+
     /// Whether every command is answered.
     pub fn is_done(&self) -> bool {
         self.slots.is_empty()
@@ -111,7 +124,7 @@ impl Batch {
     }
 
     /// How many commands are not answered.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.slots.len()
     }
 
@@ -121,9 +134,15 @@ impl Batch {
         self.is_sealed
     }
 
-    /// Accepts no more commands until the batch is done.
-    pub fn seal(&mut self) {
-        (self.is_sealed, self.has_open_series) = (true, false);
+    /// Whether there is room for one more reply, behind those in `output`.
+    #[inline]
+    pub(crate) fn has_room(&self, output: &BytesMut) -> bool {
+        !self.is_sealed && self.has_room_unless_sealed(output)
+    }
+
+    #[inline]
+    pub(crate) fn has_room_unless_sealed(&self, output: &BytesMut) -> bool {
+        output.len() + self.held() < MAX_UNREAD_BYTES && self.slots.len() < MAX_BATCH_COMMANDS
     }
 
     /// Whether an atomic multi-key command may be added although the batch is sealed.
@@ -134,28 +153,76 @@ impl Batch {
 
     /// Adds an atomic multi-key command, and accepts only more of those until the batch is done.
     pub fn add_to_series(&mut self, protocol: Protocol, request: Request) {
-        self.add_single_range(protocol, request);
+        self.add_one(protocol, request, true);
         self.has_open_series |= !self.is_sealed;
         self.is_sealed = true;
     }
 
     /// How many requests have not been sent to the router yet.
-    pub fn requests(&self) -> usize {
-        self.requests.len()
+    #[inline]
+    pub(crate) fn requests(&self) -> usize {
+        self.requests.unsent()
+    }
+
+    /// Whether a request is unsent or in flight.
+    #[inline]
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
     }
 
     /// Whether this batch may have a request for the range, in which case a later command for that range must queue behind it.
-    /// False positives are possible.
     #[inline]
-    pub fn may_have_request(&self, range: RangeId) -> bool {
-        let (word, bit) = filter_position(range);
-        self.requested[word] & bit != 0
+    pub(crate) fn may_have_request(&self, range: RangeId) -> bool {
+        self.requests.may_have(range)
     }
 
-    fn add_request(&mut self, request: Request) {
-        let (word, bit) = filter_position(request.range);
-        self.requested[word] |= bit;
-        self.requests.push(request);
+    pub(crate) fn stages(&self) -> &Stages {
+        &self.stages
+    }
+
+    /// Whether the next command may start at once, without the router.
+    #[inline]
+    pub(crate) fn may_start(&self, access: Access) -> bool {
+        !self.requests.may_have(access.range) && self.stages.stage_of(access) == 0 && !self.refuses(access.level)
+    }
+
+    /// Whether the next command of this level must get [`errors::behind_refused`], because a write that it relies on has failed. The
+    /// batch sees to that for requests.
+    #[inline]
+    pub fn refuses(&self, level: Level) -> bool {
+        self.failure.is_some_and(|failure| failure.refuses(level, self.stages.ordering()))
+    }
+
+    pub(crate) fn has_failure(&self) -> bool {
+        self.failure.is_some()
+    }
+
+    /// Records that a write has failed for lack of a head.
+    #[cold]
+    pub(crate) fn note_failure(&mut self, level: Level) {
+        self.failure = Failure::after(self.failure, level, self.stages.ordering());
+        if self.has_new_failure() {
+            self.requests.refuse_from(1);
+        }
+    }
+
+    /// Whether a write has just failed. Before the driver writes its error, it must buffer all the input that has arrived, and call
+    /// [`Batch::on_input_buffered`]: the client has sent that input without knowing of the failure.
+    #[inline]
+    pub fn has_new_failure(&self) -> bool {
+        self.failure.is_some_and(|failure| failure.is_new)
+    }
+
+    pub fn on_input_buffered(&mut self) {
+        self.failure.iter_mut().for_each(|failure| failure.is_new = false);
+    }
+
+    /// The buffered input has run, and more has arrived, which no earlier failure concerns. If it completes a command that had partly
+    /// arrived, the failure lasts for one more read.
+    #[inline]
+    pub fn on_new_input(&mut self, completes_command: bool) {
+        let lasting = self.failure.filter(|failure| completes_command && !failure.is_ending);
+        self.failure = lasting.map(|failure| Failure { is_ending: true, ..failure });
     }
 
     /// The approximate size in bytes of the replies that have arrived and are not written yet.
@@ -183,23 +250,74 @@ impl Batch {
         }
     }
 
+    /// Adds the next reply. It is encoded at once if possible, so that the replies after it can be encoded in place. `on_error` is
+    /// called if that happens to an error.
+    #[inline]
+    pub fn reply(&mut self, reply: Reply, client: Client, output: &mut BytesMut, on_error: impl FnOnce(&str)) {
+        let needs_advice = matches!(reply, Reply::Error(_)) && client.forwards && reply == errors::cross_slot();
+        let reply = if needs_advice { errors::cross_slot_with_advice() } else { reply };
+        if !self.is_done() || reply.bulk_bytes().max(reply.footprint()) > MAX_EAGER_REPLY_BYTES {
+            return self.ready(client.protocol, reply);
+        }
+        if let Reply::Error(text) = &reply {
+            on_error(text);
+        }
+        resp::encode(&reply, client.protocol, output);
+    }
+
+    /// Adds the next reply, or a part of it, which `encode` appends to a buffer.
+    #[inline]
+    pub(crate) fn reply_encoded(&mut self, output: &mut BytesMut, encode: impl FnOnce(&mut BytesMut)) {
+        if self.is_done() {
+            return encode(output);
+        }
+        let mut bytes = BytesMut::new();
+        encode(&mut bytes);
+        let held = bytes.capacity();
+        self.encoded(bytes.freeze(), held);
+    }
+
     /// Adds a command whose reply is already known.
-    pub fn ready(&mut self, protocol: Protocol, reply: Reply) {
+    fn ready(&mut self, protocol: Protocol, reply: Reply) {
         let held = reply.footprint();
         self.held += held;
-        self.slots.push_back(Slot { protocol, write: false, state: State::Ready(reply), held });
+        self.slots.push_back(Slot { protocol, write: None, state: State::Ready(reply), held });
     }
 
     /// Adds a command whose reply is already encoded. `held` is the memory that the bytes take for this client alone.
     pub fn encoded(&mut self, bytes: Bytes, held: usize) {
         self.held += held;
-        self.slots.push_back(Slot { protocol: Protocol::Resp2, write: false, state: State::Encoded(bytes), held });
+        self.slots.push_back(Slot { protocol: Protocol::Resp2, write: None, state: State::Encoded(bytes), held });
     }
 
     /// Adds a command that an actor answers later, and returns its position for [`Batch::answer_later`].
     pub fn add_pending(&mut self, protocol: Protocol) -> usize {
-        self.slots.push_back(Slot { protocol, write: true, state: State::Waiting, held: 0 });
+        self.slots.push_back(Slot { protocol, write: Some(Level::Signal), state: State::Waiting, held: 0 });
         self.written + self.slots.len() - 1
+    }
+
+    /// Adds a write that has run on this worker's store, and returns its position. Later commands wait for it unless it is committed.
+    #[inline]
+    pub(crate) fn add_direct_write(&mut self, protocol: Protocol, access: Access, is_committed: bool) -> u32 {
+        if !is_committed {
+            self.stages.add(access, 0);
+        }
+        self.slots.push_back(Slot { protocol, write: Some(access.level), state: State::Waiting, held: 0 });
+        self.next_place() - 1
+    }
+
+    /// Queues the request that repeats a direct write, ahead of all others.
+    pub(crate) fn resend_first(&mut self, place: u32, request: Request) {
+        self.requests.push_front(Unsent { request, part: (place, 0), stage: 0, is_refused: false });
+    }
+
+    /// Adds a bundled command that is repeated, and returns its position. What it had to wait for was acknowledged before its first send.
+    pub(crate) fn add_resent(&mut self, protocol: Protocol, level: Level, request: Request) -> u32 {
+        let (place, write) = (self.next_place(), request.write.then_some(level));
+        self.stages.add(Access { level, range: request.range, writes: request.write }, 0);
+        self.requests.push(Unsent { request, part: (place, 0), stage: 0, is_refused: false });
+        self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
+        place
     }
 
     /// The position that the next command will have.
@@ -222,12 +340,30 @@ impl Batch {
         self.muted.extend(place..self.next_place());
     }
 
-    /// Adds a command for one range.
-    pub fn add_single_range(&mut self, protocol: Protocol, request: Request) {
-        let write = request.write;
-        self.places.push((self.next_place(), 0));
-        self.add_request(request);
+    /// Adds a command with one request. If it may touch keys of any range, no more commands are accepted until the batch is done.
+    /// `is_confined` tells whether a script is expected to use only the keys of its range.
+    pub fn add_request(&mut self, protocol: Protocol, request: Request, is_confined: impl FnOnce(&Request) -> bool) {
+        let is_barrier = request.range.spanned_database().is_some()
+            || may_be_oversized(&request.words)
+            || may_escape(&request.words) && !is_confined(&request);
+        self.add_one(protocol, request, is_barrier);
+        if is_barrier {
+            (self.is_sealed, self.has_open_series) = (true, false);
+        }
+    }
+
+    fn add_one(&mut self, protocol: Protocol, request: Request, is_barrier: bool) {
+        let access = access_of(&request);
+        let stage = if is_barrier { self.stages.stage_of_barrier(access) } else { self.stages.stage_of(access) };
+        self.queue(request, (self.next_place(), 0), stage);
+        let write = access.writes.then_some(access.level);
         self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
+    }
+
+    fn queue(&mut self, request: Request, part: Part, stage: u16) {
+        let access = access_of(&request);
+        self.stages.add(access, stage);
+        self.requests.push(Unsent { request, part, stage, is_refused: self.refuses(access.level) });
     }
 
     /// Adds a command for any number of ranges, whose replies are merged.
@@ -235,7 +371,7 @@ impl Batch {
         if requests.is_empty() {
             return self.ready(protocol, merge.finish(Vec::new()));
         }
-        let write = requests.iter().any(|request| request.write);
+        let write = requests.iter().map(access_of).find(|access| access.writes).map(|access| access.level);
         let state = self.scatter(self.next_place(), requests, Continuation::Merge(merge));
         self.slots.push_back(Slot { protocol, write, state, held: 0 });
     }
@@ -243,7 +379,7 @@ impl Batch {
     /// Adds a command that visits the ranges in several steps, and accepts no more commands until the batch is done.
     pub fn walk(&mut self, protocol: Protocol, mut walk: Box<KeyWalk>, seed: u64) {
         let state = self.follow(self.next_place(), walk.start(seed), walk);
-        self.slots.push_back(Slot { protocol, write: false, state, held: 0 });
+        self.slots.push_back(Slot { protocol, write: None, state, held: 0 });
         self.is_sealed = true;
     }
 
@@ -251,7 +387,7 @@ impl Batch {
     pub fn defer(&mut self, protocol: Protocol, spec: &'static Spec, arguments: CommandArgsVec) {
         self.slots.push_back(Slot {
             protocol,
-            write: false,
+            write: None,
             state: State::Deferred(spec, arguments.into_vec()),
             held: 0,
         });
@@ -268,7 +404,7 @@ impl Batch {
     /// Adds a transaction command for one range, whose reply goes to the session for more processing. Accepts no more commands until
     /// the batch is done.
     pub fn intercept(&mut self, protocol: Protocol, request: Request, continuation: transaction::Continuation) {
-        self.add_single_range(protocol, request);
+        self.add_one(protocol, request, true);
         self.slots.back_mut().expect("it was just added").state = State::Intercepted(Box::new(continuation), None);
         self.is_sealed = true;
     }
@@ -281,7 +417,7 @@ impl Batch {
         continuation: transaction::Continuation,
     ) {
         let state = self.scatter(self.next_place(), requests, Continuation::Intercept(Box::new(continuation)));
-        self.slots.push_back(Slot { protocol, write: false, state, held: 0 });
+        self.slots.push_back(Slot { protocol, write: None, state, held: 0 });
         self.is_sealed = true;
     }
 
@@ -305,8 +441,8 @@ impl Batch {
     /// Queues the requests of the multi-range command at position `place`, and returns the state that collects their replies.
     fn scatter(&mut self, place: u32, requests: Vec<Request>, then: Continuation) -> State {
         let left = requests.len();
-        self.places.extend((0..left as u32).map(|part| (place, part)));
-        requests.into_iter().for_each(|request| self.add_request(request));
+        let stage = requests.iter().map(|request| self.stages.stage_of(access_of(request))).max().unwrap_or(0);
+        (0..).zip(requests).for_each(|(part, request)| self.queue(request, (place, part), stage));
         State::Many { then, replies: vec![Reply::Null; left], left }
     }
 
@@ -317,49 +453,49 @@ impl Batch {
         }
     }
 
-    /// Whether more requests can be submitted: some are queued, and all submitted ones have their replies.
-    pub fn has_more(&self) -> bool {
-        self.in_flight == 0 && !self.requests.is_empty()
+    /// Whether the next requests are another part of a very large stage, or the next step of a walk. The driver should then serve other
+    /// clients first.
+    pub fn is_between_parts(&self) -> bool {
+        self.requests.is_between_parts()
     }
 
-    /// Removes the next requests to submit, up to [`MAX_SUBMITTED_ARGUMENTS`].
-    pub fn take_requests(&mut self) -> Option<Vec<Request>> {
-        if !self.has_more() {
+    /// Answers the requests that are refused, and removes the next ones to submit.
+    pub(crate) fn take_requests(&mut self) -> Option<Vec<Request>> {
+        if self.requests.unsent() == 0 {
             return None;
         }
-        let mut words = 0;
-        let fits = |request: &&Request| {
-            words += request.words.len();
-            words <= MAX_SUBMITTED_ARGUMENTS
-        };
-        self.in_flight = self.requests.iter().take_while(fits).count().max(1);
-        self.submitted = self.submitted.end..self.submitted.end + self.in_flight;
-        let rest = self.requests.split_off(self.in_flight);
-        Some(std::mem::replace(&mut self.requests, rest))
+        for Unsent { request, part, .. } in self.requests.take_refused() {
+            let is_in_doubt = request.write && request.words.first().is_some_and(|name| name == WriteId::NAME);
+            self.record_reply(part, if is_in_doubt { errors::uncertain() } else { errors::behind_refused() });
+        }
+        self.requests.take()
     }
 
     /// The position of the command that a request belongs to. `place` is the request's index among those submitted last.
     pub fn command_of(&self, place: u32) -> Option<u32> {
-        self.places[self.submitted.clone()].get(place as usize).map(|(command, _)| *command)
+        self.requests.part_of(place).map(|(command, _)| command)
     }
 
     /// Records the reply to a request. `place` is the request's index among those submitted last.
     pub fn answer(&mut self, place: u32, reply: Reply) {
-        let Some(&(slot, part)) = self.places[self.submitted.clone()].get(place as usize) else { return };
-        self.in_flight -= 1;
+        let Some(part) = self.requests.finish(place) else { return };
         // This request timed out, so refuse the unsent ones. Each might wait as long again, and run after the client has given up.
-        if !self.requests.is_empty() && errors::is_for_waiting(&reply) {
-            for unsent in self.submitted.end..self.submitted.end + std::mem::take(&mut self.requests).len() {
-                self.record_reply(self.places[unsent], errors::behind_refused());
-            }
+        if errors::is_for_waiting(&reply) && !planted::is(Bug::FailureForgotten) {
+            self.requests.refuse_from(0);
         }
-        self.record_reply((slot, part), reply);
+        self.record_reply(part, reply);
     }
 
-    fn record_reply(&mut self, (place, part): (u32, u32), reply: Reply) {
+    fn record_reply(&mut self, (place, part): Part, reply: Reply) {
         let Some(index) = (place as usize).checked_sub(self.written).filter(|index| *index < self.slots.len()) else {
             return;
         };
+        if let Some(level) = self.slots[index].write.filter(|_| errors::is_for_waiting(&reply)) {
+            // A refusal is no new failure, or a client that never pauses would be refused for ever.
+            if !self.refuses(level) {
+                self.note_failure(level);
+            }
+        }
         let (slot, held) = (&mut self.slots[index], reply.footprint());
         slot.held += held;
         self.held += held;
@@ -421,185 +557,25 @@ impl Batch {
             self.slots.pop_front();
             self.written += 1;
         }
-        (self.written, self.submitted, self.in_flight, self.requested) = (0, 0..0, 0, [0; 4]);
-        (self.is_sealed, self.has_open_series) = (false, false);
-        self.places.clear();
-        // Batches with this many requests are rare, so free the memory.
-        if self.places.capacity() > 4096 {
-            self.places = Vec::new();
-        }
+        (self.written, self.is_sealed, self.has_open_series) = (0, false, false);
+        self.requests.clear();
+        self.stages.clear();
         false
     }
 
     /// Fails every unanswered command because the connection is closing: writes with `UNCERTAIN`, reads with `TRYAGAIN`.
     pub fn fail_unanswered(&mut self) {
         // Ignore late replies, which must not replace an error that is already partly written.
-        self.submitted = 0..0;
         self.requests.clear();
         for slot in &mut self.slots {
             if slot.is_open() {
-                slot.state = State::Ready(errors::given_up(slot.write));
+                slot.state = State::Ready(errors::given_up(slot.write.is_some()));
             }
         }
     }
 }
 
-#[inline]
-fn filter_position(range: RangeId) -> (usize, u64) {
-    (usize::from(range.0 / 64 % 4), 1 << (range.0 % 64))
-}
-
-#[cfg(test)]
-mod tests {
-    use keyval_engine::resp;
-
-    use super::super::large_value::CHUNK_BYTES;
-    use super::*;
-
-    fn request(write: bool) -> Request {
-        Request { range: RangeId(1), words: vec!["word".into()].into(), write, session: 0 }
-    }
-
-    fn written(batch: &mut Batch) -> String {
-        let mut output = BytesMut::new();
-        assert!(!batch.write(&mut output, usize::MAX, |_| {}));
-        String::from_utf8(output.to_vec()).expect("text")
-    }
-
-    #[test]
-    fn replies_leave_in_the_order_of_the_commands() {
-        let mut batch = Batch::default();
-        batch.add_single_range(Protocol::Resp2, request(false));
-        batch.ready(Protocol::Resp2, Reply::Integer(2));
-        let later = batch.add_pending(Protocol::Resp2);
-        batch.add_single_range(Protocol::Resp2, request(false));
-        assert_eq!(batch.take_requests().map(|all| all.len()), Some(2));
-        batch.answer(1, Reply::Integer(4));
-        batch.answer_later(later, Reply::Integer(3));
-        assert_eq!(written(&mut batch), "");
-        batch.answer(0, Reply::Integer(1));
-        assert_eq!(written(&mut batch), ":1\r\n:2\r\n:3\r\n:4\r\n");
-        assert!(batch.is_done());
-    }
-
-    #[test]
-    fn ready_replies_at_the_front_do_not_wait_for_later_ones() {
-        let mut batch = Batch::default();
-        batch.ready(Protocol::Resp2, Reply::Integer(1));
-        batch.add_single_range(Protocol::Resp2, request(false));
-        batch.ready(Protocol::Resp3, Reply::Null);
-        batch.take_requests();
-        assert_eq!(written(&mut batch), ":1\r\n");
-        batch.answer(0, Reply::Null);
-        assert_eq!(written(&mut batch), "$-1\r\n_\r\n");
-    }
-
-    #[test]
-    fn writing_stops_at_the_output_limit() {
-        let mut batch = Batch::default();
-        (1..=3).for_each(|number| batch.ready(Protocol::Resp2, Reply::Integer(number)));
-        let mut output = BytesMut::new();
-        assert!(batch.write(&mut output, 5, |_| {}));
-        assert_eq!((&output[..], batch.len()), (&b":1\r\n:2\r\n"[..], 1));
-        output.clear();
-        assert!(!batch.write(&mut output, 5, |_| {}));
-        assert_eq!((&output[..], batch.is_done()), (&b":3\r\n"[..], true));
-        batch.ready(Protocol::Resp2, Reply::Array(vec![Reply::text("four"), Reply::Null]));
-        assert_eq!(batch.unwritten_bytes(), 4);
-    }
-
-    #[test]
-    fn a_large_batch_is_submitted_in_parts_one_at_a_time() {
-        let mut batch = Batch::default();
-        for words in [MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS + 1, 1] {
-            batch.add_single_range(
-                Protocol::Resp2,
-                Request { words: vec!["word".into(); words].into(), ..request(true) },
-            );
-        }
-        for (first, count) in [(0, 2), (2, 1), (3, 1)] {
-            assert_eq!(batch.take_requests().map(|all| all.len()), Some(count as usize));
-            for place in (0..count).rev() {
-                assert_eq!(batch.take_requests(), None);
-                batch.answer(place, Reply::Integer((first + place).into()));
-            }
-        }
-        assert_eq!(written(&mut batch), ":0\r\n:1\r\n:2\r\n:3\r\n");
-    }
-
-    #[test]
-    fn unsent_requests_are_refused_after_a_timeout() {
-        let mut batch = Batch::default();
-        for _ in 0..3 {
-            batch.add_single_range(
-                Protocol::Resp2,
-                Request { words: vec!["word".into(); MAX_SUBMITTED_ARGUMENTS].into(), ..request(true) },
-            );
-        }
-        batch.take_requests();
-        batch.answer(0, errors::uncertain());
-        assert_eq!(batch.take_requests(), None);
-        let encoded_replies = written(&mut batch);
-        assert_eq!(
-            encoded_replies.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>(),
-            ["-UNCERTAIN", "-TRYAGAIN", "-TRYAGAIN"]
-        );
-        assert!(batch.is_done());
-    }
-
-    #[test]
-    fn an_array_is_written_only_up_to_the_output_limit() {
-        let (mut batch, mut output) = (Batch::default(), BytesMut::new());
-        batch.ready(Protocol::Resp2, Reply::Array(vec![Reply::text("a"), Reply::text("bc"), Reply::Null]));
-        assert!(batch.write(&mut output, 5, |_| {}));
-        assert_eq!((&output[..], batch.unwritten_bytes()), (&b"*3\r\n$1\r\na\r\n"[..], 2));
-        assert_eq!(written(&mut batch), "$2\r\nbc\r\n$-1\r\n");
-    }
-
-    #[test]
-    fn writing_long_values_in_chunks_gives_the_same_bytes() {
-        let value = |length: usize| Reply::bulk((0..length).map(|at| (at % 251) as u8).collect::<Vec<_>>());
-        let list = Reply::Array(vec![value(CHUNK_BYTES + 1), Reply::Null, value(3 * CHUNK_BYTES), value(CHUNK_BYTES)]);
-        let (mut batch, mut whole) = (Batch::default(), BytesMut::new());
-        for reply in [value(4 * CHUNK_BYTES), list, value(2 * CHUNK_BYTES - 1), Reply::ok()] {
-            resp::encode(&reply, Protocol::Resp2, &mut whole);
-            batch.ready(Protocol::Resp2, reply);
-        }
-        let mut encoded_replies = Vec::new();
-        while !batch.is_done() {
-            let mut output = BytesMut::new();
-            batch.write(&mut output, 100, |_| {});
-            assert!(output.len() < CHUNK_BYTES + 200, "{}", output.len());
-            encoded_replies.extend_from_slice(&output);
-        }
-        assert!(encoded_replies == whole && (batch.unwritten_bytes(), batch.held()) == (0, 0));
-    }
-
-    #[test]
-    fn queued_replies_count_only_their_unshared_memory() {
-        let (mut batch, key) = (Batch::default(), Bytes::from(vec![7; 1 << 20]));
-        let first = batch.add_pending(Protocol::Resp2);
-        batch.ready(Protocol::Resp2, Reply::Bulk(key.clone()));
-        batch.ready(Protocol::Resp2, Reply::Verbatim("v".repeat(2 << 20)));
-        batch.add_single_range(Protocol::Resp2, request(false));
-        batch.take_requests();
-        batch.answer(0, Reply::Array(vec![Reply::bulk(vec![7; 4 << 20])]));
-        assert_eq!((written(&mut batch).len(), batch.held() >> 20), (0, 6));
-        drop(key);
-        batch.recount_memory();
-        assert_eq!(batch.held() >> 20, 7);
-        batch.answer_later(first, Reply::ok());
-        assert_eq!((written(&mut batch).len() >> 20, batch.held()), (7, 0));
-    }
-
-    #[test]
-    fn closing_reports_writes_as_uncertain_and_reads_as_retryable() {
-        let mut batch = Batch::default();
-        batch.add_single_range(Protocol::Resp2, request(true));
-        batch.add_single_range(Protocol::Resp2, request(false));
-        batch.fail_unanswered();
-        let text = written(&mut batch);
-        let codes: Vec<&str> = text.lines().filter_map(|line| line.split(' ').next()).collect();
-        assert_eq!(codes, ["-UNCERTAIN", "-TRYAGAIN"]);
-    }
+fn access_of(request: &Request) -> Access {
+    let level = request.words.first().map_or(Level::Value, |name| Level::of_any_case(name));
+    Access { level, range: request.range, writes: request.write }
 }

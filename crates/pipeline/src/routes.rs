@@ -1,12 +1,16 @@
-//! Finds where a session sends the raw commands for a range: to a worker of this node, or to another node.
+//! Finds where a pipeline sends the raw commands for a range: to a worker of this node, or to another node.
 //!
 //! A route is a guess from the dictionary. The store that receives the command decides whether it may run it.
+
+use std::sync::Arc;
 
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::Replica;
 use keyval_types::{FeatureLevel, Incarnation, NodeId, RangeId, Version};
 
-/// The worker or node to which a session sends raw commands.
+use crate::resending::Routing;
+
+/// The worker or node to which a pipeline sends raw commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Destination {
     /// A worker of this node.
@@ -23,7 +27,7 @@ pub struct Peer {
 
 /// Where the commands of one range can run.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Route {
+pub(crate) struct Route {
     /// The index of the range's head in `Routes::destinations`. `None` if commands for the head must go through the router.
     pub head: Option<u16>,
     /// The number of this node's worker that holds a replica of the range, if that replica is not the head and may serve reads.
@@ -31,10 +35,13 @@ pub struct Route {
 }
 
 /// Caches the destination of each range for one dictionary version. It takes far less of the CPU cache than the dictionary's chains.
-pub struct Routes {
+#[derive(Debug)]
+pub(crate) struct Routes {
     me: NodeId,
     workers: usize,
     version: Version,
+    /// None before the first dictionary.
+    routing: Option<Arc<Routing>>,
     by_range: Vec<Option<Route>>,
     /// This node's workers, indexed by their numbers, followed by the peers that head a range in `by_range`.
     destinations: Vec<Destination>,
@@ -43,18 +50,29 @@ pub struct Routes {
 impl Routes {
     pub fn new(me: NodeId, workers: usize) -> Self {
         let destinations = (0..workers).map(Destination::Worker).collect();
-        Self { me, workers, version: Version(0), by_range: Vec::new(), destinations }
+        Self { me, workers, version: Version(0), routing: None, by_range: Vec::new(), destinations }
     }
 
     /// Clears the cached routes if the dictionary's version has changed.
     #[inline]
-    pub fn adopt(&mut self, dictionary: &Dictionary) {
-        if self.version != dictionary.version {
-            self.version = dictionary.version;
+    pub fn adopt(&mut self, dictionary: &Arc<Dictionary>) {
+        if self.version != dictionary.version || self.routing.is_none() {
+            (self.version, self.routing) = (dictionary.version, Some(Arc::new(Routing::new(dictionary))));
             self.by_range.clear();
             self.by_range.resize(dictionary.chains.len(), None);
             self.destinations.truncate(self.workers);
         }
+    }
+
+    #[inline]
+    pub fn version(&self) -> Version {
+        self.version
+    }
+
+    /// The dictionary that was last passed to `adopt`.
+    #[inline]
+    pub fn routing(&self) -> &Arc<Routing> {
+        self.routing.as_ref().expect("commands are routed by a dictionary")
     }
 
     /// Where the commands for a range can run. `dictionary` must be the one last passed to `adopt`.

@@ -1,22 +1,17 @@
 //! The validation of the replies that a peer sends.
 
 use bytes::Bytes;
-use keyval_messages::peer::Lane;
 use keyval_types::Database;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
-use crate::actors::state::outbox::{LinkState, Outbox};
-use crate::actors::store::bundle::{ClientState, Origin};
-use crate::actors::store::peer_bundles::PeerOrigin;
+use crate::bundle::Settings;
 
 fn waiting(count: usize) -> Bundle {
-    let outbox = Outbox::for_lane(Lane::Data, LinkState::Up);
-    let origin = Origin::Peer(PeerOrigin { outbox, id: 1, positions: Bytes::new(), counts_lookups: false });
-    let client = ClientState { protocol: Protocol::Resp2, replica_reads: false, database: Database::ZERO };
-    let mut bundle = Bundle::new(origin, client, Bytes::new(), (count, 0));
+    let settings = Settings { protocol: Protocol::Resp2, replica_reads: false, database: Database::ZERO, counts_lookups: false };
+    let mut bundle = Bundle::new(settings, Bytes::new(), (count, 0));
     bundle.answers.resize_with(count, || (Answer::Waiting, Cost::default()));
     bundle
 }

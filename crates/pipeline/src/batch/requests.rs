@@ -1,0 +1,119 @@
+//! The requests of a batch, which go to the router one stage at a time, and a large stage in parts.
+
+use keyval_messages::client::Request;
+use keyval_types::RangeId;
+
+/// The most arguments that are sent to the router at a time, which is a few milliseconds of work. A larger request is sent alone.
+pub(super) const MAX_SUBMITTED_ARGUMENTS: usize = 8192;
+
+/// The position of a command in its batch, and the index of one of its requests.
+pub(super) type Part = (u32, u32);
+
+#[derive(Debug)]
+pub(super) struct Unsent {
+    pub request: Request,
+    pub part: Part,
+    pub stage: u16,
+    /// An earlier command has failed, so the request gets an error in place of being sent.
+    pub is_refused: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    /// In command order.
+    unsent: Vec<Unsent>,
+    /// What the requests that were last sent to the router belong to.
+    submitted: Vec<Part>,
+    /// The stage of those requests, and how many have no reply yet.
+    stage: u16,
+    in_flight: usize,
+    /// A bitmap of the ranges that have had requests: one bit per range number, modulo 256.
+    ranges: [u64; 4],
+}
+
+impl Requests {
+    #[inline]
+    pub fn unsent(&self) -> usize {
+        self.unsent.len()
+    }
+
+    /// Whether no request is unsent or in flight.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.unsent.is_empty() && self.in_flight == 0
+    }
+
+    /// Whether there may be a request for the range. False positives are possible.
+    #[inline]
+    pub fn may_have(&self, range: RangeId) -> bool {
+        let (word, bit) = filter_position(range);
+        self.ranges[word] & bit != 0
+    }
+
+    pub fn push(&mut self, unsent: Unsent) {
+        let (word, bit) = filter_position(unsent.request.range);
+        self.ranges[word] |= bit;
+        self.unsent.push(unsent);
+    }
+
+    pub fn push_front(&mut self, unsent: Unsent) {
+        self.push(unsent);
+        self.unsent.rotate_right(1);
+    }
+
+    /// Marks the unsent requests from this stage on as refused.
+    pub fn refuse_from(&mut self, stage: u16) {
+        self.unsent.iter_mut().for_each(|unsent| unsent.is_refused |= unsent.stage >= stage);
+    }
+
+    pub fn take_refused(&mut self) -> Vec<Unsent> {
+        self.unsent.extract_if(.., |unsent| unsent.is_refused).collect()
+    }
+
+    /// Whether the next requests continue the stage of the last ones, all of which are answered.
+    pub fn is_between_parts(&self) -> bool {
+        let continues = |unsent: &Unsent| unsent.stage == self.stage && !unsent.is_refused;
+        self.in_flight == 0 && !self.submitted.is_empty() && self.unsent.iter().any(continues)
+    }
+
+    /// Removes the next requests of the first stage, up to [`MAX_SUBMITTED_ARGUMENTS`]. None while others are in flight.
+    pub fn take(&mut self) -> Option<Vec<Request>> {
+        let stage = self.unsent.iter().map(|unsent| unsent.stage).min().filter(|_| self.in_flight == 0)?;
+        let (mut arguments, mut requests) = (0, Vec::with_capacity(self.unsent.len().min(MAX_SUBMITTED_ARGUMENTS)));
+        let is_next = |unsent: &mut Unsent| {
+            let is_first = arguments == 0;
+            arguments += if unsent.stage == stage { unsent.request.words.len().max(1) } else { 0 };
+            unsent.stage == stage && (is_first || arguments <= MAX_SUBMITTED_ARGUMENTS)
+        };
+        self.submitted.clear();
+        for Unsent { request, part, .. } in self.unsent.extract_if(.., is_next) {
+            self.submitted.push(part);
+            requests.push(request);
+        }
+        (self.stage, self.in_flight) = (stage, requests.len());
+        Some(requests)
+    }
+
+    /// What the request with this index among those submitted last belongs to.
+    pub fn part_of(&self, index: u32) -> Option<Part> {
+        self.submitted.get(index as usize).copied()
+    }
+
+    /// Counts a request as answered.
+    pub fn finish(&mut self, index: u32) -> Option<Part> {
+        self.part_of(index).inspect(|_| self.in_flight -= 1)
+    }
+
+    /// Forgets all requests, so that late replies are ignored. An idle connection keeps no memory.
+    #[inline]
+    pub fn clear(&mut self) {
+        if self.ranges != [0; 4] {
+            *self = Self::default();
+        }
+    }
+}
+
+#[inline]
+fn filter_position(range: RangeId) -> (usize, u64) {
+    (usize::from(range.0 / 64 % 4), 1 << (range.0 % 64))
+}

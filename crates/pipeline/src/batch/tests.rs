@@ -1,0 +1,212 @@
+use super::requests::MAX_SUBMITTED_ARGUMENTS;
+use super::*;
+
+impl Batch {
+    fn add_single_range(&mut self, protocol: Protocol, request: Request) {
+        self.add_request(protocol, request, |_| true);
+    }
+}
+
+fn request(write: bool) -> Request {
+    Request { range: RangeId(1), words: vec!["word".into()].into(), write, session: 0 }
+}
+
+fn written(batch: &mut Batch) -> String {
+    let mut output = BytesMut::new();
+    assert!(!batch.write(&mut output, usize::MAX, |_| {}));
+    String::from_utf8(output.to_vec()).expect("text")
+}
+
+#[test]
+fn replies_leave_in_the_order_of_the_commands() {
+    let mut batch = Batch::new(Ordering::Slot);
+    batch.add_single_range(Protocol::Resp2, request(false));
+    batch.ready(Protocol::Resp2, Reply::Integer(2));
+    let later = batch.add_pending(Protocol::Resp2);
+    batch.add_single_range(Protocol::Resp2, request(false));
+    assert_eq!(batch.take_requests().map(|all| all.len()), Some(2));
+    batch.answer(1, Reply::Integer(4));
+    batch.answer_later(later, Reply::Integer(3));
+    assert_eq!(written(&mut batch), "");
+    batch.answer(0, Reply::Integer(1));
+    assert_eq!(written(&mut batch), ":1\r\n:2\r\n:3\r\n:4\r\n");
+    assert!(batch.is_done());
+}
+
+#[test]
+fn ready_replies_at_the_front_do_not_wait_for_later_ones() {
+    let mut batch = Batch::new(Ordering::Slot);
+    batch.ready(Protocol::Resp2, Reply::Integer(1));
+    batch.add_single_range(Protocol::Resp2, request(false));
+    batch.ready(Protocol::Resp3, Reply::Null);
+    batch.take_requests();
+    assert_eq!(written(&mut batch), ":1\r\n");
+    batch.answer(0, Reply::Null);
+    assert_eq!(written(&mut batch), "$-1\r\n_\r\n");
+}
+
+#[test]
+fn writing_stops_at_the_output_limit() {
+    let mut batch = Batch::new(Ordering::Slot);
+    (1..=3).for_each(|number| batch.ready(Protocol::Resp2, Reply::Integer(number)));
+    let mut output = BytesMut::new();
+    assert!(batch.write(&mut output, 5, |_| {}));
+    assert_eq!((&output[..], batch.len()), (&b":1\r\n:2\r\n"[..], 1));
+    output.clear();
+    assert!(!batch.write(&mut output, 5, |_| {}));
+    assert_eq!((&output[..], batch.is_done()), (&b":3\r\n"[..], true));
+    batch.ready(Protocol::Resp2, Reply::Array(vec![Reply::text("four"), Reply::Null]));
+    assert_eq!(batch.unwritten_bytes(), 4);
+}
+
+#[test]
+fn a_large_batch_is_submitted_in_parts_one_at_a_time() {
+    let mut batch = Batch::new(Ordering::Slot);
+    for words in [MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS + 1, 1] {
+        batch.add_single_range(
+            Protocol::Resp2,
+            Request { words: vec!["word".into(); words].into(), ..request(true) },
+        );
+    }
+    for (first, count) in [(0, 2), (2, 1), (3, 1)] {
+        assert_eq!(batch.take_requests().map(|all| all.len()), Some(count as usize));
+        for place in (0..count).rev() {
+            assert_eq!(batch.take_requests(), None);
+            batch.answer(place, Reply::Integer((first + place).into()));
+        }
+    }
+    assert_eq!(written(&mut batch), ":0\r\n:1\r\n:2\r\n:3\r\n");
+}
+
+#[test]
+fn unsent_requests_are_refused_after_a_timeout() {
+    let mut batch = Batch::new(Ordering::Slot);
+    for _ in 0..3 {
+        batch.add_single_range(
+            Protocol::Resp2,
+            Request { words: vec!["word".into(); MAX_SUBMITTED_ARGUMENTS].into(), ..request(true) },
+        );
+    }
+    batch.take_requests();
+    batch.answer(0, errors::uncertain());
+    assert_eq!(batch.take_requests(), None);
+    let encoded_replies = written(&mut batch);
+    assert_eq!(
+        encoded_replies.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>(),
+        ["-UNCERTAIN", "-TRYAGAIN", "-TRYAGAIN"]
+    );
+    assert!(batch.is_done());
+}
+
+#[test]
+fn an_array_is_written_only_up_to_the_output_limit() {
+    let (mut batch, mut output) = (Batch::new(Ordering::Slot), BytesMut::new());
+    batch.ready(Protocol::Resp2, Reply::Array(vec![Reply::text("a"), Reply::text("bc"), Reply::Null]));
+    assert!(batch.write(&mut output, 5, |_| {}));
+    assert_eq!((&output[..], batch.unwritten_bytes()), (&b"*3\r\n$1\r\na\r\n"[..], 2));
+    assert_eq!(written(&mut batch), "$2\r\nbc\r\n$-1\r\n");
+}
+
+#[test]
+fn writing_long_values_in_chunks_gives_the_same_bytes() {
+    let value = |length: usize| Reply::bulk((0..length).map(|at| (at % 251) as u8).collect::<Vec<_>>());
+    let list = Reply::Array(vec![value(CHUNK_BYTES + 1), Reply::Null, value(3 * CHUNK_BYTES), value(CHUNK_BYTES)]);
+    let (mut batch, mut whole) = (Batch::new(Ordering::Slot), BytesMut::new());
+    for reply in [value(4 * CHUNK_BYTES), list, value(2 * CHUNK_BYTES - 1), Reply::ok()] {
+        resp::encode(&reply, Protocol::Resp2, &mut whole);
+        batch.ready(Protocol::Resp2, reply);
+    }
+    let mut encoded_replies = Vec::new();
+    while !batch.is_done() {
+        let mut output = BytesMut::new();
+        batch.write(&mut output, 100, |_| {});
+        assert!(output.len() < CHUNK_BYTES + 200, "{}", output.len());
+        encoded_replies.extend_from_slice(&output);
+    }
+    assert!(encoded_replies == whole && (batch.unwritten_bytes(), batch.held()) == (0, 0));
+}
+
+#[test]
+fn queued_replies_count_only_their_unshared_memory() {
+    let (mut batch, key) = (Batch::new(Ordering::Slot), Bytes::from(vec![7; 1 << 20]));
+    let first = batch.add_pending(Protocol::Resp2);
+    batch.ready(Protocol::Resp2, Reply::Bulk(key.clone()));
+    batch.ready(Protocol::Resp2, Reply::Verbatim("v".repeat(2 << 20)));
+    batch.add_single_range(Protocol::Resp2, request(false));
+    batch.take_requests();
+    batch.answer(0, Reply::Array(vec![Reply::bulk(vec![7; 4 << 20])]));
+    assert_eq!((written(&mut batch).len(), batch.held() >> 20), (0, 6));
+    drop(key);
+    batch.recount_memory();
+    assert_eq!(batch.held() >> 20, 7);
+    batch.answer_later(first, Reply::ok());
+    assert_eq!((written(&mut batch).len() >> 20, batch.held()), (7, 0));
+}
+
+#[test]
+fn closing_reports_writes_as_uncertain_and_reads_as_retryable() {
+    let mut batch = Batch::new(Ordering::Slot);
+    batch.add_single_range(Protocol::Resp2, request(true));
+    batch.add_single_range(Protocol::Resp2, request(false));
+    batch.fail_unanswered();
+    let text = written(&mut batch);
+    let codes: Vec<&str> = text.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(codes, ["-UNCERTAIN", "-TRYAGAIN"]);
+}
+
+fn write(name: &'static str, range: u16) -> Request {
+    Request { range: RangeId(range), words: vec![name.into()].into(), write: true, session: 0 }
+}
+
+fn codes(batch: &mut Batch) -> Vec<String> {
+    written(batch).lines().filter_map(|line| line.split(' ').next().map(str::to_owned)).collect()
+}
+
+fn job_pipeline() -> Batch {
+    let mut batch = Batch::new(Ordering::Causal);
+    for request in [write("SET", 1), write("LPUSH", 9), write("SET", 2), write("LPUSH", 9)] {
+        batch.add_single_range(Protocol::Resp2, request);
+    }
+    assert_eq!(batch.take_requests(), Some(vec![write("SET", 1), write("SET", 2)]));
+    batch.answer(1, Reply::ok());
+    assert_eq!(batch.take_requests(), None);
+    batch
+}
+
+#[test]
+fn references_start_when_the_values_before_them_are_acknowledged() {
+    let mut batch = job_pipeline();
+    batch.answer(0, Reply::ok());
+    assert!(!batch.is_between_parts());
+    assert_eq!(batch.take_requests(), Some(vec![write("LPUSH", 9); 2]));
+    (0..2).for_each(|place| batch.answer(place, Reply::Integer(place.into())));
+    assert_eq!(codes(&mut batch), ["+OK", ":0", "+OK", ":1"]);
+}
+
+#[test]
+fn a_failed_value_refuses_the_references_that_the_client_has_sent_by_then() {
+    let mut batch = job_pipeline();
+    batch.answer(0, errors::uncertain());
+    assert_eq!(batch.take_requests(), None);
+    assert_eq!(codes(&mut batch), ["-UNCERTAIN", "-TRYAGAIN", "+OK", "-TRYAGAIN"]);
+    assert!(batch.has_new_failure() && batch.refuses(Level::Reference) && !batch.refuses(Level::Value));
+    batch.on_input_buffered();
+    batch.add_single_range(Protocol::Resp2, write("DEL", 3));
+    assert_eq!((batch.take_requests(), codes(&mut batch)), (None, vec!["-TRYAGAIN".to_owned()]));
+    batch.on_new_input(true);
+    assert!(!batch.has_new_failure() && batch.refuses(Level::Signal), "a command had partly arrived");
+    batch.on_new_input(true);
+    assert!(!batch.refuses(Level::Signal));
+}
+
+#[test]
+fn a_write_in_doubt_is_never_refused_as_not_applied() {
+    let mut batch = Batch::new(Ordering::Slot);
+    batch.add_single_range(Protocol::Resp2, write("SET", 1));
+    batch.take_requests();
+    let words = vec![WriteId::NAME.into(), "id".into(), "INCR".into()].into();
+    batch.add_resent(Protocol::Resp2, Level::Value, Request { words, ..write("INCR", 2) });
+    batch.answer(0, errors::try_again());
+    assert_eq!(batch.take_requests(), None);
+    assert_eq!(codes(&mut batch), ["-TRYAGAIN", "-UNCERTAIN"]);
+}

@@ -1,0 +1,81 @@
+//! What a pipeline needs to know of its connection, and what it reports for the statistics.
+
+use keyval_commands::statistics::{ReplyKind, reply_bytes};
+use keyval_engine::commands::Call;
+use keyval_engine::resp::Protocol;
+use keyval_machines::direct::{DirectCall, DirectTransaction};
+use keyval_messages::client::Reply;
+use keyval_types::Database;
+
+/// The state of a connection that the routes depend on.
+#[derive(Clone, Copy, Debug)]
+pub struct Client {
+    /// The RESP version in which to encode the replies.
+    pub protocol: Protocol,
+    /// Whether the client accepts a read from a replica that is not the head.
+    pub replica_reads: bool,
+    /// The database that the client has selected.
+    pub database: Database,
+    /// Whether commands for other nodes are forwarded, rather than answered with `MOVED`.
+    pub forwards: bool,
+    /// Whether `MGET` may run as an independent command for each key although the mesh could make it atomic.
+    pub splits_reads: bool,
+}
+
+/// What the statistics need to know of a reply.
+#[derive(Clone, Copy, Debug)]
+pub struct Summary {
+    pub kind: ReplyKind,
+    pub bytes: usize,
+}
+
+impl Summary {
+    /// The summary of a reply that was encoded straight into a buffer. It counts as a success, because errors never take that path.
+    #[inline]
+    pub fn encoded(bytes: usize) -> Self {
+        Self { kind: ReplyKind::Success, bytes }
+    }
+
+    #[inline]
+    pub fn of(reply: &Reply) -> Self {
+        Self { kind: ReplyKind::of(reply), bytes: reply_bytes(reply) }
+    }
+}
+
+/// A direct command that has run: what [`Host::before`] returned, the call, and its length in the input.
+pub type Observed<'a, T> = (T, DirectCall<'a>, usize);
+
+/// The owner of a pipeline. It says which commands may run from their raw bytes, and observes those that run directly.
+pub trait Host {
+    /// The state for timing consecutive direct commands together.
+    type Group<'a>;
+    type Command;
+
+    /// Whether a command may run without being parsed and dispatched by the driver.
+    fn allows(&self, call: Call<'_>) -> bool;
+
+    /// The same for a whole transaction, given as its `EXEC` call.
+    fn allows_transaction(&self, exec: Call<'_>) -> bool;
+
+    /// Whether a script may be sent together with later commands: the node knows it, and expects it to stay within its range.
+    fn knows_script(&self, call: Call<'_>) -> bool;
+
+    fn begin_group<'a>(&mut self) -> Self::Group<'a>;
+
+    /// A command is about to run. The store may still decline it.
+    fn before(&mut self, call: Call<'_>, group: &mut Self::Group<'_>) -> Self::Command;
+
+    /// A command has replied at once.
+    fn replied<'a>(&mut self, command: Observed<'a, Self::Command>, reply: Summary, group: &mut Self::Group<'a>);
+
+    /// A write has run, and its reply will arrive for this position of the batch.
+    fn waits(&mut self, command: Observed<'_, Self::Command>, place: u32, group: &mut Self::Group<'_>);
+
+    fn end_group(&mut self, group: Self::Group<'_>);
+
+    /// A transaction has run, alone in its group, which ends with it. Without a reply, that will arrive for `place`.
+    fn transaction(&mut self, ran: DirectTransaction<'_>, place: u32, reply: Option<&Reply>, group: Self::Group<'_>);
+
+    /// An error reply has been written to the output.
+    fn on_error(&self, text: &str);
+}

@@ -1,0 +1,230 @@
+//! The order of a connection's commands for different ranges (`client.ordering`, guard G31 in docs/protocol.md).
+//!
+//! Each unfinished command has a *stage*, and a stage starts when all earlier ones are answered. A command is never in an earlier
+//! stage than one before it for the same range. Within one stage, the routes keep the order of each range.
+
+use keyval_faults::planted::{self, Bug};
+use keyval_types::RangeId;
+
+/// Which earlier commands of its connection a command waits for, besides those for its own range.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Ordering {
+    /// The writes of lower [`Level`]s.
+    #[default]
+    Causal,
+    /// All.
+    Strict,
+    /// None.
+    Slot,
+}
+
+/// Programs write data before they refer to it, and refer to it before they announce it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// All other commands, including reads.
+    Value,
+    /// Changes to the membership of a list, set, sorted set or stream.
+    Reference,
+    /// Messages, deletions, scripts and transactions.
+    Signal,
+}
+
+impl Level {
+    /// The level of a command, by its name in lower case.
+    #[inline]
+    pub fn of(name: &[u8]) -> Self {
+        match name {
+            b"lpush" | b"rpush" | b"lpushx" | b"rpushx" | b"linsert" | b"lmove" | b"rpoplpush" | b"blmove"
+            | b"brpoplpush" | b"xadd" | b"sadd" | b"srem" | b"smove" | b"zadd" | b"zrem" => Self::Reference,
+            b"publish" | b"spublish" | b"del" | b"unlink" | b"exec" | b"eval" | b"evalsha" | b"fcall" | b"eval_ro"
+            | b"evalsha_ro" | b"fcall_ro" => Self::Signal,
+            _ => Self::Value,
+        }
+    }
+
+    /// Like [`Level::of`], for a name as a client has sent it.
+    pub(crate) fn of_any_case(name: &[u8]) -> Self {
+        let mut buffer = [0; 16];
+        let Some(lower) = buffer.get_mut(..name.len()) else { return Self::Value };
+        lower.copy_from_slice(name);
+        lower.make_ascii_lowercase();
+        Self::of(lower)
+    }
+}
+
+/// What the order depends on of a command.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Access {
+    pub level: Level,
+    pub range: RangeId,
+    pub writes: bool,
+}
+
+/// The stages of a connection's unfinished commands.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stages {
+    ordering: Ordering,
+    /// The last stage. None if no command is unfinished.
+    last: Option<u16>,
+    /// The last stage that has writes of values, and the last that has writes of references.
+    writes: [Option<LastWrites>; 2],
+    /// The last stage of each range that has commands beyond stage 0.
+    late: Vec<(RangeId, u16)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LastWrites {
+    stage: u16,
+    /// Present if all these writes are for one range. A command for that range follows them without a stage of its own.
+    only_range: Option<RangeId>,
+}
+
+impl Stages {
+    pub fn new(ordering: Ordering) -> Self {
+        Self { ordering, ..Self::default() }
+    }
+
+    pub fn ordering(&self) -> Ordering {
+        self.ordering
+    }
+
+    /// Whether any command is unfinished.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.last.is_none()
+    }
+
+    /// Whether some command has to wait for another stage.
+    pub fn has_several(&self) -> bool {
+        self.last.is_some_and(|last| last > 0)
+    }
+
+    /// The earliest stage for the next command.
+    #[inline]
+    pub fn stage_of(&self, access: Access) -> u16 {
+        match (self.last, self.ordering) {
+            (None, _) | (_, Ordering::Slot) => 0,
+            (Some(last), Ordering::Strict) => last.saturating_add(1),
+            (Some(0), Ordering::Causal) if access.level == Level::Value => 0,
+            (Some(_), Ordering::Causal) => self.causal_stage(access),
+        }
+    }
+
+    /// The earliest stage for a next command that may use any range.
+    pub fn stage_of_barrier(&self, access: Access) -> u16 {
+        self.stage_of(access).max(self.last.unwrap_or(0))
+    }
+
+    fn causal_stage(&self, Access { level, range, .. }: Access) -> u16 {
+        let is_skipped = level == Level::Reference && planted::is(Bug::StageSkipped);
+        let after = |writes: &LastWrites| writes.stage + u16::from(writes.only_range != Some(range) && !is_skipped);
+        let of_range = self.late.iter().find(|(late, _)| *late == range).map(|(_, stage)| *stage);
+        self.writes[..level as usize].iter().flatten().map(after).chain(of_range).max().unwrap_or(0)
+    }
+
+    /// Records an unfinished command.
+    #[inline]
+    pub fn add(&mut self, Access { level, range, writes }: Access, stage: u16) {
+        self.last = self.last.max(Some(stage));
+        if writes && let Some(last) = self.writes.get_mut(level as usize) {
+            match last {
+                Some(last) if last.stage > stage => {}
+                Some(last) if last.stage == stage => last.only_range = last.only_range.filter(|only| *only == range),
+                _ => *last = Some(LastWrites { stage, only_range: Some(range) }),
+            }
+        }
+        if stage > 0 && self.ordering == Ordering::Causal {
+            match self.late.iter_mut().find(|(late, _)| *late == range) {
+                Some((_, last)) => *last = stage.max(*last),
+                None => self.late.push((range, stage)),
+            }
+        }
+    }
+
+    /// Records that all commands have finished.
+    #[inline]
+    pub fn clear(&mut self) {
+        if !self.is_empty() {
+            *self = Self::new(self.ordering);
+        }
+    }
+}
+
+/// A write that has failed for lack of a head. The commands that rely on it are refused if the client has sent them without knowing that.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Failure {
+    /// The lowest level of a failed write.
+    pub level: Level,
+    /// The driver has yet to take in all the input that has arrived.
+    pub is_new: bool,
+    /// The input from before the failure has ended, except for one command that had partly arrived.
+    pub is_ending: bool,
+}
+
+impl Failure {
+    /// The failure after a write of this level has failed too. None if no command relies on such a write.
+    pub fn after(earlier: Option<Self>, level: Level, ordering: Ordering) -> Option<Self> {
+        let matters = ordering == Ordering::Strict || ordering == Ordering::Causal && level < Level::Signal;
+        let level = earlier.map_or(level, |earlier| earlier.level.min(level));
+        let is_kept = matters && !planted::is(Bug::FailureForgotten);
+        is_kept.then_some(Self { level, is_new: true, is_ending: false }).or(earlier)
+    }
+
+    pub fn refuses(self, level: Level, ordering: Ordering) -> bool {
+        ordering == Ordering::Strict || level > self.level
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    fn write(name: &str, range: u16) -> Access {
+        Access { level: Level::of_any_case(name.as_bytes()), range: RangeId(range), writes: true }
+    }
+
+    fn stages(ordering: Ordering, commands: &[Access]) -> Vec<u16> {
+        let mut stages = Stages::new(ordering);
+        let add = |access: &Access| {
+            let stage = stages.stage_of(*access);
+            stages.add(*access, stage);
+            stage
+        };
+        commands.iter().map(add).collect()
+    }
+
+    #[test]
+    fn a_bulk_load_of_values_references_and_signals_takes_three_stages() {
+        let commands: Vec<_> = (0..3).flat_map(|job| [write("HSET", job), write("LPUSH", 8), write("DEL", 9)]).collect();
+        assert_eq!(stages(Ordering::Causal, &commands), [0, 1, 2, 0, 1, 2, 0, 1, 2]);
+        assert_eq!(stages(Ordering::Strict, &commands), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(stages(Ordering::Slot, &commands), [0; 9]);
+    }
+
+    #[test]
+    fn commands_of_one_kind_or_for_one_range_take_one_stage() {
+        assert_eq!(stages(Ordering::Causal, &[write("lpush", 1), write("sadd", 2), write("xadd", 3)]), [0; 3]);
+        assert_eq!(stages(Ordering::Causal, &[write("set", 1), write("lpush", 1), write("exec", 1)]), [0; 3]);
+    }
+
+    proptest! {
+        #[test]
+        fn a_command_follows_lower_writes_and_its_own_range(
+            commands in vec((select(&["set", "lpush", "del"][..]), 0..5_u16, any::<bool>()), 0..40),
+        ) {
+            let commands: Vec<_> = commands.into_iter().map(|(name, range, writes)| Access { writes, ..write(name, range) }).collect();
+            let staged: Vec<_> = commands.iter().zip(stages(Ordering::Causal, &commands)).collect();
+            for (index, (later, later_stage)) in staged.iter().enumerate() {
+                for (earlier, stage) in &staged[..index] {
+                    let is_relied_on = earlier.writes && earlier.level < later.level;
+                    let is_in_order = if earlier.range == later.range { stage <= later_stage } else { !is_relied_on || stage < later_stage };
+                    prop_assert!(is_in_order, "{staged:?}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Numbers the writes that bypass the router, and turns one with an unknown outcome into a request under the same number (guard G28 in
+//! docs/protocol.md). The router then sends it to the next head, which answers from its reply log or runs it.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use keyval_engine::commands::{ArgList, Args};
+use keyval_engine::resp::{self, Protocol, borrow_arguments};
+use keyval_faults::planted::{self, Bug};
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::exactly_once::{self, Attempt, WriteId};
+use keyval_messages::client::{CommandArgsVec, Request};
+use keyval_types::{Instant, RangeId, Version};
+
+use crate::worker::WorkerState;
+
+/// A worker keeps this many unused [`DirectWrites`], unless their commands took more than [`MAX_SPARE_BYTES`].
+const MAX_SPARES: usize = 128;
+const MAX_SPARE_BYTES: usize = 128 << 10;
+
+/// The dictionary by which commands were routed. A worker shares one among its pipelines, because the dictionary's own reference count
+/// would bounce between the cores.
+#[derive(Debug)]
+pub(crate) struct Routing {
+    pub dictionary: Arc<Dictionary>,
+    /// Whether writes are numbered. The clients of a single node fail together with their heads.
+    pub is_numbered: bool,
+}
+
+impl Routing {
+    pub fn new(dictionary: &Arc<Dictionary>) -> Self {
+        let is_numbered = dictionary.roster.len() > 1 && exactly_once::is_supported(dictionary);
+        Self { dictionary: dictionary.clone(), is_numbered }
+    }
+
+    /// The request that repeats a RESP-encoded command, whose first send had this id.
+    pub fn resend(&self, id: WriteId, (range, write): (RangeId, bool), command: &[u8]) -> Request {
+        let id = WriteId { attempt: Attempt::InDoubt(self.dictionary.chain(range).generation), ..id };
+        let (arguments, _) = parse(command);
+        let words = if planted::is(Bug::Resent) { arguments.into() } else { id.prefix(&arguments) };
+        Request { range, words, write, session: 0 }
+    }
+}
+
+/// The arguments and the length of the complete command at the front of `input`.
+pub(crate) fn parse(input: &[u8]) -> (CommandArgsVec, usize) {
+    let mut arguments = ArgList::new();
+    let length = borrow_arguments(input, usize::MAX, &mut arguments).expect("the command was complete when it was sent");
+    (arguments.iter().map(|argument| Bytes::copy_from_slice(argument)).collect(), length)
+}
+
+/// Keeps the replicas from forgetting a pipeline's writes while it may still resend them (guard G29).
+#[derive(Debug, Default)]
+pub(crate) struct Hold(Option<u64>);
+
+impl Hold {
+    #[inline]
+    pub fn is_held(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Issues `count` consecutive ids for commands that the dictionary of this version has routed, and returns the first.
+    #[inline]
+    pub fn issue(&mut self, count: usize, version: Version, worker: &mut WorkerState) -> WriteId {
+        if self.0.is_none() && !planted::is(Bug::LowWaterEarly) {
+            self.0 = Some(worker.numbers.hold());
+        }
+        let (low_water, number) = (worker.numbers.low_water(), worker.numbers.take(count as u64));
+        WriteId { sender: worker.sender, number, low_water, version, attempt: Attempt::First }
+    }
+
+    #[inline]
+    pub fn release(&mut self, worker: &mut WorkerState) {
+        self.0.take().into_iter().for_each(|hold| worker.numbers.release(hold));
+    }
+}
+
+/// The direct writes of one read that wait for replication.
+#[derive(Debug, Default)]
+pub(crate) struct DirectWrites {
+    /// How many have no outcome yet.
+    pub waiting: usize,
+    pub since: Instant,
+    /// The positions of those whose outcome is unknown.
+    pub lost: Vec<u32>,
+    /// Present if the writes are numbered: how they were routed, and the id of the first.
+    numbering: Option<(Arc<Routing>, WriteId)>,
+    kept: Vec<Kept>,
+    commands: BytesMut,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Kept {
+    place: u32,
+    range: RangeId,
+    number: u64,
+    /// The command's offset in `DirectWrites::commands`.
+    start: usize,
+}
+
+impl DirectWrites {
+    /// Remembers the id of a write, and returns the buffer to which the caller must append its command.
+    #[inline]
+    pub fn keep(&mut self, place: u32, range: RangeId, id: &WriteId, routing: &Arc<Routing>) -> &mut BytesMut {
+        self.numbering.get_or_insert_with(|| (routing.clone(), *id));
+        self.kept.push(Kept { place, range, number: id.number, start: self.commands.len() });
+        &mut self.commands
+    }
+
+    /// The request that repeats the write at a position of the batch. None if it has no number.
+    pub fn resend(&self, place: u32) -> Option<Request> {
+        let (routing, first) = self.numbering.as_ref()?;
+        let Kept { range, number, start, .. } = *self.kept.iter().find(|kept| kept.place == place)?;
+        Some(routing.resend(WriteId { number, ..*first }, (range, true), &self.commands[start..]))
+    }
+}
+
+/// Appends a command in RESP.
+pub(crate) fn encode(arguments: Args<'_>, output: &mut BytesMut) {
+    resp::encode_array(arguments.len(), output);
+    arguments.0.iter().for_each(|argument| resp::encode_bytes(Some(argument), Protocol::Resp2, output));
+}
+
+/// Unused [`DirectWrites`], so that an idle connection holds none and a busy one allocates none.
+#[derive(Debug, Default)]
+#[expect(clippy::vec_box, reason = "the boxes themselves are reused")]
+pub(crate) struct Spares(Vec<Box<DirectWrites>>);
+
+impl Spares {
+    #[inline]
+    pub fn take(&mut self, now: Instant) -> Box<DirectWrites> {
+        let mut writes = self.0.pop().unwrap_or_default();
+        writes.since = now;
+        writes
+    }
+
+    #[inline]
+    pub fn put(&mut self, mut writes: Box<DirectWrites>) {
+        if self.0.len() < MAX_SPARES && writes.commands.capacity() <= MAX_SPARE_BYTES {
+            writes.numbering = None;
+            writes.lost.clear();
+            writes.kept.clear();
+            writes.commands.clear();
+            self.0.push(writes);
+        }
+    }
+}

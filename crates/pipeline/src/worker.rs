@@ -1,0 +1,56 @@
+//! What the pipelines of one worker share: the cached routes, and the numbers of their writes.
+
+use std::time::Duration;
+
+use keyval_engine::commands::KeyMap;
+use keyval_machines::exactly_once::{Numbers, Sender};
+use keyval_machines::store::{Config, Store};
+use keyval_types::{Database, RangeId};
+
+use crate::bundle::first_command;
+use crate::resending::Spares;
+use crate::routes::Routes;
+
+/// What the pipelines of one worker share.
+#[derive(Debug)]
+pub struct WorkerState {
+    /// The worker's index on its node.
+    pub(crate) number: usize,
+    pub(crate) workers: usize,
+    /// How long after its first send a lost write is sent again (`client.park`).
+    pub(crate) park: Duration,
+    pub(crate) routes: Routes,
+    pub(crate) sender: Sender,
+    pub(crate) numbers: Numbers,
+    pub(crate) spares: Spares,
+}
+
+impl WorkerState {
+    /// The state for the worker whose store has this configuration.
+    pub fn new(Config { me, incarnation, worker, workers, park }: Config) -> Self {
+        let (routes, sender) = (Routes::new(me, workers), Sender::sessions(me, incarnation, worker));
+        Self { number: worker, workers, park, routes, sender, numbers: Numbers::default(), spares: Spares::default() }
+    }
+
+    /// Whether another worker or node serves a key. The store would decline its command, but only after loading a range that is
+    /// rarely in the CPU cache.
+    #[inline]
+    pub fn is_key_elsewhere(&mut self, store: &Store, map: KeyMap, key: &[u8]) -> bool {
+        self.is_elsewhere(store, || Some(map.range_of(key)))
+    }
+
+    /// The same for the command at the front of `input`.
+    pub(crate) fn is_command_elsewhere(&mut self, store: &Store, database: Database, input: &[u8]) -> bool {
+        self.is_elsewhere(store, || Some(first_command(input, store.key_map(database)?)?.0))
+    }
+
+    /// `range` is not called if this is the only worker of the mesh.
+    #[inline]
+    fn is_elsewhere(&mut self, store: &Store, range: impl FnOnce() -> Option<RangeId>) -> bool {
+        let dictionary = store.dictionary().filter(|dictionary| self.workers > 1 || dictionary.roster.len() > 1);
+        let Some((dictionary, range)) = dictionary.and_then(|it| Some((it, range()?))) else { return false };
+        self.routes.adopt(dictionary);
+        let route = self.routes.of(range, dictionary);
+        route.replica.is_none() && route.head.is_some_and(|head| usize::from(head) != self.number)
+    }
+}
