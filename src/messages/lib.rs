@@ -24,6 +24,8 @@ pub mod ownership;
 pub mod peer;
 pub mod pool;
 pub mod pubsub;
+#[doc(hidden)]
+pub mod replies;
 pub mod scripts;
 mod shared_causes;
 #[doc(hidden)]

@@ -6,6 +6,8 @@
 //!
 //! Sequence numbers have no gaps, so they are not encoded. Each write is the increase of its epoch over the previous write's, its
 //! number of changes, and then the changes. A count of zero stands for the next out-of-line write.
+//!
+//! The entries of the reply log that belong to the writes travel with them, in a buffer of their own.
 
 use std::slice::Iter;
 
@@ -14,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::chain::{Change, ChangeRef, ReplicatedCommand, Write};
 use crate::changes::{LARGE_CHANGE_BYTES, Reader, max_encoded_len, put_change, put_number};
+use crate::replies;
 use keyval_types::{Epoch, Sequence, Stamp};
 
 /// Consecutive writes of one range, encoded. The epoch and sequence number of the write before the first are sent separately.
@@ -23,6 +26,9 @@ pub struct Writes {
     text: Bytes,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     apart: Vec<Write>,
+    /// Entries of the range's reply log. They need feature level 9.
+    #[serde(skip_serializing_if = "Bytes::is_empty")]
+    replies: Bytes,
 }
 
 /// A deserialized [`Writes`] that has not been validated yet.
@@ -31,6 +37,8 @@ struct UncheckedWrites {
     text: Bytes,
     #[serde(default)]
     apart: Vec<Write>,
+    #[serde(default)]
+    replies: Bytes,
 }
 
 /// A borrowed write, in any of its representations.
@@ -47,12 +55,32 @@ pub enum WriteRef<'a> {
 impl Writes {
     /// Combines a buffer that [`put_write`] has filled with the writes that it left out of the buffer, such as large ones.
     pub fn new(text: Bytes, apart: Vec<Write>) -> Self {
-        Self { text, apart }
+        Self { text, apart, replies: Bytes::new() }
+    }
+
+    /// Adds encoded entries of the reply log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_replies(self, replies: Bytes) -> Self {
+        Self { replies, ..self }
+    }
+
+    /// The encoded entries of the reply log.
+    #[doc(hidden)]
+    #[inline]
+    pub fn replies(&self) -> &[u8] {
+        &self.replies
     }
 
     /// Validates a buffer that contains all its writes inline. None if it is malformed.
     pub fn read(text: Bytes) -> Option<Self> {
-        Self::try_from(UncheckedWrites { text, apart: Vec::new() }).ok()
+        Self::read_with_replies(text, Bytes::new())
+    }
+
+    /// Like [`Writes::read`], with entries of the reply log.
+    #[doc(hidden)]
+    pub fn read_with_replies(text: Bytes, replies: Bytes) -> Option<Self> {
+        Self::try_from(UncheckedWrites { text, apart: Vec::new(), replies }).ok()
     }
 
     /// The encoded buffer, if it contains all the writes. None if some are stored separately, such as large ones.
@@ -73,7 +101,7 @@ impl Writes {
     /// The approximate size in bytes.
     pub fn bytes(&self) -> usize {
         let apart = self.apart.iter().flat_map(|write| &write.changes);
-        self.text.len() + apart.map(|change| max_encoded_len(change.into())).sum::<usize>()
+        self.text.len() + self.replies.len() + apart.map(|change| max_encoded_len(change.into())).sum::<usize>()
     }
 
     /// Iterates over the writes with their stamps (epoch and sequence number), given the stamp of the write before the first.
@@ -86,7 +114,7 @@ impl Writes {
 impl TryFrom<UncheckedWrites> for Writes {
     type Error = &'static str;
 
-    fn try_from(UncheckedWrites { text, apart }: UncheckedWrites) -> Result<Self, Self::Error> {
+    fn try_from(UncheckedWrites { text, apart, replies }: UncheckedWrites) -> Result<Self, Self::Error> {
         let mut decoder = Decoder { reader: Reader::new(&text), apart: apart.iter(), last: Stamp::default() };
         while !decoder.is_at_end() {
             decoder.next().ok_or("malformed writes")?;
@@ -94,7 +122,10 @@ impl TryFrom<UncheckedWrites> for Writes {
         if decoder.apart.len() > 0 {
             return Err("an out-of-line write that the buffer does not refer to");
         }
-        Ok(Self { text, apart })
+        if !replies::is_valid(&replies) {
+            return Err("malformed replies");
+        }
+        Ok(Self { text, apart, replies })
     }
 }
 

@@ -245,12 +245,27 @@ fn pack(writes: &[Write]) -> Writes {
     packed
 }
 
+/// An entry of the reply log for each form of a reply.
+fn all_reply_entries() -> Vec<u8> {
+    use keyval_messages::replies::{ReplyEntry, StoredReply as Stored};
+    let (bulk, null_array) = (Stored::Bulk(b"value"), Stored::Cbor(&[11]));
+    let replies = [Stored::Floor, Stored::Ok, Stored::Null, Stored::Integer(-2), bulk, null_array, Stored::TooLarge];
+    let mut text = Vec::new();
+    for (place, reply) in (0..).zip(replies) {
+        let (sequence, incarnation) = (Sequence(place), Incarnation(2));
+        ReplyEntry { sequence, node: A, incarnation, source: 3, number: 300 + place, low_water: 290, reply }
+            .put(&mut text);
+    }
+    text
+}
+
 #[test]
 fn chain_messages_keep_their_bytes() {
     let write = |changes| Write { changes, recipe: None };
     let writes = pack(&[write(all_changes()[1..2].to_vec()), write(all_changes())]);
     let recipe = Some(ReplicatedCommand { words: vec!["APPEND".into(), KEY, DATA], wall_ms: 1000, digest: u64::MAX });
     let with_recipe = pack(&[Write { changes: all_changes(), recipe }]);
+    let with_replies = pack(&[write(all_changes()[1..2].to_vec())]).with_replies(all_reply_entries().into());
     let (streaming, part, previous) = (2, 500, STAMP);
     let entries = vec![(KEY, value(None)), (KEY, value(Some(EXPIRY_MS)))];
     let cases = [
@@ -268,6 +283,7 @@ fn chain_messages_keep_their_bytes() {
             ElementPiece { streaming, part, key: KEY, offset: 64, data: DATA, last: true, expires_ms: None, size: 71 },
         ),
         case("ChainMessage::Forward/recipe", ChainMessage::Forward { previous, writes: with_recipe }),
+        case("ChainMessage::Forward/replies", ChainMessage::Forward { previous, writes: with_replies }),
         case("ChainMessage::Forward/empty", ChainMessage::Forward { previous, writes: Writes::default() }),
         case("ChainMessage::Chunk/empty", ChainMessage::Chunk { streaming, part, entries: Vec::new(), complete: None }),
     ];

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use fixedbitset::FixedBitSet;
 
 use crate::Machine;
-use crate::chain::{Context, PendingRequest, RangeReplica, StoreContext, position_in};
+use crate::chain::{Context, PendingRequest, RangeReplica, ReplyTo, StoreContext, position_in};
 use crate::heartbeat::{Adoption, Leases};
 use eviction::Evictor;
 pub use interface::{Config, Effect, Input, Outcomes};
@@ -136,6 +136,9 @@ impl Machine for Store {
         self.drop_obsolete_copies(now, effects);
         self.evict_if_needed(now, effects);
         self.settle(now, effects);
+        if self.shared.replies.is_sweep_due() {
+            self.shared.replies.sweep(&mut self.replicas);
+        }
         self.report_memory_use(now, effects);
         self.report_pinned_bytes(effects);
         self.flush_archive(now, effects);
@@ -383,7 +386,8 @@ impl Store {
             let request = requests.next().expect("the loop runs once per request");
             let range = request.range;
             let mut ctx = Context { now, shared: &mut self.shared, effects, expected: count - place };
-            let pending = PendingRequest { ticket, place: place as u32, since: now.instant, from, request };
+            let pending =
+                PendingRequest::new(ReplyTo { ticket, place: place as u32, since: now.instant }, from, request);
             if pending.is_over_step_limit(ctx.shared) {
                 pending.refuse_busy(&mut ctx);
                 continue;

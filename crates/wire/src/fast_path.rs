@@ -65,8 +65,8 @@ pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
         FORWARD => {
             reader.expect(&[MAP + 2, 0])?;
             let previous = reader.stamp()?;
-            reader.expect(&[1, MAP + 1, 0])?;
-            ChainMessage::Forward { previous, writes: Writes::read(reader.slice()?)? }
+            reader.expect(&[1])?;
+            ChainMessage::Forward { previous, writes: reader.writes()? }
         }
         ACK => {
             reader.expect(&[MAP + 2, 0])?;
@@ -104,8 +104,13 @@ fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buffer: &mut B
             let Some(text) = writes.inline_bytes() else { return false };
             begin(buffer, FORWARD, 2);
             put_stamp(buffer, *previous);
-            buffer.put_slice(&[1, MAP + 1, 0]);
+            let has_replies = !writes.replies().is_empty();
+            buffer.put_slice(&[1, MAP + 1 + u8::from(has_replies), 0]);
             put_bytes(buffer, text);
+            if has_replies {
+                buffer.put_u8(2);
+                put_bytes(buffer, writes.replies());
+            }
         }
         ChainMessage::Ack { sequence, unkept } => {
             begin(buffer, ACK, 2);
@@ -202,6 +207,17 @@ impl Reader<'_> {
         let streaming = u32::try_from(self.number(0)?).ok()?;
         self.expect(&[1])?;
         Some((streaming, u32::try_from(self.number(0)?).ok()?))
+    }
+
+    /// Reads writes that are all inline, with or without entries of the reply log.
+    fn writes(&mut self) -> Option<Writes> {
+        if self.consume(&[MAP + 1, 0]) {
+            return Writes::read(self.slice()?);
+        }
+        self.expect(&[MAP + 2, 0])?;
+        let text = self.slice()?;
+        self.expect(&[2])?;
+        Writes::read_with_replies(text, self.slice()?)
     }
 
     fn chunk(&mut self) -> Option<ChainMessage> {
@@ -309,7 +325,9 @@ mod tests {
     use keyval_messages::chain::{Change, Write};
     use keyval_messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
     use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
+    use keyval_messages::replies::{ReplyEntry, StoredReply};
     use keyval_messages::writes::{WriteRef, put_write};
+    use keyval_types::{Incarnation, NodeId};
 
     fn any_number() -> impl Strategy<Value = u64> {
         (any::<u64>(), 0..64_u32).prop_map(|(number, shift)| number >> shift)
@@ -322,12 +340,17 @@ mod tests {
             true => Change::Delete(key),
             false => Change::Put(key, Value { data: vec![7; length].into(), expires_ms }),
         });
-        vec((0..3_u64, change), 0..5).prop_map(|row| {
+        (vec((0..3_u64, change), 0..5), vec(any_number(), 0..3)).prop_map(|(row, numbers)| {
             let mut text = Vec::new();
             for (epochs, change) in row {
                 put_write(&mut text, epochs, WriteRef::Apart(&Write { changes: vec![change], recipe: None }));
             }
-            Writes::new(text.into(), Vec::new())
+            let mut replies = Vec::new();
+            for number in numbers {
+                let (sequence, node, incarnation, reply) = (Sequence(1), NodeId(2), Incarnation(3), StoredReply::Ok);
+                ReplyEntry { sequence, node, incarnation, source: 4, number, low_water: 0, reply }.put(&mut replies);
+            }
+            Writes::new(text.into(), Vec::new()).with_replies(replies.into())
         })
     }
 

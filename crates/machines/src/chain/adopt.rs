@@ -43,6 +43,9 @@ impl RangeReplica {
         self.serving = chain.serving().count();
         self.sole = self.is_sole();
         self.begin_generation(&before, ctx);
+        if self.is_head() && !self.continues_tenure(&before) {
+            self.head_since = chain.changed;
+        }
         self.start_lease_wait(&before, promises, ctx);
         // An earlier head may go on returning older values until its leases have expired (guard T16).
         self.times.note_all_changed(self.leases.wait_until().max(ctx.instant()));
@@ -57,6 +60,14 @@ impl RangeReplica {
         self.role.is_some() || former && self.whole || self.may_be_needed(ctx)
     }
 
+    /// Whether this replica was the head and still is, with the same data. Another node may have been the head in a skipped epoch.
+    fn continues_tenure(&self, before: &Before) -> bool {
+        before.was_head
+            && self.is_head()
+            && before.chain.epoch.next() == self.epoch
+            && before.chain.generation == self.chain.generation
+    }
+
     /// Handles a new generation, which means that the range was restarted after losing all replicas. Older copies are discarded,
     /// except the one that it restarted from (guard G23).
     fn begin_generation(&mut self, before: &Before, ctx: &mut Context) {
@@ -66,6 +77,7 @@ impl RangeReplica {
             return;
         }
         self.schedule_flush(ctx);
+        self.clear_replies(&mut ctx.shared.replies);
         // After `MESH TAKEOVER`, the new commander knows no later generation than this copy's and relies on the copy, so it is kept.
         let counts = has_leapt && self.serves() && self.whole;
         let revived = self.chain.revived == Some(ctx.shared.me) && self.serves();
@@ -168,11 +180,7 @@ impl RangeReplica {
         if !before.was_head {
             return;
         }
-        // Another node may have been the head in an epoch that was skipped.
-        if !self.is_head()
-            || before.chain.epoch.next() != self.epoch
-            || before.chain.generation != self.chain.generation
-        {
+        if !self.continues_tenure(before) {
             ctx.shared.watches.forget(self.range);
             self.locks.release_all();
             self.dismiss_waiters(ctx);

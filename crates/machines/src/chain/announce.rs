@@ -26,8 +26,6 @@ pub(crate) struct Listeners {
     pub audience: Option<Arc<dyn Audience>>,
     /// Set while any client of the mesh tracks keys.
     pub has_trackers: Arc<AtomicBool>,
-    /// The node and client id of the running request, so that a `NOLOOP` client is spared its own invalidations.
-    pub requester: Option<(NodeId, u64)>,
 }
 
 impl Listeners {

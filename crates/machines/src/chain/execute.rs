@@ -6,18 +6,15 @@
 //!
 //! - A command that is blocked has had no effect.
 //! - A reply leaves only under valid leases, and only when every write that it reflects is clean (guard G11 in docs/protocol.md).
+//! - A numbered command runs at most once, and its reply is recorded before its write can be forwarded (guard G28).
 //! - Only a head commits. Another replica answers keyed reads of clean keys, where the mesh allows that (guard G26).
 
 use std::time::Duration;
 
-use keyval_engine::commands::blocking::BlockingRequest;
-use keyval_engine::commands::cross_range::{is_oversized, oversized};
+use keyval_engine::commands::cross_range::{is_escape, is_oversized, oversized};
 use keyval_engine::commands::scripting::Retry;
-use keyval_engine::commands::transaction::exec_call;
-use keyval_engine::commands::transaction_id::TransactionId;
 use keyval_engine::commands::{
-    Args, Call, CallRules, ChangeLog, Flags, KeyMap, KeyScope, ReplyWriter, Route, Txn, arg_list, check_write_size,
-    errors,
+    Call, CallRules, ChangeLog, Flags, KeyMap, KeyScope, ReplyWriter, Route, Txn, check_write_size, errors,
 };
 use keyval_engine::keyspace::Hint;
 use keyval_faults::planted::{self, Bug};
@@ -26,10 +23,10 @@ use keyval_messages::client::{Reply, Request};
 use keyval_messages::writes::WriteRef;
 use keyval_types::{FeatureLevel, Instant};
 
-use crate::chain::cross_range::{aged_read, is_participant_request};
-use crate::chain::queue::{PendingRequest, ReplyKind};
-use crate::chain::script::nothing_to_kill;
+use crate::chain::queue::{PendingRequest, ReplyKind, Session};
+use crate::chain::replies::Verdict;
 use crate::chain::{Context, RangeReplica, memory};
+use crate::exactly_once::{Attempt, WriteId};
 
 /// Identifies the command that a reply belongs to, for a reply that is sent later.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +44,10 @@ pub(crate) struct ReplyTo {
 pub(crate) struct Invocation<'a> {
     pub operation: Operation<'a>,
     pub writes: bool,
-    pub is_direct: bool,
+    /// The request of a queued command. None for a direct one.
+    pub request: Option<&'a PendingRequest>,
+    /// Present if the command is numbered.
+    pub id: Option<&'a WriteId>,
     /// Whether the client accepts a read from a replica that is not the head.
     pub replica_reads: bool,
     pub reply_to: ReplyTo,
@@ -58,7 +58,7 @@ pub(crate) enum Operation<'a> {
     /// A data command, with a lookup hint for its first key if that was prefetched.
     Data(Call<'a>, Option<Hint>),
     /// Any other request, such as `WATCH`, `MESH FOLLOW` or an unknown command from a peer.
-    Other(&'a Request),
+    Other(&'a PendingRequest),
     /// A request from the coordinator of a cross-range transaction. Its handler checks locks itself.
     Participant,
 }
@@ -77,6 +77,28 @@ pub(crate) enum Status {
     Blocked,
 }
 
+/// What has become of a command's handler.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Handled {
+    /// It has left its reply, and its changes in the change log.
+    Done,
+    /// Its reply hands the command to a coordinator, because a script reached outside the range or the command is too large.
+    Escaped,
+    /// It did not run, because the command is blocked or is answered from the reply log.
+    Skipped,
+    /// It must be rolled back and run again later, for example once a lock is free.
+    MustWait,
+    /// It must be rolled back, and its long script must run on a thread of its own.
+    NeedsThread,
+}
+
+impl Handled {
+    #[inline(always)]
+    pub fn has_reply(self) -> bool {
+        matches!(self, Self::Done | Self::Escaped)
+    }
+}
+
 /// What `admit` found out about a command that may run.
 #[derive(Clone, Copy, Debug)]
 struct Admission {
@@ -87,6 +109,17 @@ struct Admission {
 }
 
 impl<'a> Invocation<'a> {
+    #[inline(always)]
+    pub fn is_direct(&self) -> bool {
+        self.request.is_none()
+    }
+
+    /// The node and client id of a queued command.
+    #[inline(always)]
+    pub fn requester(&self) -> Option<Session> {
+        self.request.map(|pending| (pending.from, pending.request.session & !Request::NO_TOUCH))
+    }
+
     /// Whether the command is a script or an `EXEC`.
     pub fn is_compound(&self) -> bool {
         matches!(self.operation, Operation::Data(call, _) if call.command.work.is_compound)
@@ -103,63 +136,6 @@ impl<'a> Invocation<'a> {
 }
 
 impl RangeReplica {
-    /// Executes a queued request, and answers it now or later. Returns the request if it is blocked.
-    pub fn execute_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
-        let blocked = if self.locks.is_behind_waiter(&pending) { Err(pending) } else { self.try_request(pending, ctx) };
-        match blocked {
-            Err(pending) if self.locks.has_blocked_request() || self.locks.is_behind_waiter(&pending) => {
-                self.locks.wait(pending, ctx);
-                Ok(())
-            }
-            other => other,
-        }
-    }
-
-    /// Like [`RangeReplica::execute_request`], but also returns a request that has met a lock.
-    pub(super) fn try_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
-        let mut reply = ReplyWriter::building();
-        ctx.shared.is_no_touch = pending.request.session & Request::NO_TOUCH != 0;
-        let status = {
-            let (request, args) = (&pending.request, arg_list(&pending.request.words));
-            let command = Call::new(Args(&args));
-            let call = command.or_else(|| exec_call(Args(&args)));
-            let invocation = Invocation {
-                operation: call.map_or(Operation::Other(request), |call| Operation::Data(call, None)),
-                writes: request.write,
-                is_direct: false,
-                // The router sends a read to a replica other than the head only if the client accepts that.
-                replica_reads: true,
-                reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
-            };
-            ctx.shared.listeners.requester = Some((pending.from, request.session & !Request::NO_TOUCH));
-            let status = match call.is_none().then(|| BlockingRequest::parse(Args(&args))).flatten() {
-                Some(blocking) => self.execute_blocking(pending.from, blocking, &invocation, &mut reply, ctx),
-                None if call.is_none() && is_participant_request(request) => {
-                    self.execute_participant(Args(&args), &invocation, &mut reply, ctx)
-                }
-                None => match (TransactionId::of(Args(&args)), aged_read(Args(&args))) {
-                    (Some(id), _) => self.execute_once((pending.from, id), &invocation, &mut reply, ctx),
-                    (None, Some(read)) => self.execute_aged(read, &invocation, &mut reply, ctx),
-                    (None, None) => self.execute(&invocation, &mut reply, ctx),
-                },
-            };
-            ctx.shared.listeners.requester = None;
-            // If a script reached outside this range, a coordinator reruns the transaction and checks its watched keys.
-            if !std::mem::take(&mut ctx.shared.scripts.has_escaped) && command.is_none() && status != Status::Blocked {
-                self.update_watches(Args(&args), ctx);
-            }
-            status
-        };
-        ctx.shared.is_no_touch = false;
-        match status {
-            Status::Replied | Status::RepliedWithExpiry => pending.answer(take_reply(&mut reply), ctx),
-            Status::Waiting => {}
-            Status::Blocked if std::mem::take(&mut ctx.shared.scripts.needs_thread) => self.lend(pending, ctx),
-            Status::Blocked => return Err(pending),
-        }
-        Ok(())
-    }
-
     /// Executes a command. `reply` is empty afterwards, unless the status says that it may be sent.
     #[inline(always)]
     pub(crate) fn execute(
@@ -167,7 +143,7 @@ impl RangeReplica {
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
-    ) -> Status {
+    ) -> (Status, Handled) {
         self.execute_with(
             invocation,
             reply,
@@ -184,37 +160,54 @@ impl RangeReplica {
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
-        run: impl FnOnce(&mut Self, &mut ReplyWriter<'_>, &mut Context),
-    ) -> Status {
-        let Some(admission) = self.admit(invocation, ctx) else { return Status::Blocked };
+        run: impl FnOnce(&mut Self, &mut ReplyWriter<'_>, &mut Context) -> Handled,
+    ) -> (Status, Handled) {
+        let Some(admission) = self.admit(invocation, ctx) else { return (Status::Blocked, Handled::Skipped) };
+        if let Some(id) = invocation.id
+            && let Some(status) = self.admit_numbered(id, invocation, admission, reply, ctx)
+        {
+            return (status, Handled::Skipped);
+        }
         let has_transactions = self.has_transactions();
         if has_transactions && !self.passes_locks(invocation, ctx) {
-            return Status::Blocked;
+            return (Status::Blocked, Handled::Skipped);
         }
-        if invocation.writes && !admission.is_unreplicated {
-            // The reply will probably wait for replication, so build it as a value instead of encoding it into the output buffer.
+        let recorded_id =
+            invocation.id.filter(|id| self.is_head() && (invocation.writes || !is_own_direct(id, invocation, ctx)));
+        if invocation.writes && !admission.is_unreplicated || recorded_id.is_some() {
+            // The reply will probably wait for replication or be recorded, so build it as a value instead of encoding it into the
+            // output buffer.
             reply.restart_as_value();
         }
         let tally = ctx.shared.change_log().tally.mark();
-        run(self, reply, ctx);
-        let status = match () {
-            () if reply.overflowed() || ctx.shared.scripts.retry.is_some() => Status::Blocked,
-            () if matches!(invocation.operation, Operation::Participant)
-                && std::mem::take(&mut ctx.shared.is_declined) =>
+        let mut handled = run(self, reply, ctx);
+        let has_changes = !ctx.shared.change_log().is_empty();
+        let is_blocked = reply.overflowed()
+            || !handled.has_reply()
+            || has_transactions && has_changes && !self.may_change(invocation, ctx);
+        let entry = match recorded_id {
+            Some(id)
+                if !is_blocked && handled == Handled::Done && (has_changes || !is_own_direct(id, invocation, ctx)) =>
             {
-                Status::Blocked
+                let value = take_reply(reply);
+                let length = self.record_reply(id, &value, &mut ctx.shared.replies);
+                reply.reply(value);
+                Some(length)
             }
-            () if has_transactions && !ctx.shared.change_log().is_empty() && !self.may_change(invocation, ctx) => {
-                Status::Blocked
-            }
+            _ => None,
+        };
+        let status = match () {
+            () if is_blocked => Status::Blocked,
             () if !ctx.shared.change_log().outbox.is_empty() => self.finish_messages(invocation, admission, reply, ctx),
-            () if ctx.shared.change_log().is_empty() => self.finish_read(invocation, admission, reply, ctx),
-            () => self.finish_write(invocation, admission, reply, ctx),
+            () if has_changes => self.finish_write(invocation, admission, reply, ctx),
+            () => self.finish_read(invocation, admission, reply, ctx),
         };
         if status == Status::Blocked {
-            ctx.shared.scripts.note_blocked(invocation.is_direct);
-            if ctx.shared.scripts.needs_thread && self.locks.holder_count() > 0 {
-                ctx.shared.scripts.needs_thread = self.may_lend(invocation, ctx);
+            if let Some(length) = entry {
+                self.retract_reply(length, &mut ctx.shared.replies);
+            }
+            if handled == Handled::NeedsThread && !self.may_start_thread(invocation, ctx) {
+                handled = Handled::MustWait;
             }
             ctx.shared.change_log().roll_back(&mut self.keyspace);
             ctx.shared.change_log().tally.roll_back_to(tally);
@@ -222,7 +215,49 @@ impl RangeReplica {
         } else if matches!(invocation.operation, Operation::Data(..)) {
             ctx.shared.count_command(self.range);
         }
-        status
+        (status, handled)
+    }
+
+    /// Whether a long script may start now. A command on the fast path gets a thread only when it is resent as a request.
+    #[cold]
+    fn may_start_thread(&mut self, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
+        !invocation.is_direct()
+            && !ctx.shared.scripts.is_reclaiming
+            && (self.locks.holder_count() == 0 || self.may_lend(invocation, ctx))
+    }
+
+    /// Answers or blocks a numbered command that must not run. None if it may run.
+    #[inline]
+    fn admit_numbered(
+        &mut self,
+        id: &WriteId,
+        invocation: &Invocation<'_>,
+        admission: Admission,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Option<Status> {
+        // Only the head knows whether a read has run before.
+        if !self.is_head() {
+            return (id.attempt != Attempt::First).then_some(Status::Blocked);
+        }
+        if self.predates_tenure(Some(id)) {
+            return Some(Status::Blocked);
+        }
+        let Verdict::Answer(answer) = self.verdict(id, invocation.writes, &mut ctx.shared.replies) else { return None };
+        // The recorded reply may reflect any write so far (guard G11).
+        Some(match () {
+            () if invocation.is_direct() => Status::Blocked,
+            () if admission.may_reply && self.is_clean() => {
+                reply.replace(answer);
+                Status::Replied
+            }
+            () if !self.queue.has_room(ctx) => Status::Blocked,
+            () => {
+                let kind = if invocation.writes { ReplyKind::Write } else { ReplyKind::Read };
+                self.queue.wait(invocation.reply_to, answer, self.applied.sequence, kind, ctx);
+                Status::Waiting
+            }
+        })
     }
 
     /// Checks role, leases, pauses and back pressure. None if the command has to wait, or belongs to the head.
@@ -238,7 +273,7 @@ impl RangeReplica {
         }
         // The leases are checked for the instant of this step, which is also the instant at which the value is read (guard G11).
         let may_reply = self.may_reply(ctx);
-        if invocation.is_direct {
+        if invocation.is_direct() {
             // A command on the fast path must not overtake queued commands, and cannot trigger eviction, which only the store's
             // `step` does.
             if !may_reply
@@ -260,9 +295,16 @@ impl RangeReplica {
 
     /// Runs the command, and leaves its changes in the store's change log.
     #[inline(always)]
-    pub(super) fn run(&mut self, invocation: &Invocation<'_>, reply: &mut ReplyWriter<'_>, ctx: &mut Context) {
+    pub(super) fn run(
+        &mut self,
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Handled {
         if let Some(finished) = ctx.shared.take_finished_script() {
-            return reply.replace(finished);
+            let handled = if is_escape(&finished) { Handled::Escaped } else { Handled::Done };
+            reply.replace(finished);
+            return handled;
         }
         // A command that may look at any key, such as `DBSIZE`, first has a batch of expired keys deleted (guard G9).
         if invocation.keyed().is_none() && self.expires_now(ctx) {
@@ -270,36 +312,27 @@ impl RangeReplica {
         }
         let (call, hint) = match invocation.operation {
             Operation::Data(call, hint) => (call, hint),
-            Operation::Other(request) => {
-                let answer = self.follow_reply(&request.words, ctx);
-                let answer = answer.or_else(|| self.watch_reply(Args(&arg_list(&request.words)), ctx));
-                let answer = answer.or_else(|| nothing_to_kill(request)).or_else(|| self.key_count_reply(request));
-                return reply.replace(answer.unwrap_or_else(|| errors::unknown_command(&request.words)));
-            }
+            Operation::Other(pending) => return done(reply, self.other_reply(pending, ctx)),
             Operation::Participant => unreachable!("a coordinator's request has its own handler"),
         };
         if let Some(refusal) = self.refusal(call, ctx) {
-            return reply.replace(refusal);
+            return done(reply, refusal);
         }
         if is_oversized(call, &self.keyspace, ctx.shared.limits.keys_a_step)
             && ctx.shared.options(self.range).level >= FeatureLevel::LARGE_TRANSACTIONS
         {
+            reply.replace(oversized());
             // Only a request passes a coordinator on its way back, so a direct command must become one first.
-            match invocation.is_direct {
-                true => ctx.shared.scripts.retry = Some(Retry::Later),
-                false => ctx.shared.scripts.has_escaped = true,
-            }
-            return reply.replace(oversized());
+            return if invocation.is_direct() { Handled::MustWait } else { Handled::Escaped };
         }
         if call.command.work.is_compound
             && let Some(aborted) = self.watch_reply(call.args, ctx)
         {
-            return reply.replace(aborted);
+            return done(reply, aborted);
         }
         let (now, evicts, options) = (ctx.now, ctx.shared.limits.eviction.evicts(), ctx.shared.options(self.range));
-        let nest = || (self.key_scope(ctx), self.refuse_growth(ctx), ctx.shared.scripting(invocation.is_direct));
+        let nest = || (self.key_scope(ctx), self.refuse_growth(ctx), ctx.shared.scripting(invocation.is_direct()));
         let nesting = call.command.work.is_compound.then(nest);
-        let is_no_touch = ctx.shared.is_no_touch;
         let log = ctx.shared.change_log.as_deref_mut().expect("no commit is under way");
         let mut txn = Txn::new(&mut self.keyspace, log, now);
         if let Some((scope, out_of_memory, scripting)) = &nesting {
@@ -308,7 +341,7 @@ impl RangeReplica {
             txn.set_rules(CallRules { scope: *scope, read_only: false, out_of_memory: out_of_memory.as_ref() });
         }
         txn.count_reads(evicts);
-        txn.set_no_touch(is_no_touch);
+        txn.set_no_touch(invocation.request.is_some_and(PendingRequest::is_no_touch));
         txn.configure(options);
         if let Some((key, hint)) = call.first_key().zip(hint) {
             txn.use_hint(key, hint);
@@ -317,8 +350,12 @@ impl RangeReplica {
             log.roll_back(&mut self.keyspace);
             reply.replace(error.into());
         }
-        if let Some((.., scripting)) = &nesting {
-            (ctx.shared.scripts.retry, ctx.shared.scripts.has_escaped) = (scripting.retry(), scripting.has_escaped());
+        let Some((.., scripting)) = &nesting else { return Handled::Done };
+        match scripting.retry() {
+            Some(Retry::Later) => Handled::MustWait,
+            Some(Retry::OnOwnThread) => Handled::NeedsThread,
+            None if scripting.has_escaped() => Handled::Escaped,
+            None => Handled::Done,
         }
     }
 
@@ -364,7 +401,7 @@ impl RangeReplica {
         if admission.may_reply && !saw_dirty {
             return Status::Replied;
         }
-        if invocation.is_direct || !self.is_head() || !self.has_room_for_reply(admission, ctx) {
+        if invocation.is_direct() || !self.is_head() || !self.has_room_for_reply(admission, ctx) {
             return Status::Blocked;
         }
         self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, ReplyKind::Read, ctx);
@@ -380,7 +417,7 @@ impl RangeReplica {
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> Status {
-        let Invocation { is_direct, writes, .. } = *invocation;
+        let (is_direct, writes) = (invocation.is_direct(), invocation.writes);
         let may_wait = |replica: &Self| match is_direct {
             true => writes && replica.queue.has_room(ctx),
             false => replica.has_room_for_reply(admission, ctx),
@@ -418,7 +455,7 @@ impl RangeReplica {
         let status = match (is_read, publishes) {
             // On the fast path the reply would leave now, ahead of the messages, which only `settle` sends. So the command must be
             // queued.
-            (_, true) if invocation.is_direct && (is_read || admission.is_unreplicated) => Status::Blocked,
+            (_, true) if invocation.is_direct() && (is_read || admission.is_unreplicated) => Status::Blocked,
             (false, _) => self.finish_write(invocation, admission, reply, ctx),
             (true, false) => self.finish_read(invocation, admission, reply, ctx),
             (true, true) if admission.may_reply && self.clean == self.applied.sequence => Status::Replied,
@@ -439,10 +476,8 @@ impl RangeReplica {
     fn commit(&mut self, invocation: &Invocation<'_>, admission: Admission, ctx: &mut Context) {
         let mut log: Box<ChangeLog> = ctx.shared.change_log.take().expect("one command runs at a time");
         ctx.shared.memory.count_expired(log.expired());
-        if log.expired() > 0 {
-            // `NOLOOP` must not hide an expiry from the client that came across it.
-            ctx.shared.listeners.requester = None;
-        }
+        // `NOLOOP` must not hide an expiry from the client that came across it.
+        let requester = invocation.requester().filter(|_| log.expired() == 0);
         let recipe = match invocation.operation {
             Operation::Data(call, _) => self.recipe(call, &log, ctx),
             Operation::Other(_) | Operation::Participant => None,
@@ -456,7 +491,7 @@ impl RangeReplica {
                 WriteRef::Apart(&owned)
             }
         };
-        self.record_by(self.next_stamp(), write, ctx, |replica, _, ctx| {
+        self.record_by(self.next_stamp(), write, requester, ctx, |replica, _, ctx| {
             log.apply(&mut replica.keyspace, |cleared| ctx.shared.garbage.add_keyspace(cleared));
         });
         self.charge_sweep(&log);
@@ -486,6 +521,18 @@ impl RangeReplica {
     }
 }
 
-fn take_reply(reply: &mut ReplyWriter<'_>) -> Reply {
+/// Whether the command is a direct call of this process. If it is answered at once, its reply cannot be lost.
+#[inline(always)]
+fn is_own_direct(id: &WriteId, invocation: &Invocation<'_>, ctx: &Context) -> bool {
+    invocation.is_direct() && (id.sender.node, id.sender.incarnation) == (ctx.shared.me, ctx.shared.incarnation)
+}
+
+#[inline]
+fn done(reply: &mut ReplyWriter<'_>, value: Reply) -> Handled {
+    reply.replace(value);
+    Handled::Done
+}
+
+pub(super) fn take_reply(reply: &mut ReplyWriter<'_>) -> Reply {
     reply.take_value().expect("a reply that may wait is built as a value")
 }

@@ -26,21 +26,21 @@ use keyval_wire::codec;
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl RangeReplica {
-    /// The reply to `MESH STAMPS` or `MESH FOLLOW`. None for any other command.
-    pub(super) fn follow_reply(&mut self, words: &[Bytes], ctx: &Context) -> Option<Reply> {
-        let is = |index: usize, name: &[u8]| words.get(index).is_some_and(|word| word.eq_ignore_ascii_case(name));
-        if is(0, b"mesh") && is(1, b"stamps") {
-            let paused = ctx.shared.mesh.paused().map(|pause| (pause.since_ms, pause.by.0));
-            return Some(Reply::bulk(codec::encode(&HeadPosition { applied: self.applied, paused })));
-        }
-        let options = words.get(3..).filter(|_| is(0, b"mesh") && is(1, b"follow"))?;
-        Some(parse_options(options).map_or_else(
+    /// The reply to `MESH STAMPS`.
+    pub(super) fn stamps_reply(&self, ctx: &Context) -> Reply {
+        let paused = ctx.shared.mesh.paused().map(|pause| (pause.since_ms, pause.by.0));
+        Reply::bulk(codec::encode(&HeadPosition { applied: self.applied, paused }))
+    }
+
+    /// The reply to `MESH FOLLOW slot options...`.
+    pub(super) fn follow_reply(&mut self, words: &[Bytes], ctx: &Context) -> Reply {
+        parse_options(&words[3..]).map_or_else(
             |refusal| refusal,
             |(place, last)| {
                 self.remember_for_follower(ctx);
                 Reply::bulk(codec::encode(&self.followed(place, last, ctx.shared.limits.chunk_bytes)))
             },
-        ))
+        )
     }
 
     fn followed(&self, place: Option<FollowPosition>, last: Sequence, limit: usize) -> FollowReply {

@@ -5,7 +5,7 @@
 //! Raft's terms); until then the write and its keys are *dirty*. A *joiner* is a new replica at the end of the chain that is still loading
 //! its copy from its predecessor, the *source*. The design follows van Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008). The
 //! leases between replicas, the catch-up gate for a joiner and the comparison of stamps are our own. Comments cite the guards (safety rules)
-//! G1 to G26 of docs/protocol.md.
+//! G1 to G30 of docs/protocol.md.
 //!
 //! - A command runs at once and in order. Its reply waits until every write that it reflects is clean and the leases are valid.
 //! - The head has every write that was ever acknowledged, so its reads are current as long as it is still the head when it replies.
@@ -13,7 +13,7 @@
 //!
 //! | topic | modules |
 //! |---|---|
-//! | commands | `execute` runs them, `write` commits and forwards, `queue` holds those that wait, `command_replay` replicates them verbatim |
+//! | commands | `request` decodes them, `execute` runs them, `replies` keeps them from running twice, `write` commits and forwards, `queue` holds those that wait, `command_replay` replicates them verbatim |
 //! | authority | `adopt` changes epochs, `lease` decides who may reply, `handover` changes the head, `replica_reads` allows reads elsewhere |
 //! | catching up | `reconcile` resends missed writes from the `backlog`, `transfer` streams a full copy |
 //! | memory | `memory` accounts, `evict` and `expiry` delete keys, `sweep` deletes orphaned elements, `garbage` frees dropped copies |
@@ -44,6 +44,8 @@ mod prefetch;
 mod queue;
 mod reconcile;
 mod replica_reads;
+pub(crate) mod replies;
+mod request;
 mod script;
 mod sweep;
 mod transfer;
@@ -60,7 +62,7 @@ use crate::store::Effect;
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChainFrame, ChainMessage, Change, ChangeRef};
-use keyval_messages::client::Reply;
+use keyval_messages::client::{NotApplied, Reply};
 use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState};
 use keyval_types::{Epoch, Generation, Incarnation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Version};
 
@@ -87,6 +89,8 @@ pub(super) use prefetch::AccessKind;
 pub(super) use queue::PendingRequest;
 use queue::Queue;
 use reconcile::{Predecessor, Successor};
+use replies::ReplyLog;
+use request::RequestKind;
 use script::Loan;
 pub(crate) use script::ScriptState;
 pub use script::{ScriptJob, kill_request};
@@ -146,6 +150,10 @@ pub(super) struct RangeReplica {
     successor: Option<Successor>,
     /// The previous replica toward the head.
     predecessor: Option<Predecessor>,
+    /// The replies to numbered commands (guard G28).
+    replies: ReplyLog,
+    /// The version of the chain with which this replica's latest unbroken tenure as the head began (guard G30).
+    head_since: Version,
     /// The range's list of replicas, from the newest dictionary that this replica has processed.
     chain: Arc<Chain>,
     /// Closed once this replica acknowledges only writes that the joining replica after it has too (guard G15).
@@ -259,6 +267,8 @@ impl RangeReplica {
             clean_frozen_until: Instant(0),
             predecessor: None,
             successor: None,
+            replies: ReplyLog::default(),
+            head_since: Version(0),
             gate: CatchUpGate::default(),
             handover: Handover::default(),
             releases: Releases::default(),
@@ -303,6 +313,12 @@ impl RangeReplica {
     /// Whether this replica is serving, and so has every acknowledged write. A replica in the state `Leaving` still counts (guard G19).
     pub fn serves(&self) -> bool {
         self.role.is_some_and(|(_, state)| state.serves() || planted::is(Bug::LoadingServes))
+    }
+
+    /// Whether every write that this replica has applied is on all serving replicas.
+    #[inline]
+    pub fn is_clean(&self) -> bool {
+        self.clean == self.applied.sequence
     }
 
     /// Corrupts this copy, for tests: the change is neither replicated nor archived.
@@ -371,12 +387,16 @@ impl RangeReplica {
 
     /// Executes or queues a request at the head. Returns whether the caller must call `settle`.
     pub fn submit(&mut self, pending: PendingRequest, ctx: &mut Context) -> bool {
-        if self.kill_scripts(&pending.request, ctx) {
+        if self.predates_tenure(pending.id.as_ref()) {
+            pending.refuse_with_session(NotApplied::NotHead(self.epoch), ctx);
+            return false;
+        }
+        if matches!(pending.kind, RequestKind::Kill) && self.kill_scripts(ctx) {
             pending.answer(Reply::ok(), ctx);
             return false;
         }
         let before = self.applied;
-        let is_participant = cross_range::is_participant_request(&pending.request);
+        let is_participant = matches!(pending.kind, RequestKind::Participant(_));
         ctx.shared.transactions.requests += u64::from(is_participant);
         // A cross-range transaction's request skips the queue, because the queued writes may be waiting for that transaction to finish.
         let is_behind_held = self.queue.holds_back(&pending) && !is_participant;
@@ -591,6 +611,7 @@ impl RangeReplica {
         self.clean = Sequence(0);
         self.backlog.begin_after(self.applied);
         self.dirty.clear();
+        self.clear_replies(&mut ctx.shared.replies);
     }
 
     /// Discards a partly transferred copy (guards G6 and G18).
@@ -614,6 +635,7 @@ impl RangeReplica {
             self.describe()
         );
         self.memory.release(self.range, ctx.shared);
+        self.clear_replies(&mut ctx.shared.replies);
         ctx.shared.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
         self.forget_archived(ctx);
     }

@@ -28,10 +28,11 @@ impl RangeReplica {
         }
     }
 
-    /// Prefetches the backlog and the lists of unacknowledged writes. For a replicated or archived write, call it after `prefetch`.
+    /// Prefetches the backlog, the reply log and the lists of unacknowledged writes. For a replicated or archived write, call it after `prefetch`.
     #[inline]
     pub fn prefetch_lists(&self) {
         self.backlog.prefetch();
+        self.replies.prefetch_end();
         self.prefetch_dirty();
     }
 

@@ -13,7 +13,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::chain::{Context, RangeReplica, ReplyTo, StoreContext};
+use crate::chain::{Context, RangeReplica, ReplyTo, RequestKind, StoreContext};
+use crate::exactly_once::WriteId;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
 use keyval_types::{Epoch, Instant, NodeId, Sequence, prefetch};
@@ -29,7 +30,11 @@ pub(crate) struct PendingRequest {
     pub since: Instant,
     /// The node whose router sent the command.
     pub from: NodeId,
+    /// The request, without its id.
     pub request: Request,
+    pub kind: RequestKind,
+    /// Present if the command is numbered.
+    pub id: Option<WriteId>,
 }
 
 /// Identifies a client session in the mesh: the node that it is connected to, and its id there.
@@ -74,6 +79,19 @@ pub(super) struct Queue {
 }
 
 impl PendingRequest {
+    /// Decodes a request that has arrived from a node's router.
+    #[inline]
+    pub fn new(ReplyTo { ticket, place, since }: ReplyTo, from: NodeId, mut request: Request) -> Self {
+        let id = WriteId::strip(&mut request.words);
+        let kind = RequestKind::decode(&request.words);
+        Self { ticket, place, since, from, request, id: id.filter(|_| kind.may_be_numbered()), kind }
+    }
+
+    /// Whether the client has `CLIENT NO-TOUCH` on, so that its reads leave the LRU and LFU data alone.
+    pub(super) fn is_no_touch(&self) -> bool {
+        self.request.session & Request::NO_TOUCH != 0
+    }
+
     /// Refuses the command because this node is not the range's head in `epoch`.
     pub fn refuse_not_head(self, epoch: Epoch, ctx: &mut Context) {
         self.refuse(NotApplied::NotHead(epoch), ctx);
@@ -341,9 +359,13 @@ impl RangeReplica {
             && let Some(pending) = self.queue.held.pop_front()
         {
             let (session, write) = (pending.session(), pending.request.write);
-            if pending.is_over_step_limit(ctx.shared) {
+            let is_stale = self.predates_tenure(pending.id.as_ref());
+            if is_stale || pending.is_over_step_limit(ctx.shared) {
                 self.queue.uncount(&pending, ctx);
-                pending.refuse_busy(ctx);
+                pending.refuse_with_session(
+                    if is_stale { NotApplied::NotHead(self.epoch) } else { NotApplied::Busy },
+                    ctx,
+                );
                 has_refused = true;
                 continue;
             }

@@ -53,6 +53,8 @@ pub(super) struct Successor {
     pub values_until: Sequence,
     /// Whether the successor has acknowledged anything in this epoch, which shows that its copy is complete.
     pub has_acked: bool,
+    /// Whether a joining successor has been sent a reply log that is too large to repeat, since its position was last learnt.
+    pub is_log_in_flight: bool,
     /// The last write that the successor has acknowledged in this epoch.
     pub acked: Sequence,
     /// The last write that the successor has reported as durable, as far as its archive mode requires that.
@@ -110,11 +112,18 @@ impl Successor {
             sent: Stamp::default(),
             values_until: Sequence(0),
             has_acked: false,
+            is_log_in_flight: false,
             acked: Sequence(0),
             durable: Sequence(0),
             gate_at: Sequence(0),
             transfer: TransferSender::default(),
         }
+    }
+
+    /// Whether the successor may lack the entries of the reply log for the writes that it has.
+    #[inline]
+    pub fn lacks_reply_log(&self) -> bool {
+        !self.serves && !self.has_acked
     }
 }
 
@@ -149,8 +158,7 @@ impl RangeReplica {
         }
         successor.is_synced = false;
         successor.probed = Some(self.applied);
-        let to = successor.node;
-        self.send(to, ChainMessage::Forward { previous: self.applied, writes: Writes::default() }, ctx);
+        self.send_empty_forward(self.applied, ctx);
     }
 
     /// Handles the successor's Hello, which names the last write that it has applied.
@@ -218,11 +226,11 @@ impl RangeReplica {
         successor.throttled_bytes = (!successor.serves && !self.gate.is_closed()).then_some(0);
         successor.gate_at = gate_at;
         successor.values_until = gate_at;
-        let to = successor.node;
+        successor.is_log_in_flight = false;
         ctx.shared.transfers.writes_repaired += missed;
         // An empty Forward tells the successor at once that it is in sync, even if its writes must wait for the bandwidth budget.
         if missed == 0 || self.backlog.bytes_after(from.sequence) > ctx.shared.limits.chunk_bytes {
-            self.send(to, ChainMessage::Forward { previous: from, writes: Writes::default() }, ctx);
+            self.send_empty_forward(from, ctx);
         }
         self.forward(ctx);
     }
@@ -252,6 +260,15 @@ impl RangeReplica {
             self.whole = true;
             self.schedule_flush(ctx);
         }
+        let is_complete = self.apply_forwarded(previous, &writes, ctx);
+        self.receive_replies(previous.sequence, &writes, ctx);
+        if !is_complete || sites::fires(Site::HelloAgain) {
+            self.send_hello(ctx);
+        }
+    }
+
+    /// Applies forwarded writes. Returns false if it stopped at a replicated command that gave a different result here.
+    fn apply_forwarded(&mut self, previous: Stamp, writes: &Writes, ctx: &mut Context) -> bool {
         for (stamp, write) in writes.iter_after(previous) {
             let Some(recipe) = write.recipe() else {
                 self.record(stamp, write, ctx);
@@ -260,13 +277,11 @@ impl RangeReplica {
             let refused = sites::fires(Site::RecipeRefused);
             let Some(replayed) = self.replay(recipe, ctx).filter(|_| !refused) else {
                 ctx.shared.transfers.recipes_refused += 1;
-                return self.send_hello(ctx);
+                return false;
             };
             self.record(stamp, WriteRef::Apart(&replayed), ctx);
         }
-        if sites::fires(Site::HelloAgain) {
-            self.send_hello(ctx);
-        }
+        true
     }
 
     /// Resynchronises with a neighbour after a new link, since earlier messages may have been lost.

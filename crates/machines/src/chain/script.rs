@@ -12,14 +12,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyval_acl::Users;
-use keyval_engine::commands::cross_range::is_escape;
-use keyval_engine::commands::scripting::{Clock, Retry, ScriptLimits, Scripting};
+use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
     Args, Audience, Call, CallRules, ChangeLog, KeyScope, Options, ReplyWriter, Txn, arg_list, check_write_size,
 };
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::client::{CommandArgs, Reply, Request};
+use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Now, RangeId};
 
@@ -29,16 +28,16 @@ use crate::scripts::LongScripts;
 /// How many long scripts the ranges of one store run at a time. Each has a thread and its own memory limit. Further ones wait.
 const MAX_LONG_SCRIPTS: usize = 4;
 
-const KILL: [&[u8]; 2] = [b"SCRIPT", b"KILL"];
+pub(super) const KILL: [&[u8]; 2] = [b"SCRIPT", b"KILL"];
 
 /// The arguments of the request that stops the long script of a range.
 pub fn kill_request() -> CommandArgs {
     KILL.into_iter().map(bytes::Bytes::from_static).collect()
 }
 
-/// The reply of a range without a long script, if the request is a [`kill_request`].
-pub(super) fn nothing_to_kill(request: &Request) -> Option<Reply> {
-    (*request.words == KILL).then(|| Reply::error("NOTBUSY No scripts in execution right now."))
+/// The reply to a [`kill_request`] of a range without a long script.
+pub(super) fn nothing_to_kill() -> Reply {
+    Reply::error("NOTBUSY No scripts in execution right now.")
 }
 
 /// What the ranges of a store share for scripts.
@@ -56,12 +55,6 @@ pub struct ScriptState {
     jobs: VecDeque<ScriptJob>,
     /// Whether a deferred input waits for all scripts to return their keyspaces, so that no new long script may start.
     pub(crate) is_reclaiming: bool,
-    /// Set by the running command if its script must be rolled back and run again, for example on a thread of its own.
-    pub(super) retry: Option<Retry>,
-    /// Whether a script of the running request has accessed a key outside its range.
-    pub(super) has_escaped: bool,
-    /// Whether the command that was just rolled back must run again on a thread of its own.
-    pub(super) needs_thread: bool,
     /// The changes and reply of a script that has finished on its thread, while its request is executed again to commit them.
     finished: Option<Box<(ChangeLog, Reply)>>,
 }
@@ -72,12 +65,6 @@ impl ScriptState {
     pub(crate) fn take_job(&mut self) -> Option<ScriptJob> {
         let has_room = self.lent.len() < self.jobs.len() + MAX_LONG_SCRIPTS;
         self.jobs.pop_front_if(|_| has_room)
-    }
-
-    /// Records whether a rolled-back command needs a thread. A command on the fast path gets one only when it is resent as a request.
-    #[cold]
-    pub(super) fn note_blocked(&mut self, is_direct: bool) {
-        self.needs_thread = self.retry.take() == Some(Retry::OnOwnThread) && !is_direct && !self.is_reclaiming;
     }
 }
 
@@ -166,7 +153,6 @@ impl StoreContext {
     pub(super) fn take_finished_script(&mut self) -> Option<Reply> {
         let (log, reply) = *self.scripts.finished.take()?;
         self.change_log().join(log);
-        self.scripts.has_escaped = is_escape(&reply);
         Some(reply)
     }
 }
@@ -190,7 +176,7 @@ impl RangeReplica {
             now: ctx.now,
             options: ctx.shared.options(self.range),
             counts_reads: ctx.shared.limits.eviction.evicts(),
-            is_no_touch: pending.request.session & Request::NO_TOUCH != 0,
+            is_no_touch: pending.is_no_touch(),
             scope: self.key_scope(ctx),
             out_of_memory: self.refuse_growth(ctx),
             scripts: ctx.shared.stored_scripts(),
@@ -209,13 +195,8 @@ impl RangeReplica {
         self.loan = Some(Box::new(Loan { pending, stop, is_killed: false }));
     }
 
-    /// If this is a [`kill_request`], stops the long script of the range and those of the node's coordinators. Returns whether there
-    /// was one.
-    #[inline]
-    pub(super) fn kill_scripts(&mut self, request: &Request, ctx: &Context) -> bool {
-        if *request.words != KILL {
-            return false;
-        }
+    /// Stops the long script of the range and those of the node's coordinators. Returns whether there was one.
+    pub(super) fn kill_scripts(&mut self, ctx: &Context) -> bool {
         self.loan.iter_mut().for_each(|loan| loan.is_killed = true);
         self.interrupt_script();
         ctx.shared.scripts.coordinated.kill() || self.is_lent()

@@ -6,6 +6,7 @@ use keyval_messages::chain::{ChainMessage, Change, ChangeRef, Write};
 use keyval_messages::writes::WriteRef;
 use keyval_types::{Sequence, Stamp};
 
+use crate::chain::queue::Session;
 use crate::chain::{Archiving, Context, Limits, RangeReplica};
 
 /// The backlog size in bytes when no replica can ask for old writes. Without any backlog, each write would allocate.
@@ -47,9 +48,7 @@ impl RangeReplica {
 
     /// Commits changes that the head makes by itself, such as expiries and evictions.
     pub(super) fn commit_internal(&mut self, changes: Vec<Change>, ctx: &mut Context) {
-        let requester = ctx.shared.listeners.requester.take();
         self.record(self.next_stamp(), WriteRef::Apart(&Write { changes, recipe: None }), ctx);
-        ctx.shared.listeners.requester = requester;
         self.advance_clean(ctx);
     }
 
@@ -67,16 +66,18 @@ impl RangeReplica {
 
     /// Applies a write that follows the last one applied.
     pub(super) fn record(&mut self, stamp: Stamp, write: WriteRef<'_>, ctx: &mut Context) {
-        self.record_by(stamp, write, ctx, Self::apply_to_keyspace);
+        self.record_by(stamp, write, None, ctx, Self::apply_to_keyspace);
     }
 
     /// The commit hook. Every write passes through here on every replica, and from here to the memory accounting, the archive, the
-    /// watched and tracked keys, the waiters, the dirty keys and the backlog. `change` applies the write to the keyspace.
+    /// watched and tracked keys, the waiters, the dirty keys and the backlog. `change` applies the write to the keyspace. A `NOLOOP` client is
+    /// spared the invalidations of a write if it is the `requester`.
     #[inline]
     pub(super) fn record_by<'a>(
         &mut self,
         stamp: Stamp,
         write: WriteRef<'a>,
+        requester: Option<Session>,
         ctx: &mut Context,
         change: impl FnOnce(&mut Self, WriteRef<'a>, &mut Context),
     ) {
@@ -96,7 +97,7 @@ impl RangeReplica {
         self.note_write_time(write, ctx);
         self.applied = stamp;
         if ctx.shared.listeners.has_trackers() && self.is_head() {
-            self.hold_invalidation(write, ctx.shared.listeners.requester);
+            self.hold_invalidation(write, requester);
         }
         if alone {
             return self.finish_unreplicated();
@@ -143,6 +144,9 @@ impl RangeReplica {
             if successor.sent >= self.applied {
                 return;
             }
+            if self.owes_large_log() {
+                return self.send_large_log(ctx);
+            }
             let throttled_bytes = successor.throttled_bytes.filter(|_| !self.gate.is_closed());
             let behind = throttled_bytes.map_or(0, |_| self.backlog.bytes_after(successor.sent.sequence));
             let throttled_bytes = throttled_bytes.filter(|_| behind > ctx.shared.limits.chunk_bytes);
@@ -171,13 +175,12 @@ impl RangeReplica {
             ctx.shared.transfers.recipes_sent += run.writes.recipes() as u64;
             assert!(!run.writes.is_empty(), "{}: what was applied after {} is not kept", self.range, successor.sent);
             let previous = std::mem::replace(&mut successor.sent, run.last);
-            let to = successor.node;
             successor.throttled_bytes = throttled_bytes.map(|sent_bytes| sent_bytes + run.bytes);
             if throttled_bytes.is_some() {
                 // The joining replica is nearly caught up only once it has every write applied so far.
                 successor.gate_at = applied;
             }
-            self.send(to, ChainMessage::Forward { previous, writes: run.writes }, ctx);
+            self.send_forward(previous, run.last.sequence, run.writes, ctx);
             if throttled_bytes.is_some() {
                 self.charge_budget(run.bytes, ctx);
             }

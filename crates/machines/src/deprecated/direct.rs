@@ -130,6 +130,6 @@ impl Store {
         let (arguments, mut reply) = (brief.to_arguments(), ReplyWriter::building());
         let args = arg_list(&arguments);
         let call = DirectCall { call: Call::new(Args(&args)).expect("a data command"), way };
-        (call.execute(self, now, Client { replica_reads, ticket, place }, &mut reply), reply.take_value())
+        (call.execute(self, now, Client { replica_reads, ticket, place, id: None }, &mut reply), reply.take_value())
     }
 }

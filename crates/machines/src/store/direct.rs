@@ -15,12 +15,14 @@ use keyval_engine::resp;
 use keyval_types::{Database, Now, RangeId};
 use smallvec::SmallVec;
 
-use crate::chain::{Context, Invocation, Operation, ReplyTo, Status};
+use crate::chain::{Context, Invocation, Operation, RangeReplica, ReplyTo, Status};
 use crate::dictionary::Dictionary;
+use crate::exactly_once::WriteId;
 use crate::store::{KeyLocation, PREFETCH_GROUP, Store, replica_in};
 
 mod transactions;
 
+pub use crate::chain::replies::MAX_REPLY_LOG_BYTES;
 pub use transactions::{DirectTransaction, TransactionLookahead};
 
 /// A command with more arguments skips the fast path and is queued as a request, so that other clients are served in between.
@@ -28,7 +30,7 @@ pub const MAX_ARGUMENTS: usize = 257;
 
 /// What a command on the fast path needs to know about its client.
 #[derive(Clone, Copy, Debug)]
-pub struct Client {
+pub struct Client<'a> {
     /// Whether the client accepts a read from a replica that is not the head.
     pub replica_reads: bool,
     /// An id that the caller chooses. If the reply has to wait, it comes in an
@@ -36,6 +38,8 @@ pub struct Client {
     pub ticket: u64,
     /// The command's index among those with the same `ticket`.
     pub place: u32,
+    /// Present if the command is numbered. It must be the command's first attempt.
+    pub id: Option<&'a WriteId>,
 }
 
 /// The result of running a command on the fast path.
@@ -67,7 +71,7 @@ impl DirectCall<'_> {
 
     /// Executes the command. `now` must have been read after the command arrived.
     #[inline]
-    pub fn execute(&self, store: &mut Store, now: Now, client: Client, reply: &mut ReplyWriter<'_>) -> Execution {
+    pub fn execute(&self, store: &mut Store, now: Now, client: Client<'_>, reply: &mut ReplyWriter<'_>) -> Execution {
         self.execute_as(self.call.command.writes(), store, now, client, reply)
     }
 
@@ -76,7 +80,7 @@ impl DirectCall<'_> {
         writes: bool,
         store: &mut Store,
         now: Now,
-        client: Client,
+        client: Client<'_>,
         reply: &mut ReplyWriter<'_>,
     ) -> Execution {
         let range = self.way.range;
@@ -84,13 +88,14 @@ impl DirectCall<'_> {
         let invocation = Invocation {
             operation: Operation::Data(self.call, Some(self.way.hint)),
             writes,
-            is_direct: true,
+            request: None,
+            id: client.id,
             replica_reads: client.replica_reads,
             reply_to: ReplyTo { ticket: client.ticket, place: client.place, since: now.instant },
         };
         let mut effects = Vec::new();
         let mut ctx = Context { now, shared: &mut store.shared, effects: &mut effects, expected: 1 };
-        let status = replica.execute(&invocation, reply, &mut ctx);
+        let (status, _) = replica.execute(&invocation, reply, &mut ctx);
         assert!(effects.is_empty(), "{range}: a direct call has effects: {effects:?}");
         if matches!(status, Status::RepliedWithExpiry | Status::Waiting) {
             store.touched.push(range);
@@ -198,6 +203,19 @@ impl Store {
         self.shared.load.reply_bytes()
     }
 
+    /// Whether this store has a replica of a range, and all writes that it has applied are on all serving replicas.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_clean(&self, range: RangeId) -> bool {
+        self.replica(range).is_some_and(RangeReplica::is_clean)
+    }
+
+    /// The size of the reply logs of all ranges, in bytes.
+    #[doc(hidden)]
+    pub fn reply_log_bytes(&self) -> usize {
+        self.shared.replies.bytes()
+    }
+
     /// The longest time from executing a write to reporting its outcome.
     pub fn write_timeout(&self) -> Duration {
         self.shared.write_timeout()
@@ -206,6 +224,6 @@ impl Store {
     /// Whether fast-path commands have left work, such as writes to forward. The store must then get an input, at least
     /// [`Input::Timer`](super::Input::Timer).
     pub fn is_unsettled(&self) -> bool {
-        !self.touched.is_empty()
+        !self.touched.is_empty() || self.shared.replies.is_sweep_due()
     }
 }

@@ -5,6 +5,7 @@
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
 use crate::chain::{AccessKind, Archiving, RangeReplica};
+use crate::exactly_once::WriteId;
 use crate::store::Store;
 use keyval_engine::commands::KeyMap;
 use keyval_engine::keyspace::{Hint, KeyPrefetch};
@@ -76,7 +77,11 @@ impl Store {
         }
         let ways = &mut [KeyLocation::default(); PREFETCH_GROUP][..requests.len().min(PREFETCH_GROUP)];
         for (way, Request { range, words, write, .. }) in ways.iter_mut().zip(requests) {
-            *way = words.get(1).and_then(|key| self.locate_in(*range, key, *write)).unwrap_or_default();
+            let is_numbered = words.first().is_some_and(|name| name == WriteId::NAME);
+            *way = words
+                .get(if is_numbered { 3 } else { 1 })
+                .and_then(|key| self.locate_in(*range, key, *write))
+                .unwrap_or_default();
         }
         self.prefetch(ways);
     }

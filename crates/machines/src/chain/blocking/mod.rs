@@ -13,7 +13,7 @@ mod waiters;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::commands::blocking::{BlockingReply, BlockingRequest, Condition, Supply, WaiterId, conditions};
+use keyval_engine::commands::blocking::{BlockingReply, Condition, Supply, WaiterId, conditions};
 use keyval_engine::commands::{Args, Call, ReplyWriter, Txn, errors};
 use keyval_messages::client::{NotApplied, Outcome, Reply};
 use keyval_types::{FeatureLevel, Instant, NodeId};
@@ -26,6 +26,8 @@ pub(super) use receipts::{MAX_RECEIPT_BYTES, MAX_RECEIPTS};
 pub(super) use waiters::GRACE;
 pub(super) use waiters::Waiters;
 
+use crate::chain::execute::Handled;
+use crate::chain::request::BlockingStep;
 use crate::chain::{Context, Invocation, Operation, RangeReplica, ReplyTo, Status};
 
 /// The limit on the memory of one store's blocked clients. A client that is blocked on one short key takes about 400 bytes.
@@ -52,33 +54,47 @@ impl RangeReplica {
     /// Executes one step of a blocking command, such as trying it or waiting to be woken. `reply` is as for [`RangeReplica::execute`].
     pub(super) fn execute_blocking(
         &mut self,
-        from: NodeId,
-        (waiter, request): (WaiterId, BlockingRequest<'_>),
+        caller: Caller,
+        (step, args): (BlockingStep, Args<'_>),
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> Status {
-        let caller = (from, waiter);
-        match request {
-            BlockingRequest::Attempt(number, command) => {
-                self.attempt(invocation, (caller, number), command, reply, ctx)
+        match step {
+            BlockingStep::Attempt { number, start } => {
+                self.attempt(invocation, (caller, number), Args(&args.0[start..]), reply, ctx)
             }
-            BlockingRequest::Join(command) => self.join(invocation, caller, command, reply, ctx),
-            BlockingRequest::Await(hold) => {
+            BlockingStep::Join { start } => self.join(invocation, caller, Args(&args.0[start..]), reply, ctx),
+            BlockingStep::Await(hold) => {
                 let until = ctx.instant() + hold.min(MAX_HOLD);
                 if self.waiters.as_mut().is_some_and(|waiters| waiters.listen(caller, invocation.reply_to, until)) {
                     return Status::Waiting;
                 }
                 self.reply_with(invocation, BlockingReply::Woken.into(), reply, ctx)
             }
-            BlockingRequest::Leave => {
+            BlockingStep::Leave => {
                 self.leave(caller, ctx);
                 self.reply_with(invocation, Reply::ok(), reply, ctx)
             }
-            BlockingRequest::Recall(number) => self.execute_with(invocation, reply, ctx, |replica, reply, ctx| {
-                reply.replace(replica.recall(caller, number, ctx).into());
-            }),
+            BlockingStep::Recall(number) => {
+                self.execute_step(invocation, reply, ctx, |replica, ctx| replica.recall(caller, number, ctx).into())
+            }
         }
+    }
+
+    /// Executes a step whose handler always has a reply.
+    fn execute_step(
+        &mut self,
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+        run: impl FnOnce(&mut Self, &mut Context) -> Reply,
+    ) -> Status {
+        let (status, _) = self.execute_with(invocation, reply, ctx, |replica, reply, ctx| {
+            reply.replace(run(replica, ctx));
+            Handled::Done
+        });
+        status
     }
 
     /// Sends a reply that depends on no key, so that it waits only for valid leases and not for replication.
@@ -93,7 +109,7 @@ impl RangeReplica {
             reply.replace(value);
             return Status::Replied;
         }
-        self.execute_with(invocation, reply, ctx, |_, reply, _| reply.replace(value))
+        self.execute_step(invocation, reply, ctx, |_, _| value)
     }
 
     fn attempt(
@@ -105,14 +121,14 @@ impl RangeReplica {
         ctx: &mut Context,
     ) -> Status {
         let mut update = Update::None;
-        let status = self.execute_with(invocation, reply, ctx, |replica, reply, ctx| {
+        let status = self.execute_step(invocation, reply, ctx, |replica, ctx| {
             let result;
             (result, update) = match Call::new(command).filter(|call| call.may_block()) {
                 None => (errors::syntax(), Update::None),
                 Some(_) if replica.is_fenced(caller, number) => (BlockingReply::NotApplied.into(), Update::None),
                 Some(call) => replica.run_attempt(invocation, (caller, number), call, ctx),
             };
-            reply.replace(result);
+            result
         });
         self.update_waiters(status, caller, update, ctx)
     }
@@ -127,7 +143,7 @@ impl RangeReplica {
         ctx: &mut Context,
     ) -> Status {
         let mut update = Update::None;
-        let status = self.execute_with(invocation, reply, ctx, |replica, reply, ctx| {
+        let status = self.execute_step(invocation, reply, ctx, |replica, ctx| {
             let result;
             (result, update) = match Call::new(command).map(|call| replica.conditions(call, ctx)) {
                 None => (errors::syntax(), Update::None),
@@ -145,7 +161,7 @@ impl RangeReplica {
                     refused => refused,
                 },
             };
-            reply.replace(result);
+            result
         });
         self.update_waiters(status, caller, update, ctx)
     }

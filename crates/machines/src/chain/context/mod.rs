@@ -16,6 +16,7 @@ use super::garbage::Garbage;
 use super::lease::HeldLeases;
 use super::memory::Memory;
 use super::replica_reads::ReplicaReads;
+use super::replies::SharedReplies;
 use super::script::ScriptState;
 use super::transfer::{Budget, Window};
 use super::watch::Watches;
@@ -86,8 +87,6 @@ pub struct StoreContext {
     pub load: Load,
     /// The store's memory use, and which other nodes are full.
     pub memory: Memory,
-    /// Whether the running command's client has `CLIENT NO-TOUCH` on, so that its reads leave the LRU and LFU data alone.
-    pub is_no_touch: bool,
     /// Replaces [`Limits::backlog_bytes`] for a range that holds a whole (pinned) database.
     pub pinned_backlog_bytes: usize,
     /// Counters of the keys and writes sent to other replicas.
@@ -108,8 +107,8 @@ pub struct StoreContext {
     pub(crate) transactions: TransactionCounters,
     /// When keys last changed, for reads across ranges.
     pub(crate) key_times: KeyTimes,
-    /// Set by the handler of a cross-range transaction's request if the request must wait, for example for a lock.
-    pub is_declined: bool,
+    /// The senders of numbered commands, and the size of the reply logs.
+    pub(crate) replies: SharedReplies,
     /// The pub/sub subscribers and tracking clients that must be told of writes.
     pub(crate) listeners: Listeners,
     /// The state of running scripts.
@@ -138,7 +137,6 @@ impl StoreContext {
             expiry: ExpiryScheduler::default(),
             load: Load::default(),
             memory: Memory::of_worker(config.worker, config.workers),
-            is_no_touch: false,
             pinned_backlog_bytes: limits.backlog_bytes,
             transfers: TransferCounters::default(),
             sent: Pool::new(SEND_BUFFER_BYTES),
@@ -149,7 +147,7 @@ impl StoreContext {
             waiter_bytes: 0,
             transactions: TransactionCounters::default(),
             key_times: KeyTimes::default(),
-            is_declined: false,
+            replies: SharedReplies::default(),
             listeners: Listeners::default(),
             scripts: ScriptState::default(),
             archive: ArchiveQueue::default(),
@@ -159,6 +157,7 @@ impl StoreContext {
 
     /// Takes over the settings of a new dictionary, before the ranges adopt their chains.
     pub fn adopt(&mut self, now: Instant, dictionary: &Arc<Dictionary>) {
+        self.replies.adopt(self.mesh.dictionary().map(Arc::as_ref), dictionary);
         self.mesh = MeshView::new(dictionary);
         self.databases = DatabaseLayout::new(dictionary);
         self.replica_reads.adopt(now, &dictionary.settings);

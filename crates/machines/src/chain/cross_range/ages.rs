@@ -14,6 +14,7 @@ use keyval_messages::writes::WriteRef;
 use keyval_types::{Instant, RangeId};
 use twox_hash::XxHash3_64;
 
+use crate::chain::execute::Handled;
 use crate::chain::{Context, Invocation, Operation, RangeReplica, Status};
 
 const REQUEST_NAME: &[u8] = b"AGED";
@@ -119,16 +120,17 @@ impl RangeReplica {
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
-    ) -> Status {
+    ) -> (Status, Handled) {
         let invocation = Invocation { operation: Operation::Data(call, None), replica_reads: false, ..*invocation };
         self.execute_with(&invocation, reply, ctx, |replica, reply, ctx| {
             let tally = ctx.shared.change_log().tally.mark();
-            replica.run(&invocation, reply, ctx);
+            let handled = replica.run(&invocation, reply, ctx);
             if !is_first {
                 ctx.shared.change_log().tally.roll_back_to(tally);
             }
             let (age, value) = (replica.age(call, ctx), reply.take_value().expect("every handler replies"));
             reply.replace(Reply::Array(vec![Reply::Integer(age.as_nanos().try_into().unwrap_or(i64::MAX)), value]));
+            handled
         })
     }
 

@@ -14,11 +14,11 @@ use keyval_engine::commands::cross_range::{
     self, Environment, MAX_KEYS, ParticipantReply, ParticipantRequest, Plan, Step, StepResult, locks_of, steps_to_run,
 };
 use keyval_engine::commands::transaction::WatchToken;
-use keyval_engine::commands::{Args, ReplyWriter, errors};
+use keyval_engine::commands::{ReplyWriter, errors};
 use keyval_engine::keyspace::Ledger;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::client::{Reply, Request};
-use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockToken, REQUEST_NAME};
+use keyval_messages::client::Reply;
+use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockToken};
 use keyval_types::{Now, RangeId};
 use keyval_wire::codec;
 
@@ -29,44 +29,37 @@ pub(crate) use locks::TransactionCounters;
 use locks::{Access, Claim, LockHolder, Rank, lock_names};
 pub(crate) use overdue::DECISION_LIFETIME;
 
+use crate::chain::execute::Handled;
 use crate::chain::{Context, Invocation, Operation, RangeReplica, Status};
-
-/// Whether a request comes from the coordinator of a cross-range transaction.
-#[inline]
-pub(super) fn is_participant_request(request: &Request) -> bool {
-    request.words.first().is_some_and(|name| name == REQUEST_NAME)
-}
 
 impl RangeReplica {
     /// Executes a request of a cross-range transaction's coordinator. `reply` is as for [`RangeReplica::execute`].
     pub(super) fn execute_participant(
         &mut self,
-        args: Args<'_>,
+        request: Option<&ParticipantRequest>,
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> Status {
-        let request = args.get(1).and_then(|payload| codec::decode::<ParticipantRequest>(payload).ok());
         let is_deciding =
             matches!(request, Some(ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. }));
         let stages =
-            matches!(&request, Some(ParticipantRequest::Run { steps, .. }) if steps.iter().any(Step::is_replicated));
+            matches!(request, Some(ParticipantRequest::Run { steps, .. }) if steps.iter().any(Step::is_replicated));
         // While writes are paused, `Prepare`, `Commit` and staging are refused at once. Transactions that are already decided may
         // finish (guard T13).
         let is_paused = (is_deciding || stages) && ctx.shared.mesh.paused().is_some();
         let invocation =
             Invocation { operation: Operation::Participant, writes: is_deciding && !is_paused, ..*invocation };
         let mut answer = None;
-        let status = self.execute_with(&invocation, reply, ctx, |replica, reply, ctx| {
-            answer = match &request {
+        let (status, _) = self.execute_with(&invocation, reply, ctx, |replica, reply, ctx| {
+            answer = match request {
                 None => Some(ParticipantReply::Refused(errors::syntax())),
                 Some(_) if is_paused => Some(ParticipantReply::Paused),
                 Some(request) => replica.participate(request, &invocation, ctx),
             };
-            match &answer {
-                Some(answer) => reply.replace(Reply::bulk(codec::encode(answer))),
-                None => ctx.shared.is_declined = true,
-            }
+            let Some(answer) = &answer else { return Handled::MustWait };
+            reply.replace(Reply::bulk(codec::encode(answer)));
+            Handled::Done
         });
         let released = match (request, answer) {
             // The commands have run but their results cannot be sent, so the locks and uncommitted changes are dropped.
@@ -81,7 +74,7 @@ impl RangeReplica {
             ) if status != Status::Blocked => Some(id),
             _ => None,
         };
-        released.into_iter().for_each(|id| self.locks.release(id));
+        released.into_iter().for_each(|id| self.locks.release(*id));
         status
     }
 

@@ -15,7 +15,7 @@ pub(super) fn call_directly(mesh: &mut TestMesh, command: &str, ticket: u64) -> 
     let store = &mut mesh.nodes.get_mut(&A).expect("a node").store;
     let call = Call::new(Args(&args)).expect("a data command");
     let way = store.locate(call.routing_key().expect("one slot"), true).expect("its range is held");
-    let (client, mut reply) = (Client { replica_reads: false, ticket, place: 0 }, ReplyWriter::building());
+    let (client, mut reply) = (Client { replica_reads: false, ticket, place: 0, id: None }, ReplyWriter::building());
     (DirectCall { call, way }.execute(store, now, client, &mut reply), reply.take_value())
 }
 
@@ -179,7 +179,8 @@ fn a_command_above_the_committed_feature_level_is_refused_without_effect() {
         (Call::new(Args(&args)).expect("a data command"), store.locate(args[1], true).expect("it is held"));
     let mut incr_of_level = |level| {
         let command = Box::leak(Box::new(DataCommand { work: incr.command.work.with_level(level), ..*incr.command }));
-        let (client, mut reply) = (Client { replica_reads: false, ticket: 0, place: 0 }, ReplyWriter::building());
+        let (client, mut reply) =
+            (Client { replica_reads: false, ticket: 0, place: 0, id: None }, ReplyWriter::building());
         DirectCall { call: Call { command, ..incr }, way }.execute(store, now, client, &mut reply);
         reply.take_value()
     };

@@ -14,6 +14,7 @@ mod locks;
 mod membership;
 mod memory;
 mod random;
+mod replies;
 mod scripts;
 mod transactions;
 mod transfer;

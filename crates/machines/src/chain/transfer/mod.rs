@@ -196,9 +196,9 @@ impl RangeReplica {
         successor.throttled_bytes = None;
         successor.sent = sent;
         successor.gate_at = gate_at;
+        successor.is_log_in_flight = false;
         if sent == self.applied {
-            let to = successor.node;
-            self.send(to, ChainMessage::Forward { previous: sent, writes: Writes::default() }, ctx);
+            self.send_empty_forward(sent, ctx);
         }
     }
 

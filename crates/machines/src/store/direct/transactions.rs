@@ -55,7 +55,7 @@ impl<'a> DirectTransaction<'a> {
     }
 
     /// Executes the transaction like [`DirectCall::execute`], and writes the reply to its `EXEC`.
-    pub fn execute(&self, store: &mut Store, now: Now, client: Client, reply: &mut ReplyWriter<'_>) -> Execution {
+    pub fn execute(&self, store: &mut Store, now: Now, client: Client<'_>, reply: &mut ReplyWriter<'_>) -> Execution {
         self.exec.execute_as(self.writes, store, now, client, reply)
     }
 }

@@ -10,6 +10,7 @@ use keyval_types::NodeId;
 use keyval_wire::codec;
 
 use super::{MAX_RECEIPT_BYTES, MAX_RECEIPTS, Receipt};
+use crate::chain::execute::Handled;
 use crate::chain::{Context, Invocation, RangeReplica, Status};
 
 const SUFFIX: &[u8] = b"t";
@@ -26,19 +27,21 @@ impl RangeReplica {
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
-    ) -> Status {
+    ) -> (Status, Handled) {
         let name = [[from.0, id.incarnation.0, id.client].map(u64::to_be_bytes).as_flattened(), SUFFIX].concat();
         self.execute_with(invocation, reply, ctx, |replica, reply, ctx| {
             if let Some(earlier) = replica.earlier_reply(&name, id) {
-                return reply.replace(earlier);
+                reply.replace(earlier);
+                return Handled::Done;
             }
-            replica.run(invocation, reply, ctx);
+            let handled = replica.run(invocation, reply, ctx);
             // If a script of the transaction must run again, everything is rolled back, so there is no reply to store.
-            if ctx.shared.scripts.retry.is_none() {
+            if handled.has_reply() {
                 let result = reply.take_value().expect("a queued command's reply is built as a value");
                 replica.keep_reply(&name, id, &result, ctx);
                 reply.replace(result);
             }
+            handled
         })
     }
 

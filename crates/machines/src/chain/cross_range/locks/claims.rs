@@ -3,15 +3,13 @@
 use std::cmp::Reverse;
 
 use bytes::Bytes;
-use keyval_engine::commands::blocking::BlockingRequest;
-use keyval_engine::commands::transaction::WatchRequest;
 use keyval_engine::commands::{Args, Call, arg_list};
-use keyval_messages::client::Request;
 use keyval_messages::cross_range::{AttemptId, LockSet};
 use keyval_types::NodeId;
 
 use super::TransactionCounters;
-use crate::chain::Context;
+use crate::chain::request::{BlockingStep, RequestKind};
+use crate::chain::{Context, PendingRequest};
 
 /// The locks, intents and reservations that a request can wait for. If they block a request, they also block every younger one with
 /// the same kind of [`Access`].
@@ -81,19 +79,18 @@ impl Claim {
     }
 
     /// The keys that a request other than a plain data command needs. None if it does not depend on any key's value.
-    pub(super) fn of_request(request: &Request, ctx: &Context) -> Option<Self> {
-        let args = arg_list(&request.words);
-        let args = Args(&args);
-        match (BlockingRequest::parse(args), WatchRequest::parse(args)) {
-            (Some((_, BlockingRequest::Attempt(_, command) | BlockingRequest::Join(command))), _) => {
-                Call::new(command).map(|call| Self::of_call(call, request.write))
+    pub(super) fn of_request(PendingRequest { request, kind, .. }: &PendingRequest, ctx: &Context) -> Option<Self> {
+        match kind {
+            RequestKind::Blocking(_, BlockingStep::Attempt { start, .. } | BlockingStep::Join { start }) => {
+                let command = arg_list(&request.words[*start..]);
+                Call::new(Args(&command)).map(|call| Self::of_call(call, request.write))
             }
-            (_, Some(WatchRequest::Watch(keys))) => {
-                Some(Self { keys: key_set(keys.iter().copied()), access: Access::Read })
+            RequestKind::Watch => {
+                Some(Self { keys: key_set(request.words[1..].iter().map(|key| &key[..])), access: Access::Read })
             }
             // A backup takes `MESH STAMPS` of a paused mesh as its snapshot point. That must not split a transaction, so the
             // request waits for all prepared ones (guard T13).
-            _ if ctx.shared.mesh.paused().is_some() && args.is(0, "mesh") && args.is(1, "stamps") => {
+            RequestKind::Stamps if ctx.shared.mesh.paused().is_some() => {
                 Some(Self { keys: LockSet::All, access: Access::Read })
             }
             _ => None,

@@ -282,7 +282,7 @@ impl RangeReplica {
         }
         let claim = match invocation.operation {
             Operation::Data(call, _) => Some(Claim::of_call(call, invocation.writes)),
-            Operation::Other(request) => Claim::of_request(request, ctx),
+            Operation::Other(pending) => Claim::of_request(pending, ctx),
             Operation::Participant => None,
         };
         claim.is_none_or(|claim| self.admits(claim, invocation, ctx))
@@ -311,11 +311,11 @@ impl RangeReplica {
 
     fn admits(&mut self, claim: Claim, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
         let is_free = self.locks.is_free(&claim, &self.keyspace);
-        if is_free || invocation.is_direct || !self.is_head() {
+        if is_free || invocation.is_direct() || !self.is_head() {
             ctx.shared.transactions.lock_operations += 1;
             return is_free;
         }
-        let (session, table) = (ctx.shared.listeners.requester, self.locks.table());
+        let (session, table) = (invocation.requester(), self.locks.table());
         let rank = table.retrying.or_else(|| table.kept_ranks.get(session?));
         let rank = rank.unwrap_or_else(|| Rank::of_command(&mut ctx.shared.transactions));
         let is_admitted = self.locks.acquire(claim, rank, &self.keyspace, ctx.instant()).is_some();

@@ -192,7 +192,16 @@ impl RangeReplica {
 
     /// Runs a waiting request again, with its original age. Returns its session's requests if something other than a lock blocks it.
     fn retry_waiter(&mut self, number: WaiterNumber, ctx: &mut Context) -> Numbered {
+        let id = self.locks.table().waiters.get(number).id;
+        let is_stale = self.predates_tenure(id.as_ref());
         let table = self.locks.table();
+        if is_stale {
+            // The session's later requests go back too, because they must not overtake this one.
+            let session = table.waiters.get(number).session();
+            let requests = in_order(table.take_session(session, ctx)).chain(self.queue.take_session(session, ctx));
+            requests.for_each(|pending| pending.refuse_not_head(self.epoch, ctx));
+            return Vec::new();
+        }
         table.retrying = table.lines.remove(number);
         let pending = table.waiters.take(number, ctx);
         let session = pending.session();

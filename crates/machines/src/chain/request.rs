@@ -1,0 +1,194 @@
+//! Decodes a request on its arrival, and hands it to the handler for its kind. A request that waits is tried many times, but decoded once.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::blocking::{BlockingRequest, WaiterId};
+use keyval_engine::commands::cross_range::ParticipantRequest;
+use keyval_engine::commands::transaction::exec_call;
+use keyval_engine::commands::transaction_id::TransactionId;
+use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter, arg_list, errors};
+use keyval_messages::client::Reply;
+use keyval_messages::cross_range::REQUEST_NAME;
+use keyval_wire::codec;
+
+use crate::chain::cross_range::aged_read;
+use crate::chain::execute::{Handled, take_reply};
+use crate::chain::key_count::KEY_COUNT;
+use crate::chain::script::{KILL, nothing_to_kill};
+use crate::chain::{Context, Invocation, Operation, PendingRequest, RangeReplica, ReplyTo, Status};
+
+/// What a request asks of a range. Where a request contains a command, `start` is the index of that command's name among the arguments.
+#[derive(Clone, Debug)]
+pub(crate) enum RequestKind {
+    Data(&'static DataCommand),
+    /// A transaction within the range.
+    Exec(&'static DataCommand),
+    /// A transaction that leaves a receipt (`ONCE`).
+    Once(&'static DataCommand, TransactionId),
+    Blocking(WaiterId, BlockingStep),
+    /// A request from the coordinator of a cross-range transaction (`TXN`). None if it is malformed.
+    Participant(Option<Box<ParticipantRequest>>),
+    /// A read that also reports the age of its keys (`AGED`).
+    Aged {
+        command: &'static DataCommand,
+        start: usize,
+        is_first: bool,
+    },
+    /// `SCRIPT KILL`.
+    Kill,
+    Watch,
+    Unwatch,
+    /// `MESH STAMPS`.
+    Stamps,
+    /// `MESH FOLLOW`.
+    Follow,
+    KeyCount,
+    Unknown,
+}
+
+/// A [`BlockingRequest`] that does not borrow the arguments.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BlockingStep {
+    Attempt { number: u64, start: usize },
+    Join { start: usize },
+    Await(Duration),
+    Leave,
+    Recall(u64),
+}
+
+impl RequestKind {
+    #[inline]
+    pub fn decode(arguments: &[Bytes]) -> Self {
+        let args = arg_list(arguments);
+        Call::new(Args(&args)).map_or_else(|| Self::decode_internal(Args(&args)), |call| Self::Data(call.command))
+    }
+
+    fn decode_internal(args: Args<'_>) -> Self {
+        let start_of = |command: Args<'_>| args.0.len() - command.0.len();
+        if let Some(Call { command, .. }) = exec_call(args) {
+            return TransactionId::of(args).map_or(Self::Exec(command), |id| Self::Once(command, id));
+        }
+        if let Some((waiter, request)) = BlockingRequest::parse(args) {
+            let step = match request {
+                BlockingRequest::Attempt(number, command) => BlockingStep::Attempt { number, start: start_of(command) },
+                BlockingRequest::Join(command) => BlockingStep::Join { start: start_of(command) },
+                BlockingRequest::Await(hold) => BlockingStep::Await(hold),
+                BlockingRequest::Leave => BlockingStep::Leave,
+                BlockingRequest::Recall(number) => BlockingStep::Recall(number),
+            };
+            return Self::Blocking(waiter, step);
+        }
+        if let Some((read, is_first)) = aged_read(args) {
+            return Self::Aged { command: read.command, start: start_of(read.args), is_first };
+        }
+        match args.0 {
+            [REQUEST_NAME, rest @ ..] => {
+                Self::Participant(rest.first().and_then(|payload| codec::decode(payload).ok()).map(Box::new))
+            }
+            [b"WATCH", ..] => Self::Watch,
+            [b"UNWATCH", ..] => Self::Unwatch,
+            [KEY_COUNT] => Self::KeyCount,
+            all if *all == KILL => Self::Kill,
+            [_, _, ..] if args.is(0, "mesh") && args.is(1, "stamps") => Self::Stamps,
+            [_, _, _, ..] if args.is(0, "mesh") && args.is(1, "follow") => Self::Follow,
+            _ => Self::Unknown,
+        }
+    }
+
+    /// Whether the reply log serves such a request. The others have receipts or commit records, or read again on purpose.
+    pub fn may_be_numbered(&self) -> bool {
+        !matches!(self, Self::Blocking(..) | Self::Participant(_) | Self::Aged { .. })
+    }
+
+    /// Whether the request watches keys or releases them, once it has run.
+    pub fn changes_watches(&self) -> bool {
+        matches!(self, Self::Exec(_) | Self::Once(..) | Self::Watch | Self::Unwatch)
+    }
+}
+
+impl RangeReplica {
+    /// Executes a queued request, and answers it now or later. Returns the request if it is blocked.
+    pub fn execute_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
+        let blocked = if self.locks.is_behind_waiter(&pending) { Err(pending) } else { self.try_request(pending, ctx) };
+        match blocked {
+            Err(pending) if self.locks.has_blocked_request() || self.locks.is_behind_waiter(&pending) => {
+                self.locks.wait(pending, ctx);
+                Ok(())
+            }
+            other => other,
+        }
+    }
+
+    /// Like [`RangeReplica::execute_request`], but also returns a request that has met a lock.
+    pub(super) fn try_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
+        let mut reply = ReplyWriter::building();
+        match self.dispatch(&pending, &mut reply, ctx) {
+            (Status::Replied | Status::RepliedWithExpiry, _) => pending.answer(take_reply(&mut reply), ctx),
+            (Status::Waiting, _) => {}
+            (Status::Blocked, Handled::NeedsThread) => self.lend(pending, ctx),
+            (Status::Blocked, _) => return Err(pending),
+        }
+        Ok(())
+    }
+
+    /// Executes a request with the handler for its kind.
+    fn dispatch(
+        &mut self,
+        pending: &PendingRequest,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> (Status, Handled) {
+        let args = arg_list(&pending.request.words);
+        let args = Args(&args);
+        let operation = match pending.kind {
+            RequestKind::Data(command) | RequestKind::Exec(command) | RequestKind::Once(command, _) => {
+                Operation::Data(Call { command, args }, None)
+            }
+            _ => Operation::Other(pending),
+        };
+        let invocation = Invocation {
+            operation,
+            writes: pending.request.write,
+            request: Some(pending),
+            id: pending.id.as_ref(),
+            // The router sends a read to a replica other than the head only if the client accepts that.
+            replica_reads: true,
+            reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
+        };
+        let (status, handled) = match pending.kind {
+            RequestKind::Blocking(waiter, step) => {
+                (self.execute_blocking((pending.from, waiter), (step, args), &invocation, reply, ctx), Handled::Done)
+            }
+            RequestKind::Participant(ref request) => {
+                (self.execute_participant(request.as_deref(), &invocation, reply, ctx), Handled::Done)
+            }
+            RequestKind::Once(_, id) => self.execute_once((pending.from, id), &invocation, reply, ctx),
+            RequestKind::Aged { command, start, is_first } => {
+                let read = Call { command, args: Args(&args.0[start..]) };
+                self.execute_aged((read, is_first), &invocation, reply, ctx)
+            }
+            _ => self.execute(&invocation, reply, ctx),
+        };
+        // If a script reached outside this range, a coordinator reruns the transaction and checks its watched keys.
+        if pending.kind.changes_watches() && handled == Handled::Done && status != Status::Blocked {
+            self.update_watches(args, ctx);
+        }
+        (status, handled)
+    }
+
+    /// The reply to a request that is no data command and has no handler of its own.
+    #[inline(never)]
+    pub(super) fn other_reply(&mut self, pending: &PendingRequest, ctx: &mut Context) -> Reply {
+        let words = &pending.request.words;
+        let reply = match pending.kind {
+            RequestKind::Stamps => Some(self.stamps_reply(ctx)),
+            RequestKind::Follow => Some(self.follow_reply(words, ctx)),
+            RequestKind::Watch | RequestKind::Unwatch => self.watch_reply(Args(&arg_list(words)), ctx),
+            RequestKind::Kill => Some(nothing_to_kill()),
+            RequestKind::KeyCount => Some(self.key_count_reply()),
+            _ => None,
+        };
+        reply.unwrap_or_else(|| errors::unknown_command(words))
+    }
+}

@@ -1,0 +1,222 @@
+//! The encoding of a range's reply log, in memory and on its way down a chain (guard G28 in docs/protocol.md).
+//!
+//! ```text
+//! entry = sequence node incarnation source number distance kind [payload]
+//! ```
+//!
+//! The node is eight big-endian bytes, the kind is one byte, and the other fields are LEB128 numbers. The distance is the number minus the
+//! sender's low-water mark. An integer's payload is its zigzag form. That of a bulk string or of CBOR is a length and the bytes.
+//! Sequences never decrease. Eviction floors have the sequence zero, so they come first.
+
+use bytes::BufMut;
+use keyval_types::{Incarnation, NodeId, Sequence};
+
+use crate::changes::{Reader, put_number};
+
+const OK: u8 = 0;
+const NULL: u8 = 1;
+const INTEGER: u8 = 2;
+const BULK: u8 = 3;
+const CBOR: u8 = 4;
+const TOO_LARGE: u8 = 5;
+const FLOOR: u8 = 6;
+
+/// The most bytes of an entry, without those of a bulk string or of CBOR.
+const MAX_HEADER_BYTES: usize = 8 + 1 + 5 + 5 * 10;
+
+/// The reply to a numbered command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplyEntry<'a> {
+    /// The write with which the entry travels: the command's own, or else the range's next.
+    pub sequence: Sequence,
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+    pub source: u32,
+    pub number: u64,
+    /// The sender's low-water mark. At most `number`.
+    pub low_water: u64,
+    pub reply: StoredReply<'a>,
+}
+
+/// What an entry holds. The frequent replies have compact forms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoredReply<'a> {
+    Ok,
+    Null,
+    Integer(i64),
+    Bulk(&'a [u8]),
+    /// Any other reply.
+    Cbor(&'a [u8]),
+    /// The command has run, but its reply was not kept.
+    TooLarge,
+    /// No reply, but an eviction floor: entries of the sender up to this number may be missing.
+    Floor,
+}
+
+impl<'a> ReplyEntry<'a> {
+    /// How many bytes [`ReplyEntry::put`] appends at most.
+    #[inline]
+    pub fn max_encoded_len(&self) -> usize {
+        match self.reply {
+            StoredReply::Bulk(bytes) | StoredReply::Cbor(bytes) => MAX_HEADER_BYTES + bytes.len(),
+            _ => MAX_HEADER_BYTES,
+        }
+    }
+
+    /// Appends the entry's encoding.
+    #[inline]
+    pub fn put(&self, text: &mut impl BufMut) {
+        put_number(text, self.sequence.0);
+        text.put_u64(self.node.0);
+        for number in [self.incarnation.0, self.source.into(), self.number, self.number - self.low_water] {
+            put_number(text, number);
+        }
+        match self.reply {
+            StoredReply::Ok => text.put_u8(OK),
+            StoredReply::Null => text.put_u8(NULL),
+            StoredReply::Integer(integer) => {
+                text.put_u8(INTEGER);
+                put_number(text, ((integer << 1) ^ (integer >> 63)).cast_unsigned());
+            }
+            StoredReply::Bulk(bytes) => put_payload(text, BULK, bytes),
+            StoredReply::Cbor(bytes) => put_payload(text, CBOR, bytes),
+            StoredReply::TooLarge => text.put_u8(TOO_LARGE),
+            StoredReply::Floor => text.put_u8(FLOOR),
+        }
+    }
+
+    /// Decodes the entry at the start of `text`, and returns it with its length. None if there is no valid one.
+    #[inline]
+    pub fn read(text: &'a [u8]) -> Option<(Self, usize)> {
+        let mut rest = text;
+        let sequence = Sequence(take_number(&mut rest)?);
+        let node = NodeId(u64::from_be_bytes(*take(&mut rest, 8)?.first_chunk()?));
+        let incarnation = Incarnation(take_number(&mut rest)?);
+        let source = u32::try_from(take_number(&mut rest)?).ok()?;
+        let number = take_number(&mut rest)?;
+        let low_water = number.checked_sub(take_number(&mut rest)?)?;
+        let reply = match take(&mut rest, 1)?[0] {
+            OK => StoredReply::Ok,
+            NULL => StoredReply::Null,
+            INTEGER => {
+                let zigzag = take_number(&mut rest)?;
+                StoredReply::Integer((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
+            }
+            BULK => StoredReply::Bulk(take_payload(&mut rest)?),
+            CBOR => StoredReply::Cbor(take_payload(&mut rest)?),
+            TOO_LARGE => StoredReply::TooLarge,
+            FLOOR => StoredReply::Floor,
+            _ => return None,
+        };
+        Some((Self { sequence, node, incarnation, source, number, low_water, reply }, text.len() - rest.len()))
+    }
+}
+
+/// The entries of `text`, each with its length, up to the first invalid one.
+#[inline]
+pub fn entries(mut text: &[u8]) -> impl Iterator<Item = (ReplyEntry<'_>, usize)> {
+    std::iter::from_fn(move || {
+        let (entry, length) = ReplyEntry::read(text)?;
+        text = &text[length..];
+        Some((entry, length))
+    })
+}
+
+/// Whether `text` holds nothing but valid entries, in order.
+pub(crate) fn is_valid(text: &[u8]) -> bool {
+    let (mut last, mut read) = (Sequence(0), 0);
+    for (entry, length) in entries(text) {
+        if entry.sequence < last || (entry.sequence == Sequence(0)) != matches!(entry.reply, StoredReply::Floor) {
+            return false;
+        }
+        (last, read) = (entry.sequence, read + length);
+    }
+    read == text.len()
+}
+
+fn put_payload(text: &mut impl BufMut, kind: u8, bytes: &[u8]) {
+    text.put_u8(kind);
+    put_number(text, bytes.len() as u64);
+    text.put_slice(bytes);
+}
+
+#[inline]
+fn take<'a>(rest: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
+    let text: &'a [u8] = rest;
+    let (front, back) = text.split_at_checked(length)?;
+    *rest = back;
+    Some(front)
+}
+
+#[inline]
+fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    let text = *rest;
+    let mut reader = Reader::new(text);
+    let number = reader.number()?;
+    *rest = &text[reader.offset()..];
+    Some(number)
+}
+
+fn take_payload<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(take_number(rest)?).ok()?;
+    take(rest, length)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    fn any_number() -> impl Strategy<Value = u64> {
+        (any::<u64>(), 0..64_u32).prop_map(|(number, shift)| number >> shift)
+    }
+
+    fn encoded(sequence: u64, reply: StoredReply<'_>) -> Vec<u8> {
+        let (sequence, node, incarnation) = (Sequence(sequence), NodeId(1), Incarnation(1));
+        let mut text = Vec::new();
+        ReplyEntry { sequence, node, incarnation, source: 0, number: 1, low_water: 0, reply }.put(&mut text);
+        text
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn an_entry_round_trips_and_no_prefix_of_it_is_one(
+            numbers in vec(any_number(), 5),
+            source in any::<u32>(),
+            integer in any::<i64>(),
+            bytes in vec(any::<u8>(), 0..200),
+            kind in 0..7_usize,
+        ) {
+            use StoredReply::{Bulk, Cbor, Floor, Integer, Null, TooLarge};
+            let reply = [StoredReply::Ok, Null, Integer(integer), Bulk(&bytes), Cbor(&bytes), TooLarge, Floor][kind];
+            let (sequence, node, incarnation) = (Sequence(numbers[0]), NodeId(numbers[1]), Incarnation(numbers[2]));
+            let (number, low_water) = (numbers[3].max(numbers[4]), numbers[3].min(numbers[4]));
+            let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply };
+            let mut text = Vec::new();
+            entry.put(&mut text);
+            prop_assert!(text.len() <= entry.max_encoded_len());
+            prop_assert_eq!(ReplyEntry::read(&text), Some((entry, text.len())));
+            prop_assert!((0..text.len()).all(|cut| ReplyEntry::read(&text[..cut]).is_none()));
+        }
+
+        #[test]
+        fn arbitrary_bytes_decode_to_entries_or_are_refused(text in vec(prop_oneof![0..8_u8, any::<u8>()], 0..60)) {
+            let read: usize = entries(&text).map(|(_, length)| length).sum();
+            prop_assert!(read == text.len() || !is_valid(&text));
+        }
+    }
+
+    #[test]
+    fn entries_must_be_in_order_with_the_floors_first() {
+        let (floor, first) = (encoded(0, StoredReply::Floor), encoded(1, StoredReply::Ok));
+        let second = encoded(2, StoredReply::Null);
+        assert!(is_valid(&[&floor[..], &first[..], &first[..], &second[..]].concat()));
+        assert!(!is_valid(&[&second[..], &first[..]].concat()) && !is_valid(&[&first[..], &floor[..]].concat()));
+        assert!(!is_valid(&encoded(0, StoredReply::Ok)) && !is_valid(&encoded(1, StoredReply::Floor)));
+    }
+}
