@@ -34,14 +34,16 @@ pub mod store;
 /// The fast path, on which a client session executes commands directly on its worker's store, bypassing the router.
 pub mod direct {
     pub use crate::store::direct::{
-        Client, DirectCall, DirectTransaction, Execution, Lookahead, MAX_ARGUMENTS, TransactionLookahead,
+        Client, DirectCall, DirectTransaction, Execution, Lookahead, MAX_ARGUMENTS, MAX_REPLY_LOG_BYTES,
+        TransactionLookahead,
     };
 }
 
-/// The router's timeout and errors, which also apply to commands that are forwarded in batches.
+/// The router's rule for lost replies, its timeout and its errors, which also apply to commands that are forwarded in batches.
 pub mod forwarding {
     pub use crate::router::deadlines::GRACE;
-    pub use crate::router::refusals::{head_lost, link_broke, overtaken, unanswered};
+    pub use crate::router::refusals::{head_lost, link_broke, overtaken, unanswered, unconfirmed};
+    pub use crate::router::resending::is_head_lost;
 }
 
 /// A state machine without I/O, clock or threads: it turns each input into effects, which its actor performs.

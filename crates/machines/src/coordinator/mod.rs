@@ -40,6 +40,7 @@ use self::snapshots::Snapshots;
 use self::transaction::{Member, Transaction};
 use self::waits::{Action, Waits};
 use crate::Machine;
+use crate::exactly_once::WriteId;
 use crate::router::{self, Effect, Input, Router};
 
 /// How many transactions without scripts run at a time. Each has a coroutine stack. Further ones are queued.
@@ -103,9 +104,10 @@ impl Machine for Coordinator {
         match input {
             Input::Submit { ticket, session, requests, passes_on, reads_here }
                 if requests.iter().any(|it| {
+                    let command = WriteId::split(&it.words).map_or(&it.words[..], |(_, command)| command);
                     it.range.spanned_database().is_some()
-                        || may_be_oversized(&it.words)
-                        || passes_on && may_escape(&it.words)
+                        || may_be_oversized(command)
+                        || passes_on && may_escape(command)
                 }) =>
             {
                 self.on_pipeline(Pipeline::new((ticket, session), requests, (passes_on, reads_here)));
@@ -131,7 +133,7 @@ impl Coordinator {
     /// A coordinator and its router, which know no dictionary yet.
     pub fn new(config: Config) -> Self {
         Self {
-            router: Router::new(config.router),
+            router: Router::of_worker(config.router, config.worker),
             links: Links::new(config),
             pipelines: BTreeMap::new(),
             transactions: BTreeMap::new(),

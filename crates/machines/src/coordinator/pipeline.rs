@@ -4,6 +4,8 @@
 //! between two transactions go to the router together, as a *segment*. A script may turn out to be a transaction, so it ends its
 //! segment unless it is known to stay within its range. So does a command that its head may find too large to copy in one step.
 //! Consecutive transactions run as one group, and consecutive reads as one snapshot.
+//!
+//! Once a write has failed for lack of a head, the commands that are queued behind it are refused (guard G31 in docs/protocol.md).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +13,7 @@ use keyval_engine::commands::blocking::BlockingRequest;
 use keyval_engine::commands::cross_range::{
     Footprint, is_escape, is_oversized_reply, may_be_oversized, may_escape, widen,
 };
-use keyval_engine::commands::{Args, arg_list};
+use keyval_engine::commands::{Args, arg_list, errors};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::cross_range::Report;
 use keyval_types::{FeatureLevel, RangeId};
@@ -20,7 +22,8 @@ use super::Coordinator;
 use super::lines::MAX_GROUP_MEMBERS;
 use super::links::Purpose;
 use super::snapshots::{History, is_snapshot};
-use crate::router::Effect;
+use crate::exactly_once::{Attempt, WriteId};
+use crate::router::{Effect, refusals};
 
 /// Where a reply belongs: the number of a pipeline, and the position of the command in it.
 pub(super) type Origin = (u64, u32);
@@ -34,6 +37,12 @@ pub(super) struct Pipeline {
     routing: (bool, bool),
     /// The commands that have not started yet, each with its position.
     queued: VecDeque<(u32, Request)>,
+    /// The ids that queued commands arrived with, by position. A command that reruns as a transaction has none.
+    ids: BTreeMap<u32, WriteId>,
+    /// Whether the command at each position is a write.
+    writes: Vec<bool>,
+    /// The position of the first write that has failed for lack of a head.
+    failed: Option<u32>,
     /// How many commands have started and are not answered yet.
     running: usize,
     /// The running commands that may have to run again as transactions, by position.
@@ -46,13 +55,35 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     pub fn new((ticket, session): (u64, u64), requests: Vec<Request>, routing: (bool, bool)) -> Self {
-        let queued = (0..).zip(requests.into_iter().map(|request| Request { session, ..request })).collect();
+        let writes = requests.iter().map(|request| request.write).collect();
+        let mut queued: VecDeque<(u32, Request)> =
+            (0..).zip(requests.into_iter().map(|request| Request { session, ..request })).collect();
+        let ids = queued.iter_mut().filter_map(|(place, it)| Some((*place, WriteId::strip(&mut it.words)?))).collect();
         let (tentative, escaped, answered) = Default::default();
-        Self { ticket, session, routing, queued, running: 0, tentative, escaped, answered }
+        Self { ticket, session, routing, queued, ids, writes, failed: None, running: 0, tentative, escaped, answered }
     }
 
     fn answer(&self, place: u32, reply: Reply) -> Effect {
         Effect::Answer { ticket: self.ticket, place, reply }
+    }
+
+    /// Answers a command that has run, and notes whether it is a failed write.
+    fn finish(&mut self, place: u32, reply: Reply) -> Effect {
+        if self.writes[place as usize] && errors::is_for_waiting(&reply) && reply != errors::database_moved() {
+            self.failed = Some(self.failed.map_or(place, |first| first.min(place)));
+        }
+        self.answer(place, reply)
+    }
+
+    /// Refuses the queued commands behind a failed write. A write that was sent before may have been applied.
+    fn refuse_behind_failure(&mut self, effects: &mut Vec<Effect>) {
+        let Some(failed) = self.failed else { return };
+        for (place, request) in self.queued.split_off(self.queued.partition_point(|(place, _)| *place < failed)) {
+            let is_in_doubt = self.ids.remove(&place).is_some_and(|id| matches!(id.attempt, Attempt::InDoubt(_)));
+            let reply =
+                if is_in_doubt && request.write { refusals::unanswered("the head") } else { errors::behind_refused() };
+            effects.push(self.answer(place, reply));
+        }
     }
 }
 
@@ -75,6 +106,7 @@ impl Coordinator {
                 pipeline.queued.push_front((place, widen(&request, database.unwrap_or_default())));
             }
         }
+        pipeline.refuse_behind_failure(&mut self.links.effects);
         match pipeline.queued.front() {
             None => _ = self.pipelines.remove(&number),
             Some((_, request)) if request.range.spanned_database().is_some() => self.start_spanning(number),
@@ -124,7 +156,10 @@ impl Coordinator {
             let is_last = may_be_large
                 || is_script && !self.links.config.confinement.is_confined(Args(&arg_list(&request.words)));
             pipeline.tentative.extend((is_script || may_be_large).then(|| (place, request.clone())));
-            requests.push(request);
+            requests.push(match pipeline.ids.remove(&place) {
+                Some(id) => Request { words: id.prefix(&request.words), ..request },
+                None => request,
+            });
             if is_last {
                 break;
             }
@@ -150,7 +185,7 @@ impl Coordinator {
             None => {
                 let last = pipeline.answered.entry(range).or_default();
                 *last = place.max(*last);
-                self.links.effects.push(pipeline.answer(place, reply));
+                self.links.effects.push(pipeline.finish(place, reply));
             }
         }
         pipeline.running -= 1;
@@ -160,7 +195,7 @@ impl Coordinator {
     /// Answers a running cross-range command of a pipeline, and starts the next commands after the last one.
     pub(super) fn complete(&mut self, (number, place): Origin, reply: Reply) {
         let pipeline = self.pipelines.get_mut(&number).expect("a pipeline outlives its commands");
-        self.links.effects.push(pipeline.answer(place, reply));
+        self.links.effects.push(pipeline.finish(place, reply));
         pipeline.running -= 1;
         self.advance(number);
     }

@@ -145,6 +145,12 @@ impl Dictionary {
         (oldest.max(self.feature_level.protocol_version()), newest)
     }
 
+    #[cfg(test)]
+    pub(crate) fn with_feature_level(mut self, level: FeatureLevel) -> Self {
+        self.feature_level = level;
+        self
+    }
+
     pub(super) fn raise_feature_level(&mut self, level: FeatureLevel) -> Result<Vec<Event>, String> {
         if level <= self.feature_level {
             return Err(format!("the feature level is already {}", self.feature_level));

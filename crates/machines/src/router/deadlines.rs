@@ -22,11 +22,11 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(100);
 
 impl Router {
-    /// From when a command that would have to wait is refused instead. A transaction that may already have been applied gets no
+    /// From when a command that would have to wait is refused instead. A transaction that was resent with `ONCE` gets no
     /// extension: a later resend could arrive after the head has deleted the stored reply that prevents a second execution.
     pub(super) fn command_deadline(&self, command: CommandId) -> Instant {
         let batch = &self.batches[&command.batch];
-        let may_extend = !batch.is_withdrawn && self.uncertain_reply(command).is_none();
+        let may_extend = !batch.is_withdrawn && self.once_loss(command).is_none();
         let queue = self.queues.get(self.request(command).range, batch.session).filter(|_| may_extend);
         queue.map_or(batch.deadline, |queue| queue.extended_until.max(batch.deadline))
     }
@@ -73,7 +73,7 @@ impl Router {
             } else if self.may_stay_parked(now, command) {
                 self.recheck_at = Some(now + RECHECK_INTERVAL);
             } else {
-                self.refuse_parked(command, false, effects);
+                self.refuse_parked(command, self.refusal(command), effects);
             }
         }
         let overdue = self.sent.iter().take_while(|(_, sent)| self.deadline_of(sent) <= now);
@@ -89,15 +89,15 @@ impl Router {
     /// Whether a held command may wait beyond its deadline, because it is only queued behind the transfer of a large value.
     pub(super) fn may_stay_parked(&self, now: Instant, command: CommandId) -> bool {
         let request = self.request(command);
-        let is_queued = match self.batches[&command.batch].commands[command.index as usize].park_reason {
-            // A transaction that may already have been applied must not wait longer: a later resend could arrive after the head has
+        let is_queued = match self.entry(command).park_reason {
+            // A transaction that was resent with `ONCE` must not wait longer: a later resend could arrive after the head has
             // deleted the stored reply that prevents a second execution.
-            _ if self.uncertain_reply(command).is_some() => false,
+            _ if self.once_loss(command).is_some() => false,
             ParkReason::Order => true,
             // A large command gets no extension: each of its own retries would count as a large transfer in progress, and extend
             // its deadline.
             ParkReason::Busy => refusals::bytes_of(request) < LARGE_TRANSFER_BYTES,
-            ParkReason::Moving | ParkReason::Held | ParkReason::Unreachable => false,
+            ParkReason::Moving | ParkReason::Held | ParkReason::Unreachable | ParkReason::Lost => false,
         };
         is_queued && matches!(self.route(request.range), Route::To(head) if self.is_delayed(now, request.range, head))
     }

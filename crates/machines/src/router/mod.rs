@@ -1,17 +1,19 @@
 //! Routes each client command to the head of its range, on this node or another, and returns the reply.
 //!
 //! The router follows the dictionary and never decides who heads a range. During a failover or a move it holds commands rather than
-//! refusing them, so clients see latency instead of errors. A command is either *parked* (certainly not applied) or *sent* (only the
-//! receiver knows its outcome).
+//! refusing them, so clients see latency instead of errors. A command is either *parked* (held until it can be sent) or *sent* (only
+//! the receiver knows its outcome).
 //!
-//! - A write is resent only if the receiver said that it was not applied, or if none of its bytes were sent (guard G25 in
-//!   docs/protocol.md). A read may always be resent, and so may a transaction with an id (`resending`).
-//! - A command that is still parked after `client.park` is refused with an error that clients retry. A sent write whose reply
-//!   will never come gets `UNCERTAIN`, which no client retries automatically.
+//! - A write whose outcome is unknown is resent only under its number (`resending`), or as a transaction with an id (`once`). Any other
+//!   write is resent only if the receiver said that it was not applied, or if none of its bytes were sent (guard G25 in
+//!   docs/protocol.md). A read may always be resent.
+//! - A command that is still parked after `client.park` is refused with an error that clients retry. A write that may have been
+//!   applied gets `UNCERTAIN` instead, which no client retries automatically.
 //! - A command that waits for a live transaction does not time out: each time its head says so, its queue gets `client.park` again.
 //! - The commands of one session for one range form a *queue*, and keep their order. None is sent while an earlier one is parked or in
 //!   flight in another message, because a store keeps the order of the commands that it refuses only within one message.
-//! - A command that comes back not applied after a later one of its queue was applied is refused, not applied out of order.
+//! - A command that comes back not applied after a later one of its queue was applied is refused, not applied out of order. So is
+//!   one that is behind a failed write of its batch and range (`order`).
 //!
 //! `parking` holds and resumes commands, `outcomes` handles replies and broken links, `deadlines` handles timeouts, `refusals`
 //! builds the errors, and `redirects` limits `MOVED` replies. Sessions decide which range a command belongs to, and `chain`
@@ -25,18 +27,24 @@ use self::redirects::RecentRedirects;
 use self::refusals::ParkReason;
 use self::state::{Batch, CommandId, Destination, Entry, LinkState, Outgoing, Queues, RangeState, Route, Sent};
 use crate::Machine;
+use crate::dictionary::Dictionary;
+use crate::exactly_once::{Numbers, Sender};
 use crate::heartbeat::Adoption;
 use crate::large_transfers::LargeTransfers;
+use keyval_engine::commands::errors;
+use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{Outcome, Reply, Request};
 use keyval_messages::cross_range::{Overdue, Report};
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
 pub(crate) mod deadlines;
+mod once;
+mod order;
 mod outcomes;
 mod parking;
 mod redirects;
 pub(crate) mod refusals;
-mod resending;
+pub(crate) mod resending;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -53,10 +61,10 @@ pub struct Config {
 }
 
 /// The most commands that one router parks (holds until their range has a reachable head). Beyond it, new commands that would have
-/// to wait are refused at once.
-const MAX_PARKED: usize = 65_536;
+/// to wait are refused at once. Both limits let a thousand clients with 256 pipelined commands of 1 KiB each wait for one head.
+const MAX_PARKED: usize = 1 << 19;
 /// The most bytes of commands that one router holds while their ranges have no reachable head.
-const MAX_PARKED_BYTES: usize = 64 << 20;
+const MAX_PARKED_BYTES: usize = 512 << 20;
 /// The most commands in one message that is forwarded to another node (`Effect::Carry`).
 const MAX_MESSAGE_COMMANDS: usize = 512;
 /// The most bytes of commands in one message that is forwarded to another node. A larger command travels alone.
@@ -75,7 +83,7 @@ pub enum Input {
         ticket: u64,
         /// Identifies the session within this router. Its commands for one range are applied in submission order.
         session: u64,
-        /// The client's commands, in the order in which it sent them.
+        /// The client's commands, in the order in which it sent them. A command whose reply the session has lost has its id in front.
         requests: Vec<Request>,
         /// Whether to forward commands that another node heads (client port), or to reply `MOVED` (cluster port).
         passes_on: bool,
@@ -173,6 +181,9 @@ pub enum Effect {
 #[derive(Debug)]
 pub struct Router {
     config: Config,
+    /// The name under which this router numbers commands.
+    sender: Sender,
+    numbers: Numbers,
     /// The latest committed state. None until the first dictionary arrives.
     adoption: Option<Arc<Adoption>>,
     /// The submitted batches that have unanswered commands, by batch number.
@@ -197,6 +208,8 @@ pub struct Router {
     /// The queues, by range and session, whose last in-flight or last waiting command left during this `step`. When the step ends,
     /// their remaining commands are sent, and empty queues are removed.
     unblocked: Vec<(RangeId, u64)>,
+    /// The writes that have failed during this `step`, each with its range and session, until the commands behind them are refused.
+    failures: Vec<(CommandId, RangeId, u64)>,
     /// The ranges in backoff, ordered by the time of their next attempt.
     retries: BTreeSet<(Instant, RangeId)>,
     /// The paused queues, by the end of their pause, range and session.
@@ -264,10 +277,17 @@ impl Router {
         }
     }
 
-    /// Creates a router. It holds all commands until it receives its first dictionary.
+    /// Creates the router of a node's first worker. It holds all commands until it receives its first dictionary.
     pub fn new(config: Config) -> Self {
+        Self::of_worker(config, 0)
+    }
+
+    /// Creates the router of the worker with this index, which tells its numbers from those of the node's other routers.
+    pub(crate) fn of_worker(config: Config, worker: usize) -> Self {
         Self {
             config,
+            sender: Sender::router(config.me, config.incarnation, worker),
+            numbers: Numbers::default(),
             adoption: None,
             batches: BTreeMap::new(),
             sent: BTreeMap::new(),
@@ -279,6 +299,7 @@ impl Router {
             parked_bytes: 0,
             parked_queues: BTreeSet::new(),
             unblocked: Vec::new(),
+            failures: Vec::new(),
             retries: BTreeSet::new(),
             paused_queues: BTreeSet::new(),
             links: BTreeMap::new(),
@@ -303,17 +324,37 @@ impl Router {
         self.last_batch += 1;
         let (batch, unanswered) = (self.last_batch, requests.len() as u32);
         let resendable = self.make_resendable(batch, session, &mut requests);
-        let ranges: Vec<(RangeId, bool)> = requests.iter().map(|request| (request.range, !request.write)).collect();
-        let commands = requests.into_iter().map(|request| Entry::new(Request { session, ..request })).collect();
-        let deadline = now + self.config.park;
+        let mut commands: Vec<_> =
+            requests.into_iter().map(|request| Entry::new(Request { session, ..request })).collect();
+        resending::choose_numbered(&mut commands);
+        let forwards = forwards || commands.iter().any(|entry| entry.numbering.is_in_doubt());
+        let (deadline, failed) = (now + self.config.park, BTreeMap::new());
         self.batches.insert(
             batch,
-            Batch { ticket, session, deadline, is_withdrawn: false, forwards, commands, unanswered, resendable },
+            Batch {
+                ticket,
+                session,
+                deadline,
+                is_withdrawn: false,
+                forwards,
+                commands,
+                unanswered,
+                hold: None,
+                failed,
+                resendable,
+            },
         );
-        for (place, (range, reads)) in ranges.into_iter().enumerate() {
-            let command = CommandId { batch, index: place as u32 };
+        for command in (0..unanswered).map(|index| CommandId { batch, index }) {
+            if self.is_behind_failure(command) {
+                self.refuse(command, errors::behind_refused(), effects);
+                continue;
+            }
+            let Request { range, write, .. } = *self.request(command);
             let is_next = !self.parked_queues.contains(&(range, session));
-            if is_next && reads && reads_here && self.is_read_here(range) && self.send(command, Destination::Here) {
+            // Only the head answers from the reply log.
+            let is_new_read = !write && !self.entry(command).numbering.has_id();
+            if is_next && is_new_read && reads_here && self.is_read_here(range) && self.send(command, Destination::Here)
+            {
                 continue;
             }
             match self.decide(now, session, range, forwards || self.is_pinned(range)) {
@@ -405,34 +446,49 @@ impl Router {
         &mut self.range_states[place]
     }
 
+    fn dictionary(&self) -> Option<&Dictionary> {
+        self.adoption.as_ref().map(|adoption| &*adoption.published.dictionary)
+    }
+
+    fn entry(&self, command: CommandId) -> &Entry {
+        &self.batches[&command.batch].commands[command.index as usize]
+    }
+
     /// The request of a command that has not been answered yet.
     fn request(&self, command: CommandId) -> &Request {
-        self.batches[&command.batch].commands[command.index as usize]
-            .request
-            .as_ref()
-            .expect("the command is not answered yet")
+        self.entry(command).request.as_ref().expect("the command is not answered yet")
     }
 
     /// Adds a command to the message that goes to `to` at the end of this step. Returns false and does nothing if earlier commands
     /// of the same session and range are in flight in another message, since this one could overtake them.
     fn send(&mut self, command: CommandId, to: Destination) -> bool {
-        let batch = &self.batches[&command.batch];
-        let request = batch.commands[command.index as usize].request.clone().expect("the command is not answered yet");
-        let is_exclusive = batch.resendable.is_some();
+        let mut request = self.request(command).clone();
+        let is_exclusive = self.batches[&command.batch].resendable.is_some();
+        // A read at a replica that is not the head needs no number, because the writes behind it wait for its reply.
+        let has_id = self.needs_id(command) && self.cached_route(request.range) == Route::To(to);
         let (bytes, last) =
             (refusals::bytes_of(&request), self.outgoing.iter().rposition(|outgoing| outgoing.to == to));
         let place = last.filter(|place| to == Destination::Here || self.outgoing[*place].has_room_for(bytes));
         let message_id = place.map_or(self.last_message + 1, |place| self.outgoing[place].id);
         let queue = self.queues.get_or_create(request.range, request.session);
-        if queue.in_flight > 0 && (queue.message_id != message_id || queue.is_exclusive || is_exclusive) {
+        let follows_plain_read = queue.in_flight > 0 && queue.has_plain_read;
+        if queue.in_flight > 0 && (queue.message_id != message_id || queue.is_exclusive || is_exclusive)
+            || follows_plain_read && has_id && !planted::is(Bug::ReadNotNumbered)
+        {
             return false;
         }
+        queue.has_plain_read = follows_plain_read || !request.write && !has_id;
         (queue.in_flight, queue.message_id, queue.is_exclusive) = (queue.in_flight + 1, message_id, is_exclusive);
         let place = place.unwrap_or_else(|| {
             self.last_message = message_id;
             self.outgoing.push(Outgoing::new(message_id, to));
             self.outgoing.len() - 1
         });
+        if has_id {
+            request.words = self.next_id(command, request.range).prefix(&request.words);
+        }
+        let batch = self.batches.get_mut(&command.batch).expect("the command is not answered yet");
+        batch.commands[command.index as usize].was_sent = true;
         self.outgoing[place].add(command, request, bytes);
         true
     }
@@ -456,6 +512,9 @@ impl Router {
         effects.push(Effect::Answer { ticket: batch.ticket, place: command.index, reply });
         batch.unanswered -= 1;
         if batch.unanswered == 0 {
+            if let Some(hold) = batch.hold {
+                self.numbers.release(hold);
+            }
             self.batches.remove(&command.batch);
         }
     }

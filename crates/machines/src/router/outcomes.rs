@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::refusals::{self, ParkReason};
+use super::resending::is_head_lost;
 use super::state::{CommandId, Destination, Route, Sent};
 use super::{Effect, Router};
+use crate::dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
-use keyval_messages::ownership::MemberState;
 use keyval_types::{Instant, NodeId, RangeId};
 
 impl Router {
@@ -52,11 +53,17 @@ impl Router {
         let is_of_head = |router: &Self| router.route(range) == Route::To(to);
         let reason = match outcome {
             Outcome::Replied(reply) => {
-                self.answer_applied(command, reply, effects);
+                self.on_reply(command, reply, effects);
                 if self.has_backoff(range) && is_of_head(self) && self.reset_backoff(range) {
                     self.resume(now, range, effects);
                 }
                 return;
+            }
+            Outcome::Uncertain if self.entry(command).numbering.has_id() => {
+                if is_of_head(self) {
+                    self.back_off_range(now, range);
+                }
+                return self.park_in_doubt(now, command, refusals::unconfirmed(), effects);
             }
             Outcome::Uncertain if write => {
                 return self.on_unknown_outcome(now, command, refusals::unconfirmed(), effects);
@@ -72,14 +79,6 @@ impl Router {
             self.back_off_range(now, range);
         }
         self.park(now, command, reason, effects);
-    }
-
-    /// Replies to a command that was applied, or may have been.
-    pub(super) fn answer_applied(&mut self, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
-        if !self.parked_queues.is_empty() {
-            self.refuse_overtaken(command, effects);
-        }
-        self.answer(command, reply, effects);
     }
 
     pub(super) fn on_not_sent(&mut self, now: Instant, peer: NodeId, id: u64, effects: &mut Vec<Effect>) {
@@ -105,35 +104,17 @@ impl Router {
         self.resume_all(now, effects);
     }
 
-    /// Stops waiting for replies from node incarnations that the dictionary now marks as dead.
-    pub(super) fn abandon_dead(&mut self, effects: &mut Vec<Effect>, now: Instant) {
-        let waited = self.sent.values().filter_map(|sent| match sent.to {
-            Destination::There(node, incarnation) => Some((node, incarnation)),
-            Destination::Here => None,
+    /// Stops waiting for the replies of the heads that are lost according to a new dictionary.
+    pub(super) fn abandon_lost(&mut self, now: Instant, dictionary: &Dictionary, effects: &mut Vec<Effect>) {
+        let lost = self.sent.iter().filter_map(|(id, sent)| {
+            let Destination::There(node, incarnation) = sent.to else { return None };
+            let ranges = sent.slots.iter().flatten().map(|command| self.request(*command).range);
+            is_head_lost(dictionary, (node, incarnation), ranges).then_some((*id, node))
         });
-        let lost: BTreeSet<_> = waited.filter(|(node, incarnation)| !self.may_be_alive(*node, *incarnation)).collect();
-        for (node, incarnation) in lost {
-            let reply = refusals::head_lost(&self.name(node));
-            self.abandon_matching(now, &reply, effects, |sent| sent.to == Destination::There(node, incarnation));
-        }
-    }
-
-    /// Stops waiting for a suspected node once the ranges of all commands sent to it have other heads. Otherwise a client whose
-    /// write was forwarded to a frozen node would wait for its timeout, long after the failover.
-    pub(super) fn abandon_replaced(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        let replaced = self.sent.iter().filter_map(|(id, sent)| Some((*id, self.replaced_suspect(sent)?)));
-        for (id, node) in replaced.collect::<Vec<_>>() {
+        for (id, node) in lost.collect::<Vec<_>>() {
             let sent = self.sent.remove(&id).expect("the entry was just looked up");
             self.abandon(now, sent, &refusals::head_lost(&self.name(node)), effects);
         }
-    }
-
-    /// The node that `sent` went to, if it is suspected and the ranges of all its unanswered commands now have other heads.
-    fn replaced_suspect(&self, sent: &Sent) -> Option<NodeId> {
-        let node = node_of(sent.to)?;
-        let is_suspect = self.adoption.as_ref()?.published.dictionary.member(node)?.standing == MemberState::Suspect;
-        let has_moved = |command: &CommandId| matches!(self.route(self.request(*command).range), Route::To(head) if head != sent.to);
-        (is_suspect && sent.slots.iter().flatten().all(has_moved)).then_some(node)
     }
 
     /// Abandons a sent batch of commands that has timed out, and reports the node that it went to as unreachable.
@@ -163,12 +144,13 @@ impl Router {
         !ids.is_empty()
     }
 
-    /// Abandons a message whose reply will never come. Its writes may have been applied, so their outcome is unknown; its reads are
-    /// held to be resent.
+    /// Abandons a message whose reply will never come. Its numbered commands and its reads are held to be resent.
     fn abandon(&mut self, now: Instant, sent: Sent, reply: &Reply, effects: &mut Vec<Effect>) {
         for command in sent.slots.into_iter().flatten() {
             let (_, write) = self.end_flight(command);
-            if write && !planted::is(Bug::Resent) {
+            if self.entry(command).numbering.has_id() {
+                self.park_in_doubt(now, command, reply.clone(), effects);
+            } else if write && !planted::is(Bug::Resent) {
                 self.on_unknown_outcome(now, command, reply.clone(), effects);
             } else {
                 self.park(now, command, ParkReason::Unreachable, effects);
@@ -176,31 +158,40 @@ impl Router {
         }
     }
 
-    /// Resends in-flight reads at once if their range has a new head, and ignores the old head's late replies. Writes keep waiting.
-    pub(super) fn reroute_reads(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    /// Resends in-flight reads and numbered writes at once if their range has a new head, and ignores the old head's late replies.
+    pub(super) fn reroute(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         for (id, mut sent) in std::mem::take(&mut self.sent) {
-            self.take_back_reads(now, &mut sent, effects);
+            self.take_back(now, &mut sent, effects);
             if sent.outstanding > 0 {
                 self.sent.insert(id, sent);
             }
         }
     }
 
-    /// Takes back the reads of a sent message whose ranges have a new head, so that they can be resent. A read that precedes a
-    /// write of the same session and range stays, because if resent it could see that later write.
-    fn take_back_reads(&mut self, now: Instant, sent: &mut Sent, effects: &mut Vec<Effect>) {
-        let mut stay = BTreeSet::new();
+    /// Takes back the commands of a sent message whose ranges have a new head, so that they can be resent. A write stays if it has no
+    /// number or no time left, or is at a local store, which is sure to reply. The commands ahead of it in its queue then stay too.
+    fn take_back(&mut self, now: Instant, sent: &mut Sent, effects: &mut Vec<Effect>) {
+        let (mut stay, mut in_doubt) = (BTreeSet::new(), BTreeSet::new());
+        let peer = node_of(sent.to);
         for slot in sent.slots.iter_mut().rev() {
             let Some(command) = *slot else { continue };
             let Request { range, session, write, .. } = *self.request(command);
-            let has_moved = matches!(self.route(range), Route::To(head) if head != sent.to);
-            if has_moved && write {
-                stay.insert((range, session));
+            let (queue, has_id) = ((range, session), self.entry(command).numbering.has_id());
+            if !matches!(self.route(range), Route::To(head) if head != sent.to) || stay.contains(&queue) {
+                continue;
             }
-            if has_moved && !stay.contains(&(range, session)) {
-                (*slot, sent.outstanding) = (None, sent.outstanding - 1);
-                self.end_flight(command);
-                self.park(now, command, ParkReason::Moving, effects);
+            if write {
+                if !has_id || peer.is_none() || self.command_deadline(command) <= now {
+                    stay.insert(queue);
+                    continue;
+                }
+                in_doubt.insert(queue);
+            }
+            (*slot, sent.outstanding) = (None, sent.outstanding - 1);
+            self.end_flight(command);
+            match peer.filter(|_| has_id && in_doubt.contains(&queue)) {
+                Some(node) => self.park_in_doubt(now, command, refusals::head_lost(&self.name(node)), effects),
+                None => self.park(now, command, ParkReason::Moving, effects),
             }
         }
     }

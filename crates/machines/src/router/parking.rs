@@ -8,7 +8,8 @@ use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Destination, LinkState, Route};
 use super::{Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
 use crate::heartbeat::Adoption;
-use keyval_messages::client::Request;
+use keyval_engine::commands::errors;
+use keyval_messages::client::Reply;
 use keyval_messages::ownership::MemberState;
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
@@ -21,16 +22,19 @@ const REDIRECT_DELAY: Duration = Duration::from_millis(900);
 
 impl Router {
     /// Holds a new command until it can be sent, or refuses it if too many commands or bytes are held. The limit does not apply to
-    /// commands that a head returns as not applied, because those queued behind them would then run without them.
+    /// commands that are in doubt or that a head returns as not applied, because those were accepted before.
     pub(super) fn park_new(&mut self, now: Instant, command: CommandId, reason: ParkReason, effects: &mut Vec<Effect>) {
         let bytes = refusals::bytes_of(self.request(command));
-        if self.parked.len() >= MAX_PARKED || self.parked_bytes > 0 && self.parked_bytes + bytes > MAX_PARKED_BYTES {
-            return self.answer(command, refusals::too_many_parked(), effects);
+        let is_full =
+            self.parked.len() >= MAX_PARKED || self.parked_bytes > 0 && self.parked_bytes + bytes > MAX_PARKED_BYTES;
+        if is_full && !self.entry(command).numbering.has_id() {
+            return self.refuse(command, refusals::too_many_parked(), effects);
         }
         self.park(now, command, reason, effects);
     }
 
-    /// Holds a command until its range has a reachable head, or refuses it if its deadline has passed.
+    /// Holds a command until its range has a reachable head, or refuses it if its deadline has passed or a write ahead of it has
+    /// failed.
     pub(super) fn park(&mut self, now: Instant, command: CommandId, reason: ParkReason, effects: &mut Vec<Effect>) {
         let Some(batch) = self.batches.get_mut(&command.batch) else { return };
         let entry = &mut batch.commands[command.index as usize];
@@ -39,7 +43,10 @@ impl Router {
         let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
         let deadline = self.command_deadline(command);
         if deadline <= now && !self.may_stay_parked(now, command) {
-            return self.answer(command, self.refusal(command), effects);
+            return self.refuse(command, self.refusal(command), effects);
+        }
+        if self.is_behind_failure(command) {
+            return self.refuse(command, errors::behind_refused(), effects);
         }
         self.check_parked_at(command, deadline);
         self.parked_bytes += bytes;
@@ -61,7 +68,7 @@ impl Router {
     fn unpark(&mut self, command: CommandId) {
         let request = self.request(command);
         let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
-        self.parked.remove(&(self.batches[&command.batch].commands[command.index as usize].check_at, command));
+        self.parked.remove(&(self.entry(command).check_at, command));
         self.parked_bytes -= bytes;
         let queue = self.queues.get_or_create(range, session);
         queue.parked.remove(&command);
@@ -71,28 +78,18 @@ impl Router {
         }
     }
 
-    pub(super) fn refuse_parked(&mut self, command: CommandId, overtaken: bool, effects: &mut Vec<Effect>) {
-        let reply = if overtaken { refusals::overtaken() } else { self.refusal(command) };
+    pub(super) fn refuse_parked(&mut self, command: CommandId, error: Reply, effects: &mut Vec<Effect>) {
         self.unpark(command);
-        self.answer(command, reply, effects);
+        self.refuse(command, error, effects);
     }
 
     pub(super) fn on_withdraw(&mut self, now: Instant, session: u64, effects: &mut Vec<Effect>) {
         let parked = self.parked.iter().map(|(_, command)| *command);
         for command in parked.filter(|it| self.batches[&it.batch].session == session).collect::<BTreeSet<_>>() {
-            self.refuse_parked(command, false, effects);
+            self.refuse_parked(command, self.refusal(command), effects);
         }
         for batch in self.batches.values_mut().filter(|batch| batch.session == session) {
             (batch.deadline, batch.is_withdrawn) = (now, true);
-        }
-    }
-
-    /// Refuses the held commands of the same session and range that precede `by`. `by` may have been applied, so they would run out
-    /// of order.
-    pub(super) fn refuse_overtaken(&mut self, by: CommandId, effects: &mut Vec<Effect>) {
-        let Request { range, session, .. } = *self.request(by);
-        while let Some(command) = self.first_parked(range, session).filter(|command| *command < by) {
-            self.refuse_parked(command, true, effects);
         }
     }
 
@@ -168,12 +165,11 @@ impl Router {
             self.redirects.record_departures(now, known, dictionary, (self.config.me, self.config.incarnation));
         }
         self.links.retain(|node, _| dictionary.roster.contains_key(node));
-        self.abandon_dead(effects, now);
+        self.abandon_lost(now, dictionary, effects);
         for (range, _) in dictionary.changed_ranges(known).filter(|(_, chain)| chain.changed > version) {
             self.reset_backoff(range);
         }
-        self.reroute_reads(now, effects);
-        self.abandon_replaced(now, effects);
+        self.reroute(now, effects);
         self.resume_all(now, effects);
     }
 
@@ -190,6 +186,7 @@ impl Router {
     /// Tries to send the commands that were held behind in-flight ones of the same session and range, and removes the queues that
     /// are now empty.
     pub(super) fn resume_unblocked(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        self.refuse_behind_failures(effects);
         let parked = self.unblocked.iter().filter(|queue| self.parked_queues.contains(queue));
         self.resume_queues(now, parked.copied().collect(), effects);
         self.queues.remove_empty(self.unblocked.drain(..));
@@ -197,6 +194,7 @@ impl Router {
 
     /// Tries to send the held commands of these (range, session) queues, starting with the queue that has waited longest.
     fn resume_queues(&mut self, now: Instant, mut queues: Vec<(RangeId, u64)>, effects: &mut Vec<Effect>) {
+        self.refuse_behind_failures(effects);
         queues.sort_by_cached_key(|(range, session)| self.first_parked(*range, *session));
         for (range, session) in queues {
             self.resume_queue(now, range, session, effects);

@@ -19,6 +19,8 @@ pub(super) enum ParkReason {
     Busy,
     /// The head cannot be reached.
     Unreachable,
+    /// The command has a number, and the outcome of its last send is unknown.
+    Lost,
     /// An earlier command of the same session and range must complete first.
     Order,
 }
@@ -51,7 +53,8 @@ pub fn unanswered(name: &str) -> Reply {
     Reply::error(format!("UNCERTAIN {name} did not reply in time; the command may or may not have been applied"))
 }
 
-pub(super) fn unconfirmed() -> Reply {
+/// The reply to a write whose head could not tell whether all replicas have it.
+pub fn unconfirmed() -> Reply {
     Reply::error(
         "UNCERTAIN not all replicas confirmed in time (see keyval ctl status); the command may or may not have been applied",
     )
@@ -65,9 +68,6 @@ pub fn head_lost(name: &str) -> Reply {
 impl Router {
     /// The error for a command that the router has held until its deadline without getting it applied.
     pub(super) fn refusal(&self, command: CommandId) -> Reply {
-        if let Some(uncertain) = self.uncertain_reply(command) {
-            return uncertain.clone();
-        }
         let Some(batch) = self.batches.get(&command.batch) else { return too_many_parked() };
         let entry = &batch.commands[command.index as usize];
         let Some(range) = entry.request.as_ref().map(|request| request.range) else { return too_many_parked() };
@@ -101,7 +101,7 @@ impl Router {
             ParkReason::Order => "timed out on an earlier command of this connection",
             ParkReason::Held => "could not be served by their head in time",
             ParkReason::Busy => "are headed by a node whose queues are full",
-            ParkReason::Unreachable => "are headed by a node that cannot be reached",
+            ParkReason::Unreachable | ParkReason::Lost => "are headed by a node that cannot be reached",
         };
         Reply::error(format!("TRYAGAIN {slots} {cause}; nothing was applied"))
     }

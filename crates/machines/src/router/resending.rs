@@ -1,90 +1,147 @@
-//! Resends a transaction on a pinned (single-range) database if its outcome is unknown, so that a failover does not show as
-//! `UNCERTAIN`.
+//! Numbers commands, and sends them again when their outcome is unknown, so that a failover is only a pause (guards G28 to G30 in
+//! docs/protocol.md).
 //!
-//! Job queues depend on this: Celery pops a message and then stores it with a transaction, and loses the job if that fails.
-//!
-//! - The transaction gets an id, and the head keeps its reply in a receipt that is part of the same write. Any later head therefore
-//!   either returns that reply or runs the transaction for the first time.
-//! - It is sent without other commands of its queue, so a resend cannot change their order.
-//! - Once it may have been applied, it is never refused as not applied.
+//! - A command keeps its number through all its sends, and its batch holds the low-water mark until its last reply.
+//! - A session hands over the commands that it has lost with their ids in front. Those keep their sender, number and mark.
+//! - A command is *in doubt* once one of its sends has had an unknown outcome. Such a write gets its reply or `UNCERTAIN`.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
-use keyval_engine::commands::transaction_id::TransactionId;
+use keyval_engine::commands::errors;
+use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{Reply, Request};
-use keyval_types::Instant;
+use keyval_messages::cross_range::REQUEST_NAME;
+use keyval_messages::ownership::MemberState;
+use keyval_types::{Generation, Incarnation, Instant, NodeId, RangeId};
 
-use super::refusals::ParkReason;
-use super::state::{CommandId, Destination, Route};
+use super::refusals::{self, ParkReason};
+use super::state::{CommandId, Entry};
 use super::{Effect, Router};
-use crate::chain::RECEIPT_LIFETIME;
+use crate::dictionary::Dictionary;
+use crate::exactly_once::{self, Attempt, WriteId};
 
-/// Transactions are resent only if `client.park` is at most this. Otherwise a resend could arrive after the head has deleted the
-/// stored reply (receipt) that prevents a second execution.
-const MAX_PARK: Duration = Duration::from_secs(RECEIPT_LIFETIME.as_secs() / 3);
+/// Whether no reply should be expected from `head` any more: it is dead, or it is suspected and all of `ranges` have other heads.
+/// Without the second case, a client would wait for a frozen node long after the failover.
+pub fn is_head_lost(
+    dictionary: &Dictionary,
+    head: (NodeId, Incarnation),
+    mut ranges: impl Iterator<Item = RangeId>,
+) -> bool {
+    let is_suspect = || dictionary.member(head.0).is_some_and(|member| member.standing == MemberState::Suspect);
+    let has_moved = |range: RangeId| {
+        let current = dictionary.chains.get(usize::from(range.0)).and_then(|chain| chain.head());
+        current.is_some_and(|it| (it.node, it.incarnation) != head && !dictionary.is_dead(it.node, it.incarnation))
+    };
+    dictionary.is_dead(head.0, head.1) || is_suspect() && ranges.all(has_moved)
+}
 
-/// The state of a transaction that may be resent.
-#[derive(Debug)]
-pub(super) struct Resendable {
-    id: TransactionId,
-    /// The `UNCERTAIN` error to give the client if no resend gets a reply. Set once the outcome of a send is unknown.
-    pub uncertain: Option<Reply>,
+/// What the router knows about the number of a command.
+#[derive(Debug, Default)]
+pub(super) struct Numbering {
+    /// Whether the command gets a number in a mesh that uses them.
+    is_wanted: bool,
+    /// The id of the last send.
+    id: Option<WriteId>,
+    /// The generation of the range at the first numbered send.
+    generation: Option<Generation>,
+    /// While the command is in doubt: the `UNCERTAIN` error that describes its last loss.
+    loss: Option<Reply>,
+}
+
+impl Numbering {
+    /// Takes over the id in front of a request, if there is one.
+    pub fn take_from(request: &mut Request) -> Self {
+        let id = WriteId::strip(&mut request.words);
+        let generation = id.and_then(|id| match id.attempt {
+            Attempt::InDoubt(generation) => Some(generation),
+            Attempt::First | Attempt::Repeat => None,
+        });
+        Self { is_wanted: false, id, generation, loss: generation.map(|_| refusals::unanswered("the head")) }
+    }
+
+    pub fn has_id(&self) -> bool {
+        self.id.is_some()
+    }
+
+    pub fn is_in_doubt(&self) -> bool {
+        self.loss.is_some()
+    }
+}
+
+/// Marks the commands of a batch that need numbers: the writes, and the reads that a write to their range follows, because such a read
+/// could see that write if it ran again.
+pub(super) fn choose_numbered(commands: &mut [Entry]) {
+    let mut written = BTreeSet::new();
+    for Entry { request, numbering, .. } in commands.iter_mut().rev() {
+        let Some(request) = request.as_ref().filter(|request| !is_internal(request)) else { continue };
+        if request.write {
+            written.insert(request.range);
+        }
+        numbering.is_wanted = request.write || written.contains(&request.range) && !planted::is(Bug::ReadNotNumbered);
+    }
+}
+
+/// Whether a request recovers from a lost reply in its own way: by a commit record, by a receipt, or by running again.
+fn is_internal(request: &Request) -> bool {
+    matches!(
+        request.words.first().map(|name| &name[..]),
+        Some(REQUEST_NAME | b"AGED" | b"ONCE" | b"ATTEMPT" | b"RECALL" | b"JOIN" | b"AWAIT" | b"LEAVE")
+    )
 }
 
 impl Router {
-    /// Gives the only command of a new batch an id, if it is a transaction that may be resent. Pipelines get none, because they
-    /// would need a round trip for each transaction. If this node is the head, no id is needed: the client's connection fails
-    /// together with the head.
-    pub(super) fn make_resendable(
-        &self,
-        batch: u64,
-        session: u64,
-        requests: &mut [Request],
-    ) -> Option<Box<Resendable>> {
-        let [request] = requests else { return None };
-        let is_eligible = request.write
-            && request.words.first().is_some_and(|name| name == "EXEC")
-            && self.is_pinned(request.range)
-            && self.route(request.range) != Route::To(Destination::Here)
-            && self.config.park <= MAX_PARK;
-        is_eligible.then(|| {
-            let id = TransactionId {
-                incarnation: self.config.incarnation,
-                client: session,
-                number: batch,
-                is_resent: false,
-            };
-            request.words = id.prefix(&request.words);
-            Box::new(Resendable { id, uncertain: None })
-        })
+    /// Whether a command carries an id when it is sent to its head now. On a mesh of one node no other head can take over.
+    pub(super) fn needs_id(&self, command: CommandId) -> bool {
+        let numbering = &self.entry(command).numbering;
+        let uses_numbers = |known: &Dictionary| exactly_once::is_supported(known) && known.roster.len() > 1;
+        numbering.has_id() || numbering.is_wanted && self.dictionary().is_some_and(uses_numbers)
     }
 
-    /// Handles a write that may or may not have been applied: holds it for a resend if that is safe, and otherwise answers it with
-    /// `reply`.
-    pub(super) fn on_unknown_outcome(
-        &mut self,
-        now: Instant,
-        command: CommandId,
-        reply: Reply,
-        effects: &mut Vec<Effect>,
-    ) {
-        let deadline = self.command_deadline(command);
+    /// The id for the next send of a command to the head of `range`.
+    pub(super) fn next_id(&mut self, command: CommandId, range: RangeId) -> WriteId {
+        let dictionary = self.dictionary().expect("the range has a head");
+        let (version, generation) = (dictionary.version, dictionary.chain(range).generation);
         let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
-        let (Some(resendable), Some(request)) = (&mut batch.resendable, &mut batch.commands[0].request) else {
-            return self.answer_applied(command, reply, effects);
+        let numbering = &mut batch.commands[command.index as usize].numbering;
+        let (generation, is_in_doubt) = (*numbering.generation.get_or_insert(generation), numbering.is_in_doubt());
+        let mut id = match numbering.id.filter(|_| !(is_in_doubt && planted::is(Bug::Resent))) {
+            Some(id) if is_in_doubt => WriteId { version, attempt: Attempt::InDoubt(generation), ..id },
+            Some(id) => WriteId { version, attempt: Attempt::Repeat, ..id },
+            None => {
+                batch.hold = batch.hold.or_else(|| Some(self.numbers.hold()));
+                let number = self.numbers.take(1);
+                WriteId { sender: self.sender, number, low_water: 0, version, attempt: Attempt::First }
+            }
         };
-        if deadline <= now {
-            return self.answer_applied(command, reply, effects);
+        if id.sender == self.sender {
+            id.low_water = self.numbers.low_water();
         }
-        batch.deadline = deadline;
-        request.words = TransactionId { is_resent: true, ..resendable.id }.prefix(&request.words);
-        resendable.uncertain = Some(reply);
-        self.park(now, command, ParkReason::Unreachable, effects);
+        *numbering.id.insert(id)
     }
 
-    /// The `UNCERTAIN` error for a resent transaction that may already have been applied, and so must not be refused as not
-    /// applied. None for any other command.
+    /// Holds a numbered command whose outcome is unknown, to send it again. Its batch is forwarded from now on, also on the cluster
+    /// port: a redirected client could run the command twice, or a later one ahead of it.
+    pub(super) fn park_in_doubt(&mut self, now: Instant, command: CommandId, loss: Reply, effects: &mut Vec<Effect>) {
+        let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
+        batch.forwards = true;
+        batch.commands[command.index as usize].numbering.loss = Some(loss);
+        self.park(now, command, ParkReason::Lost, effects);
+    }
+
+    /// The `UNCERTAIN` error of a write that may already have been applied, and so must not be refused as not applied. None for any
+    /// other command.
     pub(super) fn uncertain_reply(&self, command: CommandId) -> Option<&Reply> {
-        self.batches.get(&command.batch)?.resendable.as_ref()?.uncertain.as_ref()
+        let loss = self.entry(command).numbering.loss.as_ref().filter(|_| self.request(command).write);
+        loss.or_else(|| self.once_loss(command))
+    }
+
+    /// Passes on a head's reply. If the head could not settle a command in doubt, a write ends as uncertain and a read as refused.
+    pub(super) fn on_reply(&mut self, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
+        self.refuse_overtaken(command, effects);
+        if errors::is_for_waiting(&reply) && self.entry(command).numbering.is_in_doubt() {
+            self.refuse(command, errors::try_again(), effects);
+        } else {
+            self.answer(command, reply, effects);
+        }
     }
 }

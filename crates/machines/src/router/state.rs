@@ -1,12 +1,13 @@
 //! The router's bookkeeping: submitted batches, sent messages, ordering queues, and the backoff of ranges and nodes.
 
-use std::collections::{BTreeSet, hash_map};
+use std::collections::{BTreeMap, BTreeSet, hash_map};
 use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
+use super::once::Resendable;
 use super::refusals::ParkReason;
-use super::resending::Resendable;
+use super::resending::Numbering;
 use super::{MAX_MESSAGE_BYTES, MAX_MESSAGE_COMMANDS};
 use keyval_messages::client::Request;
 use keyval_types::{Incarnation, Instant, NodeId, RangeId};
@@ -52,24 +53,37 @@ pub(super) struct Batch {
     pub forwards: bool,
     pub commands: Vec<Entry>,
     pub unanswered: u32,
-    /// Set if the only command is a transaction that may be resent.
+    /// From the first number that the router gives to a command of the batch: the hold on the low-water mark.
+    pub hold: Option<u64>,
+    /// For each range, the index of the first write that the router has given up on.
+    pub failed: BTreeMap<RangeId, u32>,
+    /// Set if the only command is a transaction that may be resent with `ONCE`.
     pub resendable: Option<Box<Resendable>>,
 }
 
 /// One command of a [`Batch`].
 #[derive(Debug)]
 pub(super) struct Entry {
-    /// The client's command. None once it is answered.
+    /// The client's command, without its number. None once it is answered.
     pub request: Option<Request>,
     /// Why the router last held the command back instead of sending it.
     pub park_reason: ParkReason,
     /// While the command is parked: its time in `Router::parked`.
     pub check_at: Instant,
+    pub was_sent: bool,
+    pub numbering: Numbering,
 }
 
 impl Entry {
-    pub fn new(request: Request) -> Self {
-        Self { request: Some(request), park_reason: ParkReason::Moving, check_at: Instant(0) }
+    pub fn new(mut request: Request) -> Self {
+        let numbering = Numbering::take_from(&mut request);
+        Self {
+            request: Some(request),
+            park_reason: ParkReason::Moving,
+            check_at: Instant(0),
+            was_sent: false,
+            numbering,
+        }
     }
 }
 
@@ -118,6 +132,9 @@ pub(super) struct Queue {
     pub message_id: u64,
     /// The in-flight command is a transaction that may be resent, so no other command of this queue may join its message.
     pub is_exclusive: bool,
+    /// The in-flight message has a read of this queue without a number. No numbered command may join it: after a loss the read would
+    /// run again, and so behind that command, which is answered from the reply log.
+    pub has_plain_read: bool,
     /// The commands that are held until they can be sent, in submission order.
     pub parked: BTreeSet<CommandId>,
     /// The commands wait for a live transaction, and do not time out before this instant.

@@ -1,6 +1,8 @@
 //! Unit tests of how the router holds, sends and refuses commands. `random` has the randomized test.
 
 mod locked;
+mod once;
+mod order;
 mod random;
 mod resending;
 
@@ -8,13 +10,14 @@ use super::deadlines::GRACE;
 use super::*;
 use crate::dictionary::Dictionary;
 use crate::election::Published;
+use crate::exactly_once::{Attempt, WriteId};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_messages::client::NotApplied;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
     Addresses, Cause, Chain, Member, MemberState, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
-use keyval_types::{Epoch, Generation, MeshId, Term, Version};
+use keyval_types::{Epoch, FeatureLevel, Generation, MeshId, Term, Version};
 
 const ME: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
@@ -22,6 +25,9 @@ const THREE: NodeId = NodeId(3);
 const INCARNATION: Incarnation = Incarnation(1);
 const RANGES: u16 = 16;
 const PARK: Duration = Duration::from_millis(1_500);
+
+/// The highest feature level at which commands have no numbers.
+const UNNUMBERED: FeatureLevel = FeatureLevel::CROSS_RANGE;
 
 fn ms(ms: u64) -> Instant {
     Instant(ms * 1_000_000)
@@ -91,17 +97,27 @@ struct Case {
     router: Router,
     now: Instant,
     ticket: u64,
+    /// The feature level that every adopted dictionary is given.
+    level: FeatureLevel,
 }
 
 impl Case {
     fn new(head: Option<NodeId>) -> Self {
+        Self::at(FeatureLevel::HIGHEST, head)
+    }
+
+    fn at(level: FeatureLevel, head: Option<NodeId>) -> Self {
         let config = Config { me: ME, incarnation: INCARNATION, park: PARK };
-        let mut case = Self { router: Router::new(config), now: ms(1_000), ticket: 0 };
+        let mut case = Self { router: Router::new(config), now: ms(1_000), ticket: 0, level };
         case.step(adopt(dictionary(1, head)));
         case
     }
 
     fn step(&mut self, input: Input) -> Vec<Effect> {
+        let input = match input {
+            Input::Adopt(it) => adopt(Dictionary::clone(&it.published.dictionary).with_feature_level(self.level)),
+            other => other,
+        };
         let mut effects = Vec::new();
         self.router.step(Now { instant: self.now, wall_ms: 0 }, input, &mut effects);
         effects
@@ -181,6 +197,25 @@ fn sent(effects: &[Effect]) -> Vec<(Option<NodeId>, u64, usize)> {
         _ => None,
     };
     effects.iter().filter_map(sent).collect()
+}
+
+/// The id of each command that `effects` send, if it has one.
+fn ids(effects: &[Effect]) -> Vec<Option<WriteId>> {
+    let requests = effects.iter().flat_map(|effect| match effect {
+        Effect::Local { requests, .. } | Effect::Carry { requests, .. } => requests.as_slice(),
+        _ => &[],
+    });
+    requests.map(|request| WriteId::split(&request.words).map(|(id, _)| id)).collect()
+}
+
+/// The id under which a session hands over a command whose reply it has lost.
+fn lost_id(number: u64) -> WriteId {
+    let (sender, attempt) = (Sender::sessions(ME, INCARNATION, 0), Attempt::InDoubt(Generation(1)));
+    WriteId { sender, number, low_water: 3, version: Version(0), attempt }
+}
+
+fn lost(number: u64, request: Request) -> Request {
+    Request { words: lost_id(number).prefix(&request.words), ..request }
 }
 
 // Tests of where commands are sent.
@@ -267,7 +302,7 @@ fn a_command_parked_for_too_long_is_refused_as_not_applied() {
 
 #[test]
 fn a_write_refused_by_the_old_head_is_sent_to_the_new_one() {
-    let mut case = Case::new(Some(TWO));
+    let mut case = Case::at(UNNUMBERED, Some(TWO));
     let [(_, id, _)] = sent(&case.submit(1, &[request("a", true)]))[..] else { panic!() };
     assert_eq!(sent(&case.step(adopt(dictionary(2, Some(THREE))))), [], "a write is waited for");
     let [(Some(THREE), next, 1)] = sent(&case.carried(TWO, id, vec![not_head()]))[..] else { panic!() };
@@ -286,7 +321,7 @@ fn a_read_follows_its_head_at_once_and_the_late_answer_is_ignored() {
 #[test]
 fn parked_commands_are_bounded_in_number_and_size() {
     let mut case = Case::new(None);
-    let large = set_of(40 << 20);
+    let large = set_of(MAX_PARKED_BYTES / 8 * 5);
     assert_eq!(case.submit(1, std::slice::from_ref(&large)), []);
     assert!(first_reply(&case.submit(1, &[large])).starts_with("TRYAGAIN too many commands"));
     let small: Vec<Request> = (0..MAX_PARKED).map(|_| request("b", true)).collect();
@@ -298,8 +333,8 @@ fn parked_commands_are_bounded_in_number_and_size() {
 // Tests of broken links and unreachable nodes.
 
 #[test]
-fn a_broken_link_makes_writes_uncertain_and_sends_reads_again() {
-    let mut case = Case::new(Some(TWO));
+fn a_broken_link_makes_unnumbered_writes_uncertain_and_sends_reads_again() {
+    let mut case = Case::at(UNNUMBERED, Some(TWO));
     case.submit(1, &[request("a", true), request("b", false)]);
     let effects = case.step(Input::LinkDown(TWO));
     assert_eq!(answers(&effects), [(1, 0, "UNCERTAIN".into())]);
@@ -335,7 +370,7 @@ fn a_sent_batch_without_a_reply_times_out() {
 
 #[test]
 fn a_dead_incarnation_is_not_waited_for() {
-    let mut case = Case::new(Some(TWO));
+    let mut case = Case::at(UNNUMBERED, Some(TWO));
     case.submit(1, &[request("a", true), request("b", false)]);
     let mut next = dictionary(2, Some(THREE));
     next.roster.get_mut(&TWO).expect("two").dead = Some(INCARNATION);
@@ -345,13 +380,13 @@ fn a_dead_incarnation_is_not_waited_for() {
 }
 
 #[test]
-fn a_write_to_a_suspected_head_is_uncertain_as_soon_as_the_head_is_replaced() {
+fn an_unnumbered_write_to_a_suspected_head_is_uncertain_as_soon_as_the_head_is_replaced() {
     for (head, standing, expected) in [
         (THREE, MemberState::Suspect, &["UNCERTAIN"][..]),
         (TWO, MemberState::Suspect, &[]),
         (THREE, MemberState::Up, &[]),
     ] {
-        let mut case = Case::new(Some(TWO));
+        let mut case = Case::at(UNNUMBERED, Some(TWO));
         case.submit(1, &[request("a", true)]);
         let mut next = dictionary(2, Some(head));
         next.roster.get_mut(&TWO).expect("on the roster").standing = standing;
@@ -388,7 +423,7 @@ fn the_cluster_port_does_not_redirect_to_a_node_whose_link_just_broke() {
 
 #[test]
 fn a_session_keeps_its_order_without_blocking_other_sessions() {
-    let mut case = Case::new(Some(TWO));
+    let mut case = Case::at(UNNUMBERED, Some(TWO));
     case.submit(1, &[request("a", true)]);
     case.step(adopt(dictionary(2, Some(THREE))));
     assert_eq!(sent(&case.submit(1, &[request("a", true)])), [], "its first write is still at two");

@@ -55,6 +55,17 @@ fn an_extended_deadline_delays_no_other_timeout_and_ends_itself() {
 }
 
 #[test]
+fn a_numbered_write_in_doubt_waits_for_locks_like_any_other() {
+    let mut case = Case::new(Some(TWO));
+    let (mut id, _) = only_message(&case.submit(1, &[lost(5, request("a", true))]));
+    for _ in 0..10 {
+        case.until(case.now + PARK / 2);
+        (id, _) = only_message(&case.carried(TWO, id, vec![LOCKED]));
+    }
+    assert_eq!(answers(&case.carried(TWO, id, vec![ok()])), [(1, 0, "OK".into())]);
+}
+
+#[test]
 fn a_withdrawn_command_gets_no_more_time() {
     let mut case = Case::new(Some(TWO));
     let (id, _) = only_message(&case.submit(1, &[request("a", true)]));
@@ -63,8 +74,8 @@ fn a_withdrawn_command_gets_no_more_time() {
 }
 
 #[test]
-fn a_transaction_that_may_have_been_applied_gets_no_more_time() {
-    let mut case = Case::new(Some(TWO));
+fn a_transaction_that_was_resent_with_once_gets_no_more_time() {
+    let mut case = Case::at(UNNUMBERED, Some(TWO));
     let mut pinned = dictionary(2, Some(TWO));
     pinned.chains.push(chain(Some(TWO), 2));
     case.step(adopt(pinned));

@@ -1,4 +1,4 @@
-//! Checks under random faults that every command gets exactly one reply, in time and in order.
+//! Checks under random faults that every command gets exactly one reply, in time and in order, and that no write runs twice.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -52,6 +52,7 @@ struct Node {
 
 #[derive(Debug)]
 struct Submitted {
+    ticket: u64,
     session: u64,
     range: RangeId,
     write: bool,
@@ -61,6 +62,8 @@ struct Submitted {
     /// commands.
     serial: Option<u64>,
     executions: Vec<u64>,
+    /// The number in the command's id, once it has been sent with one.
+    id_number: Option<u64>,
 }
 
 struct Simulation {
@@ -76,13 +79,20 @@ struct Simulation {
     /// The numbers of the writes that were sent and must not be sent again.
     out: BTreeSet<usize>,
     serial: u64,
+    /// The reply log that all heads share: the position of each numbered command's execution, by the number in its id.
+    log: BTreeMap<u64, u64>,
+    low_water: u64,
+    answered_from_log: usize,
 }
+
+/// The name under which a run counts the commands that were answered from the reply log, beside its reply codes.
+const FROM_LOG: &str = "from the log";
 
 const NODES: [NodeId; 3] = [ME, TWO, THREE];
 
 impl Simulation {
-    fn new(seed: u64) -> Self {
-        let mut case = Case::new(Some(ME));
+    fn new(seed: u64, level: FeatureLevel) -> Self {
+        let mut case = Case::at(level, Some(ME));
         case.now = ms(1_000);
         let nodes = vec![Node { up: true, ..Node::default() }; 3];
         Self {
@@ -96,6 +106,9 @@ impl Simulation {
             numbers: BTreeMap::new(),
             out: BTreeSet::new(),
             serial: 0,
+            log: BTreeMap::new(),
+            low_water: 0,
+            answered_from_log: 0,
         }
     }
 
@@ -211,6 +224,8 @@ impl Simulation {
             request.words = request.words.iter().cloned().chain([number.to_string().into()]).collect();
             let (range, write, at) = (request.range, request.write, self.case.now);
             self.commands.push(Submitted {
+                ticket,
+                id_number: None,
                 session,
                 range,
                 write,
@@ -234,18 +249,20 @@ impl Simulation {
         // The simulated store treats all of a message's commands for a range alike, as a real one does. Sometimes it refuses them
         // as busy.
         let busy = self.rng.gen_bool(0.03);
+        let mut refused = BTreeSet::new();
         for request in requests {
-            let head = self.history[self.nodes[node].known].chain(request.range).head().map(|head| head.node);
+            let write_id = WriteId::split(&request.words).map(|(id, _)| id);
+            let is_head =
+                self.head_since(node, request.range).is_some_and(|since| write_id.is_none_or(|id| since <= id.version));
             if busy {
                 outcomes.push(Outcome::NotApplied(NotApplied::Busy));
-            } else if head != Some(NODES[node]) {
+            } else if !is_head || refused.contains(&(request.session, request.range)) {
+                refused.insert((request.session, request.range));
                 outcomes.push(not_head());
-            } else if self.rng.gen_bool(0.02) && request.write {
-                self.execute(request);
-                outcomes.push(Outcome::Uncertain);
             } else {
-                let serial = self.execute(request);
-                outcomes.push(Outcome::Replied(Reply::Integer(serial as i64)));
+                let is_confirmed = !(self.rng.gen_bool(0.02) && request.write);
+                let serial = self.execute_once(request, write_id).filter(|_| is_confirmed);
+                outcomes.push(serial.map_or(Outcome::Uncertain, |it| Outcome::Replied(Reply::Integer(it as i64))));
             }
         }
         let cut = self.rng.gen_range(0..=outcomes.len());
@@ -257,6 +274,30 @@ impl Simulation {
             let at = out.last_out;
             self.at(at, Event::Outcomes { node, link, id, from, outcomes });
         }
+    }
+
+    /// The version since which a node heads a range, as far as it knows.
+    fn head_since(&self, node: usize, range: RangeId) -> Option<Version> {
+        let heads = |known: &&Dictionary| known.chain(range).head().is_some_and(|head| head.node == NODES[node]);
+        self.history[..=self.nodes[node].known].iter().rev().take_while(heads).last().map(|known| known.version)
+    }
+
+    /// Answers a command from the reply log, or runs it. None if its number is below the low-water mark.
+    fn execute_once(&mut self, request: &Request, id: Option<WriteId>) -> Option<u64> {
+        let Some(id) = id else { return Some(self.execute(request)) };
+        self.low_water = self.low_water.max(id.low_water);
+        self.log = self.log.split_off(&self.low_water);
+        if id.number < self.low_water {
+            assert!(self.commands[number_of(request)].reply_code.is_some(), "the mark has passed an open command");
+            return None;
+        }
+        if let Some(serial) = self.log.get(&id.number) {
+            self.answered_from_log += 1;
+            return Some(*serial);
+        }
+        let serial = self.execute(request);
+        self.log.insert(id.number, serial);
+        Some(serial)
     }
 
     fn execute(&mut self, request: &Request) -> u64 {
@@ -324,9 +365,15 @@ impl Simulation {
     }
 
     fn transmit(&mut self, node: usize, id: u64, requests: Vec<Request>) {
-        for request in requests.iter().filter(|request| request.write) {
+        for request in &requests {
             let number = number_of(request);
-            assert!(self.out.insert(number), "write {number} is sent again though its outcome is unknown");
+            if let Some((write_id, _)) = WriteId::split(&request.words) {
+                let earlier = self.commands[number].id_number.replace(write_id.number);
+                assert_eq!(earlier, (write_id.attempt != Attempt::First).then_some(write_id.number));
+            } else if request.write {
+                assert_eq!(self.case.level, UNNUMBERED, "write {number} has no id");
+                assert!(self.out.insert(number), "write {number} is sent again though its outcome is unknown");
+            }
         }
         let refused = node > 0 && (!self.nodes[node].up || self.rng.gen_bool(0.05));
         if refused {
@@ -364,6 +411,7 @@ impl Simulation {
     fn check(self) -> (usize, BTreeMap<String, usize>) {
         let mut words = BTreeMap::new();
         let mut last: BTreeMap<(u64, RangeId), u64> = BTreeMap::new();
+        let mut refused = BTreeSet::new();
         for (number, submitted) in self.commands.iter().enumerate() {
             let code = submitted
                 .reply_code
@@ -376,6 +424,12 @@ impl Simulation {
                     assert!(!submitted.write || submitted.executions.is_empty(), "refused, but applied: {submitted:?}")
                 }
             }
+            let batch = (submitted.ticket, submitted.range);
+            if submitted.write && code == "OK" {
+                assert!(!refused.contains(&batch), "write {number} ran without a write ahead of it: {submitted:?}");
+            } else if submitted.write && code != "UNCERTAIN" {
+                refused.insert(batch);
+            }
             // A command with an unknown outcome may still be applied at any time. Those with a reply must be in order.
             if let Some(serial) = submitted.serial {
                 let before = last.insert((submitted.session, submitted.range), serial);
@@ -387,20 +441,22 @@ impl Simulation {
         assert!(router.batches.is_empty() && router.sent.is_empty() && router.parked.is_empty());
         assert!(router.queues.is_empty());
         assert_eq!((router.parked_bytes, router.parked_queues.len()), (0, 0));
+        assert_eq!(router.numbers.low_water(), router.numbers.clone().take(1), "a hold is left");
+        words.insert(FROM_LOG.into(), self.answered_from_log);
         (self.commands.len(), words)
     }
 }
 
 fn number_of(request: &Request) -> usize {
-    std::str::from_utf8(&request.words[2]).expect("digits").parse().expect("a number")
+    std::str::from_utf8(request.words.last().expect("a number")).expect("digits").parse().expect("a number")
 }
 
-#[test]
-fn under_random_faults_every_command_gets_one_reply_in_time_and_in_order() {
+/// Runs many seeds, and returns how often each reply code occurred.
+fn run_seeds(level: FeatureLevel) -> BTreeMap<String, usize> {
     let mut words: BTreeMap<String, usize> = BTreeMap::new();
     let mut all = 0;
     for seed in 0..300 {
-        let (count, counts) = Simulation::new(seed).run();
+        let (count, counts) = Simulation::new(seed, level).run();
         all += count;
         counts.into_iter().for_each(|(code, times)| *words.entry(code).or_default() += times);
     }
@@ -408,4 +464,16 @@ fn under_random_faults_every_command_gets_one_reply_in_time_and_in_order() {
         assert!(words.get(code).is_some_and(|times| *times > 100), "{code} is too rare: {words:?}");
     }
     assert!(words["OK"] * 2 > all, "{words:?}");
+    words
+}
+
+#[test]
+fn under_random_faults_every_command_gets_one_reply_in_time_and_in_order() {
+    assert_eq!(run_seeds(UNNUMBERED)[FROM_LOG], 0);
+}
+
+#[test]
+fn under_random_faults_resent_writes_run_at_most_once_and_in_order() {
+    let counts = run_seeds(FeatureLevel::EXACTLY_ONCE);
+    assert!(counts[FROM_LOG] > 100, "{counts:?}");
 }

@@ -1,0 +1,71 @@
+//! Tests that no command runs behind a failed write, in the router and in the coordinator that wraps it.
+
+use super::*;
+use crate::coordinator::{self, Coordinator};
+
+#[test]
+fn the_commands_behind_a_write_without_room_are_refused_in_its_range_only() {
+    let mut case = Case::new(None);
+    case.submit(1, &[request("a", true)]);
+    let effects = case.submit(2, &[set_of(MAX_PARKED_BYTES), request("a", true), request("b", true)]);
+    assert_eq!(answers(&effects), [(2, 0, "TRYAGAIN".into()), (2, 1, "TRYAGAIN".into())]);
+    assert_eq!(first_reply(&effects[1..]), text(&errors::behind_refused()));
+}
+
+#[test]
+fn the_unsent_commands_of_a_batch_are_refused_behind_an_uncertain_write() {
+    let mut case = Case::at(UNNUMBERED, Some(TWO));
+    case.submit(1, &[set_of(MAX_MESSAGE_BYTES), request("a", true), request("a", false)]);
+    case.submit(1, &[request("a", true)]);
+    let effects = case.carried(TWO, 1, vec![Outcome::Uncertain]);
+    assert_eq!(error_codes(&effects), ["UNCERTAIN", "TRYAGAIN", "TRYAGAIN"]);
+    assert_eq!(sent(&effects), [(Some(TWO), 2, 1)], "the next batch goes on");
+}
+
+#[test]
+fn behind_an_uncertain_write_a_returned_write_is_refused_and_a_returned_read_is_resent() {
+    let mut case = Case::at(UNNUMBERED, Some(TWO));
+    case.submit(1, &[request("a", true), request("a", true), request("a", false)]);
+    let effects = case.carried(TWO, 1, vec![Outcome::Uncertain, not_head(), not_head()]);
+    assert_eq!(error_codes(&effects), ["UNCERTAIN", "TRYAGAIN"]);
+    assert_eq!(sent(&case.until(ms(1_100))), [(Some(TWO), 2, 1)]);
+}
+
+fn step(coordinator: &mut Coordinator, instant: Instant, input: Input) -> Vec<Effect> {
+    let mut effects = Vec::new();
+    coordinator.step(Now { instant, wall_ms: 0 }, input, &mut effects);
+    effects
+}
+
+/// Submits a lost script, which ends its segment, and then a lost write and a new write for another range.
+fn start_pipeline(head: Option<NodeId>) -> (Coordinator, Vec<Effect>) {
+    let router = Config { me: ME, incarnation: INCARNATION, park: PARK };
+    let (script_limits, confinement) = Default::default();
+    let config = coordinator::Config { router, worker: 1, clock: None, script_limits, confinement };
+    let mut coordinator = Coordinator::new(config);
+    step(&mut coordinator, ms(0), adopt(dictionary(1, head)));
+    let words = vec!["EVAL".into(), "return 1".into(), "1".into(), "a".into()].into();
+    let requests =
+        vec![lost(5, Request { words, ..request("a", true) }), lost(6, request("b", true)), request("b", true)];
+    let submit = Input::Submit { ticket: 1, session: 1, requests, passes_on: true, reads_here: false };
+    let effects = step(&mut coordinator, ms(0), submit);
+    (coordinator, effects)
+}
+
+#[test]
+fn the_coordinator_sees_a_script_behind_its_id_and_passes_the_ids_on() {
+    let (mut coordinator, effects) = start_pipeline(Some(TWO));
+    let resent = |number| WriteId { version: Version(1), ..lost_id(number) };
+    assert_eq!(ids(&effects), [Some(resent(5))]);
+    let effects = step(&mut coordinator, ms(1), Input::Carried { peer: TWO, id: 1, from: 0, outcomes: vec![ok()] });
+    let [Some(lost), Some(new)] = ids(&effects)[..] else { panic!("{effects:?}") };
+    assert_eq!((lost, new.sender), (resent(6), Sender::router(ME, INCARNATION, 1)));
+}
+
+#[test]
+fn the_coordinator_refuses_the_queued_commands_behind_a_failed_write() {
+    let (mut coordinator, _) = start_pipeline(None);
+    let effects = step(&mut coordinator, ms(0) + PARK, Input::Timer);
+    assert_eq!(error_codes(&effects), ["UNCERTAIN", "UNCERTAIN", "TRYAGAIN"]);
+    assert_eq!(coordinator.deadline(), None);
+}
