@@ -133,6 +133,13 @@ impl Transaction {
         self.queue.iter().flat_map(|queue| &queue.commands).any(|(spec, _)| spec.writes())
     }
 
+    /// The range whose head would run the open transaction. None if a coordinator would, or if its keys do not allow either.
+    #[doc(hidden)]
+    pub fn range(&self, routing: &Routing<'_>) -> Option<RangeId> {
+        let range = exec::destination(self.queue.as_ref()?, &self.watches, routing).ok()?;
+        range.spanned_database().is_none().then_some(range)
+    }
+
     /// The number of watched keys.
     pub fn watched(&self) -> usize {
         self.watches.len()

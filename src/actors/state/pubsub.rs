@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use actix_rt::time::timeout;
 use bytes::Bytes;
 use keyval_engine::commands::Audience;
-use keyval_machines::broker::{Broker, Effect, Mesh};
+use keyval_machines::broker::{Broker, Effect, Flush, Mesh};
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::peer::PeerMessage;
 use keyval_messages::pubsub::{Announcement, PubSubMessage, Topic};
@@ -32,7 +33,7 @@ pub struct PubSub {
     pub has_monitors: Arc<AtomicBool>,
     /// How many clients were disconnected because their unread push messages exceeded `client.output_limit`.
     pub overflows: AtomicU64,
-    /// Notified when a peer confirms this node's subscriptions or is lost, to wake the sessions that wait for confirmations.
+    /// Notified when a peer confirms this node's subscriptions or a flush, or is lost, to wake the sessions that wait for that.
     peers_changed: Notify,
     output_limit: usize,
 }
@@ -160,19 +161,21 @@ impl PubSub {
         self.change(|state| {
             if state.listeners.get(&peer).is_some_and(|known| Arc::ptr_eq(known, outbox)) {
                 state.listeners.remove(&peer);
-                state.broker.forget_peer(now, peer);
+                state.broker.forget_peer(now, peer, &mut state.effects);
             }
         });
+        self.peers_changed.notify_waiters();
     }
 
     pub fn on_peer(&self, now: Instant, from: (NodeId, Incarnation), message: PubSubMessage, replies: &Arc<Outbox>) {
-        let is_confirmation = matches!(message, PubSubMessage::Confirmed { .. });
+        let may_end_waits =
+            matches!(message, PubSubMessage::Confirmed { .. } | PubSubMessage::Interests { is_complete: true, .. });
         self.change(|state| {
             if state.broker.on_peer(now, from, message, &mut state.effects) {
                 state.listeners.insert(from.0, replies.clone());
             }
         });
-        if is_confirmation {
+        if may_end_waits {
             self.peers_changed.notify_waiters();
         }
     }
@@ -194,9 +197,18 @@ impl Audience for PubSub {
 /// Waits until the other nodes have confirmed this node's current subscriptions, or have timed out.
 pub async fn confirmation(node: &Node) {
     let version = node.pubsub.with(|broker, _| broker.version());
+    wait_for_peers(node, |broker, now| broker.unconfirmed_for(now, version)).await;
+}
+
+/// Waits until the messages that a flush covers have reached their subscribers' nodes, or those have timed out.
+pub async fn flushed(node: &Node, flush: Flush) {
+    wait_for_peers(node, |broker, now| broker.unflushed_for(now, flush)).await;
+}
+
+async fn wait_for_peers(node: &Node, time_left: impl Fn(&Broker, Instant) -> Option<Duration>) {
     loop {
         let changed = node.pubsub.peers_changed.notified();
-        let Some(left) = node.pubsub.with(|broker, _| broker.unconfirmed_for(node.now().instant, version)) else {
+        let Some(left) = node.pubsub.with(|broker, _| time_left(broker, node.now().instant)) else {
             return;
         };
         let _ = timeout(left, changed).await;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use keyval_commands::scripting::EvalCache;
 use keyval_engine::commands::cross_range::Confinement;
+use keyval_engine::commands::scripting::Publishers;
 use keyval_machines::scripts::LongScripts;
 use tokio::sync::Semaphore;
 
@@ -18,6 +19,8 @@ pub struct NodeScripts {
     pub orders: Semaphore,
     /// Which scripts have so far used the keys of only one range, so that they can be pipelined with later commands.
     pub confinement: Arc<Confinement>,
+    /// Which scripts may publish, so that their messages must be ordered with the others of their connection.
+    pub publishers: Publishers,
     /// The cross-range scripts that `SCRIPT KILL` stops.
     pub long_scripts: Arc<LongScripts>,
 }
@@ -36,6 +39,7 @@ impl Default for NodeScripts {
             uncommitted: Mutex::default(),
             orders: Semaphore::new(MAX_ORDERS),
             confinement: Arc::default(),
+            publishers: Publishers::default(),
             long_scripts: Arc::default(),
         }
     }

@@ -6,6 +6,7 @@ mod copies;
 mod failures;
 mod limits;
 mod loads;
+mod message_order;
 mod order;
 mod sessions;
 

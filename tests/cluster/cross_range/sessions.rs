@@ -64,12 +64,9 @@ fn a_message_of_a_transaction_leaves_before_the_reply_and_reaches_every_node() {
     let subscribers = &mut [0, 1, 2].map(|node| connect(&mesh, node));
     subscribers.iter_mut().for_each(|subscriber| expect(subscriber, &[("SUBSCRIBE news", "[subscribe news 1]")]));
     let (client, sent) = (&mut connect(&mesh, 0), ["[message news 1]", "[message news 2]"]);
-    for (one, other) in [("a", "b"), ("b", "a")].repeat(5) {
+    for (one, other) in [("a", "b"), ("b", "a")].repeat(50) {
         pipeline(client, &format!("MULTI;SET {one} 1;SET {other} 1;PUBLISH news 1;EXEC;PUBLISH news 2"));
-        let mut received = subscribers.each_mut().map(|subscriber| [receive(subscriber), receive(subscriber)]);
-        // On the node of the publishing head, no link can delay the first message.
-        assert!(received.iter().any(|messages| *messages == sent), "{received:?}");
-        received.iter_mut().for_each(|messages| messages.sort());
+        let received = subscribers.each_mut().map(|subscriber| [receive(subscriber), receive(subscriber)]);
         assert_eq!(received, [sent; 3]);
     }
 }

@@ -25,8 +25,7 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
         return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
     }
     routing.require_feature_level("exec").map_err(|cause| Reply::error(errors::exec_aborted_by(&cause)))?;
-    let range =
-        if routing.coordinates() { choose_range(&queue, watches, routing) } else { locate(&queue, watches, routing)? };
+    let range = destination(&queue, watches, routing)?;
     let routing_key = all_keys(&queue, watches).next().cloned().unwrap_or_default();
     let spans = range.spanned_database().is_some();
     if watches.has_failed() {
@@ -60,6 +59,11 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
     } else {
         Step::Await(request, Continuation(Rest::Exec(local, Vec::new())))
     })
+}
+
+/// The range to which `EXEC` is addressed.
+pub(super) fn destination(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<RangeId, Reply> {
+    if routing.coordinates() { Ok(choose_range(queue, watches, routing)) } else { locate(queue, watches, routing) }
 }
 
 /// The range that can run the whole transaction by itself, or else the spanning range of the connection's database.

@@ -172,6 +172,18 @@ pub(super) fn queued_commands(args: Args<'_>) -> Option<Vec<Args<'_>>> {
     Some(commands)
 }
 
+/// Whether `test` holds for a command of an `EXEC` request. None for any other request.
+pub(super) fn any_queued(args: Args<'_>, test: impl Fn(Args<'_>) -> bool) -> Option<bool> {
+    let (_, mut rest) = split_exec(args)?;
+    while let Some((command, later)) = split_counted(rest, 1) {
+        if test(Args(command)) {
+            return Some(true);
+        }
+        rest = later;
+    }
+    Some(false)
+}
+
 pub(super) fn too_large() -> Reply {
     Reply::error(format!("its changes or replies exceed {} MiB; split it", MAX_TRANSACTION_BYTES >> 20))
 }

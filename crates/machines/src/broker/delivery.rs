@@ -34,13 +34,14 @@ impl Matcher {
 
 impl Broker {
     /// Sends a message to its subscribers on all nodes. Returns their number.
-    pub fn publish(&self, publication: Publication, effects: &mut Vec<Effect>) -> usize {
-        let (mut count, mut nodes) = (0, BTreeSet::new());
+    pub fn publish(&mut self, publication: Publication, effects: &mut Vec<Effect>) -> usize {
+        let (mut count, mut nodes) = (0, BTreeSet::<NodeId>::new());
         for (pattern, listeners) in self.subscribers(publication.is_sharded, &publication.channel) {
             count += listeners.count(Scope::Mesh);
             nodes.extend(listeners.nodes.keys());
             push_message(&publication, pattern, listeners, effects);
         }
+        self.flushes.note_message(&nodes);
         let message = || PubSubMessage::Announce(vec![Announcement::Published(publication.clone())]);
         effects.extend(nodes.into_iter().map(|node| Effect::Respond(node, message())));
         count
@@ -69,7 +70,11 @@ impl Broker {
         let mut frames: BTreeMap<NodeId, (usize, Vec<Announcement>)> = BTreeMap::new();
         for announcement in announcements {
             self.deliver(announcement, effects);
-            for node in self.interested_nodes(announcement) {
+            let nodes = self.interested_nodes(announcement);
+            if matches!(announcement, Announcement::Published(_)) {
+                self.flushes.note_message(&nodes);
+            }
+            for node in nodes {
                 let (bytes, frame) = frames.entry(node).or_default();
                 *bytes += announcement.bytes();
                 if *bytes > MAX_FRAME_BYTES && !frame.is_empty() {

@@ -6,11 +6,13 @@
 //!
 //! - A subscription is confirmed once every reachable node knows it.
 //! - A node publishes once it knows the interests of every node that is up. Both waits are bounded by [`Mesh::patience`].
+//! - The messages of one node arrive in order. A session orders those of different nodes with a [`Flush`].
 //! - Whenever an invalidation may have been missed, all tracking clients flush their caches.
 //!
 //! Commands need the broker's results at once, so it has methods in place of one input type. Like the state machines, it does no I/O.
 
 mod delivery;
+mod flush;
 mod monitors;
 mod peers;
 mod read_keys;
@@ -25,6 +27,8 @@ use keyval_messages::client::Reply;
 use keyval_messages::pubsub::{Interest, PubSubMessage, Publication, Topic};
 use keyval_types::{Instant, NodeId};
 
+pub use flush::Flush;
+use flush::Flushes;
 pub use peers::Mesh;
 use peers::Peers;
 use read_keys::ReadKeys;
@@ -131,6 +135,7 @@ pub struct Broker {
     node_monitors: BTreeSet<u64>,
     read_keys: ReadKeys,
     peers: Peers,
+    flushes: Flushes,
 }
 
 impl Broker {
@@ -145,6 +150,7 @@ impl Broker {
             node_monitors: BTreeSet::new(),
             read_keys: ReadKeys::default(),
             peers: Peers::default(),
+            flushes: Flushes::default(),
         }
     }
 

@@ -7,6 +7,7 @@ use keyval_messages::ownership::MemberState;
 use keyval_messages::pubsub::{Interest, PubSubMessage, Topic};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
 
+use super::flush::Signal;
 use super::{Broker, Effect, Scope};
 use crate::dictionary::Dictionary;
 
@@ -15,9 +16,11 @@ use crate::dictionary::Dictionary;
 pub struct Mesh {
     /// Whether the mesh's feature level allows pub/sub messages between nodes.
     pub is_enabled: bool,
+    /// Whether the mesh's feature level allows [`Broker::flush`].
+    pub can_flush: bool,
     /// The nodes that are not suspected.
     pub up: BTreeSet<NodeId>,
-    /// The longest that a command waits for a peer to confirm a subscription, or to send its own subscriptions.
+    /// The longest that a command waits for a peer to confirm a subscription or a flush, or to send its own subscriptions.
     pub patience: Duration,
 }
 
@@ -27,6 +30,7 @@ impl Mesh {
         let up = dictionary.roster.iter().filter(|(_, member)| member.standing != MemberState::Suspect);
         Self {
             is_enabled: dictionary.feature_level() >= FeatureLevel::TRANSACTIONS,
+            can_flush: dictionary.feature_level() >= FeatureLevel::EXACTLY_ONCE,
             up: up.map(|(node, _)| *node).collect(),
             patience: 2 * dictionary.settings.timing.failure_timeout,
         }
@@ -56,6 +60,15 @@ pub(super) struct Peers {
 }
 
 impl Peers {
+    pub fn mesh(&self) -> &Mesh {
+        &self.mesh
+    }
+
+    /// The peers that are up and were sent this node's subscriptions, so that they can respond.
+    pub fn reachable(&self) -> impl Iterator<Item = NodeId> {
+        self.links.iter().filter(|(peer, link)| link.sent > 0 && self.mesh.up.contains(*peer)).map(|(peer, _)| *peer)
+    }
+
     pub fn send_changes(&mut self, now: Instant, interests: Vec<Interest>, effects: &mut Vec<Effect>) {
         if interests.is_empty() {
             return;
@@ -83,26 +96,31 @@ impl Broker {
         }
         peers.mesh = mesh;
         self.greet_links(now, effects);
+        self.advance_flushes(now, effects);
     }
 
     /// Handles a new data connection to a peer. Queued reads reach the peer before it knows that this node tracks keys, so tracking
     /// clients could miss invalidations and must flush their caches.
     pub fn link_up(&mut self, now: Instant, peer: NodeId, effects: &mut Vec<Effect>) {
         self.peers.links.insert(peer, Link::default());
+        self.flushes.forget_link(peer);
         self.greet_links(now, effects);
         self.flush_caches(effects);
     }
 
     /// This node's data connection to a peer has broken.
     pub fn link_down(&mut self, peer: NodeId, effects: &mut Vec<Effect>) {
+        self.flushes.forget_link(peer);
         if self.peers.links.remove(&peer).is_some() {
             self.flush_caches(effects);
         }
     }
 
     /// Forgets a peer's subscriptions, because the connection that brought them has broken.
-    pub fn forget_peer(&mut self, now: Instant, peer: NodeId) {
+    pub fn forget_peer(&mut self, now: Instant, peer: NodeId, effects: &mut Vec<Effect>) {
         self.drop_interests(peer);
+        self.flushes.forget_listener(peer);
+        self.advance_flushes(now, effects);
         if self.peers.known.remove(&peer).is_some() && self.peers.mesh.up.contains(&peer) {
             self.peers.unknown.insert(peer, now);
         }
@@ -127,10 +145,16 @@ impl Broker {
                 self.peers.unknown.remove(&peer);
                 self.set_interests(peer, is_complete, interests);
                 effects.push(Effect::Respond(peer, PubSubMessage::Confirmed { version }));
+                if is_complete {
+                    self.flushes.forget_listener(peer);
+                    self.advance_flushes(now, effects);
+                }
                 return is_complete;
             }
             PubSubMessage::Confirmed { version } => {
-                if let Some(link) = self.peers.links.get_mut(&peer) {
+                if let Some(signal) = Signal::decode(version) {
+                    self.on_signal(now, peer, signal, effects);
+                } else if let Some(link) = self.peers.links.get_mut(&peer) {
                     (link.confirmed, link.silent_since) = (version, now);
                 }
             }
@@ -157,7 +181,7 @@ impl Broker {
         self.peers.mesh.is_enabled && self.time_left(now, self.peers.unknown.values().copied()).is_none()
     }
 
-    fn time_left(&self, now: Instant, since: impl Iterator<Item = Instant>) -> Option<Duration> {
+    pub(super) fn time_left(&self, now: Instant, since: impl Iterator<Item = Instant>) -> Option<Duration> {
         Some((since.max()? + self.peers.mesh.patience).since(now)).filter(|left| !left.is_zero())
     }
 

@@ -22,7 +22,7 @@ fn id(node: usize) -> NodeId {
 }
 
 fn mesh(nodes: usize) -> Mesh {
-    Mesh { is_enabled: true, up: (0..nodes).map(id).collect(), patience: PATIENCE }
+    Mesh { is_enabled: true, can_flush: true, up: (0..nodes).map(id).collect(), patience: PATIENCE }
 }
 
 fn names(text: &'static str) -> Vec<Bytes> {
@@ -112,7 +112,7 @@ fn a_new_connection_replaces_the_interests_of_the_old_one() {
     network.subscribe(0, 1, Topic::Channel, "old");
     network.brokers[0].subscribe(NOW, 1, (Topic::Channel, &names("late")), &mut late).unwrap();
     network.at(0, |broker, effects| broker.link_down(id(1), effects));
-    network.brokers[1].forget_peer(NOW, id(0));
+    network.brokers[1].forget_peer(NOW, id(0), &mut Vec::new());
     assert!(!network.brokers[1].knows_peers(NOW) && network.brokers[1].knows_peers(NOW + PATIENCE));
     network.at(0, |broker, effects| broker.unsubscribe(NOW, 1, (Topic::Channel, &[]), effects));
     network.subscribe(0, 1, Topic::Channel, "new");

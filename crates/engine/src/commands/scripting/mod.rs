@@ -7,6 +7,7 @@ mod caller;
 mod eval;
 mod host;
 mod limits;
+mod publishers;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +25,7 @@ pub use self::caller::caller_argument;
 pub(super) use self::eval::COMMANDS;
 pub use self::eval::{ScriptKind, no_script};
 pub use self::limits::ScriptLimits;
+pub use self::publishers::Publishers;
 use crate::resp;
 
 /// The limit on a script's reply, and on its writes within one range, whatever the settings. Each must fit into a peer frame.

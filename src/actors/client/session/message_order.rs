@@ -1,0 +1,199 @@
+//! Makes the messages of one connection reach every subscriber in the order in which the client sent them. Needs feature level 9.
+//!
+//! A plain `PUBLISH` leaves from this node, and one in a transaction or script from the head of a range, before that head replies.
+//! Commands with the same *origin* keep their order by themselves, and stay pipelined. A command with another origin first waits for
+//! the replies to the earlier commands, and then for the broker to flush the node that their messages have left from.
+
+use actix::Context;
+use bytes::Bytes;
+use keyval_commands::pubsub::Command;
+use keyval_commands::transaction::Routing;
+use keyval_commands::{KeyMap, Spec, Work};
+use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
+use keyval_engine::commands::{Args, Call, arg_list};
+use keyval_machines::dictionary::Dictionary;
+use keyval_messages::client::CommandArgsVec;
+use keyval_types::{FeatureLevel, NodeId, RangeId};
+
+use super::Session;
+use super::scripting::{Resume, Suspension};
+use crate::actors::state::pubsub::flushed;
+
+/// Where the messages of a command leave from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// The client's node.
+    Local(NodeId),
+    /// A range, and its head when the command started.
+    Head(RangeId, NodeId),
+    /// Any node, because a coordinator may run the command.
+    Unknown,
+}
+
+impl Origin {
+    fn of_range(range: RangeId, dictionary: &Dictionary) -> Self {
+        let head = dictionary.chains.get(usize::from(range.0)).and_then(|chain| chain.head());
+        head.map_or(Self::Unknown, |head| Self::Head(range, head.node))
+    }
+
+    /// None if the node is unknown, or if the range has moved since the command started.
+    fn node(self, dictionary: &Dictionary) -> Option<NodeId> {
+        match self {
+            Self::Local(node) => Some(node),
+            Self::Head(range, node) => (Self::of_range(range, dictionary) == self).then_some(node),
+            Self::Unknown => None,
+        }
+    }
+}
+
+/// What a session remembers of its messages.
+#[derive(Debug, Default)]
+pub(super) struct MessageOrder {
+    /// The origin of all messages of the connection that may not have reached their subscribers' nodes yet.
+    pending: Option<Origin>,
+}
+
+impl MessageOrder {
+    /// Whether a command with this origin is known to publish behind the pending messages.
+    fn continues(&self, origin: Origin) -> bool {
+        origin != Origin::Unknown && self.pending == Some(origin)
+    }
+
+    /// The origin of the messages that a command with this origin could overtake.
+    fn conflict(&self, origin: Origin) -> Option<Origin> {
+        self.pending.filter(|_| !self.continues(origin))
+    }
+}
+
+impl Session {
+    /// Whether a call for a range may take the direct or bundled route. Otherwise it must pass [`Session::order_messages`].
+    #[inline]
+    pub(super) fn keeps_message_order(&self, call: Call<'_>, range: RangeId, dictionary: &Dictionary) -> bool {
+        !call.command.work.is_compound
+            || self.message_order.continues(Origin::of_range(range, dictionary))
+            || !self.may_publish(call.args, dictionary)
+            || dictionary.feature_level() < FeatureLevel::EXACTLY_ONCE
+    }
+
+    /// Returns the arguments if a command may start. Otherwise suspends the session, and dispatches the command again once it cannot
+    /// overtake the connection's earlier messages.
+    #[inline]
+    pub(super) fn order_messages(
+        &mut self,
+        spec: &Spec,
+        arguments: CommandArgsVec,
+        context: &mut Context<Self>,
+    ) -> Option<CommandArgsVec> {
+        let is_candidate = match spec.work {
+            _ if self.transaction.is_open() => spec.name == "exec",
+            Work::Data(_, command) => command.work.is_compound,
+            Work::PubSub(Command::Publish { .. }) => true,
+            _ => false,
+        };
+        if is_candidate { self.await_earlier_messages(spec, arguments, context) } else { Some(arguments) }
+    }
+
+    fn await_earlier_messages(
+        &mut self,
+        spec: &Spec,
+        arguments: CommandArgsVec,
+        context: &mut Context<Self>,
+    ) -> Option<CommandArgsVec> {
+        let Some((origin, dictionary)) = self.origin_of(spec, &arguments) else { return Some(arguments) };
+        if let Some(earlier) = self.message_order.conflict(origin) {
+            // A command that is dispatched again after another wait has passed this check before, and must not wait again.
+            if self.has_caught_up {
+                self.message_order.pending = Some(Origin::Unknown);
+                return Some(arguments);
+            }
+            if !self.batch.is_done() {
+                self.suspension = Suspension::AfterBatch(Box::new(arguments));
+                return None;
+            }
+            let source = earlier.node(dictionary);
+            let is_same_node = source.is_some() && source == origin.node(dictionary);
+            let now = self.node.now().instant;
+            if !is_same_node
+                && let Some(flush) = self.node.pubsub.with(|broker, effects| broker.flush(now, source, effects))
+            {
+                self.message_order.pending = None;
+                let node = self.node.clone();
+                let again = async move {
+                    flushed(&node, flush).await;
+                    Resume::Again(arguments)
+                };
+                self.suspend(again, context);
+                return None;
+            }
+        }
+        self.message_order.pending = Some(origin);
+        Some(arguments)
+    }
+
+    /// The origin of a `PUBLISH`, script or `EXEC`, with the dictionary that it follows from. None if the command cannot publish.
+    fn origin_of(&self, spec: &Spec, arguments: &[Bytes]) -> Option<(Origin, &Dictionary)> {
+        let dictionary: &Dictionary = &self.connection.published.as_ref()?.dictionary;
+        if dictionary.feature_level() < FeatureLevel::EXACTLY_ONCE {
+            return None;
+        }
+        let may_publish = |arguments: &[Bytes]| self.may_publish(Args(&arg_list(arguments)), dictionary);
+        let range = match spec.work {
+            Work::PubSub(_) => return Some((Origin::Local(self.node.me.id), dictionary)),
+            Work::Data(_, command) if may_publish(arguments) => {
+                self.range_of_script(Call { command, args: Args(&arg_list(arguments)) })
+            }
+            Work::Transaction(_) if self.transaction.commands().any(|(_, queued)| may_publish(queued)) => {
+                self.range_of_transaction(dictionary)
+            }
+            _ => return None,
+        };
+        Some((range.map_or(Origin::Unknown, |range| Origin::of_range(range, dictionary)), dictionary))
+    }
+
+    fn may_publish(&self, args: Args<'_>, dictionary: &Dictionary) -> bool {
+        self.node.scripts.publishers.may_publish(args, &dictionary.scripts)
+    }
+
+    /// The range in which a script is expected to stay.
+    fn range_of_script(&self, call: Call<'_>) -> Option<RangeId> {
+        let range = match self.connection.layout(&self.node).map {
+            KeyMap::Pinned(range) => Some(range),
+            map @ KeyMap::Sharded(_) => {
+                let mut ranges = call.keys().map(|key| map.range_of(key));
+                ranges.next().filter(|first| ranges.all(|range| range == *first))
+            }
+        };
+        range.filter(|_| self.is_confined(call.args))
+    }
+
+    /// The range in which the open transaction is expected to stay.
+    fn range_of_transaction(&self, dictionary: &Dictionary) -> Option<RangeId> {
+        let may_leave = |queued: &[Bytes]| {
+            may_be_oversized(queued) || may_escape(queued) && !self.is_confined(Args(&arg_list(queued)))
+        };
+        let routing = Routing {
+            layout: self.connection.layout(&self.node),
+            dictionary: Some(dictionary),
+            redirects_from: self.connection.only_head(&self.node),
+        };
+        self.transaction.range(&routing).filter(|_| !self.transaction.commands().any(|(_, queued)| may_leave(queued)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_known_origin_follows_itself_without_a_wait() {
+        let head = |range, node| Origin::Head(RangeId(range), NodeId(node));
+        let origins = [Origin::Local(NodeId(1)), head(0, 1), head(0, 2), head(1, 1), Origin::Unknown];
+        for next in origins {
+            assert_eq!(MessageOrder::default().conflict(next), None);
+            for earlier in origins {
+                let waits = earlier != next || next == Origin::Unknown;
+                assert_eq!(MessageOrder { pending: Some(earlier) }.conflict(next), waits.then_some(earlier));
+            }
+        }
+    }
+}
