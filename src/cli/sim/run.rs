@@ -211,7 +211,16 @@ pub(super) fn print_counts(counts: &Counts, out: &mut impl Write) -> std::io::Re
     if counts.unfinished > 0 {
         writeln!(out, "{} key histories had too many concurrent operations to check", counts.unfinished)?;
     }
-    let faults: Vec<String> = counts.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
+    let (mut pipelines, mut faults) = (Vec::new(), Vec::new());
+    for (kind, count) in &counts.faults {
+        match kind.strip_prefix("pipeline_") {
+            Some(kind) => pipelines.push(format!("{} {count}", kind.replace('_', " "))),
+            None => faults.push(format!("{kind} {count}")),
+        }
+    }
+    if !pipelines.is_empty() {
+        writeln!(out, "pipelines: {}", pipelines.join(", "))?;
+    }
     writeln!(out, "faults: {}", faults.join(", "))
 }
 

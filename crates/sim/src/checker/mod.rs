@@ -1,7 +1,8 @@
 //! The invariants of a simulation run. Each is a [`Checker`] that observes [`Fact`]s as they occur.
 //!
 //! A checker sees more than any node can, namely all nodes at the same instant, and never changes the mesh. Each has a test that
-//! feeds it a history that violates its invariant.
+//! feeds it a history that violates its invariant. `exactly_once` and `ordering` instead judge the history of one round of
+//! pipelines when it ends.
 
 mod acknowledged;
 mod announcements;
@@ -13,12 +14,14 @@ mod complete;
 mod counters;
 mod durable_promises;
 mod equal_copies;
+pub(crate) mod exactly_once;
 mod fresh_generation;
 mod indexes;
 mod losses;
 mod monotonic;
 mod objects;
 mod one_commander;
+pub(crate) mod ordering;
 mod pops;
 mod readers;
 mod registers;

@@ -10,6 +10,7 @@ pub(crate) mod commands;
 pub mod lists;
 pub(crate) mod mirrors;
 mod objects;
+pub(crate) mod pipelines;
 pub(crate) mod relocations;
 pub mod teller;
 mod values;

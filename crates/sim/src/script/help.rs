@@ -54,6 +54,10 @@ pub const COMMANDS: &[(&str, &str)] = &[
         "sends a client command to a node; with the tag `[later]` it does not wait, and `answers` shows the reply",
     ),
     (
+        "n1: pipeline \"set job 7\" \"lpush queue job\"",
+        "sends several commands on one connection, in causal order; it does not wait, and `answers` shows the replies",
+    ),
+    (
         "clients 4 [keys=24] [others=25] [collections=50], rest",
         "starts background clients whose histories are checked; `others=` is the percentage of operations not on registers, and `collections=` of those on hashes, lists and the other types; `rest` waits until they have finished",
     ),

@@ -234,6 +234,11 @@ impl Scenario {
                 _ => String::new(),
             }))
             .collect();
+        if let ("pipeline", commands @ [_, ..]) = (command.name.as_str(), &arguments[1..]) {
+            let first = world.send_scenario_pipeline(host, commands, DEFAULT_TIMEOUT);
+            self.pending.extend((first..).zip(commands.iter().map(|line| format!("{node}: {line}"))));
+            return Ok(String::new());
+        }
         let line = arguments.join(" ");
         let request = world.send_command(
             host,

@@ -10,6 +10,7 @@
 //!
 //! Runs are deterministic: [`run_seed`] returns the same digest for the same seed and options.
 
+mod lost_replies;
 mod nemesis;
 mod operators;
 mod recovery;
@@ -59,6 +60,9 @@ const MIN_FAULT_TIME_FOR_QUEUE: Duration = Duration::from_secs(10);
 
 /// Runs with a shorter fault phase omit cross-range transactions, so that the seeds in `tests/regress` still reproduce their runs.
 const MIN_FAULT_TIME_FOR_SPANNING: Duration = Duration::from_secs(10);
+
+/// Runs with a shorter fault phase omit the pipelines, so that the seeds in `tests/regress` still reproduce their runs.
+const MIN_FAULT_TIME_FOR_PIPELINES: Duration = Duration::from_secs(10);
 
 /// The initial mesh sizes to draw from. Repeated entries are more likely.
 const NODES: [usize; 15] = [3, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 6, 7, 8, 9];
@@ -110,7 +114,7 @@ pub struct Outcome {
     pub simulated: Duration,
     /// The number of events in the digest.
     pub events: u64,
-    /// How often each kind of fault occurred.
+    /// How often each kind of fault occurred. The names that begin with `pipeline_` count checked pipelines and their commands.
     pub faults: BTreeMap<&'static str, u64>,
     /// The numbers of client operations that succeeded and that did not.
     pub operations: (u64, u64),
@@ -189,13 +193,15 @@ fn random_mesh(seed: u64, options: &Options) -> (World, Nemesis) {
         memory: memory(seed),
         ..limits(&mut random)
     };
+    // More workers make more commands take the bundled route.
+    let extra_workers = usize::from(has_pipelines(seed, options) && one_in(3, seed ^ 0x3042));
     let names: Vec<String> = (1..=nodes).map(|number| format!("n{number}:16234")).collect();
     for index in 0..nodes {
         let join = if index == 0 && !together { vec![] } else { others(&names, index) };
         world.add_host(NodeSpec {
             role: if witness && index == nodes - 1 { Role::Witness } else { Role::Drone },
             weight: *pick(&mut random, &[100, 100, 100, 50, 200]),
-            workers: *pick(&mut random, &[1, 1, 2]),
+            workers: *pick(&mut random, &[1, 1, 2]) + extra_workers,
             join,
             found: together && index == 0,
             limits: with_collections(seed, index, limits),
@@ -231,6 +237,10 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     if has_job_queue(seed) && options.clients > 0 && options.harm >= MIN_FAULT_TIME_FOR_QUEUE {
         let consumers = if world.job_queue.spans { options.clients * 2 } else { (options.clients * 3).div_ceil(4) };
         world.start_job_queue(consumers);
+    }
+    if has_pipelines(seed, options) {
+        world.start_pipelines();
+        nemesis.aim_at_pipelines(options.faults.as_deref());
     }
     let until = world.now() + options.harm;
     while world.now() < until && world.checkers.violation().is_none() {
@@ -346,6 +356,11 @@ fn announces(seed: u64) -> bool {
 /// Half of the meshes whose clients use the sharded database have cross-range transactions.
 fn spans_ranges(seed: u64) -> bool {
     database(seed) == Database::ZERO && one_in(2, seed ^ 0x2FC)
+}
+
+/// Whether the run has the workloads that check exactly-once and the order within pipelines, as two in three do.
+fn has_pipelines(seed: u64, options: &Options) -> bool {
+    options.clients > 0 && options.harm >= MIN_FAULT_TIME_FOR_PIPELINES && !one_in(3, seed ^ 0x919E)
 }
 
 /// True for one seed in `count`. It uses a separate generator, which keeps the run's other draws unchanged.

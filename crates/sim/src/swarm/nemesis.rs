@@ -13,6 +13,7 @@ use rand::Rng;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 
+use super::lost_replies::AIMED_FAULTS;
 use crate::client::Workload;
 use crate::clock::Time;
 use crate::disk::{Disk, Health};
@@ -31,6 +32,12 @@ const DRIFT_PPM: i64 = 49_000;
 
 /// Caps the mean pause after a fault that targets a transaction. Each hits only one of many protocol steps, so they must be frequent.
 const MAX_TRANSACTION_PAUSE: Duration = Duration::from_secs(2);
+
+/// In a run with pipelines, one fault in this many is aimed at them.
+const AIMED_PERIOD: u32 = 5;
+
+/// A round of pipelines starts just before a fault, but on average no more often than this.
+const MIN_ROUND_PAUSE: Duration = Duration::from_secs(5);
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -207,6 +214,8 @@ pub(super) struct Nemesis {
     pub(super) random: ChaCha8Rng,
     /// The faults to draw from. Repeated entries are more likely.
     faults: Vec<Fault>,
+    /// The kinds of faults that may be aimed at pipelines. None if the run has no pipelines.
+    aimed: Option<Vec<Fault>>,
     /// The mean pause between two faults.
     pause: Duration,
     /// The longest delay between waking the clients and injecting a fault.
@@ -241,6 +250,7 @@ impl Nemesis {
         Self {
             random,
             faults,
+            aimed: None,
             pause,
             max_fault_delay,
             undo: Vec::new(),
@@ -257,6 +267,11 @@ impl Nemesis {
         self.faults.resize(self.faults.len() * 2, if is_allowed { Fault::Transaction } else { Fault::Peace });
     }
 
+    /// Aims some faults at pipelines, as far as `only` allows their kinds.
+    pub(super) fn aim_at_pipelines(&mut self, only: Option<&[Fault]>) {
+        self.aimed = Some(only.map_or_else(|| ALL.to_vec(), <[Fault]>::to_vec));
+    }
+
     /// Draws the clients' workload. Few keys cause contention, keys in few slots make replica transfers take many chunks, and long
     /// values make replication ship commands instead of values.
     pub(super) fn draw_workload(&mut self) -> Workload {
@@ -265,13 +280,14 @@ impl Nemesis {
         Workload { keys, crowd, long, others: 20, objects: 35, batches: 8, straight: 20, again: 50, ..Workload::PLAIN }
     }
 
-    /// Counts the injected faults, lost connections, out-of-memory errors and triggered fault injection points, by name.
+    /// Counts the injected faults, lost connections, out-of-memory errors, triggered fault injection points and pipelines, by name.
     pub(super) fn counts(&self, world: &World) -> BTreeMap<&'static str, u64> {
         let mut counts = self.counts.clone();
         counts.insert("broken connections", world.network.broken());
         let crowded: u64 = world.clients.iter().map(|client| client.crowded).sum();
         counts.extend((crowded > 0).then_some(("full node", crowded)));
         counts.extend(world.fired());
+        counts.extend(world.pipeline_counts());
         counts
     }
 
@@ -281,10 +297,18 @@ impl Nemesis {
         let fault = *self.faults.choose(&mut self.random).expect("the list always contains `Peace`");
         // Inject the fault while commands are in flight.
         world.wake_clients();
+        if self.aimed.is_some() && self.random.gen_bool(self.pause.div_duration_f64(MIN_ROUND_PAUSE).min(1.0)) {
+            world.start_random_round();
+        }
         let moment = between(&mut self.random, (Duration::ZERO, self.max_fault_delay));
         self.wait(world, world.now() + moment);
-        if self.inject(world, fault).is_some() {
-            *self.counts.entry(fault.name()).or_default() += 1;
+        let injected = if self.aimed.is_some() && self.random.gen_ratio(1, AIMED_PERIOD) {
+            self.inject_aimed(world)
+        } else {
+            self.inject(world, fault).map(|()| fault.name())
+        };
+        if let Some(name) = injected {
+            *self.counts.entry(name).or_default() += 1;
         }
         let pause = if fault == Fault::Transaction { self.pause.min(MAX_TRANSACTION_PAUSE) } else { self.pause };
         let until = world.now() + between(&mut self.random, (Duration::ZERO, pause * 2));
@@ -336,6 +360,15 @@ impl Nemesis {
             place.disk.health = Health::Well;
         }
         world.start(host);
+    }
+
+    /// Injects a random fault that is aimed at pipelines. Returns its name, unless it is ruled out or has found no target.
+    fn inject_aimed(&mut self, world: &mut World) -> Option<&'static str> {
+        let (kind, name, inject) = *AIMED_FAULTS.choose(&mut self.random)?;
+        if !self.aimed.as_ref()?.contains(&kind) || !world.has_all_commands() {
+            return None;
+        }
+        inject(self, world).map(|()| name)
     }
 
     fn inject(&mut self, world: &mut World, fault: Fault) -> Option<()> {

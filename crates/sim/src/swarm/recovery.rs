@@ -51,9 +51,12 @@ fn await_recovery(world: &mut World, nemesis: &mut Nemesis) {
     if !await_balance(world, nemesis) {
         return;
     }
+    world.stop_pipelines();
     read_all(world);
     world.stop_clients();
-    if !world.until(HEALED_WITHIN, |world| world.clients.iter().all(|client| !client.is_busy())) {
+    let is_idle =
+        |world: &mut World| !world.has_running_rounds() && world.clients.iter().all(|client| !client.is_busy());
+    if !world.until(HEALED_WITHIN, is_idle) {
         world.checkers.violate(now, "healed_in_time", "a client is still waiting for a reply".into());
     }
 }

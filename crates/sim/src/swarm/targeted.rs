@@ -176,7 +176,7 @@ impl Nemesis {
     }
 
     /// Partitions a node from all nodes except `but`, for `times` failure timeouts.
-    fn cut_off(&mut self, world: &mut World, host: Host, but: Host, times: u32) {
+    pub(super) fn cut_off(&mut self, world: &mut World, host: Host, but: Host, times: u32) {
         let at = world.now() + world.settings.timing.failure_timeout * times;
         for other in world.hosts().filter(|other| *other != host && *other != but).collect::<Vec<_>>() {
             world.cut(host, other);
@@ -224,7 +224,7 @@ fn joining(world: &World) -> impl Iterator<Item = (RangeId, Replica, Replica)> {
 }
 
 /// The host on which a replica runs with the incarnation that the chain lists. None if that process is paused or gone.
-fn host_of(world: &World, replica: &Replica) -> Option<Host> {
+pub(super) fn host_of(world: &World, replica: &Replica) -> Option<Host> {
     let lives = |host: &Host| {
         let place = &world.places[host.0];
         place.runs() && place.node.as_ref().is_some_and(|node| node.me() == (replica.node, replica.incarnation))
@@ -238,7 +238,7 @@ fn is_gated(world: &World, source: Host, range: RangeId) -> bool {
     seen.flatten().is_some_and(|seen| seen.gate)
 }
 
-fn lists(chain: &Chain, replica: &Replica) -> bool {
+pub(super) fn lists(chain: &Chain, replica: &Replica) -> bool {
     chain.replica(replica.node, replica.incarnation).is_some()
 }
 

@@ -10,6 +10,7 @@ mod hosts;
 mod inspect;
 mod job_queue;
 mod peers;
+mod pipelines;
 mod requests;
 mod rounds;
 mod tellers;
@@ -31,6 +32,7 @@ pub use watch::{Watch, WatchAction, WatchHit};
 
 use super::archive::Archive;
 use super::checker::{Checkers, Fact};
+use super::client::pipelines::Pipeline;
 use super::client::{Client, KeyRotation};
 use super::clock::Time;
 use super::network::{self, Host, Network, between};
@@ -99,6 +101,10 @@ enum Event {
     Producer,
     /// A consumer of the job queue starts a blocking pop, or the timer of its running pop fires.
     Consumer(usize),
+    /// The next background round of pipelines starts.
+    NextRound,
+    /// The round with this id sends a pipeline.
+    Pipeline(u64, Box<Pipeline>),
     /// A blocked client cancels the requests that still wait in its node's router. The last field is the client's id.
     Withdraw(Host, u64, u64),
     /// The checkers get a snapshot of all nodes.
@@ -149,6 +155,8 @@ pub struct World {
     pub sites: bool,
     /// The current round of cross-range transactions: a batch of them that works on its own fresh keys.
     round: rounds::Round,
+    /// The workloads that check exactly-once and the order within pipelines.
+    pipelines: pipelines::Pipelines,
     /// The string and collection keys that the clients currently use. They rotate, so that each history stays short.
     eras: KeyRotation,
     /// The scheduled events, and the current simulation time.
@@ -205,6 +213,7 @@ impl World {
             job_queue: JobQueue::default(),
             sites: false,
             round: rounds::Round::default(),
+            pipelines: pipelines::Pipelines::default(),
             eras: KeyRotation::default(),
             queue: Queue::default(),
             names: BTreeMap::new(),
@@ -327,6 +336,8 @@ impl World {
             Event::TimedOut(ask) => self.on_outcome(ask, RequestOutcome::Nothing),
             Event::Client(client) => self.on_client(client),
             Event::Teller(teller) => self.on_teller(teller),
+            Event::NextRound => self.on_next_round(),
+            Event::Pipeline(round, pipeline) => self.on_pipeline_due(round, *pipeline),
             Event::Producer => self.on_producer(),
             Event::Consumer(consumer) => self.on_consumer(consumer),
             Event::Withdraw(host, process, session) => {
@@ -643,6 +654,8 @@ impl Event {
             | Self::TimedOut(_)
             | Self::Client(_)
             | Self::Teller(_)
+            | Self::NextRound
+            | Self::Pipeline(..)
             | Self::Producer
             | Self::Consumer(_)
             | Self::Restart(..)

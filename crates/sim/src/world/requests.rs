@@ -49,7 +49,7 @@ pub enum Requester {
     Producer,
     /// A consumer of the job queue.
     Consumer(usize),
-    /// A client that ignores the reply.
+    /// A client that ignores the reply, or that recognizes it by the id of its request.
     Nobody,
 }
 
@@ -275,9 +275,12 @@ impl World {
             self.requests.remove(&first);
         }
         match requester {
-            Requester::Story => drop(self.told.insert(first, (self.queue.now(), outcome))),
+            Requester::Story => {
+                let told = (self.queue.now(), outcome);
+                self.told.extend(news.into_iter().map(|position| (first + position as u64, told.clone())));
+            }
             Requester::Teller(teller) => self.on_teller_outcome(teller, &outcome),
-            Requester::Nobody => {}
+            Requester::Nobody => self.on_pipeline_outcome(first, &news, &outcome),
             Requester::Producer => self.on_producer_outcome(&outcome),
             Requester::Consumer(consumer) => self.on_consumer_outcome(consumer, first, outcome),
             Requester::Client(client) => {
@@ -360,7 +363,7 @@ impl World {
     }
 
     /// The host of a range's head, according to the node on host `at`.
-    fn head_known_at(&self, at: Host, range: RangeId) -> Option<Host> {
+    pub(super) fn head_known_at(&self, at: Host, range: RangeId) -> Option<Host> {
         let dictionary = &self.places[at.0].node.as_ref()?.known()?.dictionary;
         let head = dictionary.roster.get(&dictionary.chains.get(usize::from(range.0))?.head()?.node)?;
         self.host(&head.node.name)

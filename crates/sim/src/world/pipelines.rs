@@ -1,0 +1,306 @@
+//! Runs the rounds of `client::pipelines` against the mesh, and has each judged when it ends.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_commands::view::PortKind;
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::exactly_once;
+use keyval_pipeline::Ordering;
+use keyval_types::{Eviction, FeatureLevel, Generation, NodeId, RangeId};
+use rand::Rng;
+use rand::seq::IteratorRandom;
+
+use super::requests::Payload;
+use super::{Event, RequestOutcome, Requester, World};
+use crate::checker::exactly_once::check_uncertain;
+use crate::client::pipelines::{
+    Cleanup, CrossedReads, Exchange, Jobs, OwnedKeys, Pipeline, Round, Route, has_code, is_success,
+};
+use crate::clock::Time;
+use crate::network::{Host, between};
+
+/// The bounds of the pause between two background rounds.
+const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+
+/// Long enough for the coordinator of a cross-range transaction to give up first.
+const TIMEOUT: Duration = Duration::from_secs(12);
+
+const MAX_DELETIONS: usize = 64;
+
+/// The state of the workloads for exactly-once and ordering.
+#[derive(Debug, Default)]
+pub(super) struct Pipelines {
+    /// Whether background rounds start.
+    works: bool,
+    rounds: BTreeMap<u64, Running>,
+    /// The pipelines in flight, by the id of their first command.
+    sent: BTreeMap<u64, Sent>,
+    /// The keys of finished rounds that are not deleted yet.
+    garbage: Vec<String>,
+    /// How many rounds were judged and how many commands ended, by kind.
+    counts: BTreeMap<&'static str, u64>,
+}
+
+#[derive(Debug)]
+struct Running {
+    round: Box<dyn Round>,
+    home: Host,
+    /// The range of each key.
+    ranges: Vec<RangeId>,
+    /// What [`World::losses`] returned when the round began.
+    losses: u64,
+    /// The number of pipelines that are scheduled or in flight.
+    open: usize,
+}
+
+#[derive(Debug)]
+struct Sent {
+    round: u64,
+    pipeline: Pipeline,
+    start: Time,
+    outcomes: Vec<Option<RequestOutcome>>,
+    /// None if the node does not number its writes, so that any loss gives `UNCERTAIN`.
+    numbering: Option<Numbering>,
+}
+
+/// What the node that numbers a pipeline's writes knew when the pipeline was sent.
+#[derive(Clone, Copy, Debug)]
+struct Numbering {
+    node: NodeId,
+    park: Duration,
+    /// The sum of the generations of the round's ranges.
+    generation: Generation,
+}
+
+impl World {
+    /// Starts a round every few seconds from now on.
+    pub(crate) fn start_pipelines(&mut self) {
+        self.pipelines.works = true;
+        self.later(Duration::ZERO, Event::NextRound);
+    }
+
+    /// Lets the running rounds finish, and starts no more.
+    pub(crate) fn stop_pipelines(&mut self) {
+        self.pipelines.works = false;
+    }
+
+    pub(crate) fn has_running_rounds(&self) -> bool {
+        !self.pipelines.rounds.is_empty()
+    }
+
+    /// Whether the mesh has enabled the commands that rounds use.
+    pub(crate) fn has_all_commands(&self) -> bool {
+        self.newest_dictionary().is_some_and(has_all_commands)
+    }
+
+    /// The counts for a run's report. All names begin with `pipeline_`.
+    pub(crate) fn pipeline_counts(&self) -> BTreeMap<&'static str, u64> {
+        self.pipelines.counts.clone()
+    }
+
+    pub(super) fn on_next_round(&mut self) {
+        if !self.pipelines.works {
+            return;
+        }
+        let pause = between(&mut self.random, PAUSE);
+        self.later(pause, Event::NextRound);
+        let count = self.pipelines.garbage.len().min(MAX_DELETIONS);
+        if let Some(home) = self.random_process(None).filter(|_| count > 0) {
+            let (id, keys) = (self.next_id(), self.pipelines.garbage.drain(..count).collect());
+            self.start_round_at(home, id, Box::new(Cleanup(keys)));
+        }
+        self.start_random_round();
+    }
+
+    /// Starts a round of any kind at any node, once the mesh has enabled the commands that rounds use.
+    pub(crate) fn start_random_round(&mut self) {
+        let Some(home) = self.random_process(None).filter(|_| self.has_all_commands()) else { return };
+        match self.random.gen_range(0..8) {
+            0..4 => self.start_owned_keys(home, None),
+            4..7 => self.start_jobs(home, None),
+            _ => {
+                let id = self.next_id();
+                let round = CrossedReads::draw(id, &mut self.random);
+                self.start_round_at(home, id, Box::new(round));
+            }
+        }
+    }
+
+    /// Starts a round that checks exactly-once. With `target`, its writes go from `home` to the slot of that hash tag.
+    pub(crate) fn start_owned_keys(&mut self, home: Host, target: Option<u32>) {
+        let id = self.next_id();
+        let round = OwnedKeys::draw(id, target, &mut self.random);
+        self.start_round_at(home, id, Box::new(round));
+    }
+
+    /// Starts a round that checks the order. With `target`, its first write goes from `home` to the slot of that hash tag.
+    pub(crate) fn start_jobs(&mut self, home: Host, target: Option<u32>) {
+        let may_fill = self.places.iter().any(|place| place.spec.limits.memory != usize::MAX);
+        let lags = self.hosts().filter_map(|host| self.dictionary(host)).any(|known| !has_all_commands(known));
+        let id = self.next_id();
+        let round = Jobs::draw(id, target, may_fill || lags, &mut self.random);
+        self.start_round_at(home, id, Box::new(round));
+    }
+
+    fn start_round_at(&mut self, home: Host, id: u64, mut round: Box<dyn Round>) {
+        let ranges: Vec<RangeId> = round.keys().iter().map(|key| self.key_map().range_of(key.as_bytes())).collect();
+        let (losses, first) = (self.losses(&ranges), round.start(&mut self.random));
+        self.pipelines.rounds.insert(id, Running { round, home, ranges, losses, open: first.len() });
+        self.schedule_pipelines(id, first);
+    }
+
+    fn schedule_pipelines(&mut self, round: u64, pipelines: Vec<Pipeline>) {
+        for pipeline in pipelines {
+            self.later(pipeline.pause, Event::Pipeline(round, Box::new(pipeline)));
+        }
+    }
+
+    pub(super) fn on_pipeline_due(&mut self, round: u64, pipeline: Pipeline) {
+        let running = &self.pipelines.rounds[&round];
+        let (home, range) = (running.home, running.ranges[0]);
+        let commands = split_all(&pipeline.commands);
+        let (at, payload) = match pipeline.route {
+            Route::Home(ordering) => (Some(home), Payload::Pipeline(commands, ordering)),
+            Route::Elsewhere(ordering) => (self.random_process(Some(home)), Payload::Pipeline(commands, ordering)),
+            Route::Head => (self.head_known_at(home, range), Payload::Commands(commands, PortKind::Cluster)),
+        };
+        let at = at.unwrap_or(home);
+        let numbering = self.numbering(at, &self.pipelines.rounds[&round].ranges);
+        let (id, start) = (self.submit(at, payload, Requester::Nobody, TIMEOUT), self.now());
+        let outcomes = vec![None; pipeline.commands.len()];
+        self.pipelines.sent.insert(id, Sent { round, pipeline, start, outcomes, numbering });
+    }
+
+    /// Sends a scenario's pipeline to a host's client port, in the default ordering. Returns the first of its consecutive ids.
+    pub(crate) fn send_scenario_pipeline(&mut self, host: Host, commands: &[String], timeout: Duration) -> u64 {
+        self.submit(host, Payload::Pipeline(split_all(commands), Ordering::Causal), Requester::Story, timeout)
+    }
+
+    /// Records the outcome of these commands of the request `id`, if a round has sent it.
+    pub(super) fn on_pipeline_outcome(&mut self, id: u64, positions: &[usize], outcome: &RequestOutcome) {
+        let Some(mut sent) = self.pipelines.sent.remove(&id) else { return };
+        for position in positions.iter().copied() {
+            sent.outcomes[position] = Some(outcome.clone());
+            self.count(outcome_name(outcome));
+            if let Err(why) = self.check_cause(&sent, outcome) {
+                let what = format!("{} got {outcome:?}: {why}", sent.pipeline.commands[position]);
+                self.checkers.violate(self.queue.now(), "needless_uncertain", what);
+            }
+        }
+        if sent.outcomes.iter().any(Option::is_none) {
+            self.pipelines.sent.insert(id, sent);
+        } else {
+            self.finish_pipeline(sent);
+        }
+    }
+
+    fn finish_pipeline(&mut self, Sent { round, pipeline, start, outcomes, .. }: Sent) {
+        let outcomes = outcomes.into_iter().flatten().collect();
+        let exchange = Exchange { client: pipeline.client, outcomes, start, end: self.now() };
+        let running = self.pipelines.rounds.get_mut(&round).expect("a round outlasts its pipelines");
+        let next = running.round.receive(&exchange, &mut self.random);
+        running.open = running.open - 1 + next.len();
+        if running.open == 0 {
+            self.finish_round(round);
+        }
+        self.schedule_pipelines(round, next);
+    }
+
+    fn finish_round(&mut self, id: u64) {
+        let Running { round, ranges, losses, .. } = self.pipelines.rounds.remove(&id).expect("the round is running");
+        self.pipelines.garbage.extend(round.keys());
+        let may_evict = self.places.iter().any(|place| place.spec.limits.eviction != Eviction::No);
+        if may_evict || self.losses(&ranges) != losses {
+            return self.count("pipeline_rounds_with_data_loss");
+        }
+        self.count(round.name());
+        if let Err(what) = round.judge() {
+            self.checkers.violate(self.queue.now(), round.name(), what);
+        }
+    }
+
+    /// Checks that an `UNCERTAIN` has a cause. Replicas may forget the replies for a node that has left the roster.
+    fn check_cause(&self, sent: &Sent, outcome: &RequestOutcome) -> Result<(), String> {
+        let (Some(numbering), Some(newest)) = (sent.numbering, self.newest_dictionary()) else { return Ok(()) };
+        if !has_code(outcome, &["UNCERTAIN"]) || !numbers_writes(newest, numbering.node) {
+            return Ok(());
+        }
+        let generation = generation_in(newest, &self.pipelines.rounds[&sent.round].ranges);
+        check_uncertain(self.now().since(sent.start), numbering.park, generation != numbering.generation)
+    }
+
+    fn numbering(&self, at: Host, ranges: &[RangeId]) -> Option<Numbering> {
+        let process = self.places[at.0].node.as_ref()?;
+        let (node, park, known) = (process.me().0, process.setup.park, &process.known()?.dictionary);
+        numbers_writes(known, node).then(|| Numbering { node, park, generation: generation_in(known, ranges) })
+    }
+
+    /// A number that rises whenever one of these ranges may have lost acknowledged writes.
+    fn losses(&self, ranges: &[RangeId]) -> u64 {
+        ranges.iter().map(|range| self.generation(*range).0).sum()
+    }
+
+    fn random_process(&mut self, except: Option<Host>) -> Option<Host> {
+        let hosts = self.hosts().filter(|host| Some(*host) != except && self.places[host.0].node.is_some());
+        hosts.choose(&mut self.random)
+    }
+
+    fn count(&mut self, name: &'static str) {
+        *self.pipelines.counts.entry(name).or_default() += 1;
+    }
+}
+
+fn has_all_commands(dictionary: &Dictionary) -> bool {
+    dictionary.feature_level() >= FeatureLevel::CROSS_RANGE
+}
+
+fn numbers_writes(dictionary: &Dictionary, node: NodeId) -> bool {
+    exactly_once::is_supported(dictionary) && dictionary.roster.len() > 1 && dictionary.roster.contains_key(&node)
+}
+
+/// The sum of the generations of these ranges. Unlike [`World::losses`], it also counts lossless recoveries, which lose the reply log.
+fn generation_in(dictionary: &Dictionary, ranges: &[RangeId]) -> Generation {
+    let chains = ranges.iter().filter_map(|range| dictionary.chains.get(usize::from(range.0)));
+    Generation(chains.map(|chain| chain.generation.0).sum())
+}
+
+fn outcome_name(outcome: &RequestOutcome) -> &'static str {
+    match outcome {
+        _ if is_success(outcome) => "pipeline_commands_answered",
+        _ if has_code(outcome, &["UNCERTAIN"]) => "pipeline_commands_uncertain",
+        RequestOutcome::Reply(_) => "pipeline_commands_refused",
+        _ => "pipeline_commands_lost",
+    }
+}
+
+fn split_all(commands: &[String]) -> Vec<Vec<Bytes>> {
+    commands.iter().map(|line| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use keyval_types::Database;
+
+    use super::*;
+
+    #[test]
+    fn rounds_of_each_kind_succeed_in_the_sharded_and_in_a_pinned_database() {
+        for database in [0, 1] {
+            let mut world = World::of_three_nodes();
+            world.database = Database::new(database).expect("one of the databases");
+            world.advance(Duration::from_secs(20));
+            for _ in 0..100 {
+                world.start_random_round();
+                world.advance(Duration::from_millis(20));
+            }
+            assert!(world.until(TIMEOUT, |world| !world.has_running_rounds()));
+            assert_eq!(world.checkers.violation(), None);
+            let names: Vec<_> = world.pipeline_counts().into_keys().map(|name| &name["pipeline_".len()..]).collect();
+            let expected =
+                ["causal_order", "commands_answered", "crossed_reads", "exactly_once", "slot_order", "strict_order"];
+            assert_eq!(names, expected, "database {database}");
+        }
+    }
+}
