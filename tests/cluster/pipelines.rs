@@ -130,6 +130,7 @@ fn play_at(mesh: &Mesh, seed: u64) {
     let keys = |prefix: &str| (0..30).map(|key| format!("{prefix}:{key}")).collect::<Vec<_>>();
     play(mesh.client(0), &keys("any"), seed);
     // On the cluster port, all keys of a command must be in one slot that this node heads.
+    mesh.until_spread(0, Duration::from_secs(60));
     let slot = (0..).map(|tag| keys(&format!("{{{tag}}}"))).find(|keys| mesh.holders(0, &keys[0])[0] == 0);
     let mut connection = Client::connect(&mesh.nodes[0].cluster, Duration::from_secs(3)).expect("a connection");
     let crossed = connection.ask(&["MGET", "{a}1", "{b}1"]).expect("a reply");

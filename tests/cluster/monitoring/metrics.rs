@@ -49,7 +49,12 @@ fn a_frozen_replica_shows_as_replication_lag() {
         holders = mesh.holders(0, "a");
         holders.len() == 2
     });
-    let lag = |series| Scrape::of_node(&mesh, holders[0]).get(series);
+    // Lag shows from the second sample of a write. A worker samples twice per failure timeout by itself, so the frozen replica could
+    // be out of the chain by then. `INFO` makes the node's only worker take a sample.
+    let lag = |series| {
+        mesh.info(holders[0], "clients", "blocked_clients");
+        Scrape::of_node(&mesh, holders[0]).get(series)
+    };
     let mut client = connect(&mesh.nodes[holders[0]].client, 0);
     // A new head may still be waiting out a lease, and would then not apply the write.
     until("the key is served", PATIENCE, || ask(&mut client, "SET a 0") == "OK");
