@@ -16,6 +16,8 @@ pub struct AllSettings {
     pub released: Settings,
     /// `client.multi_key`.
     pub client_multi_key: MultiKey,
+    /// `client.ordering`.
+    pub client_ordering: Ordering,
     /// `[scripts]`.
     pub scripts: ScriptSettings,
 }
@@ -57,6 +59,18 @@ pub enum MultiKey {
     Atomic,
     /// As an independent command for each range.
     Split,
+}
+
+/// The order in which the client port runs the pipelined commands of one connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Ordering {
+    /// Values are written before the references to them, and both before the signals.
+    #[default]
+    Causal,
+    /// Each command starts when all earlier ones are answered.
+    Strict,
+    /// Only the commands for one range keep their order.
+    Slot,
 }
 
 /// `[scripts]`.

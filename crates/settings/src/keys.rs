@@ -85,6 +85,7 @@ keys! {
     Node "client.memory_limit" client.memory_limit as Bytes,
     Node "client.idle_timeout" client.idle_timeout,
     Node "client.multi_key" client_multi_key,
+    Node "client.ordering" client_ordering,
     Node "acl.file" acl.file,
     Node "acl.protect_monitoring" acl.protect_monitoring,
     Node "sentinel.names" sentinel.names as ServiceNames,

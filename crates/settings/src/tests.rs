@@ -249,3 +249,12 @@ fn settings_outside_the_released_types_come_from_every_source() {
         assert_eq!(with(&[("scripts.time_limit", none)]).unwrap().scripts.time_limit, None);
     }
 }
+
+#[test]
+fn the_order_of_pipelines_is_causal_unless_another_is_named() {
+    assert_eq!(AllSettings::default().client_ordering, Ordering::Causal);
+    for (name, ordering) in [("causal", Ordering::Causal), ("strict", Ordering::Strict), ("slot", Ordering::Slot)] {
+        assert_eq!(with(&[("client.ordering", name)]).unwrap().client_ordering, ordering);
+    }
+    assert!(with(&[("client.ordering", "random")]).is_err());
+}
