@@ -42,6 +42,12 @@ fn a_single_cross_range_load_is_measured() {
 }
 
 #[test]
+fn a_bulk_load_is_measured_in_both_orders() {
+    let text = measure("ordering", "one node pipeline=500");
+    assert_has(&text, &["relative to slot", "| HSET and LPUSH on one node | 500 |"]);
+}
+
+#[test]
 fn the_pause_after_a_freeze_is_measured() {
     assert_has(&measure("failover", "drone frozen"), &["| drone frozen |"]);
 }

@@ -19,6 +19,7 @@ mod load;
 mod machine;
 mod memory;
 mod moves;
+mod ordering;
 mod plot;
 mod relay;
 mod replicated;
@@ -85,10 +86,10 @@ struct RunArguments {
     /// Run only cases whose title contains one of these texts, such as "GET pipeline=16".
     #[arg(long, value_name = "TEXT,...")]
     filter: Option<String>,
-    /// Rounds per server and case. Defaults to 5, or to 3 if cross-range is the only part.
+    /// Rounds per server and case. Defaults to 5, or to 3 if cross-range or ordering is the only part.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rounds: Option<u16>,
-    /// Length of a timed round. Defaults to 2, or to 1 if cross-range is the only part.
+    /// Length of a timed round. Defaults to 2, or to 1 if cross-range or ordering is the only part.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     seconds: Option<f64>,
     /// The results file. Defaults to benches/results/DATE-COMMIT.json.
@@ -119,6 +120,8 @@ enum Part {
     Failover,
     /// Transactions, scripts and multi-key commands over several ranges of three nodes, against Valkey with a replica.
     CrossRange,
+    /// A bulk load that alternates HSET and LPUSH on one connection, in causal order against the order by slot.
+    Ordering,
 }
 
 /// A program and the process it ends with.
@@ -199,6 +202,7 @@ impl Part {
             Self::Moves => moves::run(stage, results),
             Self::Failover => failover::run(stage, results),
             Self::CrossRange => cross_range::run(stage, results),
+            Self::Ordering => ordering::run(stage, results),
         }
     }
 }

@@ -6,6 +6,7 @@ mod comparison;
 mod cross_range;
 mod failover;
 mod format;
+mod ordering;
 mod other_parts;
 
 use std::fs;
@@ -93,6 +94,7 @@ fn sections(runs: &[Results]) -> Vec<Section> {
         comparison::shortfalls(headline, data_types),
         comparison::data_types(data_types),
         Section::text(cross_range::section(runs)),
+        Section::text(ordering::section(runs)),
         failover::section(newest(runs, |run| !run.failovers.is_empty())),
         Section::text(other_parts::sections(runs)),
         Section::text(other_parts::hardware(runs)),
