@@ -79,6 +79,15 @@ impl Client {
         self.raw(&bytes)
     }
 
+    /// Sends commands, whose arguments spaces separate, in one write.
+    pub fn send_lines(&mut self, lines: &[String]) -> io::Result<()> {
+        let encode = |line: &String| {
+            let arguments: Vec<String> = line.split(' ').map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
+            format!("*{}\r\n{}", arguments.len(), arguments.concat())
+        };
+        self.raw(lines.iter().map(encode).collect::<String>().as_bytes())
+    }
+
     /// Sends bytes as they are.
     pub fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.get_mut().write_all(bytes)

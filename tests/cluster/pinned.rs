@@ -34,7 +34,8 @@ pub fn ask(client: &mut Client, line: &str) -> String {
     show(client.ask(&line.split(' ').collect::<Vec<_>>()).expect("a reply"))
 }
 
-fn show(reply: Reply) -> String {
+/// A reply in one line. An error begins with `-`.
+pub fn show(reply: Reply) -> String {
     match reply {
         Reply::Array(items) => format!("[{}]", items.into_iter().map(show).collect::<Vec<_>>().join(" ")),
         Reply::Error(text) => format!("-{text}"),

@@ -66,7 +66,8 @@ pub fn replace(mesh: &mut Mesh, node: usize, build: &Path) {
     mesh.restart(node);
 }
 
-fn make_commander(mesh: &Mesh, node: usize) {
+/// Has the commander of three nodes hand over to this one.
+pub fn make_commander(mesh: &Mesh, node: usize) {
     until_every(POLL * 5, "the node commands", TIMEOUT, || {
         let _ = mesh.ask(node, &["MESH", "STEPDOWN", &mesh.nodes[node].name]);
         (0..NODES).all(|at| mesh.commander_seen_by(at).is_some_and(|(commander, _)| commander == node))

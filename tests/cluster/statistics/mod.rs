@@ -22,12 +22,8 @@ pub fn settled_mesh() -> Mesh {
 
 /// Sends the commands in one write, as RESP arrays, so that they qualify for the direct and bundled routes.
 pub fn pipeline(client: &mut Client, lines: impl IntoIterator<Item = String>) -> Vec<Reply> {
-    let encode = |line: String| {
-        let arguments: Vec<String> = line.split(' ').map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
-        format!("*{}\r\n{}", arguments.len(), arguments.concat())
-    };
-    let commands: Vec<String> = lines.into_iter().map(encode).collect();
-    client.raw(commands.concat().as_bytes()).expect("a connection");
+    let commands: Vec<String> = lines.into_iter().collect();
+    client.send_lines(&commands).expect("a connection");
     commands.iter().map(|_| client.reply().expect("a reply")).collect()
 }
 
