@@ -104,31 +104,70 @@ fn batches_are_used_once_the_last_node_supports_them() {
     run_simulation(7, |_| Plan { workers: 1, ..IDLE }, upgrade).unwrap_or_else(|why| panic!("{why}"));
 }
 
+/// Runs `steps` on a mesh whose nodes do not number their writes.
+fn below_exactly_once(steps: impl AsyncFnOnce(&mut World) -> Result<(), String>) {
+    let older = (PROTOCOL.0, FeatureLevel::EXACTLY_ONCE.protocol_version() - 1);
+    let run = async |world: &mut World| {
+        world.servers.iter_mut().for_each(|server| server.versions = older);
+        world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_healthy).await?;
+        world.advance(Duration::from_secs(1)).await?;
+        steps(world).await?;
+        world.recover().await
+    };
+    run_simulation(7, |_| IDLE, run).unwrap_or_else(|why| panic!("{why}"));
+}
+
+/// The replies to a pipeline whose only write is for a head that is killed before it reads it.
+async fn replies_with_a_killed_head(world: &mut World) -> Result<Vec<String>, String> {
+    let [local, healthy, doomed] = counters(world).await?;
+    world.servers[2].pause(true);
+    let lines = [("GET", &doomed), ("GET", &local), ("INCR", &doomed), ("GET", &healthy), ("GET", &doomed)];
+    let pipeline = send(world, &lines.map(|(name, key)| format!("{name} {key}"))).await;
+    world.advance(MOMENT).await?;
+    world.servers[2].kill();
+    replies(world, pipeline).await
+}
+
 #[test]
-fn a_killed_head_makes_only_its_own_writes_uncertain() {
+fn the_commands_of_a_killed_head_run_at_the_next_one_in_their_order() {
     scenario(IDLE, async |world| {
-        let [local, healthy, doomed] = counters(world).await?;
-        world.servers[2].pause(true);
-        let lines = [("GET", &doomed), ("GET", &local), ("INCR", &doomed), ("GET", &healthy), ("GET", &doomed)];
-        let pipeline = send(world, &lines.map(|(name, key)| format!("{name} {key}"))).await;
-        world.advance(MOMENT).await?;
-        world.servers[2].kill();
-        // The first read cannot be sent again: it might see the write after it.
-        assert_eq!(replies(world, pipeline).await?, ["TRYAGAIN", "1", "UNCERTAIN", "1", "1"]);
+        assert_eq!(replies_with_a_killed_head(world).await?, ["1", "1", "2", "1", "2"]);
         Ok(())
     });
 }
 
 #[test]
-fn a_write_whose_reply_is_lost_with_the_link_is_not_sent_again() {
+fn below_feature_level_9_a_killed_head_makes_only_its_own_writes_uncertain() {
+    below_exactly_once(async |world| {
+        // The first read cannot be sent again: it might see the write after it.
+        assert_eq!(replies_with_a_killed_head(world).await?, ["TRYAGAIN", "1", "UNCERTAIN", "1", "1"]);
+        Ok(())
+    });
+}
+
+/// The replies to an increment and a read, whose first replies are lost with the link.
+async fn replies_with_a_broken_link(world: &mut World) -> Result<Vec<String>, String> {
+    let [_, _, key] = counters(world).await?;
+    world.network.cut(Host(2), Host(0));
+    let pipeline = send(world, &[format!("INCR {key}"), format!("GET {key}")]).await;
+    world.advance(MOMENT).await?;
+    world.network.break_some(Host(2), 4);
+    world.network.heal();
+    replies(world, pipeline).await
+}
+
+#[test]
+fn a_write_whose_reply_is_lost_with_the_link_gets_that_reply_and_is_applied_once() {
     scenario(IDLE, async |world| {
-        let [_, _, key] = counters(world).await?;
-        world.network.cut(Host(2), Host(0));
-        let pipeline = send(world, &[format!("INCR {key}"), format!("GET {key}")]).await;
-        world.advance(MOMENT).await?;
-        world.network.break_some(Host(2), 4);
-        world.network.heal();
-        assert_eq!(replies(world, pipeline).await?, ["UNCERTAIN", "2"]);
+        assert_eq!(replies_with_a_broken_link(world).await?, ["2", "2"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn below_feature_level_9_a_write_whose_reply_is_lost_with_the_link_is_not_sent_again() {
+    below_exactly_once(async |world| {
+        assert_eq!(replies_with_a_broken_link(world).await?, ["UNCERTAIN", "2"]);
         Ok(())
     });
 }
@@ -145,13 +184,17 @@ fn reads_at_a_frozen_head_follow_the_failover() {
 }
 
 #[test]
-fn a_write_at_a_frozen_head_is_uncertain_once_the_head_is_replaced() {
+fn a_write_at_a_frozen_head_runs_at_the_head_that_replaces_it() {
     scenario(IDLE, async |world| {
         let [_, _, key] = counters(world).await?;
         world.servers[2].pause(true);
         let timeout = world.history.now() + world.servers[0].settings.client.park + GRACE;
-        assert_eq!(ask(world, &[format!("INCR {key}"), format!("GET {key}")]).await?, ["UNCERTAIN", "1"]);
+        assert_eq!(ask(world, &[format!("INCR {key}"), format!("GET {key}")]).await?, ["2", "2"]);
         assert!(world.history.now() < timeout);
+        // The former head still has the write in its socket.
+        world.servers[2].pause(false);
+        world.advance(SPREADING).await?;
+        assert_eq!(ask(world, &[format!("GET {key}")]).await?, ["2"]);
         Ok(())
     });
 }

@@ -242,11 +242,7 @@ fn a_write_to_a_frozen_head_gets_a_reply_without_other_traffic() {
         world.advance(Duration::from_secs(5)).await?;
         let write = ["SET".into(), key_headed_by(world, "n3", |_| true).await, "1".into()];
         world.servers[2].pause(true);
-        let result = world.ask(0, &write).await;
-        assert!(
-            matches!(&result, RequestOutcome::Reply(Reply::Error(why)) if why.starts_with("UNCERTAIN")),
-            "{result:?}"
-        );
+        assert_eq!(world.ask(0, &write).await, RequestOutcome::Reply(Reply::ok()));
         Ok(())
     });
 }

@@ -1,9 +1,8 @@
 //! Commands that the client port forwards in batches get the replies that their head would give.
 
-use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::client::Reply;
 use crate::mesh::Mesh;
@@ -80,36 +79,21 @@ fn a_forbidden_command_in_a_pipeline_is_not_forwarded() {
     assert!(replies.iter().all(|reply| *reply == Reply::Null), "{replies:?}");
 }
 
-/// Increments counters in pipelines. After `fault`, goes on until a pipeline has no error.
+/// Increments counters in pipelines, with `fault` while some of them are in flight. Every increment gets its reply.
 fn count_through(mesh: &Mesh, fault: impl Fn()) {
+    const KEYS: i64 = 40;
+    const REPEATS: i64 = 3;
     let mut client = connect(&mesh.nodes[0].client, 0);
-    let keys: Vec<String> = (0..120).map(|number| format!("counter:{}", number % 40)).collect();
-    // The lowest and the highest value that each counter may have.
-    let (mut bounds, deadline) = (BTreeMap::<&str, (i64, i64)>::new(), Instant::now() + PATIENCE);
-    let commands: String = keys.iter().map(|key| format!("*2\r\n$4\r\nINCR\r\n${}\r\n{key}\r\n", key.len())).collect();
-    for round in 0.. {
-        client.raw(commands.as_bytes()).expect("sent");
-        if round % 5 == 4 && round < 30 {
+    let lines: Vec<String> = (0..KEYS * REPEATS).map(|number| format!("INCR counter:{}", number % KEYS)).collect();
+    for round in 0..32 {
+        client.send_lines(&lines).expect("sent");
+        if round % 5 == 4 {
             fault();
         }
-        let mut has_errors = false;
-        for key in &keys {
-            let (lowest, highest) = bounds.entry(key).or_default();
-            let reply = client.reply().expect("a reply");
-            has_errors |= matches!(reply, Reply::Error(_));
-            match reply {
-                Reply::Integer(value) if (*lowest..=*highest).contains(&(value - 1)) => {
-                    (*lowest, *highest) = (value, value);
-                }
-                Reply::Error(text) if text.starts_with("UNCERTAIN ") => *highest += 1,
-                Reply::Error(text) if text.starts_with("TRYAGAIN ") || text.starts_with("CLUSTERDOWN ") => {}
-                other => panic!("{key} was between {lowest} and {highest}, and INCR replied {other:?}"),
-            }
+        for (number, line) in (0..).zip(&lines) {
+            let expected = Reply::Integer(round * REPEATS + number / KEYS + 1);
+            assert_eq!(client.reply().expect("a reply"), expected, "round {round}: {line}");
         }
-        if round >= 30 && !has_errors {
-            return;
-        }
-        assert!(Instant::now() < deadline, "the mesh has not recovered");
     }
 }
 

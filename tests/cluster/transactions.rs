@@ -11,7 +11,8 @@ use crate::pinned;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn settled() -> Mesh {
-    let mesh = Mesh::of(Plan::of(3, 2).hasty().with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__WORKERS", "2"));
+    let plan = Plan::of(3, 2).hasty().with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__WORKERS", "2");
+    let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__PARK", "10s"));
     mesh.until_well(0, 3, PATIENCE);
     mesh.until_spread(0, PATIENCE);
     mesh
@@ -183,7 +184,7 @@ fn no_acknowledged_transfer_is_lost_or_torn_when_the_head_is_killed() {
     let balances = pipeline(&mut connect(addresses[0]), "GET {bank}a;GET {bank}b");
     let (a, b) = balances.split_once(' ').expect("two balances");
     assert_eq!(a, format!("-{b}"));
-    assert!(b.parse::<usize>().expect("a number") >= done.into_inner());
+    assert_eq!(b, done.into_inner().to_string(), "exactly the acknowledged transfers are applied");
 }
 
 #[test]

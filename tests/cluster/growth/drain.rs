@@ -62,7 +62,7 @@ fn drain_without_its_commander(part: f64) -> String {
         });
         assert_eq!(ends.count(), 1, "the drain finishes once: {:#?}", events(&mesh, node));
     }
-    assert_only_lost(&summary, &mesh.nodes[commander].name, &load.end());
+    assert_only_lost(&summary, &load.end());
     summary
 }
 

@@ -52,9 +52,9 @@ impl LoadedMesh {
         self.load.window()
     }
 
-    /// Runs `act`, asserts that clients see no errors, and prints their p99 latency relative to the baseline just before. If a node was
-    /// `killed`, the commands that it had not answered may fail.
-    fn measure_during(&mut self, what: &str, killed: Option<&str>, act: impl FnOnce(&mut Self)) {
+    /// Runs `act`, asserts that clients see no errors, and prints their p99 latency relative to the baseline just before. After a kill,
+    /// connections to the killed node may break.
+    fn measure_during(&mut self, what: &str, is_after_kill: bool, act: impl FnOnce(&mut Self)) {
         let baseline = self.baseline();
         self.load.forget();
         let (start, before) = (Instant::now(), self.mesh.cpu());
@@ -70,9 +70,9 @@ impl LoadedMesh {
             "{what}: {took:?}; {window}; {each:?} of CPU each: {times} times the p99 before ({:?})",
             baseline.p99
         );
-        match killed {
-            Some(killed) => assert_only_lost(what, killed, &wrong),
-            None => assert!(wrong.is_empty(), "{what}: {} errors: {:#?}", wrong.len(), &wrong[..wrong.len().min(5)]),
+        match is_after_kill {
+            true => assert_only_lost(what, &wrong),
+            false => assert!(wrong.is_empty(), "{what}: {} errors: {:#?}", wrong.len(), &wrong[..wrong.len().min(5)]),
         }
     }
 
@@ -115,12 +115,9 @@ fn is_even(mesh: &Mesh, at: usize, nodes: usize) -> bool {
     roster.len() == nodes && !loads && has_share("heads", 1024.0) && has_share("holds", 2048.0)
 }
 
-/// Asserts that the only errors are commands lost with the killed node: the client's connection broke, or a node that had
-/// forwarded the command replied `UNCERTAIN`.
-fn assert_only_lost(what: &str, killed: &str, wrong: &[String]) {
-    let uncertain = format!("UNCERTAIN the link to {killed} broke ");
-    let unexpected: Vec<&String> =
-        wrong.iter().filter(|line| !line.contains(": lost: ") && !line.contains(&uncertain)).collect();
+/// Asserts that the only errors are commands whose own connection broke with the killed node.
+fn assert_only_lost(what: &str, wrong: &[String]) {
+    let unexpected: Vec<&String> = wrong.iter().filter(|line| !line.contains(": lost: ")).collect();
     assert!(unexpected.is_empty(), "{what}: {unexpected:#?}");
 }
 
@@ -137,12 +134,12 @@ fn drones_come_and_go_while_clients_work() {
         .with("KEYVAL__NODE__GRACE", "120s");
     let mut loaded = LoadedMesh::begin(plan);
     let before = loaded.bytes();
-    loaded.measure_during("a fourth node joins", None, |loaded| {
+    loaded.measure_during("a fourth node joins", false, |loaded| {
         loaded.mesh.add(1);
         loaded.until_even(4);
     });
     loaded.until_freed(before);
-    loaded.measure_during("a fifth node joins", None, |loaded| {
+    loaded.measure_during("a fifth node joins", false, |loaded| {
         loaded.mesh.add(3);
         loaded.until_even(5);
     });
@@ -150,27 +147,26 @@ fn drones_come_and_go_while_clients_work() {
     let name = loaded.mesh.nodes[3].name.clone();
     let preview = loaded.mesh.ctl(2, &["drain", &name, "--dry-run"]).expect("an answer");
     assert!(preview["lines"][0].as_str().is_some_and(|line| line.contains("copies are made")), "{preview}");
-    loaded.measure_during("the fourth is drained", None, |loaded| {
+    loaded.measure_during("the fourth is drained", false, |loaded| {
         let drained = loaded.mesh.ctl(2, &["drain", &name]).expect("an answer");
         assert!(drained["error"].is_null(), "{drained}");
         loaded.until_even(4);
     });
     assert_eq!(loaded.mesh.ended(3), Some(0), "the process exits cleanly");
-    loaded.measure_during("the fifth leaves by SIGTERM", None, |loaded| {
+    loaded.measure_during("the fifth leaves by SIGTERM", false, |loaded| {
         loaded.mesh.terminate(4);
         loaded.until_even(3);
     });
     assert_eq!(loaded.mesh.ended(4), Some(0), "the process exits cleanly");
     // Kill a node other than the commander. Elections have their own tests.
     let victim = (1..3).find(|node| Some(*node) != loaded.mesh.commander_seen_by(0).map(|it| it.0)).expect("another");
-    let killed = loaded.mesh.nodes[victim].name.clone();
     loaded.mesh.kill(victim);
     until("its ranges are served by others", Duration::from_secs(10), || {
         loaded.mesh.ctl(0, &["status"]).is_some_and(|status| status["ranges"]["served"] == 1024)
     });
     std::thread::sleep(Duration::from_secs(1)); // deliberate delay: commands sent to the killed node have failed by then
-    assert_only_lost("the third was killed", &killed, &loaded.load.take_wrong());
-    loaded.measure_during("the third was killed, and expires", Some(&killed), |loaded| loaded.until_even(2));
+    assert_only_lost("the third was killed", &loaded.load.take_wrong());
+    loaded.measure_during("the third was killed, and expires", true, |loaded| loaded.until_even(2));
     let moved = loaded.load.moved();
     let wrong = loaded.end(0);
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -183,11 +179,11 @@ fn six_drones_come_and_leave_together_and_then_the_commander_is_killed() {
     let plan = mesh::Plan::of(3, 2).with("KEYVAL__NODE__ON_TERM", "leave").with("KEYVAL__NODE__GRACE", "27s");
     let mut loaded = LoadedMesh::begin(plan);
     let open: Vec<usize> = (0..3).map(|node| loaded.mesh.open_files(node)).collect();
-    loaded.measure_during("six nodes join", None, |loaded| {
+    loaded.measure_during("six nodes join", false, |loaded| {
         (0..6).for_each(|at| _ = loaded.mesh.add(at % 3));
         loaded.until_even(9);
     });
-    loaded.measure_during("they leave by SIGTERM, all at once", None, |loaded| {
+    loaded.measure_during("they leave by SIGTERM, all at once", false, |loaded| {
         (3..9).for_each(|node| loaded.mesh.terminate(node));
         loaded.until_even(3);
     });
@@ -211,8 +207,7 @@ fn six_drones_come_and_leave_together_and_then_the_commander_is_killed() {
     until("its ranges are served by others", Duration::from_secs(10), || {
         loaded.mesh.ctl(others[0], &["status"]).is_some_and(|status| status["ranges"]["served"] == 1024)
     });
-    let killed = loaded.mesh.nodes[commander].name.clone();
-    assert_only_lost("the commander was killed", &killed, &loaded.end(others[0]));
+    assert_only_lost("the commander was killed", &loaded.end(others[0]));
 }
 
 /// The maximum latency of any operation while a node restarts.
