@@ -79,7 +79,7 @@ impl<H: Host> Direct<'_, '_, H> {
             }
             *consumed += length;
         }
-        self.context.host.end_group(group);
+        self.context.host.end_group(&mut group);
         is_complete
     }
 
@@ -87,7 +87,7 @@ impl<H: Host> Direct<'_, '_, H> {
     #[inline(always)]
     fn execute_call<'a>(&mut self, call: DirectCall<'a>, raw: &[u8], group: &mut H::Group<'a>) -> bool {
         let access = access_of(call.call, call.range());
-        if !self.may_start(access) || !self.context.host.allows(call.call) {
+        if !self.may_start(call.call, access) || !self.context.host.allows(call.call) {
             return false;
         }
         let (id, place) = (self.issue_id(access), self.batch.next_place());
@@ -118,14 +118,19 @@ impl<H: Host> Direct<'_, '_, H> {
     }
 
     #[inline(always)]
-    fn may_start(&self, access: Access) -> bool {
-        self.batch.has_room(self.context.output) && self.batch.may_start(access)
+    fn may_start(&self, call: Call<'_>, access: Access) -> bool {
+        let Context { worker, output, host, .. } = &*self.context;
+        let keeps_message_order = || host.keeps_message_order(call, access.range, &worker.routes.routing().dictionary);
+        self.batch.has_room(output)
+            && self.batch.may_start(access)
+            && (!call.command.work.is_compound || keeps_message_order())
     }
 
     #[inline(always)]
     fn issue_id(&mut self, access: Access) -> Option<WriteId> {
         let worker = &mut *self.context.worker;
-        (access.writes && worker.routes.routing().is_numbered).then(|| self.hold.issue(1, worker.routes.version(), worker))
+        (access.writes && worker.routes.routing().is_numbered)
+            .then(|| self.hold.issue(1, worker.routes.version(), worker))
     }
 
     /// Adds the reply of a write that waits for replication to the batch. `keep` appends its command, in case it must be sent again.
@@ -151,7 +156,8 @@ impl<H: Host> Direct<'_, '_, H> {
             return false;
         }
         let Some(map) = store.key_map(client.database) else { return false };
-        let caller = direct::Client { replica_reads: client.replica_reads, ticket: self.turn.ticket, place: 0, id: None };
+        let caller =
+            direct::Client { replica_reads: client.replica_reads, ticket: self.turn.ticket, place: 0, id: None };
         let (mut group, start, tally) = (host.begin_group(), output.len(), store.tally().mark());
         let (command, mut last) = (host.before(call, &mut group), KeyLocation::default());
         resp::encode_array(call.args.len() - 1, output);
@@ -175,7 +181,7 @@ impl<H: Host> Direct<'_, '_, H> {
         }
         let ran = (command, DirectCall { call, way: last }, length);
         host.replied(ran, Summary::encoded(output.len() - start), &mut group);
-        host.end_group(group);
+        host.end_group(&mut group);
         (self.turn.last_command, self.turn.commands) = (call.command.name, self.turn.commands + 1);
         true
     }
@@ -183,6 +189,9 @@ impl<H: Host> Direct<'_, '_, H> {
     /// Executes a few transactions that have arrived whole, from `MULTI` to `EXEC`. Returns their length in bytes.
     #[inline(never)]
     fn execute_transactions(&mut self, input: &[u8]) -> usize {
+        if !self.context.host.allows_transactions() {
+            return 0;
+        }
         let (mut lookahead, mut consumed) = (TransactionLookahead::default(), 0);
         lookahead.fill(input, self.context.store, self.context.client.database, self.turn.lookahead);
         for transaction in lookahead.transactions() {
@@ -200,7 +209,7 @@ impl<H: Host> Direct<'_, '_, H> {
     fn execute_transaction(&mut self, transaction: DirectTransaction<'_>) -> bool {
         let (exec, writes) = (transaction.exec, transaction.queued().any(|(call, _)| call.command.writes()));
         let access = Access { level: Level::Signal, range: exec.range(), writes };
-        if !self.may_start(access) || !self.context.host.allows_transaction(exec.call) {
+        if !self.may_start(exec.call, access) {
             return false;
         }
         // The position of the `EXEC` reply in the batch. If an earlier reply is still missing, the `OK` and `QUEUED` replies are
@@ -208,7 +217,7 @@ impl<H: Host> Direct<'_, '_, H> {
         let (id, place) = (self.issue_id(access), self.batch.next_place() + u32::from(!self.batch.is_done()));
         let caller = direct::Client { replica_reads: false, ticket: self.turn.ticket, place, id: id.as_ref() };
         let Context { store, client, output, host, .. } = self.context;
-        let (group, mut reply) = (host.begin_group(), ReplyWriter::building());
+        let (mut group, mut reply) = (host.begin_group(), ReplyWriter::building());
         let replies = match (transaction.execute(store, self.turn.now, caller, &mut reply), reply.take_value()) {
             (Execution::Waiting, _) => None,
             (Execution::Replied, replies @ Some(Reply::Array(_))) => replies,
@@ -221,7 +230,7 @@ impl<H: Host> Direct<'_, '_, H> {
             (0..queued).for_each(|_| output.extend_from_slice(b"+QUEUED\r\n"));
         });
         assert_eq!(place, self.batch.next_place(), "the reply to EXEC has another place than the store was told");
-        host.transaction(transaction, place, replies.as_ref(), group);
+        host.transaction(transaction, place, replies.as_ref(), &mut group);
         match replies {
             Some(replies) => self.batch.reply(replies, *client, output, |text| host.on_error(text)),
             None => self.await_write(access, id.as_ref(), |kept| resending::encode(exec.call.args, kept)),

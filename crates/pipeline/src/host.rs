@@ -3,9 +3,10 @@
 use keyval_commands::statistics::{ReplyKind, reply_bytes};
 use keyval_engine::commands::Call;
 use keyval_engine::resp::Protocol;
+use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::{DirectCall, DirectTransaction};
 use keyval_messages::client::Reply;
-use keyval_types::Database;
+use keyval_types::{Database, RangeId};
 
 /// The state of a connection that the routes depend on.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +26,9 @@ pub struct Client {
 /// What the statistics need to know of a reply.
 #[derive(Clone, Copy, Debug)]
 pub struct Summary {
+    /// Whether it is an error, and of which kind.
     pub kind: ReplyKind,
+    /// Its approximate size.
     pub bytes: usize,
 }
 
@@ -36,6 +39,7 @@ impl Summary {
         Self { kind: ReplyKind::Success, bytes }
     }
 
+    /// The summary of a reply that is not encoded yet.
     #[inline]
     pub fn of(reply: &Reply) -> Self {
         Self { kind: ReplyKind::of(reply), bytes: reply_bytes(reply) }
@@ -49,17 +53,22 @@ pub type Observed<'a, T> = (T, DirectCall<'a>, usize);
 pub trait Host {
     /// The state for timing consecutive direct commands together.
     type Group<'a>;
+    /// What the host remembers while a command runs.
     type Command;
 
     /// Whether a command may run without being parsed and dispatched by the driver.
     fn allows(&self, call: Call<'_>) -> bool;
 
-    /// The same for a whole transaction, given as its `EXEC` call.
-    fn allows_transaction(&self, exec: Call<'_>) -> bool;
+    /// The same for a whole transaction, from `MULTI` to `EXEC`.
+    fn allows_transactions(&self) -> bool;
+
+    /// Whether a script or `EXEC` for a range publishes no message that could overtake an earlier one of the connection.
+    fn keeps_message_order(&self, call: Call<'_>, range: RangeId, dictionary: &Dictionary) -> bool;
 
     /// Whether a script may be sent together with later commands: the node knows it, and expects it to stay within its range.
     fn knows_script(&self, call: Call<'_>) -> bool;
 
+    /// Some direct commands are about to run.
     fn begin_group<'a>(&mut self) -> Self::Group<'a>;
 
     /// A command is about to run. The store may still decline it.
@@ -71,10 +80,17 @@ pub trait Host {
     /// A write has run, and its reply will arrive for this position of the batch.
     fn waits(&mut self, command: Observed<'_, Self::Command>, place: u32, group: &mut Self::Group<'_>);
 
-    fn end_group(&mut self, group: Self::Group<'_>);
+    /// The commands of a group have run.
+    fn end_group(&mut self, group: &mut Self::Group<'_>);
 
-    /// A transaction has run, alone in its group, which ends with it. Without a reply, that will arrive for `place`.
-    fn transaction(&mut self, ran: DirectTransaction<'_>, place: u32, reply: Option<&Reply>, group: Self::Group<'_>);
+    /// A transaction has run in a group of its own, which this ends. Without a reply, that will arrive for `place`.
+    fn transaction(
+        &mut self,
+        ran: DirectTransaction<'_>,
+        place: u32,
+        reply: Option<&Reply>,
+        group: &mut Self::Group<'_>,
+    );
 
     /// An error reply has been written to the output.
     fn on_error(&self, text: &str);

@@ -199,7 +199,8 @@ mod tests {
 
     #[test]
     fn a_bulk_load_of_values_references_and_signals_takes_three_stages() {
-        let commands: Vec<_> = (0..3).flat_map(|job| [write("HSET", job), write("LPUSH", 8), write("DEL", 9)]).collect();
+        let commands: Vec<_> =
+            (0..3).flat_map(|job| [write("HSET", job), write("LPUSH", 8), write("DEL", 9)]).collect();
         assert_eq!(stages(Ordering::Causal, &commands), [0, 1, 2, 0, 1, 2, 0, 1, 2]);
         assert_eq!(stages(Ordering::Strict, &commands), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
         assert_eq!(stages(Ordering::Slot, &commands), [0; 9]);

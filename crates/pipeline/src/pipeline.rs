@@ -48,8 +48,9 @@ pub struct Turn {
     pub commands: usize,
     /// The name of the last command that [`Pipeline::start`] has started. Empty if there is none.
     pub last_command: &'static str,
-    /// The id under which the store reports the outcomes of the direct writes, once replicated. `waiting_writes` counts those.
+    /// The id under which the store reports the outcomes of the direct writes, once replicated.
     pub ticket: u64,
+    /// How many outcomes the store will report.
     pub waiting_writes: usize,
     /// The input is one command whose key is in the CPU cache already.
     pub is_prefetched: bool,
@@ -62,6 +63,7 @@ pub struct Turn {
 }
 
 impl Turn {
+    /// A turn in which no command has started.
     #[inline]
     pub fn new(now: Now, ticket: u64) -> Self {
         Self {
@@ -81,11 +83,15 @@ impl Turn {
 /// What a pipeline borrows while it starts commands.
 #[derive(Debug)]
 pub struct Context<'a, H> {
+    /// The store of the connection's worker.
     pub store: &'a mut Store,
+    /// What the worker's pipelines share.
     pub worker: &'a mut WorkerState,
+    /// The state of the connection.
     pub client: Client,
     /// The replies that are ready for the client.
     pub output: &'a mut BytesMut,
+    /// The owner of the pipeline.
     pub host: &'a mut H,
 }
 
@@ -101,6 +107,7 @@ pub enum Step {
 }
 
 impl Pipeline {
+    /// The pipeline of a new connection.
     pub fn new(ordering: Ordering) -> Self {
         Self { batch: Batch::new(ordering), round: None, rounds: 0, direct: None, hold: Hold::default() }
     }

@@ -45,7 +45,8 @@ impl Routing {
 /// The arguments and the length of the complete command at the front of `input`.
 pub(crate) fn parse(input: &[u8]) -> (CommandArgsVec, usize) {
     let mut arguments = ArgList::new();
-    let length = borrow_arguments(input, usize::MAX, &mut arguments).expect("the command was complete when it was sent");
+    let length =
+        borrow_arguments(input, usize::MAX, &mut arguments).expect("the command was complete when it was sent");
     (arguments.iter().map(|argument| Bytes::copy_from_slice(argument)).collect(), length)
 }
 

@@ -15,13 +15,16 @@ use crate::resending::Routing;
 pub enum Destination {
     /// A worker of this node.
     Worker(usize),
+    /// Another node.
     Peer(Peer),
 }
 
-/// Another node, with the incarnation (process run) that the dictionary lists for it.
+/// The head of a range on another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
+    /// The node's id.
     pub node: NodeId,
+    /// The process that the dictionary lists for the node.
     pub incarnation: Incarnation,
 }
 

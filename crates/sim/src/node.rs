@@ -5,6 +5,8 @@
 //! and its inputs then queue up as they do for an actor on a busy thread.
 
 mod routes;
+mod session;
+mod worker;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -12,9 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::network::MAX_FRAMES;
+use keyval_engine::commands::cross_range::Confinement;
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::sites::{self, SiteState};
 use keyval_machines::coordinator::{self, Coordinator};
+use keyval_machines::direct::MAX_REPLY_LOG_BYTES;
 use keyval_machines::election::{Election, Published};
 use keyval_machines::heartbeat::{Adoption, Heartbeat};
 use keyval_machines::history::History;
@@ -25,15 +29,21 @@ use keyval_machines::{Machine, election, heartbeat, joining, ownership, router, 
 use keyval_messages::archive::Record;
 use keyval_messages::chain::Change;
 use keyval_messages::client::{RelayMessage, Reply, Request};
+use keyval_messages::cross_range::Overdue as Leftover;
 use keyval_messages::election::{JournalWrite, Recovered};
 use keyval_messages::events::Event;
+use keyval_messages::forwarding::BatchMessage;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::ownership::{Chain, Command, MeshSettings, NodeDescriptor};
 use keyval_messages::peer::{Lane, PeerMessage};
 use keyval_messages::pubsub::Announcement;
 use keyval_messages::status::Verification;
+use keyval_pipeline::sender_of;
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
+
+pub(crate) use session::Connection;
+use worker::{Worker, WorkerInput};
 
 pub use crate::deprecated::node::*;
 
@@ -58,6 +68,41 @@ pub enum MachineInput {
     Store(usize, store::Input),
     /// An input for the router, which forwards client commands to the heads of their ranges.
     Door(router::Input),
+}
+
+/// An input that waits to be delivered within a process.
+#[derive(Debug)]
+enum Delivery {
+    Machine(MachineInput),
+    /// For the sessions and bundles of the worker with this index, which share a thread with its store.
+    Worker(usize, Box<WorkerInput>),
+}
+
+/// How often each route of the command pipeline was taken.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RouteCounts {
+    /// Commands that ran from their raw bytes, on any worker.
+    pub direct: u64,
+    /// Bundles for other workers, and for other nodes.
+    pub bundled: u64,
+    pub forwarded: u64,
+    /// Batches of requests from sessions to routers.
+    pub routed: u64,
+}
+
+impl RouteCounts {
+    /// Adds the counts to those of a run's report.
+    pub fn add_to(self, counts: &mut BTreeMap<&'static str, u64>) {
+        let names = [
+            "pipeline_calls_from_raw_bytes",
+            "pipeline_bundles_to_workers",
+            "pipeline_bundles_to_nodes",
+            "pipeline_batches_to_routers",
+        ];
+        for (name, count) in names.into_iter().zip([self.direct, self.bundled, self.forwarded, self.routed]) {
+            *counts.entry(name).or_default() += count;
+        }
+    }
 }
 
 /// An effect that leaves the process, or that the simulator observes.
@@ -187,17 +232,22 @@ pub struct Node {
     ownership: Ownership,
     /// One store for each worker. A range belongs to the store at its id modulo their number.
     stores: Vec<Store>,
-    /// The router of client commands, wrapped in the coordinator of cross-range transactions.
-    router: Coordinator,
+    /// Each worker's router of client commands, wrapped in its coordinator of cross-range transactions.
+    routers: Vec<Coordinator>,
+    /// Each worker's sessions and bundles.
+    workers: Vec<Worker>,
+    /// Which scripts have stayed within their range.
+    confinement: Arc<Confinement>,
+    pub(crate) routes: RouteCounts,
     /// The batches of commands that the stores have not answered completely, by their id (ticket).
     batches: BTreeMap<u64, PendingBatch>,
     /// The last id (ticket) given to a batch of commands for a store.
     tickets: u64,
     /// The inputs that the process's state machines have sent to each other and that are not delivered yet.
-    mail: VecDeque<MachineInput>,
+    mail: VecDeque<Delivery>,
     buffers: EffectBuffers,
     /// The queued inputs of each state machine that a fault has stalled.
-    stalled: BTreeMap<MachineId, VecDeque<MachineInput>>,
+    stalled: BTreeMap<MachineId, VecDeque<Delivery>>,
     /// Each state machine's next timer deadline, by `MachineId::index`. Refreshed after it has handled an input.
     deadlines: Vec<Option<Instant>>,
     /// One bit for each entry of `deadlines` that must be refreshed.
@@ -240,6 +290,15 @@ impl MachineInput {
             Self::Ownership(_) => MachineId::Ownership,
             Self::Store(worker, _) => MachineId::Store(*worker),
             Self::Door(_) => MachineId::Door,
+        }
+    }
+}
+
+impl Delivery {
+    fn recipient(&self) -> MachineId {
+        match self {
+            Self::Machine(input) => input.recipient(),
+            Self::Worker(worker, _) => MachineId::Store(*worker),
         }
     }
 }
@@ -294,9 +353,16 @@ impl Node {
         out: &mut Vec<Out>,
     ) -> Self {
         let NodeDescriptor { id: me, incarnation, .. } = setup.candidate;
-        let store = |worker| {
-            let config = store::Config { me, incarnation, worker, workers: setup.workers, park: setup.park };
-            Store::with_limits(config, setup.limits)
+        let config = |worker| store::Config { me, incarnation, worker, workers: setup.workers, park: setup.park };
+        let confinement = Arc::<Confinement>::default();
+        let router = |worker| {
+            Coordinator::new(coordinator::Config {
+                script_limits: Default::default(),
+                router: router::Config { me, incarnation, park: setup.park },
+                worker,
+                clock: None,
+                confinement: confinement.clone(),
+            })
         };
         let mut node = Self {
             published: None,
@@ -306,14 +372,11 @@ impl Node {
             election: None,
             heartbeat: Heartbeat::new(me, incarnation, setup.seed ^ 1),
             ownership: Ownership::new(setup.candidate.clone(), setup.seed ^ 2),
-            stores: (0..setup.workers).map(store).collect(),
-            router: Coordinator::new(coordinator::Config {
-                script_limits: Default::default(),
-                router: router::Config { me, incarnation, park: setup.park },
-                worker: 0,
-                clock: None,
-                confinement: Arc::default(),
-            }),
+            stores: (0..setup.workers).map(|worker| Store::with_limits(config(worker), setup.limits)).collect(),
+            routers: (0..setup.workers).map(router).collect(),
+            workers: (0..setup.workers).map(config).map(Worker::new).collect(),
+            confinement,
+            routes: RouteCounts::default(),
             batches: BTreeMap::new(),
             tickets: 0,
             mail: VecDeque::new(),
@@ -367,7 +430,22 @@ impl Node {
 
     /// Delivers an input to a state machine, and then all inputs that the process's state machines send each other as a result.
     pub fn handle(&mut self, mail: MachineInput, now: Now, out: &mut Vec<Out>) {
-        self.mail.push_back(mail);
+        self.post(mail);
+        self.deliver(now, out);
+    }
+
+    fn post(&mut self, input: MachineInput) {
+        self.mail.push_back(Delivery::Machine(input));
+    }
+
+    fn next_ticket(&mut self) -> u64 {
+        self.tickets += 1;
+        self.tickets
+    }
+
+    /// Reports that no byte of a forwarded batch of commands was sent.
+    pub(crate) fn on_batch_not_sent(&mut self, id: u64, now: Now, out: &mut Vec<Out>) {
+        self.post_to_worker(sender_of(id, self.workers.len()), WorkerInput::NotSent(id));
         self.deliver(now, out);
     }
 
@@ -380,7 +458,7 @@ impl Node {
             let machine_id = MachineId::from_index(index);
             if machine_id == MachineId::Heartbeat {
                 let streamed = self.stores.iter().map(|store| store.transfers().bytes_streamed).sum();
-                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Streamed(streamed)));
+                self.post(MachineInput::Heartbeat(heartbeat::Input::Streamed(streamed)));
             }
             self.handle(self.timer_of(machine_id), now, out);
             if let Some(next) = self.deadlines[index].filter(due) {
@@ -412,8 +490,10 @@ impl Node {
             MachineId::Election => self.election.as_ref().and_then(Machine::deadline),
             MachineId::Heartbeat => self.heartbeat.deadline(),
             MachineId::Ownership => self.ownership.deadline(),
-            MachineId::Store(worker) => self.stores[worker].deadline(),
-            MachineId::Door => self.router.deadline(),
+            MachineId::Store(worker) => {
+                self.stores[worker].deadline().into_iter().chain(self.workers[worker].check_at).min()
+            }
+            MachineId::Door => self.routers.iter().filter_map(Machine::deadline).min(),
         }
     }
 
@@ -465,7 +545,14 @@ impl Node {
                 MachineInput::Election(election::Input::Observed { from: peer, observations })
             }
             PeerMessage::Monitoring(_) => unreachable!("simulated nodes ask for no reports"),
-            PeerMessage::Batch(_) => unreachable!("simulated nodes forward through their routers"),
+            PeerMessage::Batch(BatchMessage::Commands(batch)) => {
+                self.on_commands(connection, &batch, out);
+                return self.deliver(now, out);
+            }
+            PeerMessage::Batch(BatchMessage::Replies(replies)) => {
+                self.post_to_worker(sender_of(replies.id, self.workers.len()), WorkerInput::Replies(peer, replies));
+                return self.deliver(now, out);
+            }
             PeerMessage::PubSub(_) => unreachable!("simulated nodes have no broker"),
             PeerMessage::Relay(RelayMessage::Carry { id, requests }) => {
                 self.submit_to_stores(BatchSource::Peer { node: peer, connection, id }, requests, out);
@@ -486,6 +573,7 @@ impl Node {
         if lane == Lane::Data {
             let input = if up { router::Input::LinkUp(peer) } else { router::Input::LinkDown(peer) };
             self.handle(MachineInput::Door(input), now, out);
+            (0..self.workers.len()).filter(|_| !up).for_each(|to| self.post_to_worker(to, WorkerInput::LinkDown(peer)));
         }
         for worker in 0..self.stores.len() {
             let input = if up { store::Input::LinkUp(peer) } else { store::Input::LinkDown(peer) };
@@ -554,6 +642,12 @@ impl Node {
         let max_backlog = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + MAX_WRITE_BYTES;
         vec![
             ("batches pending in stores", self.batches.len(), MAX_FRAMES),
+            ("sessions", self.workers.iter().map(|worker| worker.sessions.len()).sum(), MAX_FRAMES),
+            (
+                "bytes of a store's reply logs",
+                self.stores.iter().map(Store::reply_log_bytes).max().unwrap_or(0),
+                MAX_REPLY_LOG_BYTES,
+            ),
             ("inputs queued for one machine", stalled, MAX_FRAMES),
             ("commands and answers waiting in stores", held, MAX_FRAMES),
             (
@@ -601,7 +695,10 @@ impl Node {
                 continue;
             }
             self.stale_deadlines |= 1 << machine_id.index();
-            self.step(mail, now, out);
+            match mail {
+                Delivery::Machine(input) => self.step(input, now, out),
+                Delivery::Worker(worker, input) => self.step_worker(worker, *input, now, out),
+            }
         }
     }
 
@@ -641,13 +738,30 @@ impl Node {
                 self.stores[worker].step(now, input, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_store(worker, effect, out));
                 self.buffers.store = effects;
+                self.check_bundles(worker, now, out);
             }
-            MachineInput::Door(input) => {
-                let mut effects = std::mem::take(&mut self.buffers.router);
-                self.router.step(now, input, &mut effects);
-                effects.drain(..).for_each(|effect| self.route_router(effect, out));
-                self.buffers.router = effects;
+            MachineInput::Door(input) => self.step_routers(input, now, out),
+        }
+    }
+
+    /// Gives an input to the router that it is for, or to all. A router's ids carry its worker's index, as on the wire.
+    fn step_routers(&mut self, mut input: router::Input, now: Now, out: &mut Vec<Out>) {
+        use router::Input::{Carried, NotSent, Outcomes, Overdue, Submit, Withdraw};
+        let count = self.routers.len();
+        let only = match &mut input {
+            Submit { session, .. } | Withdraw(session) => Some(self.worker_of_session(*session)),
+            Outcomes { ticket: id, .. } | Carried { id, .. } | NotSent { id, .. } => {
+                Some(sender_of(std::mem::replace(id, *id / count as u64), count))
             }
+            Overdue(Leftover::Intent { range, .. } | Leftover::Decision { range, .. }) => Some(self.worker(*range)),
+            _ => None,
+        };
+        let workers = only.map_or(0..count, |worker| worker..worker + 1);
+        for (worker, input) in workers.clone().zip(std::iter::repeat_n(input, workers.len())) {
+            let mut effects = std::mem::take(&mut self.buffers.router);
+            self.routers[worker].step(now, input, &mut effects);
+            effects.drain(..).for_each(|effect| self.route_router(worker, effect, out));
+            self.buffers.router = effects;
         }
     }
 }

@@ -13,6 +13,7 @@ use keyval_messages::chain::ChainFrame;
 use keyval_messages::client::{NotApplied, Outcome, RelayMessage};
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch};
 use keyval_messages::peer::PeerMessage;
+use keyval_pipeline::{PeerBundles, divide, sender_of};
 use keyval_types::{Instant, NodeId};
 
 use crate::actors::peer::connection::Remote;
@@ -22,8 +23,8 @@ use crate::actors::state::outbox::Outbox;
 use crate::actors::store::actor::PeerFrames;
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::split;
-use crate::actors::store::forwarded::{BatchEvent, sender_of};
-use crate::actors::store::peer_bundles;
+use crate::actors::store::bundle::{Execute, Origin, send_replies};
+use crate::actors::store::forwarded::BatchEvent;
 use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::Worker;
 
@@ -119,6 +120,7 @@ impl Dispatcher {
 
     async fn on_commands(&self, batch: &CommandBatch, replies: &Arc<Outbox>) -> bool {
         for (store, bundle) in self.bundles_of(batch, replies) {
+            let bundle = Execute { origin: Origin::Peer(replies.clone()), bundle };
             if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
                 bundle.execute(&worker, self.node.now());
                 continue;
@@ -131,11 +133,11 @@ impl Dispatcher {
     }
 
     /// Splits a peer's batch of forwarded commands by worker. If that fails, replies that none has run and returns no parts.
-    fn bundles_of(&self, batch: &CommandBatch, replies: &Arc<Outbox>) -> peer_bundles::Parts {
+    fn bundles_of(&self, batch: &CommandBatch, replies: &Arc<Outbox>) -> PeerBundles {
         let key_map = |database| Worker::find(&self.node, self.worker?)?.store().key_map(database);
-        peer_bundles::divide(batch, replies, self.node.workers, key_map).unwrap_or_else(|| {
-            peer_bundles::decline(batch.id, replies);
-            peer_bundles::Parts::new()
+        divide(batch, self.node.workers, key_map).unwrap_or_else(|declined| {
+            send_replies(replies, declined);
+            PeerBundles::new()
         })
     }
 

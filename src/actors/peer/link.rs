@@ -16,6 +16,7 @@ use actix_rt::time::sleep;
 use keyval_machines::broker::Broker;
 use keyval_machines::{election, heartbeat, router, store};
 use keyval_messages::peer::Lane;
+use keyval_pipeline::sender_of;
 use keyval_types::{FeatureLevel, NodeId};
 use tokio::sync::Notify;
 
@@ -27,7 +28,7 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::connections::LastReceived;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{FrameKind, LinkState, Outbox};
-use crate::actors::store::forwarded::{BatchEvent, sender_of};
+use crate::actors::store::forwarded::BatchEvent;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);

@@ -10,6 +10,7 @@ use actix::{AsyncContext, Context, Handler, Message};
 use keyval_machines::store::{self, Effect, Input};
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::client::Request;
+use keyval_pipeline::CHECK_INTERVAL;
 use keyval_types::{Incarnation, NodeId};
 
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor, Pause};
@@ -18,8 +19,8 @@ use crate::actors::runtime::mailbox::offer;
 use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
 use crate::actors::store::addresses::Stores;
-use crate::actors::store::bundle::Bundle;
-use crate::actors::store::forwarded::{BatchEvent, CHECK_INTERVAL, WatchForwarded};
+use crate::actors::store::bundle::Execute;
+use crate::actors::store::forwarded::{BatchEvent, WatchForwarded};
 use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::{Shared, Worker};
 
@@ -95,10 +96,10 @@ impl Handler<Batch> for Store {
     }
 }
 
-impl Handler<Bundle> for Store {
+impl Handler<Execute> for Store {
     type Result = ();
 
-    fn handle(&mut self, bundle: Bundle, context: &mut Context<Self>) {
+    fn handle(&mut self, bundle: Execute, context: &mut Context<Self>) {
         bundle.execute(&self.shared, self.node.now());
         self.yield_if_busy(context);
     }

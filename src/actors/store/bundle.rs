@@ -1,132 +1,74 @@
-//! Commands that a session hands to another worker or node as raw bytes, and their replies on the way back.
-//!
-//! The receiving worker executes them directly, like a session of its own thread. It stops at the first command that its store
-//! declines. A bundle returns once, when none of its replies waits for replication any more.
+//! Carries bundles (`keyval_pipeline::Bundle`) between sessions, workers and peer connections, and executes them on a worker.
 
-use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::Arc;
 
 use actix::{Message, Recipient};
-use bytes::{Bytes, BytesMut};
-use keyval_engine::commands::ReplyWriter;
-use keyval_engine::commands::tally::Lookups;
-use keyval_engine::resp::Protocol;
-use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead};
-use keyval_machines::store::{PREFETCH_GROUP, Store};
-use keyval_messages::chain::MAX_COPIED_BYTES;
+use keyval_engine::commands::Call;
+use keyval_machines::direct::{DirectCall, Execution};
 use keyval_messages::client::Reply;
-use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
-use keyval_types::{Database, Now};
+use keyval_messages::forwarding::{BatchMessage, BatchReplies};
+use keyval_messages::peer::PeerMessage;
+use keyval_pipeline::{Bundle, Meter};
+use keyval_types::{Instant, Now};
+use keyval_wire::frame::DATA_LIMIT;
 
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::connections;
 use crate::actors::state::node::Node;
-use crate::actors::store::peer_bundles::{MAX_ENCODED_BYTES, MAX_REPLY_BYTES, PeerOrigin};
+use crate::actors::state::outbox::{Outbox, SendError};
+use crate::actors::store::waiting::reply_too_long;
 use crate::actors::store::worker::Worker;
 
-/// A session's commands for one worker or node, and their replies.
+/// A bundle for a store actor to execute.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Bundle {
+pub struct Execute {
     pub origin: Origin,
-    pub client: ClientState,
-    /// The commands as raw RESP bytes. Emptied when they are executed.
-    pub commands: Bytes,
-    /// The reply and cost of each command, in order. Commands beyond the last entry were declined, and have not run.
-    pub answers: VecDeque<(Answer, Cost)>,
-    /// The RESP bytes of the replies. Each `Answer::Encoded` is a span of this buffer.
-    pub encoded: BytesMut,
-    /// Set if the commands were forwarded to another node, and some of their replies will never arrive.
-    pub loss: Option<Box<Loss>>,
+    pub bundle: Bundle,
 }
 
-/// Who sent a bundle of commands, and so receives the replies.
+/// A bundle on its way back to its session.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Executed(pub Bundle);
+
+/// The address of a session, shared among its bundles.
+pub type SessionAddress = Arc<Recipient<Executed>>;
+
+/// Who sent a bundle, and so receives the replies.
 #[derive(Debug)]
 pub enum Origin {
-    /// A session of this node.
-    Session {
-        session: Arc<Recipient<Bundle>>,
-        /// Which of the session's sends the bundle belongs to, so that it is ignored if the session has stopped waiting for it.
-        round: u32,
-        /// The bundle's index among those that the session sent together.
-        index: usize,
-    },
-    Peer(PeerOrigin),
+    Session(SessionAddress),
+    /// The send queue of the connection on which a peer's bundle arrived.
+    Peer(Arc<Outbox>),
 }
 
-/// The state of the client's connection when the bundle was sent.
-#[derive(Clone, Copy, Debug)]
-pub struct ClientState {
-    /// The RESP version in which to encode the replies.
-    pub protocol: Protocol,
-    /// Whether the client accepts a read from a replica that is not the head.
-    pub replica_reads: bool,
-    /// The database that the client has selected.
-    pub database: Database,
-}
-
-/// The reply to one command of a bundle.
-#[derive(Debug)]
-pub enum Answer {
-    /// The reply is already encoded, at this span of `Bundle::encoded`.
-    Encoded(Range<usize>),
-    /// A reply that is not encoded yet: an error, a large value shared with the keyspace, or a reply that waited for replication.
-    Value(Reply),
-    /// The write is being replicated, or the peer has not replied. In a bundle that has returned, the outcome is unknown.
-    Waiting,
-    /// The store did not run the command, so the session retries it through the router.
-    Declined,
-}
-
-/// The statistics that the executing worker measured for one command. The session counts them, unless it discards the reply and runs
-/// the command again.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Cost {
-    /// The execution time in nanoseconds. Zero for a cheap command, which is not timed.
-    pub nanos: u64,
-    /// The command's keyspace hits and misses. Zero if it was forwarded and the node that ran it has counted them itself.
-    pub lookups: Lookups,
-}
-
-/// How to answer commands that were forwarded to another node and whose replies were lost.
-#[derive(Debug)]
-pub struct Loss {
-    /// The `UNCERTAIN` error for each write, which may or may not have been applied.
-    pub uncertain: Reply,
-    /// Whether the reads may be sent again. False after a timeout, because they have waited long enough.
-    pub may_resend_reads: bool,
-}
-
-impl Bundle {
-    /// A bundle with room for `count` replies of `bytes` in total.
-    pub fn new(origin: Origin, client: ClientState, commands: Bytes, (count, bytes): (usize, usize)) -> Self {
-        let (answers, encoded) = (VecDeque::with_capacity(count), BytesMut::with_capacity(bytes));
-        Self { origin, client, commands, answers, encoded, loss: None }
-    }
-
+impl Execute {
     /// Executes the bundle on the worker of this thread, and sends it back. `now` was read after it arrived.
     pub fn execute(self, worker: &Worker, now: Now) {
-        if let Some(bundle) = self.run(worker, now) {
-            bundle.send_back(&worker.node);
+        if let Some(done) = self.run(worker, now) {
+            done.send_back(&worker.node);
         }
     }
 
-    /// Executes the commands on this thread's worker. Returns the bundle with its replies, or `None` if some wait for replication, in
-    /// which case it is sent back later.
+    /// Executes the bundle on this thread's worker. Returns it with its replies, or `None` if some wait for replication, in which case
+    /// it is sent back later.
     pub fn run(mut self, worker: &Worker, now: Now) -> Option<Self> {
         // Decline all commands of a peer whose send queue is backed up with replies that it has not read.
-        if matches!(&self.origin, Origin::Peer(peer) if !peer.outbox.has_room()) {
+        if matches!(&self.origin, Origin::Peer(outbox) if !outbox.has_room()) {
             return Some(self);
         }
-        let ticket = worker.waiting.next_ticket();
-        self.execute_all(worker, now, ticket);
-        if worker.store().is_unsettled() {
+        let (ticket, mut store) = (worker.waiting.next_ticket(), worker.store());
+        worker.collect_tally(&mut store);
+        let waiting = self.bundle.execute(&mut store, now, ticket, &mut Stopwatch(worker));
+        worker.collect_tally(&mut store);
+        if store.is_unsettled() {
             worker.settle_soon();
         }
-        match self.answers.iter().filter(|(answer, _)| matches!(answer, Answer::Waiting)).count() {
-            0 => return Some(self),
-            waiting => worker.waiting.register_bundle(ticket, self, waiting),
+        if waiting == 0 {
+            return Some(self);
         }
+        worker.waiting.register_bundle(ticket, self, waiting);
         None
     }
 
@@ -134,53 +76,47 @@ impl Bundle {
     pub fn send_back(self, node: &Node) {
         match self.origin {
             // `deliver` ignores the mailbox capacity, but a session has one bundle out per destination, plus any that timed out.
-            Origin::Session { ref session, .. } => deliver(&*session.clone(), self),
-            Origin::Peer(peer) => peer.reply(self.answers.into_iter(), self.encoded, (self.client.protocol, node)),
-        }
-    }
-
-    fn execute_all(&mut self, worker: &Worker, now: Now, ticket: u64) {
-        let (store, clock) = (&mut *worker.store(), &worker.node.environment);
-        worker.collect_tally(store);
-        let (commands, is_forwarded) = (std::mem::take(&mut self.commands), matches!(self.origin, Origin::Peer(_)));
-        let returns_lookups = !matches!(&self.origin, Origin::Peer(peer) if !peer.counts_lookups);
-        let (mut lookahead, mut consumed) = (Lookahead::default(), 0);
-        let (waiting_before, mut value_bytes) = (store.waiting_reply_bytes(), 0);
-        'commands: while lookahead.fill(&commands[consumed..], store, self.client.database, PREFETCH_GROUP) > 0 {
-            lookahead.prefetch(store);
-            for (call, length) in lookahead.calls() {
-                let reply_bytes = self.encoded.len() + value_bytes + store.waiting_reply_bytes() - waiting_before;
-                if is_forwarded && (reply_bytes > MAX_REPLY_BYTES || self.answers.len() == MAX_BATCH_COMMANDS) {
-                    break 'commands;
-                }
-                let is_cheap = worker.metered(call.call.command, call.call.args.len()).is_cheap;
-                let start = (!is_cheap).then(|| clock.instant());
-                let Some(answer) = self.execute_one(&call, store, now, ticket) else { break 'commands };
-                let nanos = start.map_or(0, |start| clock.instant().0.saturating_sub(start.0));
-                if let Answer::Value(reply) = &answer {
-                    value_bytes += reply.bulk_bytes().max(reply.footprint());
-                }
-                let lookups = if returns_lookups { store.tally().take_lookups() } else { Lookups::default() };
-                self.answers.push_back((answer, Cost { nanos, lookups }));
-                consumed += length;
+            Origin::Session(session) => deliver(&*session, Executed(self.bundle)),
+            Origin::Peer(outbox) => {
+                let replies = self.bundle.into_replies();
+                // Copying large values into the frame takes time, so suspend the timeouts of the commands that wait for this node.
+                node.record_progress(replies.values.iter().map(|it| it.bulk_bytes().max(it.footprint())).sum());
+                send_replies(&outbox, replies);
             }
         }
-        worker.collect_tally(store);
     }
+}
 
-    /// Runs one command on the store. Returns `None` if the store declines it, which has no effect.
+/// Times the commands that are expensive enough.
+struct Stopwatch<'a>(&'a Worker);
+
+impl Meter for Stopwatch<'_> {
+    type Start = Option<Instant>;
+
     #[inline]
-    fn execute_one(&mut self, call: &DirectCall<'_>, store: &mut Store, now: Now, ticket: u64) -> Option<Answer> {
-        let client = Client { replica_reads: self.client.replica_reads, ticket, place: self.answers.len() as u32 };
-        let max_copied = if matches!(self.origin, Origin::Peer(_)) { MAX_ENCODED_BYTES } else { MAX_COPIED_BYTES };
-        let start = self.encoded.len();
-        let mut reply = ReplyWriter::encoding(&mut self.encoded, self.client.protocol, max_copied);
-        match call.execute(store, now, client, &mut reply) {
-            Execution::Replied => {
-                Some(reply.take_value().map_or_else(|| Answer::Encoded(start..self.encoded.len()), Answer::Value))
-            }
-            Execution::Waiting => Some(Answer::Waiting),
-            Execution::Declined => None,
-        }
+    fn start(&mut self, call: Call<'_>) -> Option<Instant> {
+        (!self.0.metered(call.command, call.args.len()).is_cheap).then(|| self.0.node.environment.instant())
+    }
+
+    #[inline]
+    fn finish(&mut self, start: Option<Instant>, _: &DirectCall<'_>, _: Execution) -> u64 {
+        start.map_or(0, |start| self.0.node.environment.instant().0.saturating_sub(start.0))
+    }
+}
+
+/// Sends replies to a peer, replacing one that is too long for a frame with an error. Any other failure means that the connection
+/// is gone, and the peer then treats the outcome as unknown.
+pub fn send_replies(outbox: &Outbox, replies: BatchReplies) {
+    let may_fit = replies.values.iter().map(Reply::bulk_bytes).sum::<usize>() <= DATA_LIMIT;
+    let message = PeerMessage::Batch(BatchMessage::Replies(replies));
+    if may_fit && connections::push(outbox, &message) != Err(SendError::TooLong) {
+        return;
+    }
+    // Only the last reply can be too long, because a bundle stops once its replies are large.
+    if let PeerMessage::Batch(BatchMessage::Replies(mut replies)) = message
+        && let Some(last) = replies.values.last_mut()
+    {
+        *last = reply_too_long();
+        let _ = connections::push(outbox, &PeerMessage::Batch(BatchMessage::Replies(replies)));
     }
 }

@@ -10,8 +10,6 @@ pub mod forwarded;
 mod lag;
 pub mod large_keys;
 pub mod meter;
-pub mod peer_bundles;
-pub mod routes;
 mod script_jobs;
 pub mod waiting;
 pub mod worker;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use actix::Recipient;
-use keyval_commands::errors;
 use keyval_machines::store::Outcomes;
 use keyval_messages::client::{Outcome, RelayMessage, Reply};
 use keyval_messages::peer::PeerMessage;
@@ -22,7 +21,7 @@ use crate::actors::state::connections;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::batches::Runs;
-use crate::actors::store::bundle::{Answer, Bundle};
+use crate::actors::store::bundle::Execute;
 
 /// The router or peer that sent a batch of requests to a store, and receives the outcomes.
 #[derive(Clone, Debug)]
@@ -62,7 +61,7 @@ struct PendingBatch {
 
 enum Waiter {
     Session(Rc<ReplyInbox>),
-    Bundle(Box<Bundle>),
+    Bundle(Box<Execute>),
     /// A router or peer, with the commands' positions in its original batch if that was split between stores.
     Requester(Requester, Option<Vec<u32>>),
 }
@@ -103,7 +102,7 @@ impl Waiting {
     }
 
     /// Keeps a bundle of commands until its `count` writes that wait for replication have their outcomes. Then it is sent back.
-    pub fn register_bundle(&self, ticket: u64, bundle: Bundle, count: usize) {
+    pub fn register_bundle(&self, ticket: u64, bundle: Execute, count: usize) {
         self.batches
             .borrow_mut()
             .insert(ticket, PendingBatch { waiter: Waiter::Bundle(Box::new(bundle)), left: count });
@@ -145,9 +144,7 @@ impl Waiting {
         let runs = runs.iter_mut().map(|(_, run)| std::mem::take(run));
         match waiter {
             Waiter::Session(reply_inbox) => reply_inbox.put(runs),
-            Waiter::Bundle(bundle) => {
-                deliver_write_replies(runs, |place, reply| bundle.answers[place].0 = Answer::Value(reply))
-            }
+            Waiter::Bundle(sent) => for_each_outcome(runs, |place, outcome| sent.bundle.on_outcome(place, outcome)),
             Waiter::Requester(requester, None) => requester.answer(runs),
             Waiter::Requester(requester, Some(places)) => {
                 requester.answer(runs.flat_map(|(from, outcomes)| spread(places, from, outcomes)));
@@ -167,12 +164,12 @@ impl ReplyInbox {
         self.session.borrow().iter().for_each(Waker::wake_by_ref);
     }
 
-    /// Takes the replies, each with the index of its command, and returns whether there were any. `session` is woken when more arrive.
-    pub fn take(&self, session: &Waker, each: impl FnMut(usize, Reply)) -> bool {
+    /// Takes the outcomes, each with the index of its command, and returns whether there were any. `session` is woken when more arrive.
+    pub fn take(&self, session: &Waker, each: impl FnMut(u32, Outcome)) -> bool {
         self.session.borrow_mut().get_or_insert_with(|| session.clone()).clone_from(session);
         let mut runs = self.runs.borrow_mut();
         let has_any = !runs.is_empty();
-        deliver_write_replies(runs.drain(..), each);
+        for_each_outcome(runs.drain(..), each);
         has_any
     }
 }
@@ -181,12 +178,9 @@ fn reply_bytes(outcome: &Outcome) -> usize {
     if let Outcome::Replied(reply) = outcome { reply.bulk_bytes().max(reply.footprint()) } else { 0 }
 }
 
-/// Turns the outcomes of fast-path writes into replies. The head has already applied these writes, so any failure is `UNCERTAIN`.
-fn deliver_write_replies(runs: impl Iterator<Item = Run>, mut each: impl FnMut(usize, Reply)) {
+fn for_each_outcome(runs: impl Iterator<Item = Run>, mut each: impl FnMut(u32, Outcome)) {
     for (from, outcomes) in runs {
-        for (place, outcome) in (from as usize..).zip(outcomes) {
-            each(place, if let Outcome::Replied(reply) = outcome { reply } else { errors::uncertain() });
-        }
+        (from..).zip(outcomes).for_each(|(place, outcome)| each(place, outcome));
     }
 }
 

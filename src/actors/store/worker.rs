@@ -13,11 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
-use keyval_machines::store::{Effect, Input, KeyLocation, PREFETCH_GROUP, Store};
+use keyval_machines::store::{Config, Effect, Input, KeyLocation, PREFETCH_GROUP, Store};
 use keyval_machines::{Machine, heartbeat, ownership, router};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::peer::PeerMessage;
-use keyval_types::{Database, Incarnation, Instant, NodeId, Now, RangeId};
+use keyval_pipeline::{Forwarded, WorkerState};
+use keyval_types::{Database, Incarnation, Instant, NodeId, Now};
 
 use crate::actors::archive::reader;
 use crate::actors::runtime::machine_actor::step_all;
@@ -29,12 +30,10 @@ use crate::actors::state::node::Node;
 use crate::actors::state::scripts::script_clock;
 use crate::actors::store::actor::{Batch, Settle};
 use crate::actors::store::addresses::Stores;
+use crate::actors::store::bundle::SessionAddress;
 use crate::actors::store::counters::Counted;
-use crate::actors::store::forwarded::Forwarded;
 use crate::actors::store::lag::Lags;
 use crate::actors::store::meter::CommandIds;
-use crate::actors::store::peer_bundles::first_command;
-use crate::actors::store::routes::Routes;
 use crate::actors::store::waiting::{Requester, Waiting};
 
 /// Identifies a worker: node, incarnation and number.
@@ -52,10 +51,11 @@ pub struct Worker {
     pub waiting: Waiting,
     /// The stores of all workers.
     pub stores: Stores,
-    /// The cached worker or node for each range, to which sessions send commands that cannot run here.
-    pub routes: RefCell<Routes>,
-    /// The unanswered commands that this worker's sessions have forwarded to other nodes.
-    pub(super) forwarded: Forwarded,
+    /// What the pipelines of this worker's sessions share.
+    pub pipelines: RefCell<WorkerState>,
+    /// The unanswered commands that this worker's sessions have forwarded to other nodes, and whether the store actor checks them.
+    pub(super) forwarded: RefCell<Forwarded<SessionAddress>>,
+    pub(super) is_watching_forwarded: Cell<bool>,
     pub(super) node: Arc<Node>,
     store: RefCell<Store>,
     /// The buffer for the state machine's effects, reused between steps to avoid allocation.
@@ -128,12 +128,14 @@ impl Worker {
         keyval_machines::scripts::configure_store(&mut store, node.script_limits(), node.scripts.long_scripts.clone());
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
         store.tally().enable(node.pubsub.has_monitors.clone());
+        let config = store_config(node, number);
         let worker = Rc::new(Self {
             number,
             waiting: Waiting::default(),
             stores,
-            routes: RefCell::new(Routes::new(node.me.id, node.workers)),
-            forwarded: Forwarded::default(),
+            pipelines: RefCell::new(WorkerState::new(config)),
+            forwarded: RefCell::new(Forwarded::new(config)),
+            is_watching_forwarded: Cell::new(false),
             node: node.clone(),
             store: RefCell::new(store),
             effects: Cell::default(),
@@ -229,28 +231,11 @@ impl Worker {
     /// command.
     pub fn queue_prefetch(&self, database: Database, key: &[u8], writes: bool) -> bool {
         let store = self.store();
-        let map = store.key_map(database).filter(|map| !self.routes_elsewhere(&store, || Some(map.range_of(key))));
+        let map =
+            store.key_map(database).filter(|map| !self.pipelines.borrow_mut().is_key_elsewhere(&store, *map, key));
         let Some(way) = map.and_then(|map| store.locate_with(map, key, writes)) else { return false };
         self.prefetch_queue.borrow_mut().push(way);
         true
-    }
-
-    /// Whether the command at the front of `input` belongs to another worker or node. The store would decline it, but only after
-    /// loading a range that is rarely in the CPU cache.
-    pub fn is_routed_elsewhere(&self, database: Database, input: &[u8]) -> bool {
-        let store = self.store();
-        self.routes_elsewhere(&store, || Some(first_command(input, store.key_map(database)?)?.0))
-    }
-
-    /// Whether another worker or node serves a range. `range` is not called if this is the only worker of the mesh.
-    #[inline]
-    fn routes_elsewhere(&self, store: &Store, range: impl FnOnce() -> Option<RangeId>) -> bool {
-        let dictionary = store.dictionary().filter(|dictionary| self.node.workers > 1 || dictionary.roster.len() > 1);
-        let Some((dictionary, range)) = dictionary.and_then(|it| Some((it, range()?))) else { return false };
-        let mut routes = self.routes.borrow_mut();
-        routes.adopt(dictionary);
-        let route = routes.of(range, dictionary);
-        route.replica.is_none() && route.head.is_some_and(|head| usize::from(head) != self.number)
     }
 
     /// Prefetches the keys from `queue_prefetch` into the CPU cache, in groups.
@@ -365,6 +350,12 @@ impl Worker {
     pub fn give_back(&self, usage: BufferKind, buffer: BytesMut) {
         self.buffers[usage as usize].set(buffer);
     }
+}
+
+/// The configuration of a worker's store.
+pub fn store_config(node: &Node, worker: usize) -> Config {
+    let (me, incarnation) = (node.me.id, node.me.incarnation);
+    Config { me, incarnation, worker, workers: node.workers, park: node.settings.client.park }
 }
 
 fn name(node: &Node, number: usize) -> Name {

@@ -29,6 +29,7 @@ use crate::actors::state::node::Node;
 use crate::actors::state::pubsub;
 use crate::actors::store::actor::Store;
 use crate::actors::store::addresses::Stores;
+use crate::actors::store::worker::store_config;
 
 /// Starts every actor that does not depend on the mesh. The ports are served last, once all addresses are known.
 pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn Archive>>, listeners: Listeners) {
@@ -139,9 +140,7 @@ fn start_worker(
 }
 
 fn store_machine(node: &Node, worker: usize, archive: Option<&dyn Archive>) -> store::Store {
-    let (me, incarnation) = (node.me.id, node.me.incarnation);
-    let config = store::Config { me, incarnation, worker, workers: node.workers, park: node.settings.client.park };
-    let mut machine = store::Store::with_limits(config, store_limits(node, archive.is_some()));
+    let mut machine = store::Store::with_limits(store_config(node, worker), store_limits(node, archive.is_some()));
     if let Some(archive) = archive {
         match reader::with_retries(|| archive.ranges()) {
             Ok(archived) => machine.expect_archived(archived.into_keys()),

@@ -14,7 +14,9 @@ use keyval_types::{Generation, Incarnation, NodeId, Version};
 /// One sequence of numbers: that of a worker's router, or that of its sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sender {
+    /// The node of the clients.
     pub node: NodeId,
+    /// The process of that node.
     pub incarnation: Incarnation,
     /// Tells the senders of one process apart.
     pub source: u32,
@@ -46,12 +48,15 @@ pub enum Attempt {
 /// Names a command in the mesh, with what a head needs to run it at most once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteId {
+    /// Whose numbers these are.
     pub sender: Sender,
+    /// Stays the same for all sends of a command.
     pub number: u64,
     /// The sender will never again send a command with a lower number. At most `number`.
     pub low_water: u64,
     /// The version of the dictionary by which this send was routed. A node that has become the head since then refuses the command.
     pub version: Version,
+    /// What has become of the earlier sends.
     pub attempt: Attempt,
 }
 
@@ -59,6 +64,7 @@ impl WriteId {
     /// The first argument of a request that has an id.
     pub const NAME: &'static [u8] = b"NUMBERED";
 
+    /// The id as it is sent.
     pub fn to_bytes(self) -> [u8; 56] {
         let attempt = match self.attempt {
             Attempt::First => 0,

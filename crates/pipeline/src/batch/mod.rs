@@ -88,6 +88,7 @@ enum State {
 /// A reply that is complete and not written yet.
 #[derive(Clone, Copy, Debug)]
 pub enum Known<'a> {
+    /// The reply is not encoded yet.
     Value(&'a Reply),
     /// The reply is already encoded, and has this many bytes.
     Encoded(usize),
@@ -213,6 +214,7 @@ impl Batch {
         self.failure.is_some_and(|failure| failure.is_new)
     }
 
+    /// See [`Batch::has_new_failure`].
     pub fn on_input_buffered(&mut self) {
         self.failure.iter_mut().for_each(|failure| failure.is_new = false);
     }

@@ -63,10 +63,7 @@ fn writing_stops_at_the_output_limit() {
 fn a_large_batch_is_submitted_in_parts_one_at_a_time() {
     let mut batch = Batch::new(Ordering::Slot);
     for words in [MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS + 1, 1] {
-        batch.add_single_range(
-            Protocol::Resp2,
-            Request { words: vec!["word".into(); words].into(), ..request(true) },
-        );
+        batch.add_single_range(Protocol::Resp2, Request { words: vec!["word".into(); words].into(), ..request(true) });
     }
     for (first, count) in [(0, 2), (2, 1), (3, 1)] {
         assert_eq!(batch.take_requests().map(|all| all.len()), Some(count as usize));

@@ -107,6 +107,7 @@ pub struct Cost {
 
 /// Observes the commands of a bundle on the worker that executes them.
 pub trait Meter {
+    /// What the meter remembers while a command runs.
     type Start;
 
     /// A command is about to run. The store may still decline it.
@@ -165,7 +166,13 @@ impl Bundle {
     }
 
     #[inline]
-    fn execute_one(&mut self, call: &DirectCall<'_>, store: &mut Store, now: Now, client: Client<'_>) -> (Execution, Answer) {
+    fn execute_one(
+        &mut self,
+        call: &DirectCall<'_>,
+        store: &mut Store,
+        now: Now,
+        client: Client<'_>,
+    ) -> (Execution, Answer) {
         let max_copied = if self.peer.is_some() { MAX_ENCODED_BYTES } else { MAX_COPIED_BYTES };
         let start = self.encoded.len();
         let mut reply = ReplyWriter::encoding(&mut self.encoded, self.settings.protocol, max_copied);

@@ -50,7 +50,8 @@ pub fn divide(
         return Ok([(0, bundle(batch.commands.clone(), Bytes::new()))].into());
     }
     let (commands, numbering) = Numbering::split(&batch.commands);
-    let parts = key_map(database).filter(|_| !commands.is_empty()).and_then(|map| sort_by_worker(commands, map, workers));
+    let parts =
+        key_map(database).filter(|_| !commands.is_empty()).and_then(|map| sort_by_worker(commands, map, workers));
     let parts = parts.ok_or_else(declined)?.into_iter().enumerate().filter(|(_, (commands, _))| !commands.is_empty());
     let numbered = |(worker, (mut commands, positions)): (usize, (BytesMut, Vec<u8>))| {
         numbering.iter().for_each(|numbering| numbering.append_to(&mut commands));

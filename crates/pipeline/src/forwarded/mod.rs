@@ -51,11 +51,14 @@ struct Outstanding<T> {
     routed_by: Option<Version>,
 }
 
-/// A bundle that goes back to the pipeline at `to`.
+/// A bundle that goes back to its pipeline.
 #[derive(Debug)]
 pub struct Returned<T> {
+    /// The address of the pipeline.
     pub to: T,
+    /// The bundle, with the replies that have arrived.
     pub bundle: Bundle,
+    /// The node that it was forwarded to.
     pub peer: NodeId,
 }
 
@@ -82,12 +85,19 @@ impl<T> Forwarded<T> {
         Self { config, last_number: 0, outstanding: FxHashMap::default() }
     }
 
+    /// Whether no bundle is unanswered.
     pub fn is_empty(&self) -> bool {
         self.outstanding.is_empty()
     }
 
     /// Tracks a bundle of the pipeline at `to`, and returns the message to send to the peer. `version` is that of the worker's dictionary.
-    pub fn forward(&mut self, (to, mut bundle): (T, Bundle), peer: Peer, now: Instant, version: Version) -> CommandBatch {
+    pub fn forward(
+        &mut self,
+        (to, mut bundle): (T, Bundle),
+        peer: Peer,
+        now: Instant,
+        version: Version,
+    ) -> CommandBatch {
         self.last_number += 1;
         let id = self.last_number * self.config.workers as u64 + self.config.worker as u64;
         let (settings, contents, commands) = (bundle.settings, bundle.contents, bundle.commands.clone());
@@ -117,6 +127,7 @@ impl<T> Forwarded<T> {
         Some(self.outstanding.remove(&id)?.finish(answered.is_none().then_some(Loss::InvalidReplies)))
     }
 
+    /// Gives up all bundles for a peer whose connection has broken.
     pub fn on_link_down(&mut self, peer: NodeId) -> Vec<Returned<T>> {
         self.give_up(|outstanding| (outstanding.peer.node == peer).then_some(Loss::LinkDown))
     }

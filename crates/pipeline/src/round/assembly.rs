@@ -105,13 +105,15 @@ pub(crate) fn assemble<H: Host>(
 impl<H: Host> Assembly<'_, H> {
     /// False if this worker could run all commands at once, or if the rest of the input would have to wait for just a few commands.
     fn is_worthwhile(&self) -> bool {
-        let is_direct = |share: &Share| share.destination == Destination::Worker(self.worker.number) && share.stage == 0;
+        let is_direct =
+            |share: &Share| share.destination == Destination::Worker(self.worker.number) && share.stage == 0;
         !self.shares.iter().all(is_direct) && (self.consumed == self.input.len() || self.order.len() >= PREFETCH_GROUP)
     }
 
     fn finish(mut self, turn: &Turn) -> Box<Round> {
         let routing = self.worker.routes.routing().clone();
-        let has_forwarded_writes = |share: &Share| share.contents.writes && matches!(share.destination, Destination::Peer(_));
+        let has_forwarded_writes =
+            |share: &Share| share.contents.writes && matches!(share.destination, Destination::Peer(_));
         if self.has_reads && routing.is_numbered && self.shares.iter().any(has_forwarded_writes) {
             self.number_reads();
         }
@@ -162,7 +164,8 @@ impl<H: Host> Assembly<'_, H> {
                 length
             });
         };
-        let sent = Sent { command: call.command, arguments: args.len() as u16, start: start as u32, length: length as u32 };
+        let sent =
+            Sent { command: call.command, arguments: args.len() as u16, start: start as u32, length: length as u32 };
         match call.routing_key_in(self.map) {
             Some(key) => self.add_keyed(call, key, sent)?.extend_from_slice(&input[..length]),
             None if self.may_split(call) && args.len() - 1 <= room => self.add_per_key(call, sent)?,
@@ -179,6 +182,7 @@ impl<H: Host> Assembly<'_, H> {
         let (access, is_script) = (access_of(call, self.map.range_of(key)), call.command.work.is_compound);
         if !self.host.allows(call)
             || is_script && !self.host.knows_script(call)
+            || is_script && !self.host.keeps_message_order(call, access.range, self.dictionary)
             || access.writes && self.has_per_key_read
             || self.batch.refuses(access.level)
         {
@@ -207,13 +211,15 @@ impl<H: Host> Assembly<'_, H> {
 
     /// Whether a multi-key read may run as a command for each key, all in the first stage.
     fn may_split(&self, call: Call<'_>) -> bool {
-        let is_atomic = !self.client.splits_reads && self.dictionary.feature_level() >= FeatureLevel::LARGE_TRANSACTIONS;
+        let is_atomic =
+            !self.client.splits_reads && self.dictionary.feature_level() >= FeatureLevel::LARGE_TRANSACTIONS;
         let is_first_stage = self.stages.ordering() != Ordering::Strict && !self.stages.has_several();
         !is_atomic && is_first_stage && !self.batch.refuses(Level::Value) && runs_per_key(call, self.client, self.host)
     }
 
     fn add_per_key(&mut self, call: Call<'_>, sent: Sent) -> Option<()> {
-        let routes: Vec<u16> = call.keys().map(|key| self.route_for(self.map.range_of(key), false)).collect::<Option<_>>()?;
+        let routes: Vec<u16> =
+            call.keys().map(|key| self.route_for(self.map.range_of(key), false)).collect::<Option<_>>()?;
         self.has_per_key_read = true;
         self.order.push(Source::Array(routes.len() as u16, sent));
         for (key, route) in call.keys().zip(routes) {
@@ -224,7 +230,12 @@ impl<H: Host> Assembly<'_, H> {
 
     /// Adds a command for a stage and a destination. Returns the buffer to append it to.
     #[inline]
-    fn add(&mut self, (stage, route): (u16, u16), writes: bool, source: impl FnOnce(u8, u8) -> Source) -> &mut BytesMut {
+    fn add(
+        &mut self,
+        (stage, route): (u16, u16),
+        writes: bool,
+        source: impl FnOnce(u8, u8) -> Source,
+    ) -> &mut BytesMut {
         let index = self.shares.iter().position(|share| (share.stage, share.route) == (stage, route));
         let index = index.unwrap_or_else(|| self.add_share(stage, route));
         let share = &mut self.shares[index];

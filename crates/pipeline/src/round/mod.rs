@@ -27,11 +27,13 @@ use crate::worker::WorkerState;
 /// A bundled command, as the statistics need it.
 #[derive(Clone, Copy, Debug)]
 pub struct Sent {
+    /// Its entry in the command table.
     pub command: &'static DataCommand,
     /// The number of its arguments, counting the name.
     pub arguments: u16,
-    /// Its byte offset and length in the input that was bundled.
+    /// Its byte offset in the input that was bundled.
     pub start: u32,
+    /// Its length in bytes.
     pub length: u32,
 }
 

@@ -49,6 +49,7 @@ impl Replies {
         Self { round, may_resend, next: 0, is_joinable: None, repeated_from: None }
     }
 
+    /// When the commands were read.
     pub fn started_at(&self) -> Instant {
         self.round.started_at
     }
@@ -191,7 +192,9 @@ impl Replies {
         let Round { order, shares, .. } = &mut *self.round;
         for element in &order[self.next..][..length] {
             let Source::Element(index) = *element else { unreachable!("the elements follow their array") };
-            let ShareState::Returned(bundle) = &mut shares[usize::from(index)].state else { unreachable!("it is back") };
+            let ShareState::Returned(bundle) = &mut shares[usize::from(index)].state else {
+                unreachable!("it is back")
+            };
             let Some((Answer::Encoded(span), cost)) = bundle.answers.pop_front() else { unreachable!("it is encoded") };
             let element = &bundle.encoded[span][ONE_ELEMENT.len()..];
             batch.reply_encoded(output, |output| output.extend_from_slice(element));

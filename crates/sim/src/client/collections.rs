@@ -147,6 +147,12 @@ impl Request {
         start: (Time, Generation),
         end: (Time, Generation),
     ) -> Option<CollectionCall> {
+        // In RESP3, the list of streams in a reply looks like any map.
+        if let CallOutcome::Answer(Reply::Map(streams)) = &mut came
+            && streams.iter().all(|(_, entries)| matches!(entries, Reply::Array(_)))
+        {
+            came = CallOutcome::Answer(Reply::NestedMap(std::mem::take(streams)));
+        }
         // XREADGROUP replies with the key's name. Replace it with the placeholder that the reference model uses.
         if let CallOutcome::Answer(Reply::NestedMap(streams)) = &mut came {
             for (name, _) in streams {

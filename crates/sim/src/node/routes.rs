@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::worker::WorkerInput;
 use super::{BatchCommand, BatchSource, MachineInput, Node, Out, PendingBatch};
 use keyval_machines::{election, heartbeat, joining, ownership, router, store};
 use keyval_messages::client::{Outcome, RelayMessage, Request};
@@ -39,16 +40,16 @@ impl Node {
             election::Effect::Publish(published) => {
                 self.published = Some(published.clone());
                 out.push(Out::Published(published.clone()));
-                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Published(published)));
+                self.post(MachineInput::Heartbeat(heartbeat::Input::Published(published)));
             }
             election::Effect::Proposed { request, outcome } => {
-                self.mail.push_back(MachineInput::Ownership(ownership::Input::Proposed { request, outcome }));
+                self.post(MachineInput::Ownership(ownership::Input::Proposed { request, outcome }));
             }
             election::Effect::Confirmed { ask, term, version } => {
-                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Confirmed { ask, term, version }));
+                self.post(MachineInput::Heartbeat(heartbeat::Input::Confirmed { ask, term, version }));
             }
             election::Effect::Again { ask } => {
-                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Again { ask }));
+                self.post(MachineInput::Heartbeat(heartbeat::Input::Again { ask }));
             }
             election::Effect::Note(event) => out.push(Out::Note(event)),
             election::Effect::SendObservations { .. } if self.setup.loses_observations => {}
@@ -64,19 +65,19 @@ impl Node {
         match effect {
             heartbeat::Effect::Send { to, message } => self.send(to, PeerMessage::Heartbeat(message), out),
             heartbeat::Effect::Confirm { ask } => {
-                self.mail.push_back(MachineInput::Election(election::Input::Confirm { ask }));
+                self.post(MachineInput::Election(election::Input::Confirm { ask }));
             }
             heartbeat::Effect::Adopt(adoption) => {
                 self.send_to_stores(|| store::Input::Adopt(adoption.clone()));
-                self.mail.push_back(MachineInput::Door(router::Input::Adopt(adoption.clone())));
-                self.mail.push_back(MachineInput::Ownership(ownership::Input::Adopt(adoption)));
+                self.post(MachineInput::Door(router::Input::Adopt(adoption.clone())));
+                self.post(MachineInput::Ownership(ownership::Input::Adopt(adoption)));
             }
             heartbeat::Effect::Leases(leases) => self.send_to_stores(|| store::Input::Leases(leases.clone())),
             heartbeat::Effect::Hears(nodes) => {
-                self.mail.push_back(MachineInput::Election(election::Input::Hears(nodes)));
+                self.post(MachineInput::Election(election::Input::Hears(nodes)));
             }
             heartbeat::Effect::Suspect { node, incarnation, evidence, gone, heard } => {
-                self.mail.push_back(MachineInput::Ownership(ownership::Input::Suspect {
+                self.post(MachineInput::Ownership(ownership::Input::Suspect {
                     node,
                     incarnation,
                     evidence,
@@ -85,17 +86,13 @@ impl Node {
                 }));
             }
             heartbeat::Effect::Alive { node, incarnation, ailing } => {
-                self.mail.push_back(MachineInput::Ownership(ownership::Input::Alive { node, incarnation, ailing }));
+                self.post(MachineInput::Ownership(ownership::Input::Alive { node, incarnation, ailing }));
             }
             heartbeat::Effect::Apart { by, about, lasting } => {
-                self.mail.push_back(MachineInput::Ownership(ownership::Input::Apart { by, about, lasting }));
+                self.post(MachineInput::Ownership(ownership::Input::Apart { by, about, lasting }));
             }
             heartbeat::Effect::Expired { node, incarnation, silent_for } => {
-                self.mail.push_back(MachineInput::Ownership(ownership::Input::Expired {
-                    node,
-                    incarnation,
-                    silent_for,
-                }));
+                self.post(MachineInput::Ownership(ownership::Input::Expired { node, incarnation, silent_for }));
             }
             heartbeat::Effect::Full(full) => self.send_to_stores(|| store::Input::Full(full.clone())),
             // The simulator ignores the progress of replica transfers. The end of a long one is also reported as an event.
@@ -109,18 +106,16 @@ impl Node {
             ownership::Effect::Send { to, message } => self.send(to, PeerMessage::Ownership(message), out),
             ownership::Effect::Propose { request, command } => {
                 out.push(Out::Proposed(command.clone()));
-                self.mail.push_back(MachineInput::Election(election::Input::Propose { request, command }));
+                self.post(MachineInput::Election(election::Input::Propose { request, command }));
             }
             ownership::Effect::TakeOver(version) => {
-                self.mail.push_back(MachineInput::Election(election::Input::TakeOver(version)));
+                self.post(MachineInput::Election(election::Input::TakeOver(version)));
             }
-            ownership::Effect::StepDown { to } => {
-                self.mail.push_back(MachineInput::Election(election::Input::StepDown { to }))
-            }
+            ownership::Effect::StepDown { to } => self.post(MachineInput::Election(election::Input::StepDown { to })),
             ownership::Effect::Answer { connection, answer } => out.push(Out::JoinAnswer(connection, answer)),
             ownership::Effect::Ordered { id, result } => out.push(Out::Ordered(id, result)),
             ownership::Effect::Park { range, epoch } => {
-                self.mail.push_back(MachineInput::Store(self.worker(range), store::Input::Park { range, epoch }));
+                self.post(MachineInput::Store(self.worker(range), store::Input::Park { range, epoch }));
             }
             ownership::Effect::Vouch { id, ranges } => {
                 self.send_to_stores(|| store::Input::Vouch { id, ranges: ranges.clone() });
@@ -130,11 +125,11 @@ impl Node {
             }
             ownership::Effect::Count { asker, id, range, epoch, from } => {
                 let input = store::Input::Count { asker, id, range, epoch, from };
-                self.mail.push_back(MachineInput::Store(self.worker(range), input));
+                self.post(MachineInput::Store(self.worker(range), input));
             }
             ownership::Effect::Verified { id, result } => out.push(Out::Verified(id, result)),
             ownership::Effect::Moves { done, left } => {
-                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Moves { done, left }));
+                self.post(MachineInput::Heartbeat(heartbeat::Input::Moves { done, left }));
             }
             ownership::Effect::Note(event) => self.observe(event, out),
             ownership::Effect::BeginAgain(reason) => out.push(Out::BeginAgain(reason)),
@@ -144,79 +139,86 @@ impl Node {
     fn observe(&mut self, event: Event, out: &mut Vec<Out>) {
         out.push(Out::Note(event.clone()));
         if !self.setup.loses_observations {
-            self.mail.push_back(MachineInput::Election(election::Input::Observe(event)));
+            self.post(MachineInput::Election(election::Input::Observe(event)));
         }
     }
 
     pub(super) fn route_store(&mut self, worker: usize, effect: store::Effect, out: &mut Vec<Out>) {
         match effect {
+            store::Effect::Outcomes { ticket, from, outcomes } if self.workers[worker].awaits(ticket) => {
+                (from..)
+                    .zip(outcomes)
+                    .for_each(|(place, outcome)| self.on_direct_outcome((worker, ticket), place, outcome, out));
+            }
             store::Effect::Outcomes { ticket, from, outcomes } => {
                 self.on_outcomes(ticket, from, outcomes.into_vec(), out)
             }
             store::Effect::Send { to, frame } => self.send(to, PeerMessage::Chain(frame), out),
             store::Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };
-                self.mail.push_back(MachineInput::Ownership(input));
+                self.post(MachineInput::Ownership(input));
             }
             store::Effect::Filled(level) => {
                 let workers = self.stores.len();
-                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
+                self.post(MachineInput::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
             }
             store::Effect::PinnedBytes(bytes) => {
                 let others = (0..self.stores.len()).filter(|other| *other != worker);
-                self.mail.extend(
-                    others.map(|other| MachineInput::Store(other, store::Input::PinnedBytes { worker, bytes })),
-                );
+                others.for_each(|other| {
+                    self.post(MachineInput::Store(other, store::Input::PinnedBytes { worker, bytes }))
+                });
             }
             store::Effect::Parked { range, epoch } => {
-                self.mail.push_back(MachineInput::Ownership(ownership::Input::Parked { range, epoch }));
+                self.post(MachineInput::Ownership(ownership::Input::Parked { range, epoch }));
             }
             store::Effect::Vouched { id, ranges } => {
-                self.mail.push_back(MachineInput::Ownership(ownership::Input::Vouched { id, ranges }));
+                self.post(MachineInput::Ownership(ownership::Input::Vouched { id, ranges }));
             }
             store::Effect::Recollected { id, copies } => {
-                self.mail.push_back(MachineInput::Ownership(ownership::Input::Recollected { id, copies }));
+                self.post(MachineInput::Ownership(ownership::Input::Recollected { id, copies }));
             }
             store::Effect::Archive { number, records, .. } => out.push(Out::Archive(worker, number, records)),
             store::Effect::Announce(range, announcements) => {
                 let chain = self.stores[worker].chain(range).cloned();
                 out.extend(chain.map(|chain| Out::Announced(range, chain, announcements)));
             }
-            store::Effect::Overdue(overdue) => self.mail.push_back(MachineInput::Door(router::Input::Overdue(overdue))),
+            store::Effect::Overdue(overdue) => self.post(MachineInput::Door(router::Input::Overdue(overdue))),
             store::Effect::Recall(ranges) => out.push(Out::Recall(worker, ranges)),
             store::Effect::Salvage(lookups) => out.push(Out::Salvage(worker, lookups)),
             store::Effect::Counted { asker, id, counted } => {
-                self.mail.push_back(MachineInput::Ownership(ownership::Input::Counted { asker, id, counted }));
+                self.post(MachineInput::Ownership(ownership::Input::Counted { asker, id, counted }));
             }
         }
     }
 
-    pub(super) fn route_router(&mut self, effect: router::Effect, out: &mut Vec<Out>) {
+    pub(super) fn route_router(&mut self, worker: usize, effect: router::Effect, out: &mut Vec<Out>) {
+        let workers = self.routers.len() as u64;
+        let unique = |id: u64| id * workers + worker as u64;
         match effect {
             router::Effect::Local { ticket, requests } => {
                 out.extend(of_coordinators(&requests).map(|request| Out::Requested(self.me().0, request)));
-                self.submit_to_stores(BatchSource::Router { ticket }, requests, out);
+                self.submit_to_stores(BatchSource::Router { ticket: unique(ticket) }, requests, out);
             }
             router::Effect::Carry { to, id, requests } => {
                 out.extend(of_coordinators(&requests).map(|request| Out::Requested(to, request)));
-                self.send(to, PeerMessage::Relay(RelayMessage::Carry { id, requests }), out);
+                self.send(to, PeerMessage::Relay(RelayMessage::Carry { id: unique(id), requests }), out);
+            }
+            router::Effect::Answer { ticket, place, reply } if self.workers[worker].sessions.contains_key(&ticket) => {
+                self.post_to_worker(worker, WorkerInput::Answer(ticket, place, reply));
             }
             router::Effect::Answer { ticket, place, reply } => out.push(Out::Answer(ticket, place, reply)),
             router::Effect::Coordinated { .. } => {}
             router::Effect::CreateRange(range) => {
-                self.mail.push_back(MachineInput::Ownership(ownership::Input::CreateRange(range)));
+                self.post(MachineInput::Ownership(ownership::Input::CreateRange(range)));
             }
             router::Effect::Unreachable(peer) => {
-                self.mail.push_back(MachineInput::Heartbeat(heartbeat::Input::Unreachable(
-                    peer,
-                    FailureReason::Unreachable,
-                )));
+                self.post(MachineInput::Heartbeat(heartbeat::Input::Unreachable(peer, FailureReason::Unreachable)));
             }
         }
     }
 
     pub(super) fn send_to_stores(&mut self, input: impl Fn() -> store::Input) {
-        self.mail.extend((0..self.stores.len()).map(|worker| MachineInput::Store(worker, input())));
+        (0..self.stores.len()).for_each(|worker| self.post(MachineInput::Store(worker, input())));
     }
 
     /// Sends a message to a node. A message to this node itself bypasses the network.
@@ -244,7 +246,7 @@ impl Node {
                 panic!("{me:?} forwards to itself: {message:?}")
             }
         };
-        self.mail.push_back(mail);
+        self.post(mail);
     }
 
     /// Splits a batch of commands by the worker that owns each range, and submits each part to that worker's store.
@@ -261,15 +263,14 @@ impl Node {
             part.1.push(request);
         }
         for (worker, (commands, requests)) in parts {
-            self.tickets += 1;
-            let ticket = self.tickets;
+            let ticket = self.next_ticket();
             self.batches.insert(ticket, PendingBatch { source, left: commands.len(), commands });
-            self.mail.push_back(MachineInput::Store(worker, store::Input::Batch { ticket, from, requests }));
+            self.post(MachineInput::Store(worker, store::Input::Batch { ticket, from, requests }));
         }
     }
 
     /// The event that reports a store's reply for this range to the checkers.
-    fn reply_event(&self, range: RangeId, write: bool) -> Option<Out> {
+    pub(super) fn reply_event(&self, range: RangeId, write: bool) -> Option<Out> {
         let chain = self.store_of(range).chain(range)?.clone();
         let heads = chain.head().is_some_and(|head| head.node == self.me().0);
         let anywhere = self.adopted.as_ref()?.published.dictionary.settings.read_any.is_some();
@@ -292,7 +293,7 @@ impl Node {
             let outcomes = vec![outcome];
             match source {
                 BatchSource::Router { ticket } => {
-                    self.mail.push_back(MachineInput::Door(router::Input::Outcomes { ticket, from: place, outcomes }));
+                    self.post(MachineInput::Door(router::Input::Outcomes { ticket, from: place, outcomes }));
                 }
                 BatchSource::Peer { connection, id, .. } => {
                     let carried = RelayMessage::Carried { id, from: place, outcomes };

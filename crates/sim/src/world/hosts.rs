@@ -312,6 +312,7 @@ impl World {
         let Some(ended) = self.places[host.0].node.take() else { return };
         let (node, life) = ended.me();
         self.count_fired(&ended.setup.luck);
+        ended.routes.add_to(&mut self.pipelines.counts);
         self.checkers.observe(self.queue.now(), &Fact::Ended { node, life });
         self.record(b'-', host, u64::from(silently));
         self.log(host, || if silently { "loses power".into() } else { "exits".into() });

@@ -410,10 +410,15 @@ impl World {
 
     /// Delivers an input to a state machine of the given process, unless that process has exited.
     fn deliver_to(&mut self, host: Host, process: u64, mail: MachineInput) {
+        self.call_process(host, process, |node, now, out| node.handle(mail, now, out));
+    }
+
+    /// Calls the given process unless it has exited, and performs its effects.
+    fn call_process(&mut self, host: Host, process: u64, call: impl FnOnce(&mut Node, Now, &mut Vec<Out>)) {
         let now = self.read(host);
         let mut out = std::mem::take(&mut self.out_buffer);
         if let Some(node) = self.process(host, process) {
-            node.handle(mail, now, &mut out);
+            call(node, now, &mut out);
         }
         self.apply_effects(host, out);
     }

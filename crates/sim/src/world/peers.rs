@@ -20,6 +20,7 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_machines::{heartbeat, ownership};
 use keyval_messages::client::RelayMessage;
 use keyval_messages::election::ElectionMessage;
+use keyval_messages::forwarding::BatchMessage;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::peer::{Lane, PROTOCOL, PeerMessage, PeerRefusal};
 use keyval_types::{Incarnation, NodeId, Version};
@@ -31,6 +32,9 @@ const TYPICAL_FRAME_BYTES: usize = 256;
 
 /// Every nth message is encoded and decoded. It is a prime, so that periodic traffic cannot hide a kind of message.
 const ENCODE_PERIOD: u64 = 61;
+
+/// The bit that tells the id of a batch of raw commands from that of a batch of requests, when the network returns either unsent.
+const BATCH: u64 = 1 << 63;
 
 impl World {
     pub(super) fn send(&mut self, from: Host, to: NodeId, message: PeerMessage) {
@@ -45,8 +49,9 @@ impl World {
             | PeerMessage::Ownership(_)
             | PeerMessage::Monitoring(_) => Kind::Word,
             PeerMessage::Relay(RelayMessage::Carry { id, .. }) => Kind::Carry(*id),
+            PeerMessage::Batch(BatchMessage::Commands(batch)) => Kind::Carry(batch.id | BATCH),
             PeerMessage::Relay(RelayMessage::Carried { .. })
-            | PeerMessage::Batch(_)
+            | PeerMessage::Batch(BatchMessage::Replies(_))
             | PeerMessage::Chain(_)
             | PeerMessage::PubSub(_) => Kind::InOrder,
         };
@@ -216,8 +221,14 @@ impl World {
             }
             Notification::NotSent { peer, carries, .. } => {
                 for id in carries {
-                    let input = keyval_machines::router::Input::NotSent { peer, id };
-                    node.handle(MachineInput::Door(input), now, &mut out);
+                    match id & BATCH {
+                        0 => node.handle(
+                            MachineInput::Door(keyval_machines::router::Input::NotSent { peer, id }),
+                            now,
+                            &mut out,
+                        ),
+                        _ => node.on_batch_not_sent(id & !BATCH, now, &mut out),
+                    }
                 }
             }
         }

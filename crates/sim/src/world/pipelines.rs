@@ -40,7 +40,7 @@ pub(super) struct Pipelines {
     /// The keys of finished rounds that are not deleted yet.
     garbage: Vec<String>,
     /// How many rounds were judged and how many commands ended, by kind.
-    counts: BTreeMap<&'static str, u64>,
+    pub counts: BTreeMap<&'static str, u64>,
 }
 
 #[derive(Debug)]
@@ -97,7 +97,9 @@ impl World {
 
     /// The counts for a run's report. All names begin with `pipeline_`.
     pub(crate) fn pipeline_counts(&self) -> BTreeMap<&'static str, u64> {
-        self.pipelines.counts.clone()
+        let mut counts = self.pipelines.counts.clone();
+        self.places.iter().filter_map(|place| place.node.as_ref()).for_each(|node| node.routes.add_to(&mut counts));
+        counts
     }
 
     pub(super) fn on_next_round(&mut self) {

@@ -1,7 +1,5 @@
 //! The requests of clients and operators, and their outcomes: a reply, a broken connection or a timeout.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,14 +10,14 @@ use crate::checker::Fact;
 use crate::client::{Client, HistoryEntry, Workload, chance};
 use crate::clock::Time;
 use crate::network::{Host, between};
-use crate::node::MachineInput;
-use keyval_commands::view::{ConnectionState, Identity, PortKind, View};
-use keyval_commands::{self as commands, Layout, Merge, Plan, Reach};
+use crate::node::{Connection, MachineInput};
+use keyval_commands::view::PortKind;
 use keyval_machines::{ownership, router};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::ownership::Order;
 use keyval_messages::status::Verification;
-use keyval_types::{Eviction, RangeId};
+use keyval_pipeline::Ordering;
+use keyval_types::RangeId;
 
 /// The outcome of a request.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,7 +54,10 @@ pub enum Requester {
 /// The content of a request.
 #[derive(Clone, Debug)]
 pub(super) enum Payload {
+    /// A pipeline on a new connection, in the port's default order.
     Commands(Vec<Vec<Bytes>>, PortKind),
+    /// The same on the client port, in this order.
+    Pipeline(Vec<Vec<Bytes>>, Ordering),
     /// Commands that the sender has already turned into per-range requests for the router. The replies to several become one array.
     Requests(Vec<Request>),
     /// One ready-made request of a blocking command, submitted to the router under the session id that the request carries.
@@ -80,11 +81,8 @@ pub(super) struct PendingRequest {
 struct PendingCommand {
     /// Whether the sender has received the command's outcome.
     is_settled: bool,
-    /// A command is split into one part per range. This is the index of its first part in the batch that the router got.
-    from: usize,
-    /// The replies so far, one for each range that the command involves. `merge` combines them.
+    /// For ready-made requests: the replies so far, one for each. Empty for a command of a pipeline.
     parts: Vec<Option<Reply>>,
-    merge: Option<Merge>,
 }
 
 impl World {
@@ -104,7 +102,7 @@ impl World {
     }
 
     pub(super) fn submit(&mut self, host: Host, payload: Payload, requester: Requester, timeout: Duration) -> u64 {
-        let count = if let Payload::Commands(all, _) = &payload { all.len() } else { 1 };
+        let count = if let Payload::Commands(all, _) | Payload::Pipeline(all, _) = &payload { all.len() } else { 1 };
         let ids: Vec<u64> = (0..count).map(|_| self.next_id()).collect();
         let (id, process) = (ids[0], self.places[host.0].process);
         let commands = ids.into_iter().map(|_| PendingCommand::default()).collect();
@@ -129,6 +127,7 @@ impl World {
             return;
         }
         let Some(pending) = self.requests.get(&id) else { return };
+        let database = self.database;
         match pending.payload.clone() {
             Payload::Order(order) => {
                 self.deliver_to(host, process, MachineInput::Ownership(ownership::Input::Order { id, order }));
@@ -141,7 +140,13 @@ impl World {
                 self.on_requests(host, process, id, requests, true);
             }
             Payload::InSession(request) => self.on_requests(host, process, id, vec![request], false),
-            Payload::Commands(all, port) => self.on_batch(host, process, id, all, port),
+            Payload::Commands(commands, port) => {
+                let ordering = if port == PortKind::Plain { Ordering::Causal } else { Ordering::Slot };
+                self.accept(host, process, Connection { id, commands, port, ordering, database });
+            }
+            Payload::Pipeline(commands, ordering) => {
+                self.accept(host, process, Connection { id, commands, port: PortKind::Plain, ordering, database });
+            }
         }
     }
 
@@ -152,68 +157,8 @@ impl World {
         self.deliver_to(host, process, MachineInput::Door(input));
     }
 
-    /// Plans a pipeline of commands and submits it to the router, as `actors::session` does.
-    fn on_batch(&mut self, host: Host, process: u64, id: u64, all: Vec<Vec<Bytes>>, port: PortKind) {
-        let mut requests = Vec::new();
-        for (position, arguments) in all.into_iter().enumerate() {
-            match self.plan_command(host, id, arguments) {
-                Ok((parts, merge)) => {
-                    let pending = self.requests.get_mut(&id).expect("the request is pending");
-                    let (is_settled, from) = (false, requests.len());
-                    pending.commands[position] =
-                        PendingCommand { is_settled, from, parts: vec![None; parts.len()], merge };
-                    requests.extend(parts);
-                }
-                Err(reply) => self.reply(id + position as u64, reply),
-            }
-        }
-        if !requests.is_empty() {
-            let passes_on = port == PortKind::Plain;
-            let input = router::Input::Submit { ticket: id, session: id, requests, passes_on, reads_here: passes_on };
-            self.deliver_to(host, process, MachineInput::Door(input));
-        }
-    }
-
-    /// Splits a command into one request per range. If the command needs no range, returns its reply as `Err`.
-    fn plan_command(&self, host: Host, id: u64, arguments: Vec<Bytes>) -> Result<(Vec<Request>, Option<Merge>), Reply> {
-        let view = self.view_of(host).expect("only a process reads commands");
-        let mut state = ConnectionState::new(id, false);
-        let spec = commands::admit(&state, &arguments)?;
-        let assumed = Layout::assumed(self.settings.ranges.into(), false, self.database);
-        let layout = view.published.as_ref().map_or(assumed, |known| Layout::of(&known.dictionary, self.database));
-        let (requests, merge) = match commands::plan_in(spec, arguments[..].into(), layout, Reach::Mesh)? {
-            Plan::Connection => {
-                let ran = commands::connection::run(&mut state, &view, spec, &arguments);
-                return Err(ran.reply);
-            }
-            Plan::Mesh => return Err(Reply::error("ERR the simulator does not run operator commands")),
-            Plan::Walk(_) => return Err(Reply::error("ERR the simulator does not run KEYS and RANDOMKEY")),
-            Plan::One(request) => (vec![request], None),
-            Plan::Many(requests, merge) => (requests, Some(merge)),
-        };
-        if let (true, Some(merge)) = (requests.is_empty(), merge.clone()) {
-            return Err(merge.finish(Vec::new()));
-        }
-        Ok((requests, merge))
-    }
-
-    fn view_of(&self, host: Host) -> Option<View> {
-        let node = self.places[host.0].node.as_ref()?;
-        let candidate = &node.setup.candidate;
-        let me = Identity {
-            node: candidate.id,
-            incarnation: candidate.incarnation,
-            name: candidate.name.clone(),
-            role: candidate.role,
-            addresses: candidate.addresses.clone(),
-            process: 0,
-            max_memory: 0,
-            eviction: Eviction::No,
-            password: None,
-            settings: BTreeMap::new(),
-        };
-        let (me, published, now) = (Arc::new(me), node.known().cloned(), self.read(host));
-        Some(View { me, published, door: PortKind::Plain, now, clients: Vec::new(), facts: None })
+    fn accept(&mut self, host: Host, process: u64, connection: Connection) {
+        self.call_process(host, process, |node, now, out| node.connect(connection, now, out));
     }
 
     fn reply(&mut self, id: u64, reply: Reply) {
@@ -225,26 +170,16 @@ impl World {
         self.record(b'R', host, ticket);
         // The request is gone if the client has already timed out.
         let Some(pending) = self.requests.get_mut(&ticket) else { return };
-        let position = position as usize;
-        let index = pending
-            .commands
-            .iter()
-            .position(|command| (command.from..command.from + command.parts.len()).contains(&position));
-        let index = index.expect("every reply belongs to a command");
-        let command = &mut pending.commands[index];
-        let part = &mut command.parts[position - command.from];
+        let parts = &mut pending.commands[0].parts;
+        let Some(part) = parts.get_mut(position as usize) else {
+            return self.reply(ticket + u64::from(position), reply);
+        };
         assert!(part.is_none(), "one command was answered twice: {part:?}, then {reply:?}");
         *part = Some(reply);
-        if command.parts.iter().any(Option::is_none) {
-            return;
+        if parts.iter().all(Option::is_some) {
+            let mut replies: Vec<Reply> = parts.iter_mut().filter_map(Option::take).collect();
+            self.reply(ticket, if replies.len() > 1 { Reply::Array(replies) } else { replies.remove(0) });
         }
-        let mut replies: Vec<Reply> = command.parts.iter_mut().filter_map(Option::take).collect();
-        let reply = match command.merge.take() {
-            Some(merge) => merge.finish(replies),
-            None if replies.len() > 1 => Reply::Array(replies),
-            None => replies.remove(0),
-        };
-        self.reply(ticket + index as u64, reply);
     }
 
     pub(super) fn on_ordered(&mut self, host: Host, id: u64, result: Result<Vec<String>, String>) {

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler, Message, SpawnHandle};
 use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
-use keyval_commands::{Flags, Plan, Reach, Spec, plan_in};
+use keyval_commands::{Flags, Plan, Reach, Spec, errors, plan_in};
 use keyval_engine::commands::{Args, Call, DataCommand, arg_list};
 use keyval_machines::{Machine, router};
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
+use keyval_pipeline::Level;
 use keyval_types::{FeatureLevel, Instant};
 
 use super::Session;
@@ -61,9 +62,12 @@ impl Session {
         {
             return self.reply(Reply::error(format!("ERR '{}' with BLOCK {why}", spec.name)));
         }
-        if !self.batch.is_done() {
+        if !self.pipeline.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
+        }
+        if self.pipeline.batch.refuses(Level::of(spec.name.as_bytes())) {
+            return self.reply(errors::behind_refused());
         }
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
@@ -123,7 +127,7 @@ impl Session {
         self.blocking.next_attempt = command.next_attempt();
         if command.is_blocked() != was_blocked {
             self.node.clients.set_blocked(&self.client, !was_blocked);
-            self.note_blocked(!was_blocked);
+            self.statistics.note_blocked(!was_blocked);
         }
         effects.into_iter().for_each(|effect| self.perform_blocking(id, effect, context));
         self.arm_blocking_timer(context);
@@ -144,7 +148,7 @@ impl Session {
                 (self.blocking.command, self.suspension, self.answered) = (None, Suspension::None, true);
                 self.node.clients.set_blocked(&self.client, false);
                 self.closing |= reply.is_none();
-                self.end_command(reply.as_ref());
+                self.statistics.end_command(reply.as_ref());
                 let is_mute = std::mem::take(&mut self.is_suspended_mute);
                 reply.into_iter().filter(|_| !is_mute).for_each(|reply| self.reply(reply));
             }

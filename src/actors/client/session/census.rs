@@ -35,7 +35,7 @@ impl Session {
 
     /// Fetches the key counts from the heads once the earlier commands are answered, and then dispatches the command again.
     pub(super) fn take_census(&mut self, arguments: CommandArgsVec, context: &mut Context<Self>) {
-        let Some(published) = self.connection.published.as_ref().filter(|_| self.batch.is_done()) else {
+        let Some(published) = self.connection.published.as_ref().filter(|_| self.pipeline.batch.is_done()) else {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
         };

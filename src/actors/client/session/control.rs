@@ -41,7 +41,7 @@ impl Session {
             context.run_later(PAUSE_CHECK_INTERVAL, |_, context| deliver(&context.address(), RetryHeld));
             return;
         }
-        let (output_length, place) = (self.output.len(), self.batch.next_place());
+        let (output_length, place) = (self.output.len(), self.pipeline.batch.next_place());
         self.dispatch(arguments, context);
         if !self.connection.state.reply_mode.advance() {
             self.mute_since(output_length, place);
@@ -52,7 +52,7 @@ impl Session {
     /// before that command started.
     pub(super) fn mute_since(&mut self, output_length: usize, place: u32) {
         self.output.truncate(output_length);
-        self.batch.mute_from(place);
+        self.pipeline.batch.mute_from(place);
         self.is_suspended_mute = !self.suspension.is_none();
     }
 
@@ -83,7 +83,7 @@ impl Handler<RetryHeld> for Session {
         self.connection.refresh(&self.node);
         self.start(arguments, self.node.now().instant, context);
         if self.held_command.is_none() {
-            self.submit(context);
+            self.advance(context);
             self.settle(context);
         }
     }

@@ -38,7 +38,7 @@ impl ActorFuture<Session> for Draining {
     ) -> Poll<()> {
         while self.0.as_mut().poll(task).is_ready() {
             self.0.as_mut().reset(Instant::now() + RECOUNT_INTERVAL);
-            session.batch.recount_memory();
+            session.pipeline.batch.recount_memory();
             session.report_memory(context);
             if !std::mem::replace(&mut session.stuck, true) {
                 // Wake the reading future, which may already have been polled in this turn.

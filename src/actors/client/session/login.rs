@@ -21,7 +21,7 @@ use keyval_messages::pubsub::Topic;
 use keyval_types::{Database, Instant};
 
 use super::Session;
-use super::dispatch::Connection;
+use super::connection::Connection;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::acl_actions::AclCommand;
 use crate::actors::runtime::sync::lock;
@@ -257,7 +257,7 @@ impl Session {
 
     /// Runs a subcommand of `ACL` in the background, once the commands before it are answered.
     pub(super) fn on_acl(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
-        if !self.batch.is_done() {
+        if !self.pipeline.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
         }

@@ -17,6 +17,7 @@ use keyval_types::{FeatureLevel, NodeId, RangeId};
 
 use super::Session;
 use super::scripting::{Resume, Suspension};
+use crate::actors::state::node::Node;
 use crate::actors::state::pubsub::flushed;
 
 /// Where the messages of a command leave from.
@@ -54,6 +55,13 @@ pub(super) struct MessageOrder {
 }
 
 impl MessageOrder {
+    /// Whether a script or `EXEC` for a range may bypass [`Session::order_messages`], and take the direct or bundled route.
+    pub fn is_kept_by(&self, call: Call<'_>, range: RangeId, (node, dictionary): (&Node, &Dictionary)) -> bool {
+        self.continues(Origin::of_range(range, dictionary))
+            || !node.scripts.publishers.may_publish(call.args, &dictionary.scripts)
+            || dictionary.feature_level() < FeatureLevel::EXACTLY_ONCE
+    }
+
     /// Whether a command with this origin is known to publish behind the pending messages.
     fn continues(&self, origin: Origin) -> bool {
         origin != Origin::Unknown && self.pending == Some(origin)
@@ -66,15 +74,6 @@ impl MessageOrder {
 }
 
 impl Session {
-    /// Whether a call for a range may take the direct or bundled route. Otherwise it must pass [`Session::order_messages`].
-    #[inline]
-    pub(super) fn keeps_message_order(&self, call: Call<'_>, range: RangeId, dictionary: &Dictionary) -> bool {
-        !call.command.work.is_compound
-            || self.message_order.continues(Origin::of_range(range, dictionary))
-            || !self.may_publish(call.args, dictionary)
-            || dictionary.feature_level() < FeatureLevel::EXACTLY_ONCE
-    }
-
     /// Returns the arguments if a command may start. Otherwise suspends the session, and dispatches the command again once it cannot
     /// overtake the connection's earlier messages.
     #[inline]
@@ -106,7 +105,7 @@ impl Session {
                 self.message_order.pending = Some(Origin::Unknown);
                 return Some(arguments);
             }
-            if !self.batch.is_done() {
+            if !self.pipeline.batch.is_done() {
                 self.suspension = Suspension::AfterBatch(Box::new(arguments));
                 return None;
             }
@@ -136,7 +135,8 @@ impl Session {
         if dictionary.feature_level() < FeatureLevel::EXACTLY_ONCE {
             return None;
         }
-        let may_publish = |arguments: &[Bytes]| self.may_publish(Args(&arg_list(arguments)), dictionary);
+        let publishers = &self.node.scripts.publishers;
+        let may_publish = |arguments: &[Bytes]| publishers.may_publish(Args(&arg_list(arguments)), &dictionary.scripts);
         let range = match spec.work {
             Work::PubSub(_) => return Some((Origin::Local(self.node.me.id), dictionary)),
             Work::Data(_, command) if may_publish(arguments) => {
@@ -150,10 +150,6 @@ impl Session {
         Some((range.map_or(Origin::Unknown, |range| Origin::of_range(range, dictionary)), dictionary))
     }
 
-    fn may_publish(&self, args: Args<'_>, dictionary: &Dictionary) -> bool {
-        self.node.scripts.publishers.may_publish(args, &dictionary.scripts)
-    }
-
     /// The range in which a script is expected to stay.
     fn range_of_script(&self, call: Call<'_>) -> Option<RangeId> {
         let range = match self.connection.layout(&self.node).map {
@@ -163,13 +159,14 @@ impl Session {
                 ranges.next().filter(|first| ranges.all(|range| range == *first))
             }
         };
-        range.filter(|_| self.is_confined(call.args))
+        range.filter(|_| self.connection.is_confined(&self.node, call.args))
     }
 
     /// The range in which the open transaction is expected to stay.
     fn range_of_transaction(&self, dictionary: &Dictionary) -> Option<RangeId> {
         let may_leave = |queued: &[Bytes]| {
-            may_be_oversized(queued) || may_escape(queued) && !self.is_confined(Args(&arg_list(queued)))
+            may_be_oversized(queued)
+                || may_escape(queued) && !self.connection.is_confined(&self.node, Args(&arg_list(queued)))
         };
         let routing = Routing {
             layout: self.connection.layout(&self.node),

@@ -1,34 +1,33 @@
 //! One client's connection: its bytes become commands, and their replies become bytes, in order.
 //!
-//! The commands of one read are a batch (`pipeline`). Nothing more is read while replies of a batch are outstanding. The client's next
+//! The session owns the socket, the buffers and the timers. Its `Pipeline` decides where and when each command runs (`input`, `steps`).
+//!
+//! The commands of one read are a batch. Nothing more is read while replies of a batch are outstanding. The client's next
 //! commands wait in the socket's buffer, so a client that sends faster than the mesh answers is slowed down rather than refused.
 //! Replies are written as soon as they are known. A client that does not read them is disconnected by a limit and a deadline, and
 //! until then its input is buffered (`read_ahead`). The commands of a client that has gone still run (`departure`).
 
-mod batch;
 mod blocking;
-mod bundles;
 mod census;
+mod connection;
 mod control;
 mod departure;
-mod direct;
-mod direct_transaction;
 mod dispatch;
 mod draining;
-mod large_reply;
-mod large_value;
+mod host;
+mod input;
 mod login;
+mod message_order;
 mod monitor;
 mod multi_key;
-mod pipeline;
 mod pubsub;
 mod read_ahead;
 mod reading;
 mod reply_cache;
-mod round;
 mod scripting;
 mod server;
 mod statistics;
+mod steps;
 mod topology;
 mod transaction;
 
@@ -42,13 +41,13 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Context, Handler, Message};
 use bytes::{Buf, BytesMut};
-use keyval_commands::errors;
 use keyval_commands::transaction::Transaction;
-use keyval_engine::resp::{self, Parser};
-use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_engine::resp::Parser;
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_pipeline::{MAX_UNREAD_BYTES, Pipeline};
 
 use crate::actors::client::gateway::{Ended, Gateway};
-use crate::actors::client::router::{Answers, Router, Submit};
+use crate::actors::client::router::Router;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::read_batching::ClientActivity;
 use crate::actors::state::client_memory::STEP;
@@ -59,40 +58,26 @@ use crate::actors::store::waiting::ReplyInbox;
 use crate::actors::store::worker::{BufferKind, Worker};
 use crate::io::streams::{Reader, Stream, Writer};
 
-use batch::Batch;
 use blocking::Blocking;
-use bundles::Bundles;
-use dispatch::Connection;
+use connection::Connection;
 use draining::Draining;
 use login::Login;
+use message_order::MessageOrder;
 use pubsub::Listening;
 use read_ahead::ReadAhead;
 use reading::Reading;
 pub use reply_cache::ReplyCache;
 use scripting::Suspension;
 pub use server::IdleTimeoutChanged;
-use statistics::InFlight;
+use statistics::Statistics;
 pub use topology::Announce;
 use topology::Notices;
-
-/// The most commands, and the most router requests, in one batch. It bounds the replies held for a client that does not read.
-const MAX_BATCH_COMMANDS: usize = keyval_messages::forwarding::MAX_BATCH_COMMANDS;
-
-/// No more commands are executed while this much output waits.
-const MAX_UNREAD_BYTES: usize = 256 << 10;
 
 /// A session refills and writes its output buffer about this many times before it yields, however fast the client reads.
 const MAX_WRITES_PER_TURN: usize = 4;
 
 /// The output buffer is sized in steps of this many bytes.
 const OUTPUT_STEP: usize = 512;
-
-/// A longer reply is encoded only when the client is ready for it.
-const MAX_EAGER_REPLY_BYTES: usize = 16 << 10;
-
-/// A batch with very many arguments goes to the router in parts, with this pause between them so that other clients are served.
-/// The runtime rounds it up to a millisecond.
-const PAUSE_BETWEEN_PARTS: Duration = Duration::from_micros(100);
 
 /// How long a new connection may stay silent.
 const FIRST_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -139,13 +124,8 @@ pub struct Session {
     read_ahead: ReadAhead,
     /// Whether `input` may still hold a complete command, to be run before the socket is read again.
     unparsed: bool,
-    batch: Batch,
-    /// The commands that are out at other workers or nodes as raw bytes. Their replies follow those of `batch`.
-    bundles: Option<Box<Bundles>>,
-    /// Timing data of the commands that have no reply yet, for the statistics. `None` if there are no such commands.
-    in_flight: Option<Box<InFlight>>,
-    /// Counts the times that the session has sent out `bundles`, so that a late reply to an earlier send is ignored.
-    round: u32,
+    pipeline: Pipeline,
+    statistics: Statistics,
     /// Bytes of the input that became the commands of the batch.
     parsed: usize,
     /// The memory last reported for this client, in bytes.
@@ -154,6 +134,7 @@ pub struct Session {
     login: Login,
     transaction: Transaction,
     listening: Listening,
+    message_order: MessageOrder,
     /// The command that `CLIENT PAUSE` holds.
     held_command: Option<CommandArgsVec>,
     suspension: Suspension,
@@ -204,6 +185,8 @@ impl Session {
         let mut connection = Connection::new(&client);
         let login = Login::new(&node, &mut connection);
         let parser = Parser::new(connection.limits());
+        let pipeline = Pipeline::new(connection.ordering(&node));
+        let statistics = Statistics::new(node.clone(), worker.clone(), client.from);
         client.set_deadline(Some(node.now().instant + FIRST_COMMAND_TIMEOUT));
         Self {
             node,
@@ -216,16 +199,15 @@ impl Session {
             input: BytesMut::new(),
             read_ahead: ReadAhead::default(),
             unparsed: false,
-            batch: Batch::default(),
-            bundles: None,
-            in_flight: None,
-            round: 0,
+            pipeline,
+            statistics,
             parsed: 0,
             held: 0,
             connection,
             login,
             transaction: Transaction::default(),
             listening: Listening::default(),
+            message_order: MessageOrder::default(),
             held_command: None,
             suspension: Suspension::None,
             blocking: Blocking::default(),
@@ -252,7 +234,7 @@ impl Session {
 
     /// Whether all replies are in the output buffer or already sent.
     fn is_answered(&self) -> bool {
-        self.batch.is_done() && self.bundles.is_none() && self.suspension.is_none()
+        self.pipeline.is_done() && self.suspension.is_none()
     }
 
     /// Whether the session can start more commands now.
@@ -267,6 +249,12 @@ impl Session {
             && self.read_ahead.held() < self.node.settings.client.query_limit
     }
 
+    /// Whether a write has failed, and its error must wait until the input that the client has sent without knowing that is buffered.
+    #[inline]
+    fn must_buffer_input(&self) -> bool {
+        self.pipeline.batch.has_new_failure() && !self.closing && !self.input_closed
+    }
+
     /// Borrows the worker's output buffer, unless the session has one.
     fn prepare_output(&mut self) {
         if self.output.capacity() == 0 {
@@ -276,46 +264,22 @@ impl Session {
         }
     }
 
-    /// Adds the next reply. It is encoded at once if possible, so that the replies after it can be encoded in place.
+    /// Returns an empty output buffer to the worker: an idle connection keeps none, and a large one is not reused.
+    fn return_output(&mut self) {
+        if self.output.is_empty() {
+            let output = std::mem::take(&mut self.output);
+            if (1..=MAX_UNREAD_BYTES).contains(&output.capacity()) {
+                self.worker.give_back(BufferKind::Output, output);
+            }
+        }
+    }
+
+    /// Adds the reply to the command that is being dispatched.
     fn reply(&mut self, reply: Reply) {
-        let needs_advice =
-            matches!(reply, Reply::Error(_)) && self.connection.forwards() && reply == errors::cross_slot();
-        let reply = if needs_advice { errors::cross_slot_with_advice() } else { reply };
-        self.end_command(Some(&reply));
-        let protocol = self.connection.protocol();
-        if !self.batch.is_done() || reply.bulk_bytes().max(reply.footprint()) > MAX_EAGER_REPLY_BYTES {
-            return self.batch.ready(protocol, reply);
-        }
-        if let Reply::Error(text) = &reply {
-            self.node.clients.record_error(text);
-        }
+        self.statistics.end_command(Some(&reply));
         self.prepare_output();
-        resp::encode(&reply, protocol, &mut self.output);
-    }
-
-    /// Adds the next reply, or a part of it, which `encode` appends to a buffer.
-    fn reply_encoded(&mut self, encode: impl FnOnce(&mut BytesMut)) {
-        if self.batch.is_done() {
-            return encode(&mut self.output);
-        }
-        let mut bytes = BytesMut::new();
-        encode(&mut bytes);
-        let held = bytes.capacity();
-        self.batch.encoded(bytes.freeze(), held);
-    }
-
-    fn submit(&mut self, context: &mut Context<Self>) {
-        self.note_submitted();
-        let Some(requests) = self.batch.take_requests() else { return };
-        let submit = Submit {
-            session: context.address(),
-            client: self.client.id | if self.connection.state.no_touch { Request::NO_TOUCH } else { 0 },
-            requests,
-            forwards: self.connection.forwards(),
-            accepts_replica_reads: self.connection.accepts_replica_reads(),
-        };
-        // `deliver` ignores the mailbox capacity, but each of at most `client.max_clients` clients has one batch in flight.
-        deliver(&self.router, submit);
+        let client = self.connection.routing(&self.node);
+        self.pipeline.batch.reply(reply, client, &mut self.output, |text| self.node.clients.record_error(text));
     }
 
     /// Writes the known replies, sets the next deadline, and closes if the session is finished.
@@ -323,14 +287,16 @@ impl Session {
         self.interrupt_if_closing(context);
         // Encode only as much as the socket takes. An unencoded reply shares its values with the keyspace, and needs no extra memory.
         for round in 0.. {
-            self.record_replies();
+            self.statistics.record_replies(&self.pipeline.batch);
             self.write_notices();
-            let more =
-                self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text))
-                    || self.run_deferred()
-                    || self.resume_transaction()
-                    || self.resume_scripting(context)
-                    || self.write_pushes();
+            let more = self
+                .pipeline
+                .batch
+                .write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text))
+                || self.run_deferred()
+                || self.resume_transaction()
+                || self.resume_scripting(context)
+                || self.write_pushes();
             self.write_notices();
             self.longest = self.longest.max(self.output.len());
             if round >= MAX_WRITES_PER_TURN && !self.output.is_empty() {
@@ -354,13 +320,13 @@ impl Session {
         let settings = &self.node.settings.client;
         match () {
             // Commands are out at other workers or nodes. When this deadline passes, the session checks whether those have stalled.
-            () if self.bundles.is_some() => Some(settings.park),
+            () if self.pipeline.has_round() => Some(settings.park),
             () if !self.output.is_empty() => {
-                let unread = self.output.len() + self.batch.unwritten_bytes();
+                let unread = self.output.len() + self.pipeline.batch.unwritten_bytes();
                 Some(if unread > settings.output_limit { OVER_LIMIT_TIMEOUT } else { STALL_TIMEOUT })
             }
             // The client is waiting for a reply, so it has no deadline.
-            () if !self.batch.is_done() || self.held_command.is_some() || !self.suspension.is_none() => None,
+            () if !self.pipeline.batch.is_done() || self.held_command.is_some() || !self.suspension.is_none() => None,
             () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
             () if self.connection.state.subscriptions.any() || self.connection.state.is_monitor => None,
             () => self.node.server.idle_timeout(),
@@ -375,8 +341,11 @@ impl Session {
     fn report_memory(&mut self, context: &mut Context<Self>) {
         let unanswered = if self.is_answered() && self.held_command.is_none() { 0 } else { self.parsed };
         let input_bytes = self.read_ahead.held() + self.input.len() + self.parser.held_bytes() + unanswered;
-        let held =
-            input_bytes + self.transaction.memory() + self.batch.held() + self.longest + self.client.pushes.bytes();
+        let held = input_bytes
+            + self.transaction.memory()
+            + self.pipeline.batch.held()
+            + self.longest
+            + self.client.pushes.bytes();
         let held = if self.connection.state.no_evict { 0 } else { held - held % STEP };
         if std::mem::replace(&mut self.held, held) == held {
             return;
@@ -409,12 +378,8 @@ impl Session {
                 Err(_) => self.lose_output(context),
             }
         }
-        // An idle connection keeps no buffer, and a large one is not reused.
         self.longest = 0;
-        let output = std::mem::take(&mut self.output);
-        if (1..=MAX_UNREAD_BYTES).contains(&output.capacity()) {
-            self.worker.give_back(BufferKind::Output, output);
-        }
+        self.return_output();
     }
 
     /// Starts the future that writes the remaining output as the client reads it.
@@ -458,12 +423,17 @@ impl ActorFuture<Session> for Settling {
         context: &mut Context<Session>,
         task: &mut Task<'_>,
     ) -> Poll<()> {
-        let numbered = session.reply_inbox.take(task.waker(), |place, reply| {
-            session.batch.answer_later(place, reply);
-        });
-        // While commands are out at other workers or nodes, these replies wait to be written together with theirs.
-        let numbered = numbered && session.bundles.is_none();
-        if numbered | std::mem::take(&mut session.answered) | std::mem::take(&mut session.write_deferred) {
+        let has_outcomes =
+            session.reply_inbox.take(task.waker(), |place, outcome| session.pipeline.on_outcome(place, outcome));
+        if has_outcomes {
+            session.advance(context);
+            // While commands are out at other workers or nodes, these replies wait to be written together with theirs.
+            session.answered |= !session.pipeline.has_round();
+        }
+        if session.must_buffer_input() {
+            return Poll::Pending;
+        }
+        if std::mem::take(&mut session.answered) | std::mem::take(&mut session.write_deferred) {
             session.settle(context);
         }
         Poll::Pending
@@ -482,29 +452,10 @@ impl Actor for Session {
 
     fn stopped(&mut self, context: &mut Context<Self>) {
         self.abandon_blocking(context);
-        self.record_abandoned();
-        self.record_abandoned_round();
+        self.close_pipeline();
         self.reset_transaction();
         self.stop_listening();
         deliver(&self.gateway, Ended(self.client.id));
-    }
-}
-
-impl Handler<Answers> for Session {
-    type Result = ();
-
-    fn handle(&mut self, Answers(answers): Answers, context: &mut Context<Self>) {
-        for (place, reply) in answers {
-            self.batch.answer(place, reply);
-        }
-        if self.draining {
-            self.batch.recount_memory();
-        }
-        if self.batch.has_more() {
-            // Submit the next part of the batch from a timer, so that the thread serves other connections first.
-            context.run_later(PAUSE_BETWEEN_PARTS, Self::submit);
-        }
-        self.answered = true;
     }
 }
 
@@ -512,7 +463,7 @@ impl Handler<Later> for Session {
     type Result = ();
 
     fn handle(&mut self, later: Later, _context: &mut Context<Self>) {
-        self.batch.answer_later(later.place, later.reply);
+        self.pipeline.batch.answer_later(later.place, later.reply);
         self.answered = true;
     }
 }
@@ -521,14 +472,14 @@ impl Handler<Overdue> for Session {
     type Result = ();
 
     fn handle(&mut self, _: Overdue, context: &mut Context<Self>) {
-        if self.bundles.is_some() {
-            return self.check_bundles(context);
+        if self.pipeline.has_round() {
+            return self.check_round(context);
         }
         // Ignore the timeout if the client has sent a command in the meantime, or if its replies are about to be written.
         if self.write_deferred || self.answered || self.announced && self.accepts_commands() {
             return;
         }
-        match self.output.len() + self.batch.unwritten_bytes() {
+        match self.output.len() + self.pipeline.batch.unwritten_bytes() {
             0 => tracing::debug!(client = %self.client.from, "closed a connection that timed out"),
             unread => {
                 tracing::info!(client = %self.client.from, unread, "disconnected a client that does not read its replies")
@@ -554,8 +505,9 @@ impl Handler<Part> for Session {
         self.settle(context);
         // Give the commands in flight most of the drain time to finish, then fail those that are still unanswered.
         context.run_later(CLIENT_DRAIN_TIME * 4 / 5, |session, context| {
-            session.unpack_bundles(context);
-            session.batch.fail_unanswered();
+            session.pipeline.abandon_round();
+            session.advance(context);
+            session.pipeline.batch.fail_unanswered();
             session.settle(context);
         });
     }

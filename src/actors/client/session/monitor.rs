@@ -36,9 +36,4 @@ impl Session {
         let (wall_ms, database) = (self.node.now().wall_ms, self.connection.database());
         shown.map(|(_, arguments)| monitor_line(wall_ms, database, self.client.from, arguments)).collect()
     }
-
-    #[inline]
-    pub(super) fn show_to_monitors(&self, lines: &[Bytes]) {
-        lines.iter().for_each(|line| self.node.pubsub.show_command(line));
-    }
 }

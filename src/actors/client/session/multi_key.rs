@@ -16,7 +16,7 @@ const MAX_HEADER_BYTES: usize = 32;
 
 impl Session {
     /// Whether multi-key commands are atomic in a mesh at this level. A node that does not know the level yet assumes that they are.
-    pub(super) fn is_multi_key_atomic(&self, level: Option<FeatureLevel>) -> bool {
+    fn is_multi_key_atomic(&self, level: Option<FeatureLevel>) -> bool {
         self.node.settings.client_multi_key == MultiKey::Atomic
             && self.connection.forwards()
             && level.is_none_or(|level| level >= FeatureLevel::LARGE_TRANSACTIONS)
@@ -28,7 +28,8 @@ impl Session {
         let level = self.connection.published.as_ref().map(|published| published.dictionary.feature_level());
         let mut ranges = keys(spec, arguments).map(|key| layout.map.range_of(key));
         self.is_multi_key_atomic(level)
-            && (self.batch.has_open_series() || ranges.next().is_some_and(|first| ranges.any(|range| range != first)))
+            && (self.pipeline.batch.has_open_series()
+                || ranges.next().is_some_and(|first| ranges.any(|range| range != first)))
     }
 
     pub(super) fn add_to_series(&mut self, spec: &Spec, arguments: CommandArgsVec, layout: Layout) {
@@ -36,7 +37,7 @@ impl Session {
         match plan(spec, arguments, 1, Reach::Mesh) {
             Ok(Plan::One(request)) => {
                 let request = Request { range: layout.database.spanning_range(), ..request };
-                self.batch.add_to_series(self.connection.protocol(), request);
+                self.pipeline.batch.add_to_series(self.connection.protocol(), request);
             }
             Ok(other) => unreachable!("all keys lie in the only range: {other:?}"),
             Err(reply) => self.reply(reply),
@@ -45,7 +46,7 @@ impl Session {
 
     /// Whether the next command of the input may be added to a batch that a series has sealed.
     pub(super) fn continues_series(&self) -> bool {
-        self.batch.has_open_series() && next_name(&self.input).and_then(lookup).is_some_and(is_multi_key)
+        self.pipeline.batch.has_open_series() && next_name(&self.input).and_then(lookup).is_some_and(is_multi_key)
     }
 }
 

@@ -16,6 +16,7 @@ use keyval_commands::{Spec, errors};
 use keyval_machines::broker::{Push, Scope, TRACKING};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::{Publication, Topic};
+use keyval_pipeline::Level;
 use keyval_types::FeatureLevel;
 
 use super::scripting::{Resume, Suspension};
@@ -53,13 +54,14 @@ impl Session {
         if let Err(why) = published.dictionary.require_feature_level(FeatureLevel::TRANSACTIONS) {
             return self.reply(Reply::error(format!("ERR '{}' {why}", spec.name)));
         }
-        if !self.batch.is_done() {
+        if !self.pipeline.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
         }
         let result = match command {
             Command::Subscribe(topic) => self.change_subscriptions(true, (topic, &arguments[1..]), context),
             Command::Unsubscribe(topic) => self.change_subscriptions(false, (topic, &arguments[1..]), context),
+            Command::Publish { .. } if self.pipeline.batch.refuses(Level::Signal) => Err(errors::behind_refused()),
             Command::Publish { is_sharded } => self.publish(is_sharded, arguments, context),
             Command::Query(_) => return self.reply(self.query_pubsub(command, &arguments).expect("it is a query")),
             Command::Tracking => self.configure_tracking(&arguments, context),
@@ -199,9 +201,8 @@ impl Session {
     /// Moves pushes to the output, as far as it has room. Returns whether there is more to do.
     #[inline]
     pub(super) fn write_pushes(&mut self) -> bool {
-        let may_write = |session: &Self| {
-            session.batch.is_done() && session.bundles.is_none() && !session.listening.is_confirming && !session.closing
-        };
+        let may_write =
+            |session: &Self| session.pipeline.is_done() && !session.listening.is_confirming && !session.closing;
         if self.client.pushes.bytes() == 0 || !may_write(self) {
             return false;
         }
@@ -238,7 +239,7 @@ impl Handler<Confirmed> for Session {
 
     fn handle(&mut self, _: Confirmed, _context: &mut Context<Self>) {
         (self.suspension, self.listening.is_confirming, self.is_suspended_mute) = (Suspension::None, false, false);
-        self.end_command(None);
+        self.statistics.end_command(None);
         // The replies to `SUBSCRIBE` and the like are queued as pushes. Encode them now, so that they precede the next command's reply.
         self.encode_pushes(usize::MAX);
         self.connection.record_activity(&self.client, self.node.now().wall_ms);

@@ -47,6 +47,15 @@ impl ActorFuture<Session> for Reading {
         context: &mut Context<Session>,
         task: &mut Task<'_>,
     ) -> Poll<()> {
+        if session.must_buffer_input() {
+            let has_more = self.buffer_input(session, context, task);
+            if !has_more || session.read_ahead.held() >= session.node.settings.client.query_limit / 2 {
+                session.pipeline.batch.on_input_buffered();
+            }
+            // Wake the future that writes the replies, or else go on reading.
+            task.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         // Yield to the thread's other sessions after one buffer of commands, or a few parts of a long command.
         let mut had_turn = false;
         for _ in 0..MAX_READS_PER_TURN {
@@ -114,18 +123,34 @@ impl Reading {
         if is_discarding {
             session.input.clear();
         }
+        // Input from the socket itself has arrived after any failed write was reported.
+        let (is_new, is_in_command) =
+            (session.read_ahead.is_empty(), !session.input.is_empty() || session.parser.held_bytes() > 0);
+        let note_input = |session: &mut Session| {
+            if is_new {
+                session.pipeline.batch.on_new_input(is_in_command);
+            }
+        };
         if session.input.len() > MAX_COPIED_BYTES {
             let wanting = session.parser.bytes_needed(&session.input);
             reserve_for_read(&mut session.input, wanting);
             let read = self.read(&mut session.read_ahead, &mut session.input, task);
-            return read
-                .map_ok(|count| if count == 0 { ReadResult::End } else { result_of(session.process_input(context)) });
+            return read.map_ok(|count| match count {
+                0 => ReadResult::End,
+                _ => {
+                    note_input(session);
+                    result_of(session.process_input(context))
+                }
+            });
         }
         let mut buffer = session.worker.borrow(BufferKind::Input, MAX_COPIED_BYTES + MAX_READ_BYTES);
         buffer.extend_from_slice(&session.input);
         let read = self.read(&mut session.read_ahead, &mut buffer, task).map_ok(|count| match count {
             0 => ReadResult::End,
-            _ => result_of(!is_discarding && session.process_shared_input(&buffer, context)),
+            _ => {
+                note_input(session);
+                result_of(!is_discarding && session.process_shared_input(&buffer, context))
+            }
         });
         session.worker.give_back(BufferKind::Input, buffer);
         read

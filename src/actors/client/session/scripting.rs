@@ -8,8 +8,7 @@ use std::sync::Arc;
 use actix::{AsyncContext, Context, Handler, Message};
 use keyval_commands::scripting::{self, Catalog, Preparation, Step, kill_requests};
 use keyval_commands::{Spec, errors};
-use keyval_engine::commands::scripting::{ScriptKind, Sha};
-use keyval_engine::commands::{Call, DataCommand};
+use keyval_engine::commands::DataCommand;
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_types::FeatureLevel;
@@ -74,21 +73,6 @@ impl Session {
         Some(arguments)
     }
 
-    /// Whether a script may be sent together with later commands: the node knows it, and expects it to stay within its range.
-    pub(super) fn knows_script(&self, call: Call<'_>) -> bool {
-        let Some(published) = self.connection.published.as_ref().filter(|_| self.is_confined(call.args)) else {
-            return false;
-        };
-        let (scripts, name) = (&published.dictionary.scripts, call.args[1]);
-        match ScriptKind::of(call.command) {
-            Some(ScriptKind::Sha) => Sha::parse(name).is_some_and(|sha| scripts.scripts.contains_key(sha.as_str())),
-            Some(ScriptKind::Function) => {
-                scripts.function(&String::from_utf8_lossy(name).to_ascii_lowercase()).is_some()
-            }
-            Some(ScriptKind::Source) | None => true,
-        }
-    }
-
     /// Runs a subcommand of `SCRIPT` or `FUNCTION`.
     pub(super) fn on_scripting(
         &mut self,
@@ -101,7 +85,7 @@ impl Session {
         if let Err(why) = dictionary.require_feature_level(FeatureLevel::TRANSACTIONS) {
             return self.reply(Reply::error(format!("ERR '{}' {why}", spec.name)));
         }
-        if !self.batch.is_done() {
+        if !self.pipeline.batch.is_done() {
             // Wait for the earlier commands, so that `SCRIPT FLUSH`, for example, does not remove a script that they need.
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
@@ -123,25 +107,25 @@ impl Session {
                     deliver(&self.router, Notify { client: self.client.id, requests });
                     return self.reply(Reply::ok());
                 }
-                self.batch.add_multi_range(self.connection.protocol(), requests, merge);
+                self.pipeline.batch.add_multi_range(self.connection.protocol(), requests, merge);
             }
         }
     }
 
     /// Starts the command that waited for all earlier commands to be answered, once they are. Returns whether there was one.
     pub(super) fn resume_scripting(&mut self, context: &mut Context<Self>) -> bool {
-        if !matches!(self.suspension, Suspension::AfterBatch(_)) || !self.batch.is_done() {
+        if !matches!(self.suspension, Suspension::AfterBatch(_)) || !self.pipeline.batch.is_done() {
             return false;
         }
         if let Suspension::AfterBatch(arguments) = std::mem::take(&mut self.suspension) {
             self.connection.refresh(&self.node);
-            let (output_length, place) = (self.output.len(), self.batch.next_place());
+            let (output_length, place) = (self.output.len(), self.pipeline.batch.next_place());
             self.dispatch(*arguments, context);
             if self.is_suspended_mute {
                 self.mute_since(output_length, place);
             }
             self.has_caught_up = false;
-            self.submit(context);
+            self.advance(context);
         }
         true
     }
@@ -172,8 +156,8 @@ impl Handler<Resume> for Session {
     fn handle(&mut self, resume: Resume, _context: &mut Context<Self>) {
         self.suspension = Suspension::None;
         match &resume {
-            Resume::Reply(reply) => self.end_command(Some(reply)),
-            Resume::Again(_) | Resume::CaughtUp(_) => self.forget_command(),
+            Resume::Reply(reply) => self.statistics.end_command(Some(reply)),
+            Resume::Again(_) | Resume::CaughtUp(_) => self.statistics.forget_command(),
         }
         match resume {
             Resume::Reply(_) if self.is_suspended_mute => self.is_suspended_mute = false,

@@ -17,7 +17,7 @@ pub struct IdleTimeoutChanged;
 
 impl Session {
     pub(super) fn run_alone(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
-        if !self.batch.is_done() {
+        if !self.pipeline.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
         }

@@ -12,37 +12,32 @@ mod in_flight;
 mod round;
 mod run;
 
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use keyval_commands::lookup;
-use keyval_commands::statistics::{LatencyEvent, LogEntry, Outcome, ReplyKind, reply_bytes};
-use keyval_messages::client::Reply;
+use keyval_commands::statistics::{LatencyEvent, LogEntry, Outcome};
+use keyval_pipeline::Summary;
 use keyval_types::Instant;
 
-use super::Session;
+use crate::actors::state::node::Node;
 use crate::actors::store::meter::Metered;
+use crate::actors::store::worker::Worker;
 
-pub(super) use in_flight::InFlight;
-pub(super) use round::{RoundTimes, Sent};
+use in_flight::InFlight;
 pub(super) use run::Run;
 
-/// What the statistics need to know of a reply.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Summary {
-    kind: ReplyKind,
-    pub bytes: usize,
-}
-
-impl Summary {
-    /// The summary of a reply that was encoded straight into a buffer. It counts as a success, because errors never take that path.
-    #[inline]
-    pub fn encoded(bytes: usize) -> Self {
-        Self { kind: ReplyKind::Success, bytes }
-    }
-
-    #[inline]
-    pub fn of(reply: &Reply) -> Self {
-        Self { kind: ReplyKind::of(reply), bytes: reply_bytes(reply) }
-    }
+/// The statistics of one session's commands.
+pub(super) struct Statistics {
+    node: Arc<Node>,
+    worker: Rc<Worker>,
+    /// The client's address and name, for the slow log.
+    client: SocketAddr,
+    client_name: String,
+    /// Timing data of the commands that have no reply yet. `None` if there are no such commands.
+    in_flight: Option<Box<InFlight>>,
 }
 
 /// The sizes and times of one finished command, for the statistics and the slow log.
@@ -61,7 +56,15 @@ fn nanos_between(start: Instant, end: Instant) -> u64 {
     end.0.saturating_sub(start.0)
 }
 
-impl Session {
+impl Statistics {
+    pub fn new(node: Arc<Node>, worker: Rc<Worker>, client: SocketAddr) -> Self {
+        Self { node, worker, client, client_name: String::new(), in_flight: None }
+    }
+
+    pub fn set_client_name(&mut self, name: &str) {
+        name.clone_into(&mut self.client_name);
+    }
+
     /// Counts a command. `arguments` is called only if the command may have to be logged.
     #[inline(always)]
     fn record(&self, measurement: Measurement, arguments: impl FnOnce() -> Vec<Bytes>) {
@@ -79,14 +82,14 @@ impl Session {
     #[cold]
     fn log_command(&self, measurement: Measurement, arguments: Vec<Bytes>) {
         let Measurement { command, request_bytes, reply, blame_ns, .. } = measurement;
-        let (client, client_name) = (self.client.from.to_string(), self.connection.state.name.clone());
+        let (client, client_name) = (self.client.to_string(), self.client_name.clone());
         let entry = LogEntry { at_ms: self.node.now().wall_ms, value: 0, arguments, client, client_name };
         let event = if command.is_cheap { LatencyEvent::FastCommand } else { LatencyEvent::Command };
         self.node.activity.logs.record_command(&entry, event, blame_ns, [request_bytes, reply.bytes]);
     }
 
     /// Counts a command that was rejected before it ran, for example for its arity. Unknown commands are not counted.
-    pub(super) fn count_rejection(&self, arguments: &[Bytes]) {
+    pub fn count_rejection(&self, arguments: &[Bytes]) {
         let spec = arguments.first().and_then(|name| lookup(name)).and_then(|spec| match arguments.get(1) {
             Some(name) if !spec.subcommands.is_empty() => spec.subcommand(name),
             _ => Some(spec),

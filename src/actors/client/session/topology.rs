@@ -26,7 +26,7 @@ impl Session {
     /// Writes the queued slot migration notices. They may overtake replies that are still awaited, but never split one.
     #[inline]
     pub(super) fn write_notices(&mut self) {
-        if self.notices.queue.is_empty() || self.batch.is_in_reply() || self.output.len() >= MAX_UNREAD_BYTES {
+        if self.notices.queue.is_empty() || self.pipeline.batch.is_in_reply() || self.output.len() >= MAX_UNREAD_BYTES {
             return;
         }
         self.prepare_output();

@@ -23,8 +23,10 @@ impl Session {
         match self.transaction.step(spec, arguments, &routing) {
             Step::Reply(reply) => self.reply(reply),
             Step::Forward(request) => self.add_request(request),
-            Step::AwaitAll(requests, continuation) => self.batch.intercept_all(protocol, requests, continuation),
-            Step::Await(request, continuation) => self.batch.intercept(protocol, request, continuation),
+            Step::AwaitAll(requests, continuation) => {
+                self.pipeline.batch.intercept_all(protocol, requests, continuation)
+            }
+            Step::Await(request, continuation) => self.pipeline.batch.intercept(protocol, request, continuation),
             Step::Resume(reply, continuation) => {
                 let reply = self.resume(continuation, reply);
                 self.reply(reply);
@@ -36,7 +38,7 @@ impl Session {
     /// Replies with an error to a command that was not admitted. That aborts an open transaction.
     pub(super) fn refuse(&mut self, arguments: &[Bytes], error: Reply) {
         let reply = self.transaction.refuse(arguments, error);
-        self.note_refusal();
+        self.statistics.note_refusal();
         self.reply(reply);
         self.after_transaction_step();
     }
@@ -49,10 +51,10 @@ impl Session {
 
     /// Finishes the command that waited for a head, if it is next and has its reply. Returns whether there was one.
     pub(super) fn resume_transaction(&mut self) -> bool {
-        let Some((continuation, reply)) = self.batch.take_intercepted() else { return false };
+        let Some((continuation, reply)) = self.pipeline.batch.take_intercepted() else { return false };
         let reply = self.resume(continuation, reply);
         // A queued `HELLO` may have changed the protocol.
-        self.batch.finish_intercepted(self.connection.protocol(), reply);
+        self.pipeline.batch.finish_intercepted(self.connection.protocol(), reply);
         self.after_transaction_step();
         self.connection.record_activity(&self.client, self.node.now().wall_ms);
         true

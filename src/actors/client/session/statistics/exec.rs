@@ -9,7 +9,7 @@ use keyval_commands::transaction::Transaction;
 use keyval_machines::direct::DirectTransaction;
 use keyval_messages::client::Reply;
 
-use super::{Measurement, Session, Summary};
+use super::{Measurement, Statistics, Summary};
 use crate::actors::store::meter::Metered;
 use crate::actors::store::worker::Worker;
 
@@ -43,7 +43,7 @@ impl Queued {
     }
 }
 
-impl Session {
+impl Statistics {
     /// Counts the commands that `EXEC` has run, and divides its latency and its slow-log time (`blame_ns`) among them. Returns the
     /// slow-log time of `EXEC` itself, which is `None` if the shares are slow enough to be logged in its place.
     pub(super) fn record_queued(

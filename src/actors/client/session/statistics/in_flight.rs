@@ -16,12 +16,13 @@ use keyval_commands::{Spec, Work, lookup};
 use keyval_machines::direct::DirectTransaction;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::Report;
+use keyval_pipeline::{Batch, Known};
 use keyval_types::Instant;
 
 use super::exec::Queued;
-use super::{Measurement, Session, Summary, nanos_between};
+use super::{Measurement, Statistics, Summary, nanos_between};
 use crate::actors::client::router::Coordinated;
-use crate::actors::client::session::batch::Known;
+use crate::actors::client::session::Session;
 use crate::actors::client::session::scripting::Suspension;
 use crate::actors::store::meter::Metered;
 
@@ -75,7 +76,7 @@ struct Current {
     lines: Vec<Bytes>,
 }
 
-impl Session {
+impl Statistics {
     #[inline]
     fn in_flight(&mut self) -> &mut InFlight {
         self.in_flight.get_or_insert_with(|| SPARES.with_borrow_mut(Vec::pop).unwrap_or_default())
@@ -115,33 +116,12 @@ impl Session {
         in_flight.submitted = None;
     }
 
-    /// Starts timing a command. Call it just before the command is dispatched.
-    pub(in super::super) fn begin_command(&mut self, spec: &'static Spec, arguments: &[Bytes]) {
-        let is_exec = spec.name == "exec";
-        let is_queued = self.transaction.queues(spec) && !is_exec && spec.name != "discard";
-        let lines = if is_queued { Vec::new() } else { self.monitor_lines(spec, arguments) };
-        self.in_flight();
-        let excerpts = &mut self.in_flight.as_mut().expect("it was just made").excerpts;
-        let command = Command {
-            metered: self.worker.metered(spec, arguments.len()),
-            request_bytes: request_bytes(arguments),
-            excerpt: Excerpt::new(arguments, excerpts),
-            place: self.batch.next_place(),
-            started: (!is_queued).then(|| self.node.environment.instant()),
-            own_ns: 0,
-            queued: is_exec.then(|| Queued::all(&self.transaction, &self.worker, excerpts)),
-            report: None,
-        };
-        let is_open_ended = matches!(spec.work, Work::Mesh | Work::Head(_)) || awaits_earlier_commands(spec);
-        self.in_flight().current = Some(Current { command, is_open_ended, is_queued, is_refused: false, lines });
-    }
-
-    /// For a transaction that ran whole on this worker's store: counts its `MULTI`, and starts timing its `EXEC`.
-    pub(in super::super) fn begin_direct_exec(
+    /// Counts a transaction that ran whole on this worker's store. Without a reply, its `EXEC` is timed until that arrives at `place`.
+    pub fn record_direct_exec(
         &mut self,
         transaction: DirectTransaction<'_>,
-        started: Instant,
-        is_waiting: bool,
+        (place, started): (u32, Instant),
+        reply: Option<&Reply>,
     ) {
         static SPECS: LazyLock<[&Spec; 2]> =
             LazyLock::new(|| ["multi", "exec"].map(|name| lookup(name.as_bytes()).expect("it is in the table")));
@@ -154,23 +134,24 @@ impl Session {
             metered: exec,
             request_bytes: request_bytes(&arguments),
             excerpt: Excerpt::new(&arguments, excerpts),
-            place: self.batch.next_place(),
+            place,
             started: Some(started),
-            own_ns: if is_waiting { nanos_between(started, self.node.environment.instant()) } else { 0 },
+            own_ns: if reply.is_none() { nanos_between(started, self.node.environment.instant()) } else { 0 },
             queued: Some(Queued::of_direct(transaction, &self.worker, excerpts)),
             report: None,
         };
         self.in_flight().current =
             Some(Current { command, is_open_ended: false, is_queued: false, is_refused: false, lines: Vec::new() });
+        if reply.is_some() { self.end_command(reply) } else { self.await_current() }
     }
 
     /// Marks the command being dispatched as refused, so that it is counted as rejected rather than failed.
-    pub(in super::super) fn note_refusal(&mut self) {
+    pub fn note_refusal(&mut self) {
         self.current().into_iter().for_each(|current| current.is_refused = true);
     }
 
     /// Stops the current command's timer while the command is blocked, and restarts it afterwards.
-    pub(in super::super) fn note_blocked(&mut self, is_blocked: bool) {
+    pub fn note_blocked(&mut self, is_blocked: bool) {
         let now = self.node.environment.instant();
         let Some(Current { command, .. }) = self.current() else { return };
         command.own_ns += command.started.map_or(0, |started| nanos_between(started, now));
@@ -181,34 +162,26 @@ impl Session {
         self.in_flight.as_mut()?.current.as_mut()
     }
 
-    /// Updates the statistics after a command has been dispatched: counts it if it has finished, or keeps timing it while it waits.
-    pub(in super::super) fn after_dispatch(&mut self) {
-        let next_place = self.batch.next_place();
-        let Some(place) = self.current().map(|current| current.command.place) else { return };
-        match self.suspension {
-            Suspension::None if next_place > place => {
-                let Some(mut current) = self.in_flight().current.take() else { return };
-                self.show_to_monitors(&current.lines);
-                if current.is_open_ended {
-                    let started = current.command.started.take();
-                    current.command.own_ns = started.map_or(0, |it| nanos_between(it, self.node.environment.instant()));
-                }
-                let in_flight = self.in_flight();
-                in_flight.waiting.push(current.command);
-                in_flight.submitted = None;
-            }
-            Suspension::None => self.end_command(None),
-            Suspension::AfterBatch(_) => self.forget_command(),
-            Suspension::Waiting if self.blocking.is_running() => {
-                let lines = self.current().map(|current| std::mem::take(&mut current.lines));
-                self.show_to_monitors(&lines.unwrap_or_default());
-            }
-            Suspension::Waiting => {}
+    /// Goes on timing the current command, which now waits in the batch.
+    fn await_current(&mut self) {
+        let Some(mut current) = self.in_flight().current.take() else { return };
+        self.show_to_monitors(&current.lines);
+        if current.is_open_ended {
+            let started = current.command.started.take();
+            current.command.own_ns = started.map_or(0, |it| nanos_between(it, self.node.environment.instant()));
         }
+        let in_flight = self.in_flight();
+        in_flight.waiting.push(current.command);
+        in_flight.submitted = None;
+    }
+
+    #[inline]
+    fn show_to_monitors(&self, lines: &[Bytes]) {
+        lines.iter().for_each(|line| self.node.pubsub.show_command(line));
     }
 
     /// Stops timing the current command without counting it, because it will be dispatched again.
-    pub(in super::super) fn forget_command(&mut self) {
+    pub fn forget_command(&mut self) {
         let Some(mut in_flight) = self.in_flight.take() else { return };
         in_flight.current = None;
         self.keep_in_flight(in_flight);
@@ -216,7 +189,7 @@ impl Session {
 
     /// Counts the command being dispatched, if any. `reply` is `None` if the command has no reply, or if the reply is dropped.
     #[inline]
-    pub(in super::super) fn end_command(&mut self, reply: Option<&Reply>) {
+    pub fn end_command(&mut self, reply: Option<&Reply>) {
         if let Some(current) = self.in_flight.as_mut().and_then(|in_flight| in_flight.current.take())
             && let Some(in_flight) = self.in_flight.take()
         {
@@ -244,7 +217,7 @@ impl Session {
     /// Records when the waiting commands were sent off. The slow log charges their wait only from here, because the time before was
     /// spent on dispatching later commands of the pipeline.
     #[inline]
-    pub(in super::super) fn note_submitted(&mut self) {
+    pub fn note_submitted(&mut self) {
         if let Some(in_flight) = self.in_flight.as_mut().filter(|it| it.submitted.is_none() && !it.waiting.is_empty()) {
             in_flight.last_reply = *in_flight.submitted.insert(self.node.environment.instant());
         }
@@ -252,18 +225,18 @@ impl Session {
 
     /// Counts the waiting commands whose replies have arrived. Call it before writing the replies, which removes them from the batch.
     #[inline]
-    pub(in super::super) fn record_replies(&mut self) {
+    pub fn record_replies(&mut self, batch: &Batch) {
         if let Some(mut in_flight) = self.in_flight.take() {
-            self.record_waiting(&mut in_flight, |place| self.batch.known_at(place));
+            self.record_waiting(&mut in_flight, |place| batch.known_at(place));
             self.keep_in_flight(in_flight);
         }
     }
 
     /// Counts the commands of a connection that has closed before their replies.
-    pub(in super::super) fn record_abandoned(&mut self) {
+    pub fn record_abandoned(&mut self, batch: &Batch) {
         self.end_command(None);
         if let Some(mut in_flight) = self.in_flight.take() {
-            self.record_waiting(&mut in_flight, |place| self.batch.known_at(place).or(Some(Known::Encoded(0))));
+            self.record_waiting(&mut in_flight, |place| batch.known_at(place).or(Some(Known::Encoded(0))));
         }
     }
 
@@ -316,6 +289,45 @@ impl Session {
     }
 }
 
+impl Session {
+    /// Starts timing a command. Call it just before the command is dispatched.
+    pub(in super::super) fn begin_command(&mut self, spec: &'static Spec, arguments: &[Bytes]) {
+        let is_exec = spec.name == "exec";
+        let is_queued = self.transaction.queues(spec) && !is_exec && spec.name != "discard";
+        let lines = if is_queued { Vec::new() } else { self.monitor_lines(spec, arguments) };
+        let excerpts = &mut self.statistics.in_flight().excerpts;
+        let command = Command {
+            metered: self.worker.metered(spec, arguments.len()),
+            request_bytes: request_bytes(arguments),
+            excerpt: Excerpt::new(arguments, excerpts),
+            place: self.pipeline.batch.next_place(),
+            started: (!is_queued).then(|| self.node.environment.instant()),
+            own_ns: 0,
+            queued: is_exec.then(|| Queued::all(&self.transaction, &self.worker, excerpts)),
+            report: None,
+        };
+        let is_open_ended = matches!(spec.work, Work::Mesh | Work::Head(_)) || awaits_earlier_commands(spec);
+        self.statistics.in_flight().current =
+            Some(Current { command, is_open_ended, is_queued, is_refused: false, lines });
+    }
+
+    /// Updates the statistics after a command has been dispatched: counts it if it has finished, or keeps timing it while it waits.
+    pub(in super::super) fn after_dispatch(&mut self) {
+        let statistics = &mut self.statistics;
+        let Some(place) = statistics.current().map(|current| current.command.place) else { return };
+        match self.suspension {
+            Suspension::None if self.pipeline.batch.next_place() > place => statistics.await_current(),
+            Suspension::None => statistics.end_command(None),
+            Suspension::AfterBatch(_) => statistics.forget_command(),
+            Suspension::Waiting if self.blocking.is_running() => {
+                let lines = statistics.current().map(|current| std::mem::take(&mut current.lines));
+                statistics.show_to_monitors(&lines.unwrap_or_default());
+            }
+            Suspension::Waiting => {}
+        }
+    }
+}
+
 /// Formats a cross-range transaction's statistics, which are appended to its slow log entry as an extra argument.
 fn describe(Report { ranges, restarts, waits, waited, .. }: &Report) -> Bytes {
     format!("(cross-range: ranges={ranges} restarts={restarts} lock_waits={waits} waited_us={})", waited.as_micros())
@@ -326,8 +338,8 @@ impl Handler<Coordinated> for Session {
     type Result = ();
 
     fn handle(&mut self, Coordinated(place, report): Coordinated, _: &mut Context<Self>) {
-        let place = self.batch.command_of(place);
-        let mut waiting = self.in_flight.iter_mut().flat_map(|in_flight| &mut in_flight.waiting);
+        let place = self.pipeline.batch.command_of(place);
+        let mut waiting = self.statistics.in_flight.iter_mut().flat_map(|in_flight| &mut in_flight.waiting);
         if let Some(command) = waiting.find(|command| Some(command.place) == place) {
             command.report = Some(Box::new(report));
         }

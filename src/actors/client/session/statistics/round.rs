@@ -3,70 +3,58 @@
 //!
 //! The rest of the round trip went into queues and replication. It is charged to the first write, or else to the first command.
 
-use bytes::BytesMut;
 use keyval_commands::statistics::Excerpt;
 use keyval_engine::commands::ArgList;
 use keyval_engine::resp::borrow_arguments;
+use keyval_pipeline::{Cost, Replies, Sent};
 use keyval_types::Instant;
 
-use super::{Measurement, Session, Summary, nanos_between};
-use crate::actors::store::bundle::{Bundle, Cost};
-use crate::actors::store::meter::Metered;
-
-/// A command that was bundled for another worker or node, as the statistics need it.
-#[derive(Clone, Copy, Debug)]
-pub struct Sent {
-    pub command: Metered,
-    /// The command's byte offset in the input that was bundled.
-    pub start: u32,
-    pub length: u32,
-}
+use super::{Measurement, Statistics, Summary, nanos_between};
 
 /// The times of commands that were sent together to other workers and nodes, once their replies are back.
+#[derive(Clone, Copy)]
 pub struct RoundTimes {
-    input: BytesMut,
     latency_ns: u64,
     /// The byte offset of the command to which the slow log charges `unexplained_ns`, the time spent in queues and replication.
     culprit: u32,
     unexplained_ns: u64,
 }
 
-impl RoundTimes {
-    pub fn new(
-        input: BytesMut,
-        (start, end): (Instant, Instant),
-        returned: &[Option<Bundle>],
-        first_write: Option<u32>,
-    ) -> Self {
-        let latency_ns = nanos_between(start, end);
-        let answers = returned.iter().flatten().flat_map(|bundle| &bundle.answers);
-        let measured = answers.fold(0_u64, |sum, (_, cost)| sum.saturating_add(cost.nanos));
-        Self {
-            input,
-            latency_ns,
-            culprit: first_write.unwrap_or(0),
-            unexplained_ns: latency_ns.saturating_sub(measured),
-        }
+impl Statistics {
+    pub fn round_times(&self, replies: &Replies, now: Instant) -> RoundTimes {
+        let latency_ns = nanos_between(replies.started_at(), now);
+        let culprit = replies.commands().find(|sent| sent.command.writes()).map_or(0, |sent| sent.start);
+        RoundTimes { latency_ns, culprit, unexplained_ns: latency_ns.saturating_sub(replies.measured_nanos()) }
     }
 
-    /// The raw bytes of all the commands that were sent together.
-    pub fn input(&self) -> &[u8] {
-        &self.input
+    /// Counts a bundled command that has its reply.
+    #[inline]
+    pub fn record_bundled(&self, (replies, times): (&Replies, RoundTimes), sent: Sent, reply: Summary, cost: Cost) {
+        self.worker.activity().count_lookups(cost.lookups);
+        let blame_ns =
+            Some(cost.nanos.saturating_add(if sent.start == times.culprit { times.unexplained_ns } else { 0 }));
+        let (command, request_bytes) = (self.worker.metered(sent.command, sent.arguments.into()), sent.length as usize);
+        let measurement = Measurement { command, request_bytes, reply, latency_ns: times.latency_ns, blame_ns };
+        self.record(measurement, || Excerpt::logged(&arguments(replies, sent)));
+    }
+
+    /// Goes on timing a bundled command that is sent again, until the reply at `place` of the batch arrives.
+    pub fn track_resent(&mut self, replies: &Replies, sent: Sent, place: u32) {
+        let command = self.worker.metered(sent.command, sent.arguments.into());
+        self.track_write((command, &arguments(replies, sent), sent.length as usize), place, replies.started_at(), 0);
+    }
+
+    /// Counts the bundled commands of a connection that has closed before their replies.
+    pub fn record_abandoned_round(&self, replies: &Replies, now: Instant) {
+        let times = self.round_times(replies, now);
+        for sent in replies.commands() {
+            self.record_bundled((replies, times), sent, Summary::encoded(0), Cost::default());
+        }
     }
 }
 
-impl Session {
-    /// Counts a command that was sent to a worker or node as part of a bundle.
-    #[inline]
-    pub(in super::super) fn record_bundled(&self, round: &RoundTimes, sent: Sent, reply: Summary, cost: Cost) {
-        self.worker.activity().count_lookups(cost.lookups);
-        let blame_ns =
-            Some(cost.nanos.saturating_add(if sent.start == round.culprit { round.unexplained_ns } else { 0 }));
-        let (command, request_bytes) = (sent.command, sent.length as usize);
-        self.record(Measurement { command, request_bytes, reply, latency_ns: round.latency_ns, blame_ns }, || {
-            let mut arguments = ArgList::new();
-            borrow_arguments(&round.input[sent.start as usize..], usize::MAX, &mut arguments);
-            Excerpt::logged(&arguments)
-        });
-    }
+fn arguments(replies: &Replies, sent: Sent) -> ArgList<'_> {
+    let mut arguments = ArgList::new();
+    borrow_arguments(replies.bytes_of(sent), usize::MAX, &mut arguments);
+    arguments
 }

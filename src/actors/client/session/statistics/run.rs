@@ -7,7 +7,7 @@ use keyval_machines::store::PREFETCH_GROUP;
 use keyval_types::Instant;
 use smallvec::SmallVec;
 
-use super::{Measurement, Session, Summary, nanos_between};
+use super::{Measurement, Statistics, Summary, nanos_between};
 use crate::actors::store::meter::Metered;
 
 type Arguments<'a> = &'a [&'a [u8]];
@@ -28,10 +28,10 @@ impl Run<'_> {
     }
 }
 
-impl Session {
+impl Statistics {
     /// Call before a command runs on this worker's store. An expensive one is timed alone, so the commands before it are counted now.
     #[inline(always)]
-    pub(in super::super) fn begin_direct(&self, call: Call<'_>, run: &mut Run<'_>) -> Metered {
+    pub fn begin_direct(&self, call: Call<'_>, run: &mut Run<'_>) -> Metered {
         let command = self.worker.metered(call.command, call.args.len());
         if !command.is_cheap {
             self.end_run(run);
@@ -41,7 +41,7 @@ impl Session {
 
     /// Records a command that has run on this worker's store and replied at once.
     #[inline(always)]
-    pub(in super::super) fn end_direct<'a>(
+    pub fn end_direct<'a>(
         &self,
         (command, call, request_bytes): (Metered, Call<'a>, usize),
         reply: Summary,
@@ -60,7 +60,7 @@ impl Session {
 
     /// Records a write that has run on this worker's store, and whose reply will arrive at position `place` of the batch.
     #[inline(always)]
-    pub(in super::super) fn await_direct(
+    pub fn await_direct(
         &mut self,
         (command, call, request_bytes): (Metered, Call<'_>, usize),
         place: u32,
@@ -74,7 +74,7 @@ impl Session {
 
     /// Counts the commands executed since the clock was last read, if any. Returns the latest clock reading.
     #[inline]
-    pub(in super::super) fn end_run(&self, run: &mut Run<'_>) -> Instant {
+    pub fn end_run(&self, run: &mut Run<'_>) -> Instant {
         if !run.calls.is_empty() || run.others > 0 {
             self.read_clock(run);
         }

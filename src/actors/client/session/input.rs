@@ -1,43 +1,24 @@
-//! Takes the commands of one read, in order, and starts each on the cheapest of three routes.
-//!
-//! 1. *Direct* (`direct`): a data command for a range of this worker runs from the input buffer, and replies in place.
-//! 2. *Bundled* (`round`, `bundles`): data commands for other workers and other nodes travel there as raw bytes, and run directly there.
-//! 3. *Parsed* (`dispatch`): a connection command is answered by the session. Anything else becomes requests for the router: keys in
-//!    several slots, a very large command, or a command that a store declined.
-//!
-//! The route is chosen per command. The one ordering rule is that a command never overtakes a request of its session for the same range.
+//! Takes the commands of one read, in order. The pipeline starts those that can run from their raw bytes. The session parses each of the
+//! others, and answers it or adds requests for the router (`dispatch`).
 
 use actix::Context;
 use bytes::{Buf, BytesMut};
-use keyval_engine::resp::ProtocolError;
-use keyval_machines::store::PREFETCH_GROUP;
-use keyval_types::Now;
+use keyval_engine::resp::{self, ProtocolError};
+use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
+use keyval_pipeline::Turn;
 
-use super::{MAX_BATCH_COMMANDS, MAX_UNREAD_BYTES, Session};
+use super::Session;
+use super::host::SessionHost;
 use crate::actors::runtime::read_batching;
+
+/// A longer command is not copied just to prefetch its key together with those of other clients.
+const MAX_ANNOUNCED_BYTES: usize = 2 << 10;
 
 /// After this much input has been parsed at once, the input buffer is reallocated, to free the memory that it grew by.
 const LONG_INPUT_BYTES: usize = 128 << 10;
 
 /// Longer output is written at once, without waiting for the other clients of the worker to be read.
 const MAX_DEFERRED_OUTPUT_BYTES: usize = 16 << 10;
-
-/// The session's progress through the commands of one socket read.
-pub(super) struct Turn {
-    /// The current time, taken after the input arrived.
-    pub now: Now,
-    /// How many commands of this socket read have been started.
-    pub commands: usize,
-    /// How many of the started commands took the slow path, through the full parser and `dispatch`.
-    parsed_commands: usize,
-    /// The id under which the store delivers the replies to this read's writes, once replicated. `waiting_writes` counts those writes.
-    pub ticket: u64,
-    pub waiting_writes: usize,
-    /// How many commands to parse ahead and prefetch keys for. It shrinks when the store declines one, so that little parsing is wasted.
-    pub lookahead: usize,
-    /// No commands are bundled for other workers until `commands` reaches this number, because an attempt found too few to bundle.
-    pub unbundled_until: usize,
-}
 
 impl Session {
     /// Executes the session's buffered input. Returns whether the session should yield to other clients, because it has handled a
@@ -63,31 +44,31 @@ impl Session {
         self.finish_turn(turn, buffer.len(), context)
     }
 
-    /// Whether there is room for one more reply.
-    #[inline]
-    pub(super) fn has_room(&self) -> bool {
-        !self.batch.is_sealed() && self.has_room_unless_sealed()
+    /// If `input` is one short command and the worker has several active clients, queues its key to be prefetched into the CPU cache
+    /// together with theirs. Returns whether it did, in which case the command runs after the other clients have been read.
+    fn announce(&self, input: &[u8]) -> bool {
+        if input.len() > MAX_ANNOUNCED_BYTES
+            || !read_batching::has_several_clients()
+            || !self.connection.is_authenticated()
+        {
+            return false;
+        }
+        let Some(glance) = resp::borrow_command(input).filter(|glance| glance.length == input.len()) else {
+            return false;
+        };
+        matches!(glance.arguments(), [_, key, rest @ ..] if self.worker.queue_prefetch(self.connection.database(), key, !rest.is_empty()))
     }
 
+    /// Whether the session waits for something before it starts another command.
     #[inline]
-    fn has_room_unless_sealed(&self) -> bool {
-        self.output.len() + self.batch.held() < MAX_UNREAD_BYTES
-            && self.batch.len() < MAX_BATCH_COMMANDS
-            && self.held_command.is_none()
-            && self.suspension.is_none()
+    fn is_paused_by_command(&self) -> bool {
+        self.held_command.is_some() || !self.suspension.is_none()
     }
 
     fn begin_turn(&self) -> Turn {
-        let (now, ticket) = (self.node.now(), self.worker.waiting.next_ticket());
-        Turn {
-            now,
-            commands: 0,
-            parsed_commands: 0,
-            ticket,
-            waiting_writes: 0,
-            lookahead: PREFETCH_GROUP,
-            unbundled_until: 0,
-        }
+        let mut turn = Turn::new(self.node.now(), self.worker.waiting.next_ticket());
+        (turn.is_prefetched, turn.expected_reply_bytes) = (self.announced, self.last_write_bytes);
+        turn
     }
 
     /// Starts the commands at the front of `input` that can run from their raw bytes, here or on another worker or node. Returns
@@ -99,17 +80,28 @@ impl Session {
         if self.closing || !self.connection.is_authenticated() || self.transaction.is_open() {
             return 0;
         }
-        if self.batch.is_sealed() || self.is_controlled(turn.now.instant) {
+        if self.is_paused_by_command() || self.is_controlled(turn.now.instant) {
             return 0;
         }
-        let is_routed_elsewhere = self.worker.is_routed_elsewhere(self.connection.database(), input);
-        let mut consumed = if is_routed_elsewhere { 0 } else { self.execute_direct(input, turn) };
-        if consumed < input.len() && turn.commands >= turn.unbundled_until && self.has_room() {
-            consumed += self.send_bundles(&input[consumed..], turn, context);
-        }
+        self.prepare_output();
+        let (store, worker) = (&mut *self.worker.store(), &mut *self.worker.pipelines.borrow_mut());
+        let host = &mut SessionHost {
+            node: &self.node,
+            connection: &self.connection,
+            login: &self.login,
+            message_order: &self.message_order,
+            statistics: &mut self.statistics,
+            has_watches: self.transaction.watched() > 0,
+            since: (turn.commands == 0).then_some(turn.now.instant),
+        };
+        let (client, output) = (self.connection.routing(&self.node), &mut self.output);
+        let consumed =
+            self.pipeline.start(input, turn, &mut keyval_pipeline::Context { store, worker, client, output, host });
+        self.worker.collect_tally(store);
         if consumed > 0 {
             // The parser may have read the start of the first of these commands in an earlier turn.
             self.parser.discard_partial();
+            self.connection.command = turn.last_command;
         }
         consumed
     }
@@ -126,10 +118,12 @@ impl Session {
     fn finish_turn(&mut self, mut turn: Turn, length: usize, context: &mut Context<Self>) -> bool {
         self.activity.record();
         self.unparsed = false;
-        while !self.input.is_empty() && self.parse_next(&mut turn, context) {
+        let mut parsed = 0;
+        while !self.input.is_empty() && self.parse_next(&mut turn, parsed, context) {
+            parsed += 1;
             self.execute_buffered(&mut turn, context);
         }
-        if self.bundles.is_none() && self.input.len() > self.node.settings.client.query_limit {
+        if !self.pipeline.has_round() && self.input.len() > self.node.settings.client.query_limit {
             self.reply(ProtocolError::CommandTooBig.reply());
             self.closing = true;
         }
@@ -141,20 +135,31 @@ impl Session {
             // Shrink the buffer to the remaining input, so that an idle connection holds none and a long command's memory is freed.
             self.input = BytesMut::from(&self.input[..]);
         }
-        self.submit(context);
+        self.advance(context);
         self.write_or_defer(context);
         turn.commands > 0 || self.parser.expects_many()
     }
 
-    /// Parses and dispatches one command. Returns false if no more commands can be started now.
-    fn parse_next(&mut self, turn: &mut Turn, context: &mut Context<Self>) -> bool {
-        let has_room = self.has_room_unless_sealed() && (!self.batch.is_sealed() || self.continues_series());
-        let is_full = turn.parsed_commands.max(self.batch.requests()) >= MAX_BATCH_COMMANDS || !has_room;
-        if self.closing || self.bundles.is_some() || is_full {
+    /// Registers for the outcomes of the direct writes that await replication, and lets the store send those writes on.
+    fn finish_direct(&self, turn: &Turn) {
+        if turn.waiting_writes > 0 {
+            self.worker.waiting.register_session(turn.ticket, &self.reply_inbox, turn.waiting_writes);
+        }
+        if self.worker.store().is_unsettled() {
+            self.worker.settle();
+        }
+    }
+
+    /// Parses and dispatches one command, after `parsed` others of this turn. Returns false if no more can be started now.
+    fn parse_next(&mut self, turn: &mut Turn, parsed: usize, context: &mut Context<Self>) -> bool {
+        let has_room = parsed < MAX_BATCH_COMMANDS
+            && self.pipeline.has_room_for_request(&self.output)
+            && (!self.pipeline.batch.is_sealed() || self.continues_series());
+        if self.closing || self.is_paused_by_command() || !has_room {
             self.unparsed = !self.closing;
             return false;
         }
-        if turn.parsed_commands == 0 {
+        if parsed == 0 {
             self.connection.refresh(&self.node);
         }
         match self.parser.next(&mut self.input) {
@@ -169,17 +174,17 @@ impl Session {
             }
         }
         turn.commands += 1;
-        turn.parsed_commands += 1;
         true
     }
 
     fn write_or_defer(&mut self, context: &mut Context<Self>) {
         let has_waited = std::mem::take(&mut self.announced);
-        let is_short = self.batch.is_done() && self.output.len() <= MAX_DEFERRED_OUTPUT_BYTES;
-        if self.bundles.is_some() {
+        let is_short = self.pipeline.batch.is_done() && self.output.len() <= MAX_DEFERRED_OUTPUT_BYTES;
+        if self.pipeline.has_round() {
             // Commands are out at other workers or nodes. Hold the replies so far, to write them together with theirs.
             self.set_timeout(self.progress_timeout());
             self.report_memory(context);
+            self.return_output();
         } else if !has_waited && read_batching::has_many_clients() && is_short {
             // With many clients, all are read before the first is answered, which saves wake-ups.
             self.write_deferred = true;

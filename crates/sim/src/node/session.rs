@@ -1,0 +1,247 @@
+//! A client's connection to a simulated node. It drives the production pipeline as the session actor does, for commands that have all
+//! arrived in one read. The connection ends with their replies.
+
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use keyval_commands::transaction::{Routing, Step, Transaction};
+use keyval_commands::view::{ConnectionState, PortKind, View};
+use keyval_commands::{self as commands, Layout, Plan, Reach, Spec, Work};
+use keyval_engine::commands::cross_range::Confinement;
+use keyval_engine::commands::{Args, Call, arg_list};
+use keyval_engine::resp::{self, Limits, Parser, Protocol};
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::direct::DirectTransaction;
+use keyval_machines::store::Store;
+use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_pipeline::{
+    Client, Context, Host, Observed, Ordering, Pipeline, Replies, Summary, Turn, Unpacked, WorkerState,
+};
+use keyval_types::{Database, RangeId};
+
+/// The commands that a client sends at once on a new connection.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection {
+    /// Identifies the connection, also in the replies.
+    pub id: u64,
+    pub commands: Vec<Vec<Bytes>>,
+    pub port: PortKind,
+    pub ordering: Ordering,
+    pub database: Database,
+}
+
+/// What a session needs of its node to dispatch a parsed command.
+pub(super) struct Dispatch {
+    pub view: View,
+    pub layout: Layout,
+    pub confinement: Arc<Confinement>,
+}
+
+impl Dispatch {
+    /// Whether a script is expected to stay within its range.
+    fn is_confined(&self, script: Args<'_>) -> bool {
+        let has_tag = || Call::new(script).and_then(Call::first_key).is_some_and(|key| key.contains(&b'{'));
+        self.view.door == PortKind::Cluster
+            || self.confinement.is_confined(script) && (has_tag() || self.layout.map.is_pinned())
+    }
+}
+
+/// A command that has run directly on a store, for the checkers.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ran {
+    pub range: RangeId,
+    pub writes: bool,
+    /// Present if the reply waits for replication: its position among the store's outcomes.
+    pub place: Option<u32>,
+}
+
+#[derive(Debug)]
+pub(super) struct Session {
+    pub pipeline: Pipeline,
+    pub client: Client,
+    state: ConnectionState,
+    transaction: Transaction,
+    parser: Parser,
+    input: BytesMut,
+    output: BytesMut,
+    /// How many replies have been taken.
+    answered: u32,
+}
+
+impl Session {
+    pub fn new(Connection { id, commands, port, ordering, database }: Connection) -> Self {
+        let mut input = BytesMut::new();
+        for arguments in commands {
+            resp::encode(&Reply::Array(arguments.into_iter().map(Reply::Bulk).collect()), Protocol::Resp2, &mut input);
+        }
+        let forwards = port == PortKind::Plain;
+        let client =
+            Client { protocol: Protocol::Resp3, replica_reads: forwards, database, forwards, splits_reads: true };
+        let (pipeline, state) = (Pipeline::new(ordering), ConnectionState::new(id, false));
+        let (transaction, parser) = (Transaction::default(), Parser::new(Limits::CLIENT));
+        Self { pipeline, client, state, transaction, parser, input, output: BytesMut::new(), answered: 0 }
+    }
+
+    /// Whether commands are left that have not started.
+    pub fn has_input(&self) -> bool {
+        !self.input.is_empty()
+    }
+
+    /// Starts as many commands as the pipeline takes. Returns those that have run directly.
+    pub fn start(
+        &mut self,
+        turn: &mut Turn,
+        (store, worker): (&mut Store, &mut WorkerState),
+        node: &Dispatch,
+    ) -> Vec<Ran> {
+        let mut host = Observer { node, ran: Vec::new() };
+        loop {
+            if !self.transaction.is_open() && self.has_input() {
+                let context =
+                    &mut Context { store, worker, client: self.client, output: &mut self.output, host: &mut host };
+                let consumed = self.pipeline.start(&self.input, turn, context);
+                self.input.advance(consumed);
+            }
+            if !self.has_input() || !self.pipeline.has_room_for_request(&self.output) || self.pipeline.batch.is_sealed()
+            {
+                return host.ran;
+            }
+            let arguments = self.parser.next(&mut self.input).ok().flatten().expect("a client sends whole commands");
+            turn.commands += 1;
+            self.dispatch(arguments, node);
+        }
+    }
+
+    pub fn unpack(&mut self, mut replies: Replies, node: &Dispatch) {
+        while let Some(next) = replies.next(&mut self.pipeline.batch, &mut self.output, |_| {}) {
+            if let Unpacked::Dispatch(arguments) = next {
+                self.dispatch(arguments, node);
+            }
+        }
+    }
+
+    /// The replies that are known by now, each with the position of its command.
+    pub fn take_replies(&mut self) -> Vec<(u32, Reply)> {
+        let batch = &mut self.pipeline.batch;
+        batch.on_input_buffered();
+        batch.write(&mut self.output, usize::MAX, |_| {});
+        if let Some((continuation, reply)) = batch.take_intercepted() {
+            let reply =
+                self.transaction.resume(continuation, reply, |_, _| unsupported("connection commands in MULTI"));
+            batch.finish_intercepted(self.client.protocol, reply);
+            batch.write(&mut self.output, usize::MAX, |_| {});
+        }
+        let mut replies = Vec::new();
+        while let Some(reply) = resp::decode(&mut self.output).expect("a node writes valid replies") {
+            replies.push((self.answered, reply));
+            self.answered += 1;
+        }
+        replies
+    }
+
+    fn reply(&mut self, reply: Reply) {
+        self.pipeline.batch.reply(reply, self.client, &mut self.output, |_| {});
+    }
+
+    fn dispatch(&mut self, arguments: CommandArgsVec, node: &Dispatch) {
+        let spec = match commands::admit(&self.state, &arguments) {
+            Ok(spec) => spec,
+            Err(refusal) => {
+                let reply = self.transaction.refuse(&arguments, refusal);
+                return self.reply(reply);
+            }
+        };
+        if self.transaction.queues(spec) || matches!(spec.work, Work::Transaction(_)) {
+            return self.on_transaction(spec, arguments, node);
+        }
+        match commands::plan_in(spec, arguments.clone(), node.layout, Reach::Mesh) {
+            Ok(Plan::One(request)) => self.add_request(request, node),
+            Ok(Plan::Many(requests, merge)) => {
+                self.pipeline.batch.add_multi_range(self.client.protocol, requests, merge)
+            }
+            Ok(Plan::Connection) => {
+                let ran = commands::connection::run(&mut self.state, &node.view, spec, &arguments);
+                self.reply(ran.reply);
+            }
+            Ok(Plan::Mesh) => self.reply(unsupported("operator commands")),
+            Ok(Plan::Walk(_)) => self.reply(unsupported("KEYS and RANDOMKEY")),
+            Err(reply) => self.reply(reply),
+        }
+    }
+
+    fn on_transaction(&mut self, spec: &'static Spec, arguments: CommandArgsVec, node: &Dispatch) {
+        let routing = Routing {
+            layout: node.layout,
+            dictionary: node.view.published.as_ref().map(|published| &*published.dictionary),
+            redirects_from: (!self.client.forwards).then_some(node.view.me.node),
+        };
+        let (batch, protocol) = (&mut self.pipeline.batch, self.client.protocol);
+        match self.transaction.step(spec, arguments, &routing) {
+            Step::Reply(reply) => self.reply(reply),
+            Step::Forward(request) => self.add_request(request, node),
+            Step::AwaitAll(requests, continuation) => batch.intercept_all(protocol, requests, continuation),
+            Step::Await(request, continuation) => batch.intercept(protocol, request, continuation),
+            Step::Resume(reply, continuation) => {
+                let reply =
+                    self.transaction.resume(continuation, reply, |_, _| unsupported("connection commands in MULTI"));
+                self.reply(reply);
+            }
+        }
+    }
+
+    fn add_request(&mut self, request: Request, node: &Dispatch) {
+        let is_confined = |script: &Request| node.is_confined(Args(&arg_list(&script.words)));
+        self.pipeline.batch.add_request(self.client.protocol, request, is_confined);
+    }
+}
+
+fn unsupported(what: &str) -> Reply {
+    Reply::error(format!("ERR the simulator does not run {what}"))
+}
+
+/// Allows every command, and lists those that run directly.
+struct Observer<'a> {
+    node: &'a Dispatch,
+    ran: Vec<Ran>,
+}
+
+impl Host for Observer<'_> {
+    type Group<'a> = ();
+    type Command = ();
+
+    fn allows(&self, _: Call<'_>) -> bool {
+        true
+    }
+
+    fn allows_transactions(&self) -> bool {
+        true
+    }
+
+    fn keeps_message_order(&self, _: Call<'_>, _: RangeId, _: &Dictionary) -> bool {
+        true
+    }
+
+    fn knows_script(&self, call: Call<'_>) -> bool {
+        self.node.is_confined(call.args)
+    }
+
+    fn begin_group<'a>(&mut self) -> Self::Group<'a> {}
+
+    fn before(&mut self, _: Call<'_>, (): &mut ()) {}
+
+    fn replied<'a>(&mut self, ((), call, _): Observed<'a, ()>, _: Summary, (): &mut Self::Group<'a>) {
+        self.ran.push(Ran { range: call.range(), writes: call.call.command.writes(), place: None });
+    }
+
+    fn waits(&mut self, ((), call, _): Observed<'_, ()>, place: u32, (): &mut ()) {
+        self.ran.push(Ran { range: call.range(), writes: true, place: Some(place) });
+    }
+
+    fn end_group(&mut self, (): &mut ()) {}
+
+    fn transaction(&mut self, ran: DirectTransaction<'_>, place: u32, reply: Option<&Reply>, (): &mut ()) {
+        self.ran.push(Ran { range: ran.exec.range(), writes: true, place: reply.is_none().then_some(place) });
+    }
+
+    fn on_error(&self, _: &str) {}
+}

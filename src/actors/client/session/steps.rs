@@ -1,0 +1,141 @@
+//! Performs the steps of the session's pipeline, and passes it the replies that come back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{AsyncContext, Context, Handler};
+use keyval_messages::client::Request;
+use keyval_pipeline::{Bundle, Destination, MAX_UNREAD_BYTES, Replies, Step, Unpacked};
+use keyval_types::Now;
+
+use super::Session;
+use crate::actors::client::router::{Answers, Submit};
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::store::bundle::{Execute, Executed, Origin, SessionAddress};
+
+/// A batch with very many arguments goes to the router in parts, with this pause between them so that other clients are served.
+/// The runtime rounds it up to a millisecond.
+const PAUSE_BETWEEN_PARTS: Duration = Duration::from_micros(100);
+
+impl Session {
+    /// Does whatever the pipeline is ready for.
+    #[inline]
+    pub(super) fn advance(&mut self, context: &mut Context<Self>) {
+        self.statistics.note_submitted();
+        if self.pipeline.is_active() {
+            self.perform_steps(context);
+        }
+    }
+
+    fn perform_steps(&mut self, context: &mut Context<Self>) {
+        let (now, worker, mut address) = (self.node.now(), self.worker.clone(), None);
+        loop {
+            let step = self.pipeline.next_step(now.instant, &mut worker.pipelines.borrow_mut());
+            match step {
+                Some(Step::Send(to, bundle)) => {
+                    let address = address.get_or_insert_with(|| Arc::new(context.address().recipient()));
+                    self.send(bundle, to, address.clone(), now);
+                }
+                Some(Step::Unpack(replies)) => self.unpack(replies, now, context),
+                Some(Step::Submit(requests)) => self.submit(requests, context),
+                None => return,
+            }
+        }
+    }
+
+    fn send(&mut self, bundle: Bundle, to: Destination, session: SessionAddress, now: Now) {
+        match to {
+            Destination::Peer(peer) => self.worker.forward(session, bundle, peer, now.instant),
+            Destination::Worker(worker) => {
+                let execute = Execute { origin: Origin::Session(session), bundle };
+                if worker != self.worker.number {
+                    deliver(&self.worker.stores[worker], execute);
+                } else if let Some(done) = execute.run(&self.worker, now) {
+                    self.pipeline.on_bundle(done.bundle);
+                }
+            }
+        }
+    }
+
+    fn unpack(&mut self, mut replies: Replies, now: Now, context: &mut Context<Self>) {
+        self.prepare_output();
+        // Write the batch's earlier replies first, so that the bundled replies can be appended straight to the output.
+        self.statistics.record_replies(&self.pipeline.batch);
+        self.pipeline.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text));
+        let times = self.statistics.round_times(&replies, now.instant);
+        while let Some(next) =
+            replies.next(&mut self.pipeline.batch, &mut self.output, |text| self.node.clients.record_error(text))
+        {
+            match next {
+                Unpacked::Replied(sent, reply, cost) => {
+                    self.statistics.record_bundled((&replies, times), sent, reply, cost)
+                }
+                Unpacked::Resent(sent, place) => self.statistics.track_resent(&replies, sent, place),
+                Unpacked::Dispatch(arguments) => {
+                    self.connection.refresh(&self.node);
+                    // The remaining replies are written right after this, so keep the command from pausing the session.
+                    self.has_caught_up = true;
+                    self.dispatch(arguments, context);
+                    self.has_caught_up = false;
+                }
+            }
+        }
+        self.statistics.note_submitted();
+        self.answered = true;
+    }
+
+    fn submit(&self, requests: Vec<Request>, context: &mut Context<Self>) {
+        let submit = Submit {
+            session: context.address(),
+            client: self.client.id | if self.connection.state.no_touch { Request::NO_TOUCH } else { 0 },
+            requests,
+            forwards: self.connection.forwards(),
+            accepts_replica_reads: self.connection.accepts_replica_reads(),
+        };
+        // `deliver` ignores the mailbox capacity, but each of at most `client.max_clients` clients has one batch in flight.
+        deliver(&self.router, submit);
+    }
+
+    /// Stops waiting for the bundled commands if a worker has stalled, unless the transfer of a large value may explain the delay.
+    pub(super) fn check_round(&mut self, context: &mut Context<Self>) {
+        if !self.node.has_large_transfer() {
+            self.pipeline.check_round(self.node.now().instant, &self.worker.store());
+            self.advance(context);
+        }
+    }
+
+    /// Ends the pipeline because the connection has closed, and counts its unanswered commands.
+    pub(super) fn close_pipeline(&mut self) {
+        self.statistics.record_abandoned(&self.pipeline.batch);
+        let now = self.node.now().instant;
+        let unanswered = self.pipeline.close(now, &mut self.worker.pipelines.borrow_mut());
+        unanswered.iter().for_each(|replies| self.statistics.record_abandoned_round(replies, now));
+    }
+}
+
+impl Handler<Executed> for Session {
+    type Result = ();
+
+    fn handle(&mut self, Executed(bundle): Executed, context: &mut Context<Self>) {
+        self.pipeline.on_bundle(bundle);
+        self.advance(context);
+    }
+}
+
+impl Handler<Answers> for Session {
+    type Result = ();
+
+    fn handle(&mut self, Answers(answers): Answers, context: &mut Context<Self>) {
+        for (place, reply) in answers {
+            self.pipeline.batch.answer(place, reply);
+        }
+        if self.draining {
+            self.pipeline.batch.recount_memory();
+        }
+        self.answered = true;
+        if !self.pipeline.batch.is_between_parts() {
+            return self.advance(context);
+        }
+        context.run_later(PAUSE_BETWEEN_PARTS, Self::advance);
+    }
+}

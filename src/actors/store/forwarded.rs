@@ -1,0 +1,75 @@
+//! Drives a worker's table of the bundles that its sessions have forwarded to other nodes (`keyval_pipeline::Forwarded`).
+
+use actix::Message;
+use keyval_machines::heartbeat;
+use keyval_messages::forwarding::{BatchMessage, BatchReplies};
+use keyval_messages::heartbeat::FailureReason;
+use keyval_messages::peer::PeerMessage;
+use keyval_pipeline::{Bundle, Peer, Returned};
+use keyval_types::{Instant, NodeId};
+
+use crate::actors::runtime::mailbox::{deliver, offer};
+use crate::actors::store::bundle::{Executed, SessionAddress};
+use crate::actors::store::worker::Worker;
+
+/// What a peer connection reports about batches of commands that were forwarded over it.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub enum BatchEvent {
+    Replies(NodeId, BatchReplies),
+    /// No byte of the batch with this id was written. It precedes the `LinkDown` of the same connection.
+    NotSent(u64),
+    LinkDown(NodeId),
+}
+
+/// Asks the store actor to check the forwarded commands for timeouts and failovers periodically, until all are answered.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct WatchForwarded;
+
+impl Worker {
+    /// Sends a session's bundle to a peer, and tracks it until it is answered.
+    pub fn forward(&self, session: SessionAddress, bundle: Bundle, peer: Peer, now: Instant) {
+        let batch = self.forwarded.borrow_mut().forward((session, bundle), peer, now, self.store().version());
+        let id = batch.id;
+        if self.node.connections.send(peer.node, PeerMessage::Batch(BatchMessage::Commands(batch))).is_err() {
+            self.on_batch_event(BatchEvent::NotSent(id));
+        } else if !self.is_watching_forwarded.replace(true) {
+            deliver(&self.stores[self.number], WatchForwarded);
+        }
+    }
+
+    pub fn on_batch_event(&self, event: BatchEvent) {
+        let mut forwarded = self.forwarded.borrow_mut();
+        match event {
+            BatchEvent::Replies(from, replies) => self.send_back(forwarded.on_replies(from, replies)),
+            BatchEvent::NotSent(id) => self.send_back(forwarded.on_not_sent(id)),
+            BatchEvent::LinkDown(peer) => self.send_back(forwarded.on_link_down(peer)),
+        }
+    }
+
+    /// Stops waiting for forwarded commands that have timed out, or whose head is lost. Returns whether any still wait.
+    pub(super) fn check_forwarded(&self) -> bool {
+        let (mut forwarded, now) = (self.forwarded.borrow_mut(), self.node.now().instant);
+        if let Some(dictionary) = self.store().dictionary() {
+            self.send_back(forwarded.check(dictionary, now, self.node.has_large_transfer()));
+        }
+        self.is_watching_forwarded.set(!forwarded.is_empty());
+        !forwarded.is_empty()
+    }
+
+    fn send_back(&self, all: impl IntoIterator<Item = Returned<SessionAddress>>) {
+        let mut unreachable = Vec::new();
+        for returned in all {
+            let peer = returned.peer;
+            if returned.is_peer_unreachable() && !unreachable.contains(&peer) {
+                unreachable.push(peer);
+                offer(&self.node.actors().heartbeat, heartbeat::Input::Unreachable(peer, FailureReason::Unreachable));
+            }
+            if returned.has_invalid_replies() {
+                tracing::warn!(peer = %self.node.name_of(peer), "received invalid replies to forwarded commands");
+            }
+            deliver(&*returned.to, Executed(returned.bundle));
+        }
+    }
+}
