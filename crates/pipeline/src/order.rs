@@ -155,6 +155,8 @@ impl Stages {
 pub(crate) struct Failure {
     /// The lowest level of a failed write.
     pub level: Level,
+    /// The position of the last failed write, until its batch is done.
+    pub place: Option<u32>,
     /// The driver has yet to take in all the input that has arrived.
     pub is_new: bool,
     /// The input from before the failure has ended, except for one command that had partly arrived.
@@ -163,11 +165,11 @@ pub(crate) struct Failure {
 
 impl Failure {
     /// The failure after a write of this level has failed too. None if no command relies on such a write.
-    pub fn after(earlier: Option<Self>, level: Level, ordering: Ordering) -> Option<Self> {
+    pub fn after(earlier: Option<Self>, (place, level): (u32, Level), ordering: Ordering) -> Option<Self> {
         let matters = ordering == Ordering::Strict || ordering == Ordering::Causal && level < Level::Signal;
         let level = earlier.map_or(level, |earlier| earlier.level.min(level));
         let is_kept = matters && !planted::is(Bug::FailureForgotten);
-        is_kept.then_some(Self { level, is_new: true, is_ending: false }).or(earlier)
+        is_kept.then_some(Self { level, place: Some(place), is_new: true, is_ending: false }).or(earlier)
     }
 
     pub fn refuses(self, level: Level, ordering: Ordering) -> bool {

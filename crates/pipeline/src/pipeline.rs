@@ -179,18 +179,14 @@ impl Pipeline {
         self.round.iter_mut().for_each(|round| round.abandon());
     }
 
-    /// Whether [`Pipeline::next_step`] can have anything to do. It saves the driver a look at the clock.
+    /// What the driver must do next. None while the pipeline waits, or is done. `clock` is read only if the time matters.
     #[inline]
-    pub fn is_active(&self) -> bool {
-        self.round.is_some() || self.direct.is_some() || self.batch.requests() > 0 || self.hold.is_held()
-    }
-
-    /// What the driver must do next. None while the pipeline waits, or is done.
-    pub fn next_step(&mut self, now: Instant, worker: &mut WorkerState) -> Option<Step> {
+    pub fn next_step(&mut self, clock: impl Fn() -> Instant, worker: &mut WorkerState) -> Option<Step> {
         if let Some(direct) = self.direct.take_if(|direct| direct.waiting == 0) {
-            self.finish_direct(direct, now, worker);
+            self.finish_direct(direct, &clock, worker);
         }
         if let Some(round) = &mut self.round {
+            let now = clock();
             // A request that is unsent or in flight now can only be a direct write in doubt, if the round has several stages.
             let earlier = match self.direct {
                 Some(_) => Progress::Waiting,
@@ -210,7 +206,7 @@ impl Pipeline {
             return None;
         }
         let requests = self.batch.take_requests();
-        if self.round.is_none() && !self.batch.has_requests() {
+        if self.round.is_none() && !self.batch.may_resend() {
             self.hold.release(worker);
         }
         requests.map(Step::Submit)
@@ -218,10 +214,10 @@ impl Pipeline {
 
     /// Hands the direct writes with an unknown outcome to the router, ahead of all other requests.
     #[inline]
-    fn finish_direct(&mut self, mut direct: Box<DirectWrites>, now: Instant, worker: &mut WorkerState) {
+    fn finish_direct(&mut self, mut direct: Box<DirectWrites>, clock: impl Fn() -> Instant, worker: &mut WorkerState) {
         direct.lost.sort_unstable();
         for place in direct.lost.iter().rev().copied() {
-            match direct.resend(place).filter(|_| now < direct.since + worker.park) {
+            match direct.resend(place).filter(|_| clock() < direct.since + worker.park) {
                 Some(request) => self.batch.resend_first(place, request),
                 None => self.batch.answer_later(place as usize, errors::uncertain()),
             }

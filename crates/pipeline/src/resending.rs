@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use keyval_engine::commands::{ArgList, Args};
+use keyval_engine::commands::scripting::{ScriptKind, with_revision};
+use keyval_engine::commands::{ArgList, Args, Call, arg_list};
 use keyval_engine::resp::{self, Protocol, borrow_arguments};
 use keyval_faults::planted::{self, Bug};
 use keyval_machines::dictionary::Dictionary;
@@ -36,7 +37,12 @@ impl Routing {
     /// The request that repeats a RESP-encoded command, whose first send had this id.
     pub fn resend(&self, id: WriteId, (range, write): (RangeId, bool), command: &[u8]) -> Request {
         let id = WriteId { attempt: Attempt::InDoubt(self.dictionary.chain(range).generation), ..id };
-        let (arguments, _) = parse(command);
+        let (mut arguments, _) = parse(command);
+        // The next head may not know the script yet, and then has to wait for it.
+        let kind = Call::new(Args(&arg_list(&arguments))).and_then(|call| ScriptKind::of(call.command));
+        if matches!(kind, Some(ScriptKind::Sha | ScriptKind::Function)) {
+            arguments[1] = with_revision(&arguments[1], self.dictionary.scripts.revision);
+        }
         let words = if planted::is(Bug::Resent) { arguments.into() } else { id.prefix(&arguments) };
         Request { range, words, write, session: 0 }
     }
@@ -55,11 +61,6 @@ pub(crate) fn parse(input: &[u8]) -> (CommandArgsVec, usize) {
 pub(crate) struct Hold(Option<u64>);
 
 impl Hold {
-    #[inline]
-    pub fn is_held(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// Issues `count` consecutive ids for commands that the dictionary of this version has routed, and returns the first.
     #[inline]
     pub fn issue(&mut self, count: usize, version: Version, worker: &mut WorkerState) -> WriteId {

@@ -186,9 +186,7 @@ impl RangeReplica {
             || !handled.has_reply()
             || has_transactions && has_changes && !self.may_change(invocation, ctx);
         let entry = match recorded_id {
-            Some(id)
-                if !is_blocked && handled == Handled::Done && (has_changes || !is_own_direct(id, invocation, ctx)) =>
-            {
+            Some(id) if !is_blocked && (has_changes || !is_own_direct(id, invocation, ctx)) => {
                 let value = take_reply(reply);
                 let length = self.record_reply(id, &value, &mut ctx.shared.replies);
                 reply.reply(value);

@@ -5,7 +5,7 @@
 //! segment unless it is known to stay within its range. So does a command that its head may find too large to copy in one step.
 //! Consecutive transactions run as one group, and consecutive reads as one snapshot.
 //!
-//! Once a write has failed for lack of a head, the commands that are queued behind it are refused (guard G31 in docs/protocol.md).
+//! Once a write has failed for lack of a head, the commands for its range that are queued behind it are refused (guard G31 in docs/protocol.md).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,10 +39,10 @@ pub(super) struct Pipeline {
     queued: VecDeque<(u32, Request)>,
     /// The ids that queued commands arrived with, by position. A command that reruns as a transaction has none.
     ids: BTreeMap<u32, WriteId>,
-    /// Whether the command at each position is a write.
-    writes: Vec<bool>,
-    /// The position of the first write that has failed for lack of a head.
-    failed: Option<u32>,
+    /// The range of the command at each position, if it is a write.
+    writes: Vec<Option<RangeId>>,
+    /// For each range, the position of its first write that has failed for lack of a head.
+    failed: BTreeMap<RangeId, u32>,
     /// How many commands have started and are not answered yet.
     running: usize,
     /// The running commands that may have to run again as transactions, by position.
@@ -55,12 +55,12 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     pub fn new((ticket, session): (u64, u64), requests: Vec<Request>, routing: (bool, bool)) -> Self {
-        let writes = requests.iter().map(|request| request.write).collect();
+        let writes = requests.iter().map(|request| request.write.then_some(request.range)).collect();
         let mut queued: VecDeque<(u32, Request)> =
             (0..).zip(requests.into_iter().map(|request| Request { session, ..request })).collect();
         let ids = queued.iter_mut().filter_map(|(place, it)| Some((*place, WriteId::strip(&mut it.words)?))).collect();
-        let (tentative, escaped, answered) = Default::default();
-        Self { ticket, session, routing, queued, ids, writes, failed: None, running: 0, tentative, escaped, answered }
+        let (failed, tentative, escaped, answered) = Default::default();
+        Self { ticket, session, routing, queued, ids, writes, failed, running: 0, tentative, escaped, answered }
     }
 
     fn answer(&self, place: u32, reply: Reply) -> Effect {
@@ -69,16 +69,22 @@ impl Pipeline {
 
     /// Answers a command that has run, and notes whether it is a failed write.
     fn finish(&mut self, place: u32, reply: Reply) -> Effect {
-        if self.writes[place as usize] && errors::is_for_waiting(&reply) && reply != errors::database_moved() {
-            self.failed = Some(self.failed.map_or(place, |first| first.min(place)));
+        let has_failed = || errors::is_for_waiting(&reply) && reply != errors::database_moved();
+        if let Some(range) = self.writes[place as usize].filter(|_| has_failed()) {
+            self.failed.entry(range).and_modify(|first| *first = place.min(*first)).or_insert(place);
         }
         self.answer(place, reply)
     }
 
-    /// Refuses the queued commands behind a failed write. A write that was sent before may have been applied.
+    /// Refuses the queued commands behind a failed write to their range. A write that was sent before may have been applied.
     fn refuse_behind_failure(&mut self, effects: &mut Vec<Effect>) {
-        let Some(failed) = self.failed else { return };
-        for (place, request) in self.queued.split_off(self.queued.partition_point(|(place, _)| *place < failed)) {
+        if self.failed.is_empty() {
+            return;
+        }
+        let is_behind = |(place, it): &(u32, Request)| self.failed.get(&it.range).is_some_and(|failed| failed < place);
+        let refused: VecDeque<_>;
+        (refused, self.queued) = std::mem::take(&mut self.queued).into_iter().partition(is_behind);
+        for (place, request) in refused {
             let is_in_doubt = self.ids.remove(&place).is_some_and(|id| matches!(id.attempt, Attempt::InDoubt(_)));
             let reply =
                 if is_in_doubt && request.write { refusals::unanswered("the head") } else { errors::behind_refused() };

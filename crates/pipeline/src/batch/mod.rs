@@ -14,7 +14,6 @@ use keyval_commands::{Merge, Spec, errors, transaction};
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
 use keyval_engine::resp::{self, Protocol};
 use keyval_faults::planted::{self, Bug};
-use keyval_machines::exactly_once::WriteId;
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_types::RangeId;
@@ -198,13 +197,21 @@ impl Batch {
         self.failure.is_some()
     }
 
-    /// Records that a write has failed for lack of a head.
+    /// Records that the write at a position has failed for lack of a head, and refuses the unsent requests that rely on it.
     #[cold]
-    pub(crate) fn note_failure(&mut self, level: Level) {
-        self.failure = Failure::after(self.failure, level, self.stages.ordering());
-        if self.has_new_failure() {
-            self.requests.refuse_from(1);
-        }
+    pub(crate) fn note_failure(&mut self, place: u32, level: Level) {
+        let ordering = self.stages.ordering();
+        self.failure = Failure::after(self.failure, (place, level), ordering);
+        let Some(failure) = self.failure else { return };
+        // A command in a later stage may have a lower level, but then follows another one for its range.
+        let relies = |unsent: &Unsent| unsent.stage > 0 || failure.refuses(access_of(&unsent.request).level, ordering);
+        self.requests.refuse(|unsent| unsent.part.0 > place && relies(unsent));
+    }
+
+    /// Whether a resent command may be unanswered.
+    #[inline]
+    pub(crate) fn may_resend(&self) -> bool {
+        self.requests.may_resend()
     }
 
     /// Whether a write has just failed. Before the driver writes its error, it must buffer all the input that has arrived, and call
@@ -310,14 +317,14 @@ impl Batch {
 
     /// Queues the request that repeats a direct write, ahead of all others.
     pub(crate) fn resend_first(&mut self, place: u32, request: Request) {
-        self.requests.push_front(Unsent { request, part: (place, 0), stage: 0, is_refused: false });
+        self.requests.push_front(Unsent { request, part: (place, 0), stage: 0, is_resent: true, is_refused: false });
     }
 
     /// Adds a bundled command that is repeated, and returns its position. What it had to wait for was acknowledged before its first send.
     pub(crate) fn add_resent(&mut self, protocol: Protocol, level: Level, request: Request) -> u32 {
         let (place, write) = (self.next_place(), request.write.then_some(level));
         self.stages.add(Access { level, range: request.range, writes: request.write }, 0);
-        self.requests.push(Unsent { request, part: (place, 0), stage: 0, is_refused: false });
+        self.requests.push(Unsent { request, part: (place, 0), stage: 0, is_resent: true, is_refused: false });
         self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
         place
     }
@@ -365,7 +372,7 @@ impl Batch {
     fn queue(&mut self, request: Request, part: Part, stage: u16) {
         let access = access_of(&request);
         self.stages.add(access, stage);
-        self.requests.push(Unsent { request, part, stage, is_refused: self.refuses(access.level) });
+        self.requests.push(Unsent { request, part, stage, is_resent: false, is_refused: self.refuses(access.level) });
     }
 
     /// Adds a command for any number of ranges, whose replies are merged.
@@ -466,9 +473,8 @@ impl Batch {
         if self.requests.unsent() == 0 {
             return None;
         }
-        for Unsent { request, part, .. } in self.requests.take_refused() {
-            let is_in_doubt = request.write && request.words.first().is_some_and(|name| name == WriteId::NAME);
-            self.record_reply(part, if is_in_doubt { errors::uncertain() } else { errors::behind_refused() });
+        for Unsent { part, .. } in self.requests.take_refused() {
+            self.record_reply(part, errors::behind_refused());
         }
         self.requests.take()
     }
@@ -481,9 +487,11 @@ impl Batch {
     /// Records the reply to a request. `place` is the request's index among those submitted last.
     pub fn answer(&mut self, place: u32, reply: Reply) {
         let Some(part) = self.requests.finish(place) else { return };
-        // This request timed out, so refuse the unsent ones. Each might wait as long again, and run after the client has given up.
+        // This request timed out, so refuse the rest of its stage, or under strict order all. Each might wait as long again, and run
+        // after the client has given up.
         if errors::is_for_waiting(&reply) && !planted::is(Bug::FailureForgotten) {
-            self.requests.refuse_from(0);
+            let (stage, is_strict) = (self.requests.stage(), self.stages.ordering() == Ordering::Strict);
+            self.requests.refuse(|unsent| unsent.stage == stage || is_strict);
         }
         self.record_reply(part, reply);
     }
@@ -495,8 +503,12 @@ impl Batch {
         if let Some(level) = self.slots[index].write.filter(|_| errors::is_for_waiting(&reply)) {
             // A refusal is no new failure, or a client that never pauses would be refused for ever.
             if !self.refuses(level) {
-                self.note_failure(level);
+                self.note_failure(place, level);
             }
+        }
+        if let Some(failure) = &mut self.failure {
+            // This reply may be the one that the failed write's error has waited behind.
+            failure.is_new |= failure.place.is_some_and(|failed| failed as usize >= self.written);
         }
         let (slot, held) = (&mut self.slots[index], reply.footprint());
         slot.held += held;
@@ -562,6 +574,7 @@ impl Batch {
         (self.written, self.is_sealed, self.has_open_series) = (0, false, false);
         self.requests.clear();
         self.stages.clear();
+        self.failure.iter_mut().for_each(|failure| failure.place = None);
         false
     }
 

@@ -14,6 +14,8 @@ pub(super) struct Unsent {
     pub request: Request,
     pub part: Part,
     pub stage: u16,
+    /// The request repeats a command whose outcome is unknown.
+    pub is_resent: bool,
     /// An earlier command has failed, so the request gets an error in place of being sent.
     pub is_refused: bool,
 }
@@ -27,6 +29,7 @@ pub(super) struct Requests {
     /// The stage of those requests, and how many have no reply yet.
     stage: u16,
     in_flight: usize,
+    has_resent: bool,
     /// A bitmap of the ranges that have had requests: one bit per range number, modulo 256.
     ranges: [u64; 4],
 }
@@ -53,6 +56,7 @@ impl Requests {
     pub fn push(&mut self, unsent: Unsent) {
         let (word, bit) = filter_position(unsent.request.range);
         self.ranges[word] |= bit;
+        self.has_resent |= unsent.is_resent;
         self.unsent.push(unsent);
     }
 
@@ -61,9 +65,20 @@ impl Requests {
         self.unsent.rotate_right(1);
     }
 
-    /// Marks the unsent requests from this stage on as refused.
-    pub fn refuse_from(&mut self, stage: u16) {
-        self.unsent.iter_mut().for_each(|unsent| unsent.is_refused |= unsent.stage >= stage);
+    /// Marks some unsent requests as refused. A resent one is spared, because only a head can tell its outcome.
+    pub fn refuse(&mut self, is_affected: impl Fn(&Unsent) -> bool) {
+        self.unsent.iter_mut().for_each(|unsent| unsent.is_refused |= !unsent.is_resent && is_affected(unsent));
+    }
+
+    /// The stage of the requests that were sent last.
+    pub fn stage(&self) -> u16 {
+        self.stage
+    }
+
+    /// Whether a resent request may be unanswered.
+    #[inline]
+    pub fn may_resend(&self) -> bool {
+        self.has_resent && !self.is_empty()
     }
 
     pub fn take_refused(&mut self) -> Vec<Unsent> {

@@ -1,3 +1,5 @@
+//! The order of replies, the size of the output, and the stages and refusals of requests.
+
 use super::requests::MAX_SUBMITTED_ARGUMENTS;
 use super::*;
 
@@ -197,13 +199,45 @@ fn a_failed_value_refuses_the_references_that_the_client_has_sent_by_then() {
 }
 
 #[test]
-fn a_write_in_doubt_is_never_refused_as_not_applied() {
-    let mut batch = Batch::new(Ordering::Slot);
+fn a_write_in_doubt_is_sent_again_although_an_earlier_one_has_failed() {
+    let mut batch = Batch::new(Ordering::Strict);
     batch.add_single_range(Protocol::Resp2, write("SET", 1));
     batch.take_requests();
-    let words = vec![WriteId::NAME.into(), "id".into(), "INCR".into()].into();
-    batch.add_resent(Protocol::Resp2, Level::Value, Request { words, ..write("INCR", 2) });
+    batch.add_resent(Protocol::Resp2, Level::Reference, write("LPUSH", 2));
     batch.answer(0, errors::try_again());
+    assert_eq!(batch.take_requests(), Some(vec![write("LPUSH", 2)]));
+}
+
+#[test]
+fn a_failed_direct_write_refuses_a_reference_in_its_own_range() {
+    let mut batch = Batch::new(Ordering::Causal);
+    let place = batch.add_direct_write(Protocol::Resp2, access_of(&write("SET", 1)), false);
+    batch.add_single_range(Protocol::Resp2, write("LPUSH", 1));
+    batch.answer_later(place as usize, errors::uncertain());
     assert_eq!(batch.take_requests(), None);
-    assert_eq!(codes(&mut batch), ["-TRYAGAIN", "-UNCERTAIN"]);
+    assert_eq!(codes(&mut batch), ["-UNCERTAIN", "-TRYAGAIN"]);
+}
+
+#[test]
+fn a_failed_read_refuses_no_write() {
+    let mut batch = Batch::new(Ordering::Causal);
+    for request in [request(false), write("SET", 2), write("LPUSH", 3)] {
+        batch.add_single_range(Protocol::Resp2, request);
+    }
+    batch.take_requests();
+    batch.answer(0, errors::try_again());
+    batch.answer(1, Reply::ok());
+    assert_eq!(batch.take_requests(), Some(vec![write("LPUSH", 3)]));
+}
+
+#[test]
+fn input_is_buffered_again_if_the_error_has_waited_behind_another_reply() {
+    let mut batch = Batch::new(Ordering::Causal);
+    batch.add_single_range(Protocol::Resp2, request(false));
+    batch.add_single_range(Protocol::Resp2, write("SET", 2));
+    batch.take_requests();
+    batch.answer(1, errors::try_again());
+    batch.on_input_buffered();
+    batch.answer(0, Reply::Null);
+    assert!(batch.has_new_failure());
 }

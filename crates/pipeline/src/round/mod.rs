@@ -126,6 +126,9 @@ impl Round {
             (self.stage, self.sent_at) = (unsent.map(|share| share.stage).min()?, now);
             self.next_share(worker.number)
         })?;
+        if self.unsent == self.shares.len() {
+            self.started_at = now;
+        }
         (self.unsent, self.outstanding) = (self.unsent - 1, self.outstanding + 1);
         let share = &mut self.shares[index];
         let ShareState::Unsent(mut commands) = std::mem::replace(&mut share.state, ShareState::Sent) else {

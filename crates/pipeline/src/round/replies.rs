@@ -49,7 +49,7 @@ impl Replies {
         Self { round, may_resend, next: 0, is_joinable: None, repeated_from: None }
     }
 
-    /// When the commands were read.
+    /// When the first commands were sent.
     pub fn started_at(&self) -> Instant {
         self.round.started_at
     }
@@ -95,7 +95,7 @@ impl Replies {
                 match self.resolve((index, position), range, sent, batch) {
                     Ok((reply, cost)) => {
                         if sent.command.writes() && errors::is_for_waiting(&reply) {
-                            batch.note_failure(Level::of(sent.command.name.as_bytes()));
+                            batch.note_failure(batch.next_place(), Level::of(sent.command.name.as_bytes()));
                         }
                         let summary = Summary::of(&reply);
                         batch.reply(reply, self.round.client, output, on_error);

@@ -190,7 +190,7 @@ impl Node {
         let Some(mut session) = self.workers[worker].sessions.remove(&id) else { return };
         input(&mut session);
         loop {
-            while let Some(step) = session.pipeline.next_step(now.instant, &mut self.workers[worker].pipelines) {
+            while let Some(step) = session.pipeline.next_step(|| now.instant, &mut self.workers[worker].pipelines) {
                 self.perform_step((worker, id), &mut session, step, now, out);
             }
             out.extend(session.take_replies().into_iter().map(|(position, reply)| Out::Answer(id, position, reply)));

@@ -300,9 +300,10 @@ mod tests {
             assert!(world.until(TIMEOUT, |world| !world.has_running_rounds()));
             assert_eq!(world.checkers.violation(), None);
             let names: Vec<_> = world.pipeline_counts().into_keys().map(|name| &name["pipeline_".len()..]).collect();
-            let expected =
+            let routes = ["batches_to_routers", "bundles_to_nodes", "bundles_to_workers", "calls_from_raw_bytes"];
+            let rounds =
                 ["causal_order", "commands_answered", "crossed_reads", "exactly_once", "slot_order", "strict_order"];
-            assert_eq!(names, expected, "database {database}");
+            assert_eq!(names, [&routes[..], &rounds].concat(), "database {database}");
         }
     }
 }

@@ -12,41 +12,57 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Input that was read but not parsed, oldest first. Usually empty.
 #[derive(Debug, Default)]
-pub struct ReadAhead(VecDeque<BytesMut>);
+pub struct ReadAhead {
+    chunks: VecDeque<BytesMut>,
+    /// How many of the bytes were buffered before the last mark.
+    marked: usize,
+}
 
 impl ReadAhead {
     /// Whether no input is buffered.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.chunks.is_empty()
     }
 
     /// The allocated memory, in bytes.
     pub fn held(&self) -> usize {
-        self.0.len() * CHUNK_BYTES
+        self.chunks.len() * CHUNK_BYTES
+    }
+
+    /// Marks the end of the bytes that are buffered now. No `take` goes beyond it.
+    pub fn mark(&mut self) {
+        self.marked = self.chunks.iter().map(BytesMut::len).sum();
+    }
+
+    /// Whether the next bytes were buffered before the last mark.
+    pub fn is_before_mark(&self) -> bool {
+        self.marked > 0
     }
 
     /// Appends bytes from the socket to the end of the buffer.
     pub fn put(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            match self.0.back_mut().filter(|piece| piece.len() < piece.capacity()) {
+            match self.chunks.back_mut().filter(|piece| piece.len() < piece.capacity()) {
                 Some(piece) => {
                     let (fitting, rest) = bytes.split_at(bytes.len().min(piece.capacity() - piece.len()));
                     piece.extend_from_slice(fitting);
                     bytes = rest;
                 }
-                None => self.0.push_back(BytesMut::with_capacity(CHUNK_BYTES)),
+                None => self.chunks.push_back(BytesMut::with_capacity(CHUNK_BYTES)),
             }
         }
     }
 
     /// Moves the oldest bytes into the spare capacity of `buffer`, at least one. Returns their number, or `None` if empty.
     pub fn take(&mut self, buffer: &mut BytesMut) -> Option<usize> {
-        let piece = self.0.front_mut()?;
+        let piece = self.chunks.front_mut()?;
         let count = piece.len().min((buffer.capacity() - buffer.len()).max(1));
+        let count = if self.marked > 0 { count.min(self.marked) } else { count };
+        self.marked = self.marked.saturating_sub(count);
         buffer.extend_from_slice(&piece[..count]);
         piece.advance(count);
-        self.0.pop_front_if(|piece| piece.is_empty());
-        if self.0.is_empty() {
+        self.chunks.pop_front_if(|piece| piece.is_empty());
+        if self.chunks.is_empty() {
             *self = Self::default();
         }
         Some(count)

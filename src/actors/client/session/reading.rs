@@ -51,6 +51,7 @@ impl ActorFuture<Session> for Reading {
             let has_more = self.buffer_input(session, context, task);
             if !has_more || session.read_ahead.held() >= session.node.settings.client.query_limit / 2 {
                 session.pipeline.batch.on_input_buffered();
+                session.read_ahead.mark();
             }
             // Wake the future that writes the replies, or else go on reading.
             task.waker().wake_by_ref();
@@ -123,9 +124,9 @@ impl Reading {
         if is_discarding {
             session.input.clear();
         }
-        // Input from the socket itself has arrived after any failed write was reported.
+        // Input beyond the mark has arrived after any failed write was reported.
         let (is_new, is_in_command) =
-            (session.read_ahead.is_empty(), !session.input.is_empty() || session.parser.held_bytes() > 0);
+            (!session.read_ahead.is_before_mark(), !session.input.is_empty() || session.parser.held_bytes() > 0);
         let note_input = |session: &mut Session| {
             if is_new {
                 session.pipeline.batch.on_new_input(is_in_command);

@@ -1,5 +1,6 @@
 //! Performs the steps of the session's pipeline, and passes it the replies that come back.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,24 +20,18 @@ const PAUSE_BETWEEN_PARTS: Duration = Duration::from_micros(100);
 
 impl Session {
     /// Does whatever the pipeline is ready for.
-    #[inline]
     pub(super) fn advance(&mut self, context: &mut Context<Self>) {
         self.statistics.note_submitted();
-        if self.pipeline.is_active() {
-            self.perform_steps(context);
-        }
-    }
-
-    fn perform_steps(&mut self, context: &mut Context<Self>) {
-        let (now, worker, mut address) = (self.node.now(), self.worker.clone(), None);
+        let (time, mut address) = (OnceCell::new(), None);
         loop {
-            let step = self.pipeline.next_step(now.instant, &mut worker.pipelines.borrow_mut());
+            let now = || *time.get_or_init(|| self.node.now());
+            let step = self.pipeline.next_step(|| now().instant, &mut self.worker.pipelines.borrow_mut());
             match step {
                 Some(Step::Send(to, bundle)) => {
                     let address = address.get_or_insert_with(|| Arc::new(context.address().recipient()));
-                    self.send(bundle, to, address.clone(), now);
+                    self.send(bundle, to, address.clone(), now());
                 }
-                Some(Step::Unpack(replies)) => self.unpack(replies, now, context),
+                Some(Step::Unpack(replies)) => self.unpack(replies, now(), context),
                 Some(Step::Submit(requests)) => self.submit(requests, context),
                 None => return,
             }

@@ -44,7 +44,8 @@ impl RangeReplica {
         let may_be_evicted = self.replies.is_at_or_below_floor(&id.sender, id.number);
         let may_have_run = match id.attempt {
             Attempt::First => may_be_evicted,
-            Attempt::Repeat => may_be_evicted && may_be_overtaken,
+            // A later write may have survived that the read would now see.
+            Attempt::Repeat => may_be_evicted && (may_be_overtaken || !writes),
             Attempt::InDoubt(generation) => may_be_evicted || generation != self.chain.generation,
         };
         if may_have_run { Verdict::Answer(lost()) } else { Verdict::Run }

@@ -37,8 +37,8 @@ fn step(coordinator: &mut Coordinator, instant: Instant, input: Input) -> Vec<Ef
     effects
 }
 
-/// Submits a lost script, which ends its segment, and then a lost write and a new write for another range.
-fn start_pipeline(head: Option<NodeId>) -> (Coordinator, Vec<Effect>) {
+/// Submits a lost script, which ends its segment, and then a lost write and a new write for `key`.
+fn start_pipeline(head: Option<NodeId>, key: &'static str) -> (Coordinator, Vec<Effect>) {
     let router = Config { me: ME, incarnation: INCARNATION, park: PARK };
     let (script_limits, confinement) = Default::default();
     let config = coordinator::Config { router, worker: 1, clock: None, script_limits, confinement };
@@ -46,7 +46,7 @@ fn start_pipeline(head: Option<NodeId>) -> (Coordinator, Vec<Effect>) {
     step(&mut coordinator, ms(0), adopt(dictionary(1, head)));
     let words = vec!["EVAL".into(), "return 1".into(), "1".into(), "a".into()].into();
     let requests =
-        vec![lost(5, Request { words, ..request("a", true) }), lost(6, request("b", true)), request("b", true)];
+        vec![lost(5, Request { words, ..request("a", true) }), lost(6, request(key, true)), request(key, true)];
     let submit = Input::Submit { ticket: 1, session: 1, requests, passes_on: true, reads_here: false };
     let effects = step(&mut coordinator, ms(0), submit);
     (coordinator, effects)
@@ -54,7 +54,7 @@ fn start_pipeline(head: Option<NodeId>) -> (Coordinator, Vec<Effect>) {
 
 #[test]
 fn the_coordinator_sees_a_script_behind_its_id_and_passes_the_ids_on() {
-    let (mut coordinator, effects) = start_pipeline(Some(TWO));
+    let (mut coordinator, effects) = start_pipeline(Some(TWO), "b");
     let resent = |number| WriteId { version: Version(1), ..lost_id(number) };
     assert_eq!(ids(&effects), [Some(resent(5))]);
     let effects = step(&mut coordinator, ms(1), Input::Carried { peer: TWO, id: 1, from: 0, outcomes: vec![ok()] });
@@ -63,9 +63,16 @@ fn the_coordinator_sees_a_script_behind_its_id_and_passes_the_ids_on() {
 }
 
 #[test]
-fn the_coordinator_refuses_the_queued_commands_behind_a_failed_write() {
-    let (mut coordinator, _) = start_pipeline(None);
+fn the_coordinator_refuses_the_queued_commands_behind_a_failed_write_to_their_range() {
+    let (mut coordinator, _) = start_pipeline(None, "a");
     let effects = step(&mut coordinator, ms(0) + PARK, Input::Timer);
     assert_eq!(error_codes(&effects), ["UNCERTAIN", "UNCERTAIN", "TRYAGAIN"]);
     assert_eq!(coordinator.deadline(), None);
+}
+
+#[test]
+fn the_coordinator_goes_on_with_the_commands_for_other_ranges() {
+    let (mut coordinator, _) = start_pipeline(None, "b");
+    assert_eq!(error_codes(&step(&mut coordinator, ms(0) + PARK, Input::Timer)), ["UNCERTAIN"]);
+    assert!(coordinator.deadline().is_some());
 }
