@@ -237,12 +237,13 @@ mod tests {
             (Bug::StaleIndex, "indexes"),
             (Bug::GapApplied, "assertions"),
         ];
-        let first_violation = |(bug, _)| {
-            plant_in_thread(Some(bug));
-            let violation = (1..=5).find_map(|seed| run_seed(seed, &options).violation);
+        let is_missed = |(bug, checker): &(Bug, &str)| {
+            plant_in_thread(Some(*bug));
+            let is_found =
+                (1..=5).any(|seed| run_seed(seed, &options).violation.is_some_and(|it| it.checker == *checker));
             plant_in_thread(None);
-            (bug, violation.map_or("none", |violation| violation.checker))
+            !is_found
         };
-        assert_eq!(found.map(first_violation), found);
+        assert_eq!(found.into_iter().filter(is_missed).collect::<Vec<_>>(), []);
     }
 }

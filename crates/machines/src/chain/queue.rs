@@ -380,6 +380,7 @@ impl RangeReplica {
         staying.into_iter().rev().for_each(|pending| self.queue.held.push_front(pending));
     }
 
+    #[expect(clippy::result_large_err, reason = "a blocked request is handed back, which must not allocate")]
     fn execute_held(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
         self.queue.uncount(&pending, ctx);
         self.execute_request(pending, ctx).inspect_err(|pending| self.queue.count(pending, ctx))

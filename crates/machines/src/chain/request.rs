@@ -109,6 +109,7 @@ impl RequestKind {
 
 impl RangeReplica {
     /// Executes a queued request, and answers it now or later. Returns the request if it is blocked.
+    #[expect(clippy::result_large_err, reason = "a blocked request is handed back, which must not allocate")]
     pub fn execute_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
         let blocked = if self.locks.is_behind_waiter(&pending) { Err(pending) } else { self.try_request(pending, ctx) };
         match blocked {
@@ -121,6 +122,7 @@ impl RangeReplica {
     }
 
     /// Like [`RangeReplica::execute_request`], but also returns a request that has met a lock.
+    #[expect(clippy::result_large_err, reason = "a blocked request is handed back, which must not allocate")]
     pub(super) fn try_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
         let mut reply = ReplyWriter::building();
         match self.dispatch(&pending, &mut reply, ctx) {

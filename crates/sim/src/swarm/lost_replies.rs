@@ -142,7 +142,7 @@ impl Nemesis {
     fn hold_value(&mut self, world: &mut World) -> Option<()> {
         let Target { tag, head, client, .. } = self.find_target(world, |_| true)?;
         world.hold(client, head, Lane::Data);
-        (0..ROUNDS).for_each(|_| world.start_jobs(client, Some(tag)));
+        (0..2 * ROUNDS).for_each(|_| world.start_jobs(client, Some(tag)));
         let park = world.places[client.0].spec.park;
         let span = if self.random.gen_ratio(1, 2) { round_trip(world) * 10 } else { park * 3 };
         self.wait_during(world, span);

@@ -91,6 +91,7 @@ fn every_form_of_reply_reaches_the_tail() {
     let mut mesh = TestMesh::chain_of(&[A, B, C], 3, 3);
     let replies: Vec<_> = (0..).zip(lines).map(|(number, line)| send(&mut mesh, A, number, line)).collect();
     assert!(replies.iter().all(Option::is_some));
+    fail_over(&mut mesh, &[B, C]);
     fail_over(&mut mesh, &[C]);
     let applied = mesh.inspect(C).applied;
     let repeated: Vec<_> = (0..).zip(lines).map(|(number, line)| resend(&mut mesh, C, number, line)).collect();

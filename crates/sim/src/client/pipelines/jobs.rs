@@ -67,7 +67,9 @@ impl Jobs {
                 writes.push(OrderedWrite { command, level, tag, fate: Fate::Unknown, seen: None, missed: None });
             }
         }
-        let ordering = ORDERINGS[random.gen_range(0..ORDERINGS.len())];
+        // Only the causal order has stages that can be skipped, so most aimed rounds use it.
+        let is_causal = target.is_some() && random.gen_ratio(1, 2);
+        let ordering = if is_causal { Ordering::Causal } else { ORDERINGS[random.gen_range(0..ORDERINGS.len())] };
         Self {
             ordering,
             may_reject,
