@@ -89,6 +89,12 @@ bugs! {
     GuessKept "guess-kept" "T15: a head keeps the steps that the coordinator has guessed wrongly",
     SnapshotUnchecked "snapshot-unchecked" "T16: a read without locks accepts keys that have changed during it",
     StagedSwept "staged-swept" "T17: the sweep deletes elements that a transaction has staged",
+    SourceServes "source-serves" "K1: the source of a moving key still runs commands on it",
+    AbsentTrusted "absent-trusted" "K2: the destination of a moving key takes it for absent without a look at the source",
+    GroupsUnchecked "groups-unchecked" "K3: a head takes part in a transaction under another version of the groups",
+    SettledEarly "settled-early" "K4: a rule is settled although one source was not swept",
+    MoveNotDurable "move-not-durable" "K5: a moved key is deleted at its source before the destination's archive has it",
+    ScanNotRestarted "scan-not-restarted" "K6: a SCAN goes on although keys have moved behind its cursor",
 }
 
 impl std::str::FromStr for Bug {

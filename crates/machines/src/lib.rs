@@ -17,6 +17,7 @@ pub mod election;
 pub mod event_log;
 pub mod exactly_once;
 pub mod founding;
+pub mod groups;
 pub mod heartbeat;
 pub mod history;
 pub mod joining;

@@ -54,6 +54,9 @@ impl FeatureLevel {
     /// until published messages have arrived. It arrived together with the levels above.
     pub const EXACTLY_ONCE: Self = Self::UNATTENDED_RECOVERY;
 
+    /// Adds key groups, and moves database 0 between its pinned and its sharded ranges. It arrived together with the levels above.
+    pub const KEY_GROUPS: Self = Self::UNATTENDED_RECOVERY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::UNATTENDED_RECOVERY;

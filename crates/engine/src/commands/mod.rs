@@ -26,6 +26,7 @@ pub mod flush;
 mod generic;
 mod geo;
 pub mod glob;
+pub mod groups;
 mod hash_expiry;
 mod hashes;
 mod hyperloglog;

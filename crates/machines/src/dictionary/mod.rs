@@ -13,6 +13,7 @@ mod chains;
 mod config;
 mod databases;
 mod feature_level;
+mod groups;
 mod peer_key;
 mod roster;
 pub mod scripts;
@@ -34,6 +35,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use keyval_acl::Users;
+use keyval_engine::commands::groups::GroupTable;
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{
@@ -75,6 +77,8 @@ pub struct Dictionary {
     /// The nodes that were removed automatically and may rejoin as new nodes ([`Dictionary::expired`]). Applying a command must not
     /// depend on this set, because nodes of release 0.1.0 do not keep it.
     expired: BTreeSet<NodeId>,
+    /// The key groups of database 0.
+    groups: Arc<GroupTable>,
     /// Derived from `chains` and updated with each change, so that queries need no scan.
     counts: Counts,
     /// The committed feature level. It never falls.
@@ -177,6 +181,7 @@ impl Dictionary {
             peer_key: None,
             users: Arc::default(),
             expired: BTreeSet::new(),
+            groups: Arc::default(),
             feature_level,
             reported: ReportedLevels::default(),
         }

@@ -12,6 +12,7 @@ use crate::dictionary::chains::well_formed;
 use crate::dictionary::{Counts, Dictionary, RemovedNode, ReportedLevels, check_supported};
 use crate::history::History;
 use keyval_acl::Users;
+use keyval_engine::commands::groups::GroupTable;
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Cause, Chain, FormerReplica, Member, MeshSettings, Pause, Replica, ReplicaState};
 use keyval_messages::peer::PeerKey;
@@ -58,6 +59,9 @@ pub(super) struct Snapshot {
     /// separately from the dictionary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     history: Option<Arc<History>>,
+    /// The key groups. Present once the table was changed, which needs feature level 9.
+    #[serde(default, skip_serializing_if = "GroupTable::is_unused")]
+    groups: Arc<GroupTable>,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -133,6 +137,7 @@ impl From<Dictionary> for Snapshot {
             config: dictionary.config,
             peer_key: dictionary.peer_key,
             users: dictionary.users,
+            groups: dictionary.groups,
             history: None,
             incarnations: incarnations.list,
             causes,
@@ -182,6 +187,7 @@ impl TryFrom<Snapshot> for Dictionary {
             config: snapshot.config,
             peer_key: snapshot.peer_key,
             users: snapshot.users,
+            groups: snapshot.groups,
         })
     }
 }

@@ -1,0 +1,19 @@
+//! Key groups: keys of database 0 that work together, and so live together in a range of their own. docs/protocol.md has the guards.
+//!
+//! `table` lists the groups and their rules, and is part of the dictionary. `locator` finds the range of a key by it. `requests` has
+//! what nodes exchange while keys move.
+//!
+//! - A rule is *joining*, *settled* or *leaving*. Until it is settled or gone, each of its keys is at its *source* or at its
+//!   *destination*, and never at both.
+//! - Commands go to the destination. Its head runs one if all its keys are there, or are known not to be at the source.
+//! - Otherwise the head answers that the command is *relocated*, and a coordinator runs it as a transaction that first *pulls* its keys.
+//! - A head takes part in a transaction only under the coordinator's version of the table. From then on it creates no key of that rule
+//!   as its source.
+
+mod locator;
+mod requests;
+mod table;
+
+pub use locator::{Locator, Place};
+pub use requests::{LIST_MOVING, Listing, PULL, is_relocated, is_stale, relocated, split_version, stale, with_version};
+pub use table::{Group, GroupOrigin, GroupTable, MAX_GROUPS, PIN_GROUP, Pattern, Rule, RuleState, group_range};

@@ -1,0 +1,312 @@
+//! The table of key groups, and the search for the rule that matches a key.
+
+use std::fmt;
+
+use bytes::Bytes;
+use keyval_types::{Database, RangeId};
+use serde::{Deserialize, Serialize};
+
+/// The most groups of a mesh, besides [`PIN_GROUP`].
+pub const MAX_GROUPS: usize = 64;
+
+/// The name of the group that moves all of database 0 into its pinned range, or out of it. It exists only during that move.
+pub const PIN_GROUP: &str = "database-0";
+
+/// The range with this index among those for groups. They follow the ranges of the pinned databases.
+pub fn group_range(sharded: usize, index: usize) -> RangeId {
+    RangeId((sharded + Database::COUNT + index) as u16)
+}
+
+/// The keys of a rule.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Pattern {
+    /// The keys without a hash tag that begin with these bytes, of which there is at least one.
+    Prefix(Bytes),
+    /// This key, which has no hash tag.
+    Key(Bytes),
+    /// All keys, with or without a hash tag. Only [`PIN_GROUP`] has this pattern, and no other group exists beside it.
+    All,
+}
+
+impl Pattern {
+    /// The bytes with which all matching keys begin.
+    pub fn start(&self) -> &[u8] {
+        match self {
+            Self::Prefix(bytes) | Self::Key(bytes) => bytes,
+            Self::All => &[],
+        }
+    }
+
+    /// Whether a key belongs to the pattern.
+    #[inline]
+    pub fn matches(&self, key: &[u8]) -> bool {
+        match self {
+            Self::Prefix(prefix) => key.starts_with(prefix) && !has_hash_tag(key),
+            Self::Key(only) => only == key,
+            Self::All => true,
+        }
+    }
+
+    /// Whether some key could belong to both patterns.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let covers = |one: &Self, other: &Self| !matches!(one, Self::Key(_)) && other.start().starts_with(one.start());
+        self == other || covers(self, other) || covers(other, self)
+    }
+}
+
+/// Shows a prefix with a `*` behind it. Bytes that are not printable ASCII are escaped.
+impl fmt::Display for Pattern {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}{}", self.start().escape_ascii(), if matches!(self, Self::Key(_)) { "" } else { "*" })
+    }
+}
+
+/// Whether only a part of the key decides its slot.
+fn has_hash_tag(key: &[u8]) -> bool {
+    let after_brace = key.iter().position(|byte| *byte == b'{').map(|open| &key[open + 1..]);
+    after_brace.and_then(|rest| rest.iter().position(|byte| *byte == b'}')).is_some_and(|length| length > 0)
+}
+
+/// Where the keys of a rule are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RuleState {
+    /// They move from the ranges of their slots to the group's range.
+    Joining,
+    /// They are in the group's range.
+    Settled,
+    /// They move from the group's range to the ranges of their slots. The rule is then deleted.
+    Leaving,
+}
+
+/// Some keys of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rule {
+    /// The keys. It overlaps no other rule of the table.
+    pub pattern: Pattern,
+    /// Where they are.
+    pub state: RuleState,
+    /// The version of the table with which this state began.
+    pub since: u64,
+}
+
+/// Who has made a group, and so who may dissolve it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupOrigin {
+    /// An operator.
+    Operator,
+    /// The commander, which may also extend and dissolve it.
+    Learned,
+    /// The commander, and an operator has chosen to keep it.
+    Kept,
+}
+
+/// Keys that live in one range. A group is deleted with its last rule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    /// Unique in the table.
+    pub name: String,
+    /// A [`group_range`] that no other group has, or for [`PIN_GROUP`] the pinned range of database 0.
+    pub range: RangeId,
+    /// At least one.
+    pub rules: Vec<Rule>,
+    /// Who has made it.
+    pub origin: GroupOrigin,
+    /// Why it exists or is dissolved, for operators.
+    pub reason: String,
+}
+
+/// What is stored of a table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Stored {
+    version: u64,
+    departures: u64,
+    groups: Vec<Group>,
+    forbidden: Vec<Pattern>,
+    wants_pin: bool,
+}
+
+/// The key groups of a mesh.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Stored", into = "Stored")]
+pub struct GroupTable {
+    stored: Stored,
+    /// The indexes of each rule and its group, ordered by the start of its pattern.
+    sorted: Vec<(Bytes, u16, u16)>,
+    /// A bit for each byte with which a matching key can begin.
+    first_bytes: [u64; 4],
+    is_moving: bool,
+}
+
+impl From<Stored> for GroupTable {
+    fn from(stored: Stored) -> Self {
+        let mut table = Self { stored, ..Self::default() };
+        for (group, Group { rules, .. }) in (0..).zip(&table.stored.groups) {
+            for (index, Rule { pattern, state, .. }) in (0..).zip(rules) {
+                table.sorted.push((Bytes::copy_from_slice(pattern.start()), group, index));
+                table.is_moving |= *state != RuleState::Settled;
+                match pattern.start().first() {
+                    Some(byte) => table.first_bytes[usize::from(byte / 64)] |= 1 << (byte % 64),
+                    None => table.first_bytes = [u64::MAX; 4],
+                }
+            }
+        }
+        table.sorted.sort();
+        table
+    }
+}
+
+impl From<GroupTable> for Stored {
+    fn from(table: GroupTable) -> Self {
+        table.stored
+    }
+}
+
+impl GroupTable {
+    /// Rises whenever a rule appears, disappears or changes its state. Zero if there never was one.
+    #[inline]
+    pub fn version(&self) -> u64 {
+        self.stored.version
+    }
+
+    /// Rises whenever rules begin to leave or turn back. Keys may then move behind the cursor of a `SCAN`.
+    pub fn departures(&self) -> u64 {
+        self.stored.departures
+    }
+
+    /// The groups, in the order of their ranges.
+    #[inline]
+    pub fn groups(&self) -> &[Group] {
+        &self.stored.groups
+    }
+
+    /// The group with this name.
+    pub fn named(&self, name: &str) -> Option<&Group> {
+        self.groups().iter().find(|group| group.name == name)
+    }
+
+    /// The group that has this range.
+    pub fn of_range(&self, range: RangeId) -> Option<&Group> {
+        self.groups().iter().find(|group| group.range == range)
+    }
+
+    /// The patterns that no learned group may overlap.
+    pub fn forbidden(&self) -> &[Pattern] {
+        &self.stored.forbidden
+    }
+
+    /// Whether database 0 is to be pinned once the other groups are gone.
+    pub fn wants_pin(&self) -> bool {
+        self.stored.wants_pin
+    }
+
+    /// Whether any rule is joining or leaving.
+    #[inline]
+    pub fn is_moving(&self) -> bool {
+        self.is_moving
+    }
+
+    /// Whether nothing was ever stored in the table.
+    pub fn is_unused(&self) -> bool {
+        self.stored == Stored::default()
+    }
+
+    /// The rule that matches a key, with its group.
+    #[inline]
+    pub fn find(&self, key: &[u8]) -> Option<(&Group, &Rule)> {
+        let byte = key.first().copied().unwrap_or(0);
+        if self.first_bytes[usize::from(byte / 64)] & 1 << (byte % 64) == 0 {
+            return None;
+        }
+        // No pattern begins with a prefix of the table, so only the last one that does not sort behind the key can match.
+        let (_, group, rule) = self.sorted[..self.sorted.partition_point(|(start, ..)| start[..] <= *key)].last()?;
+        let group = &self.stored.groups[usize::from(*group)];
+        Some((group, &group.rules[usize::from(*rule)])).filter(|(_, rule)| rule.pattern.matches(key))
+    }
+
+    /// The table with other groups, which the caller has validated. The versions follow from what has changed: a rule that is new or
+    /// has another state gets the new version as its `since`.
+    #[must_use]
+    pub fn with_groups(&self, mut groups: Vec<Group>) -> Self {
+        groups.retain(|group| !group.rules.is_empty());
+        groups.sort_by_key(|group| group.range);
+        let count = |groups: &[Group]| groups.iter().map(|group| group.rules.len()).sum::<usize>();
+        let (mut has_changed, mut has_departure) = (count(&groups) != count(self.groups()), false);
+        for Group { range, rules, .. } in &mut groups {
+            for rule in rules {
+                let old =
+                    self.of_range(*range).and_then(|old| old.rules.iter().find(|old| old.pattern == rule.pattern));
+                let is_same = old.is_some_and(|old| old.state == rule.state);
+                rule.since = old.filter(|_| is_same).map_or(self.version() + 1, |old| old.since);
+                has_changed |= !is_same;
+                has_departure |=
+                    !is_same && [Some(&*rule), old].iter().flatten().any(|it| it.state == RuleState::Leaving);
+            }
+        }
+        let (version, departures) =
+            (self.version() + u64::from(has_changed), self.departures() + u64::from(has_departure));
+        Stored { version, departures, groups, ..self.stored.clone() }.into()
+    }
+
+    /// The table with other forbidden patterns.
+    #[must_use]
+    pub fn with_forbidden(&self, forbidden: Vec<Pattern>) -> Self {
+        Stored { forbidden, ..self.stored.clone() }.into()
+    }
+
+    /// The table with another [`GroupTable::wants_pin`].
+    #[must_use]
+    pub fn with_wants_pin(&self, wants_pin: bool) -> Self {
+        Stored { wants_pin, ..self.stored.clone() }.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    fn group(index: usize, pattern: Pattern, state: RuleState) -> Group {
+        let rules = vec![Rule { pattern, state, since: 0 }];
+        Group {
+            name: index.to_string(),
+            range: group_range(16, index),
+            rules,
+            origin: GroupOrigin::Operator,
+            reason: String::new(),
+        }
+    }
+
+    #[test]
+    fn only_a_change_of_the_rules_raises_the_version() {
+        let with = |table: &GroupTable, state| table.with_groups(vec![group(0, Pattern::Prefix("a".into()), state)]);
+        let joining = with(&GroupTable::default(), RuleState::Joining);
+        let settled = with(&with(&joining, RuleState::Joining), RuleState::Settled);
+        let leaving = with(&settled, RuleState::Leaving);
+        let (back, gone) = (with(&leaving, RuleState::Joining), leaving.with_groups(Vec::new()));
+        let versions =
+            [joining, settled, leaving, back, gone].map(|it| (it.version(), it.departures(), it.is_moving()));
+        assert_eq!(versions, [(1, 0, true), (2, 0, false), (3, 1, true), (4, 2, true), (4, 1, false)]);
+    }
+
+    proptest! {
+        #[test]
+        fn the_search_finds_the_only_rule_that_matches(
+            patterns in vec((vec(select(&b"ab"[..]), 1..4), any::<bool>()), 0..8),
+            key in vec(select(&b"ab{}"[..]), 0..6),
+        ) {
+            let mut groups: Vec<Group> = Vec::new();
+            for (bytes, is_prefix) in patterns {
+                let pattern = if is_prefix { Pattern::Prefix(bytes.into()) } else { Pattern::Key(bytes.into()) };
+                if groups.iter().all(|group| !group.rules[0].pattern.overlaps(&pattern)) {
+                    groups.push(group(groups.len(), pattern, RuleState::Settled));
+                }
+            }
+            let matching: Vec<_> = groups.iter().filter(|it| it.rules[0].pattern.matches(&key)).map(|it| it.range).collect();
+            let table = GroupTable::default().with_groups(groups);
+            prop_assert_eq!(table.find(&key).map(|(group, _)| group.range).into_iter().collect::<Vec<_>>(), matching);
+        }
+    }
+}

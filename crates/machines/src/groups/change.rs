@@ -1,0 +1,76 @@
+//! The changes to the table of key groups. They travel to the commander and through the Raft log as the value of an internal setting.
+
+use keyval_engine::commands::groups::{GroupOrigin, Pattern};
+use keyval_messages::ownership::{Command, Order};
+use keyval_wire::codec;
+use serde::{Deserialize, Serialize};
+
+/// A change to the table of key groups. The variants are numbered in the Raft log, so new ones go last.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupChange {
+    /// Creates a group, or adds patterns to it. A pattern of that group that is leaving turns back.
+    Add {
+        /// The group's name.
+        name: String,
+        /// The keys that join.
+        patterns: Vec<Pattern>,
+        /// `Operator` or `Learned`. The commander changes only groups that are still `Learned`.
+        origin: GroupOrigin,
+        /// Why, for the event and for operators.
+        reason: String,
+    },
+    /// Lets all rules of a group leave, also those that are still joining.
+    Remove {
+        /// The group's name.
+        name: String,
+        /// As for `Add`.
+        origin: GroupOrigin,
+        /// Why, for the event and for operators.
+        reason: String,
+    },
+    /// Keeps the commander from dissolving a learned group.
+    Keep(String),
+    /// Dissolves the learned groups that overlap these patterns, and keeps them from being learned again.
+    Forbid(Vec<Pattern>),
+    /// Withdraws `Forbid` for these patterns.
+    Allow(Vec<Pattern>),
+    /// Moves database 0 into its pinned range or out of it.
+    Pin(bool),
+    /// The sources have no more keys of the group's rules whose state began with this version of the table or earlier.
+    Settle {
+        /// The group's name.
+        name: String,
+        /// The version of the table under which the sweep began.
+        version: u64,
+    },
+}
+
+impl GroupChange {
+    /// The name of the internal setting. No operator can set it.
+    pub const KEY: &'static str = "groups.change";
+
+    /// The order that asks the commander for the change.
+    pub fn to_order(&self) -> Order {
+        Order::Configure { key: Self::KEY.into(), value: self.to_value() }
+    }
+
+    /// The command with which the commander proposes the change.
+    pub fn to_command(&self) -> Command {
+        Command::Configure { key: Self::KEY.into(), value: self.to_value() }
+    }
+
+    /// CBOR in hexadecimal.
+    fn to_value(&self) -> String {
+        codec::encode(self)
+            .iter()
+            .flat_map(|byte| [byte >> 4, byte & 15])
+            .filter_map(|digit| char::from_digit(digit.into(), 16))
+            .collect()
+    }
+
+    /// The change in the value of [`GroupChange::KEY`]. None if the value is malformed.
+    pub fn from_value(value: &str) -> Option<Self> {
+        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+        codec::decode(&value.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?).ok()
+    }
+}

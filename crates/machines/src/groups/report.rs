@@ -1,0 +1,65 @@
+//! What operators see of key groups. `MESH GROUP LIST` and the console's API reply with a [`GroupsReport`] in JSON.
+
+use serde::{Deserialize, Serialize};
+
+/// The key groups of a mesh.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct GroupsReport {
+    /// Whether the commander learns groups (`groups.auto`).
+    pub auto: bool,
+    /// All groups, in the order of their ranges.
+    pub groups: Vec<GroupReport>,
+    /// The patterns that are not learned.
+    pub forbidden: Vec<String>,
+    /// The cross-range work that no group serves, the most frequent first.
+    pub ungrouped: Vec<UngroupedWork>,
+}
+
+/// One key group.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct GroupReport {
+    /// The group's name.
+    pub name: String,
+    /// `operator`, `learned` or `kept`.
+    pub origin: String,
+    /// `joining` or `leaving` if any of its rules is, and otherwise `settled`.
+    pub state: String,
+    /// Its prefixes, each with a `*` behind it, and its exact keys.
+    pub patterns: Vec<String>,
+    /// Why it exists.
+    pub reason: String,
+    /// The number of its range.
+    pub range: u16,
+    /// The name of that range's head.
+    pub head: Option<String>,
+    /// The keys in its range. This and the following figures are None until the head has reported them.
+    pub keys: Option<u64>,
+    /// The memory of those keys.
+    pub bytes: Option<u64>,
+    /// The commands that its range runs.
+    pub commands_per_second: Option<f64>,
+    /// The transactions, scripts and multi-key commands that its range runs by itself, and that would otherwise need a coordinator.
+    pub saved_per_second: Option<f64>,
+    /// Present while its keys move.
+    pub progress: Option<MoveProgress>,
+}
+
+/// How far the sweep of a group has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveProgress {
+    /// The part of the sources that was searched, in thousandths.
+    pub permille: u16,
+    /// The keys that the sweep has moved since it began on this node.
+    pub keys_moved: u64,
+}
+
+/// Key families that are used together across ranges.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct UngroupedWork {
+    /// The families, written like patterns.
+    pub families: Vec<String>,
+    /// The cross-range transactions that use them.
+    pub per_second: f64,
+    /// Why they have no group.
+    pub reason: String,
+}
