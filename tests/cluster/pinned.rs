@@ -155,17 +155,19 @@ fn a_pinned_database_survives_a_failover_a_move_and_a_restart_of_the_mesh() {
 }
 
 #[test]
-fn database_zero_is_pinned_and_unpinned_only_while_it_is_empty() {
+fn database_zero_is_pinned_and_unpinned_with_its_keys() {
     let mesh = start(plan(2, 2));
     let mut client = mesh.client(0);
     let is_pinned = |node| ask(&mut mesh.client(node), "CONFIG GET databases.pin_zero") == "[databases.pin_zero true]";
     expect(&mut connect(&mesh.nodes[1].client, 1), &[("SET kept 1", "OK")]);
     for value in [true, false] {
         let configure = format!("MESH CONFIGURE databases.pin_zero {value}");
-        expect(&mut client, &[("SET a 1", "OK")]);
-        assert!(ask(&mut client, &configure).ends_with("only while database 0 is empty, but it has 1 keys"));
-        expect(&mut client, &[("FLUSHDB", "OK")]);
-        assert!(ask(&mut client, &configure).contains(&format!("databases.pin_zero is {value}")));
+        expect(&mut client, &[("SET moved 1", "OK")]);
+        let done = format!("\"databases.pin_zero is {value}\"");
+        for node in 0..2 {
+            until("the keys have moved", PATIENCE, || ask(&mut mesh.client(node), &configure).contains(&done));
+        }
+        expect(&mut client, &[("GETDEL moved", "1")]);
         for node in 0..2 {
             until("the node knows the setting", PATIENCE, || is_pinned(node) == value);
             let mut client = mesh.client(node);

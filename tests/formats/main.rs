@@ -12,6 +12,7 @@ mod golden;
 
 mod collections;
 mod cross_range;
+mod groups;
 mod handshake;
 mod peer;
 mod raft;

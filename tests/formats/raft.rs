@@ -101,13 +101,13 @@ fn log_entries_keep_their_bytes() {
         .finish();
 }
 
-fn apply(dictionary: &mut Dictionary, command: &Command) {
+pub fn apply(dictionary: &mut Dictionary, command: &Command) {
     let (applied, _) = dictionary.apply(command);
     assert!(matches!(applied, Applied::Changed(_)), "{command:?}: {applied:?}");
 }
 
 /// A dictionary that uses every field of the snapshot format.
-fn dictionary() -> Dictionary {
+pub fn dictionary() -> Dictionary {
     use ReplicaState::{Loading, Serving};
     let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::BASE, MESH, settings(), candidate(A));
     let lost = Cause::Lost { node: A, evidence: "why".into() };

@@ -16,8 +16,8 @@ use keyval_types::RangeId;
 use tokio::sync::oneshot;
 
 use crate::actors::archive::reader;
-use crate::actors::client::pin_zero;
-use crate::actors::control::reports;
+use crate::actors::client::{group_orders, pin_zero};
+use crate::actors::control::{groups, reports};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::{OrderRequest, VerifyRequest};
@@ -33,6 +33,10 @@ pub enum Answer {
 }
 
 pub fn mesh(node: &Arc<Node>, arguments: &[Bytes]) -> Answer {
+    if mesh::lists_groups(arguments) {
+        let node = node.clone();
+        return Answer::Later(Box::pin(async move { mesh::groups_reply(groups::report(&node).await) }));
+    }
     match with_view(node, |view| mesh::answer(view, arguments)) {
         mesh::Answer::Reply(reply) => Answer::Now(reply),
         mesh::Answer::Order(order) => Answer::Later(Box::pin(send_order(node.clone(), order))),
@@ -71,7 +75,12 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
 }
 
 async fn send_order(node: Arc<Node>, order: Order) -> Reply {
-    if let Err(why) = pin_zero::check(&node, &order).await {
+    let change = group_orders::change_of(&node, &order);
+    let checked = match &change {
+        Some(change) => group_orders::check(&node, change).await,
+        None => pin_zero::check(&node, &order).await,
+    };
+    if let Err(why) = checked {
         return mesh::order_reply(Err(why));
     }
     let (answer, result) = oneshot::channel();
@@ -79,7 +88,10 @@ async fn send_order(node: Arc<Node>, order: Order) -> Reply {
         return mesh::order_reply(Err("this node is overloaded; try again".into()));
     }
     match timeout(ORDER_TIMEOUT, result).await {
-        Ok(Ok(result)) => mesh::order_reply(result),
+        Ok(Ok(result)) => mesh::order_reply(match (result, &change) {
+            (Ok(lines), Some(change)) => Ok(group_orders::finish(&node, change, lines).await),
+            (result, _) => result,
+        }),
         Ok(Err(_)) => mesh::order_reply(Err("this node cannot send the order to a commander".into())),
         Err(_) => Reply::error(format!(
             "UNCERTAIN the commander did not reply within {ORDER_TIMEOUT:?}; check before retrying"

@@ -5,6 +5,7 @@ pub mod acl_actions;
 pub mod admin;
 mod announcer;
 pub mod gateway;
+mod group_orders;
 mod pin_zero;
 pub mod router;
 mod script_orders;

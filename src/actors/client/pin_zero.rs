@@ -1,4 +1,5 @@
-//! Guards `databases.pin_zero`. Changing it moves database 0 to other ranges, so it must have no keys.
+//! Guards `databases.pin_zero` in a mesh whose feature level has no key groups. Such a mesh cannot move keys, so database 0 must
+//! have none.
 
 use keyval_messages::ownership::Order;
 use keyval_types::Database;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::Serialize;
+
 use super::View;
 use keyval_machines::availability::{Availability, commander_lease_expired};
 use keyval_machines::dictionary::Dictionary;
@@ -227,6 +229,44 @@ pub fn map(view: &View<'_>) -> Result<Map, String> {
     Ok(Map { version: dictionary.version.0, ranges: total, runs, databases: databases.collect() })
 }
 
+/// The reply to `MESH MAP`.
+#[derive(Serialize)]
+pub(super) struct MapWithGroups {
+    #[serde(flatten)]
+    map: Map,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<GroupRange>,
+    /// The ranges that hold no keys now, and are kept for key groups or a pinned database 0.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    spare_ranges: Vec<u16>,
+}
+
+#[derive(Serialize)]
+struct GroupRange {
+    name: String,
+    range: u16,
+    served: bool,
+    holders: Vec<ReplicaStatus>,
+}
+
+/// [`map`], and the ranges for key groups.
+pub(super) fn map_with_groups(view: &View<'_>) -> Result<MapWithGroups, String> {
+    let published = view.published.ok_or(NO_MESH)?;
+    let (dictionary, availability) = (&published.dictionary, availability(view, published));
+    let groups = dictionary.groups().groups().iter().filter(|group| dictionary.is_group_range(group.range));
+    let groups = groups.map(|group| {
+        let chain = dictionary.chains.get(usize::from(group.range.0));
+        GroupRange {
+            name: group.name.clone(),
+            range: group.range.0,
+            served: chain.is_some_and(|chain| availability.is_served(chain)),
+            holders: chain.map(|chain| replicas(dictionary, chain)).unwrap_or_default(),
+        }
+    });
+    let spare = dictionary.ranges().filter(|(range, _)| dictionary.is_spare_range(*range)).map(|(range, _)| range.0);
+    Ok(MapWithGroups { map: map(view)?, groups: groups.collect(), spare_ranges: spare.collect() })
+}
+
 /// `MESH LOCATE`.
 ///
 /// # Errors
@@ -235,7 +275,7 @@ pub fn locate(view: &View<'_>, key: &[u8]) -> Result<Location, String> {
     let published = view.published.ok_or(NO_MESH)?;
     let (dictionary, availability) = (&published.dictionary, availability(view, published));
     let slot = Slot::of_key(key);
-    let range = existing(dictionary, dictionary.key_map(Database::ZERO).range_of(key))?;
+    let range = existing(dictionary, dictionary.locator(Database::ZERO).range_of(key))?;
     let chain = dictionary.chain(range);
     let head = chain.head().and_then(|head| dictionary.roster.get(&head.node)).map(|member| Head {
         id: member.node.id.to_string(),
@@ -255,7 +295,7 @@ pub fn locate(view: &View<'_>, key: &[u8]) -> Result<Location, String> {
     })
 }
 
-/// Refuses the range of a pinned database that has not been created.
+/// Refuses the range of a pinned database or key group that has not been created.
 pub(super) fn existing(dictionary: &Dictionary, range: RangeId) -> Result<RangeId, String> {
     match usize::from(range.0) < dictionary.chains.len() {
         true => Ok(range),

@@ -7,6 +7,7 @@
 
 mod describe;
 mod explain;
+mod groups;
 mod problems;
 mod reports;
 mod table;
@@ -20,6 +21,7 @@ use serde::Serialize;
 
 use keyval_machines::election::Published;
 use keyval_machines::event_log::EventLog;
+use keyval_machines::groups::GroupChange;
 use keyval_machines::heartbeat::Leases;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::{FullNodes, Progress};
@@ -30,6 +32,8 @@ use keyval_types::{MeshId, NodeId, Now, RangeId, Version};
 
 pub use describe::{locate, map, nodes};
 pub use explain::explain;
+#[doc(hidden)]
+pub use groups::{groups_reply, lists_groups};
 pub use reports::{MAX_REPORT_ENTRIES, reports_reply};
 pub(super) use table::COMMANDS;
 pub use watch::{has_new_events, watch_reply};
@@ -100,12 +104,12 @@ const HELP: &[&str] = &[
     "NODES",
     "    Return the roster: roles, states, shares and addresses.",
     "MAP",
-    "    Return the replicas of each range of slots and of each pinned database, and their states.",
+    "    Return the replicas of each range of slots, pinned database and key group, and their states.",
     "LOCATE <key>",
-    "    Return the slot, range and replicas of a key.",
-    "EXPLAIN <range:N|slot:N|db:N|node:NAME|N|NAME>",
-    "    Return the state and recent history of a range or node. A bare number is a slot.",
-    "VERIFY [<range:N|slot:N|db:N>]",
+    "    Return the slot, range, replicas and key group of a key.",
+    "EXPLAIN <range:N|slot:N|db:N|group:NAME|key:KEY|keys:KEY KEY ...|node:NAME|N|NAME>",
+    "    Return the state and recent history of a range, key group, key or node. A bare number is a slot.",
+    "VERIFY [<range:N|slot:N|db:N|group:NAME>]",
     "    Compare the replicas of one range, or of all ranges. Clients are served meanwhile.",
     "CHECK",
     "    Check the integrity of this node's archive.",
@@ -131,6 +135,16 @@ const HELP: &[&str] = &[
     "    Override the zone of a node. With own, the node's own setting applies again.",
     "CONFIGURE <key> <value>",
     "    Change a mesh-wide setting, if it can be changed at runtime.",
+    "GROUP ADD <name> <PREFIX <prefix>|KEY <key>> [...]",
+    "    Keep these keys of database 0 in one range. They move while clients are served.",
+    "GROUP REMOVE <name>",
+    "    Spread the keys of a group again. A learned group is also forbidden.",
+    "GROUP LIST",
+    "    Return the key groups with their sizes and moves, and the cross-range work that has no group.",
+    "GROUP KEEP <name>",
+    "    Keep the commander from changing or dissolving a learned group.",
+    "GROUP <FORBID|ALLOW> <PREFIX <prefix>|KEY <key>> [...]",
+    "    Dissolve the learned groups of these keys and learn no others, or withdraw that.",
     "PAUSE [<milliseconds>]",
     "    Pause client writes in the whole mesh, optionally with a timeout. Reads continue.",
     "RESUME [BRIEF]",
@@ -157,9 +171,9 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
     match (&name[..], arguments) {
         (b"STATUS", []) => json(&status(view)),
         (b"NODES", []) => json(&nodes(view)),
-        (b"MAP", []) => or_refusal(map(view)),
-        (b"LOCATE", [key]) => or_refusal(locate(view, key)),
-        (b"EXPLAIN", [what]) => or_refusal(text(what).and_then(|what| explain(view, what))),
+        (b"MAP", []) => or_refusal(describe::map_with_groups(view)),
+        (b"LOCATE", [key]) => or_refusal(explain::locate_with_group(view, key)),
+        (b"EXPLAIN", [what]) => or_refusal(text(what).and_then(|what| explain::explain_with_group(view, what))),
         (b"VERIFY", []) => match view.published {
             Some(_) => Answer::Verify(None),
             None => refusal(describe::NO_MESH),
@@ -188,7 +202,9 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
             Ok(zone) => order(view, node, |node| Order::Zone { node, zone }),
             Err(why) => refusal(&why),
         },
+        (b"GROUP", [action, rest @ ..]) => groups::answer(action, rest),
         (b"CONFIGURE", [key, value]) => match (text(key), text(value)) {
+            (Ok(GroupChange::KEY), _) => refusal("REFUSED that is no setting; MESH GROUP changes the key groups"),
             (Ok(key), Ok(value)) => Answer::Order(Order::Configure { key: key.into(), value: value.into() }),
             (Err(why), _) | (_, Err(why)) => refusal(&why),
         },

@@ -77,6 +77,13 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
         Spec { name: "mesh|zone", arity: 4, summary: "Overrides the zone of a node.", ..ORDER },
         Spec { name: "mesh|configure", arity: 4, summary: "Changes a mesh-wide setting.", ..ORDER },
         Spec {
+            name: "mesh|group",
+            arity: -3,
+            summary: "Lists or changes the key groups, whose keys live in one range.",
+            complexity: "O(N) in the number of groups; their keys move in the background",
+            ..REVEALING
+        },
+        Spec {
             name: "mesh|follow",
             arity: -3,
             summary: "Returns the next piece of a slot's range and the writes since a position.",

@@ -454,6 +454,13 @@ fn unknown_subcommands_are_answered_with_help() {
 }
 
 #[test]
+fn key_groups_change_only_through_their_own_subcommand() {
+    let world = World::healthy();
+    assert_eq!(world.ask("MESH GROUP KEEP jobs"), Answer::Order(GroupChange::Keep("jobs".into()).to_order()));
+    assert!(world.refusal("MESH CONFIGURE groups.change 00").contains("no setting"));
+}
+
+#[test]
 fn a_full_node_is_reported_and_is_serious_without_eviction() {
     let mut world = World::healthy();
     world.full = BTreeMap::from([(id(2), 1_013.into()), (NodeId(9), 1_200.into())]);

@@ -1,5 +1,5 @@
-//! Maps databases to ranges, and creates the ranges of pinned databases. A pinned database keeps all its keys in one range of its
-//! own.
+//! Maps databases to ranges, and creates the ranges of pinned databases and key groups. A pinned database keeps all its keys in one
+//! range of its own.
 //!
 //! - The id of a pinned range follows from its database's number, so a request can name a range that does not exist yet.
 //! - [`Dictionary::chains`] has no gaps. Creating a range also creates the missing ones before it, which stay empty.
@@ -16,7 +16,7 @@ use crate::dictionary::chains::well_formed;
 use crate::dictionary::{Dictionary, TAKE_OVER_JUMP};
 
 impl Dictionary {
-    /// How many ranges the slots are divided into. The ranges of pinned databases follow them in [`Dictionary::chains`].
+    /// How many ranges the slots are divided into. The ranges of pinned databases and key groups follow them in [`Dictionary::chains`].
     #[inline]
     pub fn sharded_ranges(&self) -> usize {
         self.settings.ranges.into()
@@ -56,19 +56,23 @@ impl Dictionary {
         KeyMap::of_database(Database::ZERO, self.sharded_ranges(), !self.settings.pin_zero)
     }
 
-    /// Whether `range` belongs to a pinned (single-range) database, does not exist yet, and may be created at the mesh's feature
-    /// level.
+    /// Whether `range` is for a pinned (single-range) database or a key group, does not exist yet, and may be created at the mesh's
+    /// feature level.
     pub fn can_create(&self, range: RangeId) -> bool {
-        usize::from(range.0) >= self.chains.len()
-            && self.pinned_database(range).is_some()
-            && self.feature_level >= FeatureLevel::TRANSACTIONS
+        let is_pinned = self.pinned_database(range).is_some() && self.feature_level >= FeatureLevel::TRANSACTIONS;
+        let is_grouped = self.is_group_range(range) && self.feature_level >= FeatureLevel::KEY_GROUPS;
+        usize::from(range.0) >= self.chains.len() && (is_pinned || is_grouped)
     }
 
-    /// Describes what a range holds: its slots or its database.
+    /// Describes what a range holds: its slots, its database or its key group.
     pub fn describe_range(&self, range: RangeId) -> String {
         let (first, last) = range.slots(self.sharded_ranges());
         match self.pinned_database(range) {
             Some(database) => format!("database {database}"),
+            None if self.is_group_range(range) => match self.groups.of_range(range) {
+                Some(group) => format!("key group {}", group.name),
+                None => "a spare range for key groups".into(),
+            },
             None => format!("slots {first} to {last}"),
         }
     }
@@ -82,13 +86,23 @@ impl Dictionary {
             well_formed(holders)?;
             holders.iter().try_for_each(|replica| self.can_hold(replica))?;
         }
-        let mut events = Vec::new();
+        // A key group needs the ranges of all pinned databases before its own. No client has asked for those, so they share one event.
+        let is_for_group = ranges.last().is_some_and(|last| self.groups.of_range(*last).is_some());
+        let (mut events, mut fillers) = (Vec::new(), Vec::new());
         for (range, holders) in ranges.into_iter().zip(chains) {
             let chain = self.new_chain(holders.clone());
             self.counts.add(&chain);
             self.chains.push(Arc::new(chain));
+            if is_for_group && self.groups.of_range(range).is_none() {
+                fillers.push(range);
+                continue;
+            }
             let text = format!("{} was created on {}", self.describe_range(range), self.name_of(holders[0].node));
             events.push(self.event(EventKind::ChainsChanged, Some(holders[0].node), vec![range], text));
+        }
+        if !fillers.is_empty() {
+            let text = "the ranges before that of a key group were created too, and stay empty until they are used";
+            events.push(self.event(EventKind::ChainsChanged, None, fillers, text.into()));
         }
         Ok(events)
     }

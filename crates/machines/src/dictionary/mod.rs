@@ -6,8 +6,9 @@
 //! design follows the configuration manager of PacificA (Microsoft, 2008).
 //!
 //! `roster` has the rules for nodes, `chains` those for chain changes (guards G1, G2, G5, G18, G19, G22 and G23 in
-//! docs/protocol.md, as far as replicated state can check them), `settings` those for mesh-wide settings, and `snapshot` the
-//! encoding. The `ownership` state machine decides what to change and when, and `placement` decides where ranges belong.
+//! docs/protocol.md, as far as replicated state can check them), `settings` those for mesh-wide settings, `groups` those for
+//! key groups, and `snapshot` the encoding. The `ownership` state machine decides what to change and when, and
+//! `placement` decides where ranges belong.
 
 mod chains;
 mod config;
@@ -60,7 +61,7 @@ pub struct Dictionary {
     pub settings: MeshSettings,
     /// The members of the mesh.
     pub roster: BTreeMap<NodeId, Member>,
-    /// The chains, indexed by range: first the sharded ranges, then those of pinned databases.
+    /// The chains, indexed by range: first the sharded ranges, then those of pinned databases, then those of key groups.
     pub chains: Vec<Arc<Chain>>,
     /// Set while client writes are paused.
     pub paused: Option<Pause>,
@@ -213,6 +214,7 @@ impl Dictionary {
             peer_key: None,
             users: Arc::default(),
             expired,
+            groups: Arc::default(),
             feature_level,
             reported,
         }
@@ -308,10 +310,11 @@ impl Dictionary {
         })
     }
 
-    /// Raises the version and all epochs by [`TAKE_OVER_JUMP`] in a forced recovery from a lost majority, so that this dictionary
+    /// Raises the versions and all epochs by [`TAKE_OVER_JUMP`] in a forced recovery from a lost majority, so that this dictionary
     /// outranks anything that the lost nodes may have committed.
     pub fn jump_for_take_over(&mut self) {
         self.version = Version(self.version.0 + TAKE_OVER_JUMP);
+        self.jump_groups_for_take_over();
         for chain in &mut self.chains {
             let chain = Arc::make_mut(chain);
             (chain.epoch, chain.changed) = (Epoch(chain.epoch.0 + TAKE_OVER_JUMP), self.version);

@@ -21,6 +21,9 @@ const MAX_DURATION: Duration = Duration::from_secs(10 * 366 * 86_400);
 
 impl Dictionary {
     pub(super) fn configure(&mut self, key: &str, value: &str) -> Result<Vec<Event>, String> {
+        if let Some(change) = self.group_change(key, value) {
+            return self.change_groups(&change?);
+        }
         let changed = with_setting(&self.settings, self.version.next(), key, value)?;
         if changed == self.settings {
             return Err(format!("{key} is {value} already"));
@@ -35,6 +38,9 @@ impl Dictionary {
     /// # Errors
     /// The reason for the operator, if the key or value is invalid.
     pub fn would_configure(&self, key: &str, value: &str) -> Result<bool, String> {
+        if let Some(change) = self.group_change(key, value) {
+            return self.would_change_groups(&change?);
+        }
         let changed = with_setting(&self.settings, self.version.next(), key, value)?;
         if changed.pin_zero {
             self.require_feature_level(FeatureLevel::TRANSACTIONS).map_err(|why| format!("{key} {why}"))?;
@@ -45,6 +51,14 @@ impl Dictionary {
             return Err(format!("{key}: the unit M is ambiguous: write {minutes} for minutes or {months} for months"));
         }
         Ok(changed != self.settings)
+    }
+
+    /// The reply to an operator whose change of a setting is in this dictionary.
+    pub(crate) fn describe_setting(&self, key: &str, value: &str) -> Vec<String> {
+        match self.group_change(key, value) {
+            Some(Ok(change)) => self.describe_group_change(&change),
+            _ => vec![format!("{key} is {value}")],
+        }
     }
 
     /// Whether pausing (Some) or resuming (None) would change anything. A second pause does not replace the first, except that an

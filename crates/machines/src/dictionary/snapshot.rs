@@ -9,10 +9,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::dictionary::chains::well_formed;
+use crate::dictionary::groups::check_table;
 use crate::dictionary::{Counts, Dictionary, RemovedNode, ReportedLevels, check_supported};
 use crate::history::History;
 use keyval_acl::Users;
-use keyval_engine::commands::groups::GroupTable;
+use keyval_engine::commands::groups::{GroupTable, MAX_GROUPS};
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Cause, Chain, FormerReplica, Member, MeshSettings, Pause, Replica, ReplicaState};
 use keyval_messages::peer::PeerKey;
@@ -160,7 +161,12 @@ impl TryFrom<Snapshot> for Dictionary {
         check_supported(feature_level, FeatureLevel::HIGHEST)?;
         let sharded = usize::from(snapshot.settings.ranges);
         let pinned = if feature_level >= FeatureLevel::TRANSACTIONS { Database::COUNT } else { 0 };
-        if !(sharded..=sharded + pinned).contains(&snapshot.chains.len()) {
+        let grouped = if feature_level >= FeatureLevel::KEY_GROUPS { MAX_GROUPS } else { 0 };
+        if grouped == 0 && !snapshot.groups.is_unused() {
+            return Err("the key groups contradict the feature level".into());
+        }
+        check_table(&snapshot.groups, sharded, snapshot.settings.pin_zero)?;
+        if !(sharded..=sharded + pinned + grouped).contains(&snapshot.chains.len()) {
             return Err(format!("{} chains for {} ranges", snapshot.chains.len(), snapshot.settings.ranges));
         }
         let mut chains: Vec<Arc<Chain>> =

@@ -1,4 +1,5 @@
-//! Creates the range of a pinned database, one that keeps all its keys in a single range, when a router asks for it.
+//! Creates the range of a pinned database, one that keeps all its keys in a single range, when a router asks for it. Creates the
+//! range of a key group as soon as the dictionary has the group.
 //!
 //! The commander keeps nothing but the highest range asked for. Routers repeat their request while commands wait, so it survives a
 //! change of commander.
@@ -30,7 +31,8 @@ impl Ownership {
 impl LeaderState {
     /// The command that creates the wanted range and the missing ones before it, on drones that are up.
     pub(super) fn create_ranges(&self, now: Instant, dictionary: &Dictionary) -> Option<Command> {
-        let last = self.wanted_range.filter(|range| dictionary.can_create(*range))?;
+        let last_group = dictionary.groups().groups().last().map(|group| group.range);
+        let last = self.wanted_range.max(last_group).filter(|range| dictionary.can_create(*range))?;
         let is_up = |drone: &Drone| {
             !self.restarting.contains(drone.node)
                 && dictionary.member(drone.node).is_some_and(|member| self.liveness.can_take_ranges(dictionary, member))
@@ -39,7 +41,8 @@ impl LeaderState {
         if drones.is_empty() {
             return None;
         }
-        let present = dictionary.pinned().map(|(.., chain)| current_replicas(dictionary, chain)).collect();
+        let unsharded = dictionary.chains.iter().skip(dictionary.sharded_ranges());
+        let present = unsharded.map(|chain| current_replicas(dictionary, chain)).collect();
         let mut input = PlacementInput { drones, factor: dictionary.settings.factor.into(), present };
         let replica = |node: NodeId| Replica {
             node,
@@ -52,7 +55,7 @@ impl LeaderState {
     }
 }
 
-/// Adds one range and returns its replicas. Placing them one by one gives neighbouring databases different heads.
+/// Adds one range and returns its replicas. Placing them one by one gives neighbouring databases and groups different heads.
 fn place_next(input: &mut PlacementInput) -> Vec<NodeId> {
     input.present.push(CurrentReplicas::default());
     let holders = placement::plan(input).pop().expect("a range was added");

@@ -165,8 +165,8 @@ impl LeaderState {
     }
 }
 
-/// The replicas that each range should have, head first. Pinned ranges are balanced among themselves, because one of them may
-/// outweigh all sharded ones.
+/// The replicas that each range should have, head first. The ranges of pinned databases and key groups are balanced among
+/// themselves, because one of them may outweigh all sharded ones.
 pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<CurrentReplicas>) -> Vec<Vec<NodeId>> {
     let factor = usize::from(dictionary.settings.factor);
     let place = |present| placement::plan(&PlacementInput { drones: drones.to_vec(), factor, present });

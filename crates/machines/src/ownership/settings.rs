@@ -1,8 +1,9 @@
-//! Commits operators' changes to mesh-wide settings one at a time, and answers each once it is applied.
+//! Commits operators' changes to mesh-wide settings, and all changes of the key groups, one at a time, and answers each once it is applied.
 
 use std::collections::VecDeque;
 
 use crate::dictionary::Dictionary;
+use crate::groups::GroupChange;
 use keyval_messages::ownership::Command;
 
 use super::roster::{Reply, Requester};
@@ -31,11 +32,11 @@ impl Change {
     /// The answer to the operator's request. None while the change still has to be committed.
     fn outcome(&self, dictionary: &Dictionary) -> Option<Result<Vec<String>, String>> {
         let Self { key, value, .. } = self;
-        if !CHANGEABLE.contains(&key.as_str()) {
+        if key != GroupChange::KEY && !CHANGEABLE.contains(&key.as_str()) {
             return Some(Err(format!("{key} cannot be changed at runtime; only {} can", CHANGEABLE.join(", "))));
         }
         let changes = dictionary.would_configure(key, value);
-        changes.map(|changes| (!changes).then(|| vec![format!("{key} is {value}")])).transpose()
+        changes.map(|changes| (!changes).then(|| dictionary.describe_setting(key, value))).transpose()
     }
 }
 
@@ -52,7 +53,8 @@ impl SettingOrders {
         if is_first {
             self.0.push_back(change);
         } else if self.0.iter().all(|waiting| waiting.requester != requester) {
-            let overruled = || Err(format!("{} was changed again since", change.key));
+            let subject = if change.key == GroupChange::KEY { "the table of key groups" } else { &change.key };
+            let overruled = || Err(format!("{subject} was changed again since"));
             return Some((requester, change.outcome(dictionary).unwrap_or_else(overruled)));
         }
         None

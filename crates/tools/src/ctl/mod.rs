@@ -5,7 +5,9 @@
 
 mod archives;
 mod confirm;
+mod groups;
 mod hotkeys;
+mod placement;
 mod ready;
 mod recover;
 mod render;
@@ -20,18 +22,22 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use keyval_client::{Client, ClientError, TlsArguments};
-use keyval_messages::status::{Explanation, Location, Map, Nodes, OrderDone, Status, Verification, WatchReply};
+use keyval_messages::status::{Explanation, Location, Nodes, OrderDone, Status, Verification, WatchReply};
 use keyval_os::output::{complain, say, say_to};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::backup::{self, Failure, Target};
+use placement::{FullMap, Grouped};
 
 /// The reply timeout: longer than any administrative command takes to reach the commander and be committed.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for `verify`: enough to read a mesh of any size. A node that cannot verify replies with an error much sooner.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The timeout for a change that moves keys. The node first estimates their size, and afterwards waits briefly for a small move.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -72,6 +78,8 @@ enum Config {
         key: String,
         /// The value as in config/default.toml, without quotes.
         value: String,
+        #[command(flatten)]
+        wait: groups::Wait,
     },
 }
 
@@ -81,22 +89,22 @@ enum Verb {
     Status,
     /// List the nodes and how many ranges each holds.
     Nodes,
-    /// Show which nodes hold which slots. Exits with 1 if any slot is not served.
+    /// Show which nodes hold which slots and key groups. Exits with 1 if any of them is not served.
     Map,
-    /// Show a key's slot, range and replicas. Exits with 1 if the key is not served.
+    /// Show a key's slot, range, replicas and key group. Exits with 1 if the key is not served.
     Locate {
         /// The key.
         key: String,
     },
     /// Show the state of a range or node, and the events that led to it.
     Explain {
-        /// range:N, slot:N, db:N (a pinned database), node:NAME, a number (a slot) or a node's name.
+        /// range:N, slot:N, db:N (a pinned database), group:NAME, key:KEY, "keys:KEY KEY ...", node:NAME, a number (a slot) or a node's name.
         #[arg(value_name = "RANGE|SLOT|NODE")]
         what: String,
     },
     /// Check that all replicas hold the same data, without blocking clients. Exits with 1 if a replica differs or does not reply.
     Verify {
-        /// range:N, slot:N or db:N (a pinned database). Defaults to all ranges.
+        /// range:N, slot:N, db:N (a pinned database) or group:NAME. Defaults to all ranges.
         #[arg(value_name = "RANGE|SLOT")]
         what: Option<String>,
         /// Check the archives for corruption instead. Every node reads its whole archive.
@@ -160,6 +168,9 @@ enum Verb {
     /// Change mesh-wide settings.
     #[command(subcommand)]
     Config(Config),
+    /// List or change the key groups: keys of database 0 that work together, and so live in one range.
+    #[command(subcommand)]
+    Group(groups::Action),
     /// Retry postponed moves now, and list the ranges that have yet to move. The mesh balances itself, so this starts no
     /// additional moves.
     Rebalance {
@@ -263,17 +274,25 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> {
     let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input)?;
     let (at, password, json) = (endpoint.address.as_str(), endpoint.password.as_deref(), arguments.json);
-    let patience = if let Verb::Verify { .. } = arguments.verb { VERIFY_TIMEOUT } else { ORDER_TIMEOUT };
+    let patience = match &arguments.verb {
+        Verb::Verify { .. } => VERIFY_TIMEOUT,
+        Verb::Group(_) => MOVE_TIMEOUT,
+        Verb::Config(Config::Set { key, .. }) if key == groups::PIN_ZERO => MOVE_TIMEOUT,
+        _ => ORDER_TIMEOUT,
+    };
     let mut client = Client::connect(at, password, patience)?;
     let mut asked = Session { client: &mut client, json, output };
     let is_healthy = match &arguments.verb {
         Verb::Status => asked.query(&["MESH", "STATUS"], render::status, |status: &Status| status.well),
         Verb::Nodes => asked.query(&["MESH", "NODES"], render::nodes, |_: &Nodes| true),
-        Verb::Map => asked.query(&["MESH", "MAP"], render::map, |map: &Map| map.runs.iter().all(|run| run.served)),
+        Verb::Map => asked.query(&["MESH", "MAP"], placement::map, FullMap::is_served),
         Verb::Locate { key } => {
-            asked.query(&["MESH", "LOCATE", key], render::location, |location: &Location| location.served)
+            asked.query(&["MESH", "LOCATE", key], placement::location, |found: &Grouped<Location>| found.reply.served)
         }
-        Verb::Explain { what } => asked.query(&["MESH", "EXPLAIN", what], render::explanation, |_: &Explanation| true),
+        Verb::Explain { what } => {
+            let render = |found: &Grouped<Explanation>| render::explanation(&found.reply);
+            asked.query(&["MESH", "EXPLAIN", what], render, |_: &Grouped<Explanation>| true)
+        }
         Verb::Verify { archive: true, .. } => {
             let nodes = archives::check(asked.client, password)?;
             say_to(asked.output, if asked.json { to_json(&nodes) } else { archives::render(&nodes) });
@@ -298,7 +317,11 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Demote { node } => asked.order(&["DEMOTE", node], false),
         Verb::Weight { node, weight } => asked.order(&["WEIGHT", node, weight], false),
         Verb::Zone { node, zone } => asked.order(&["ZONE", node, zone], false),
-        Verb::Config(Config::Set { key, value }) => {
+        Verb::Group(action) => groups::run(&mut asked, action),
+        Verb::Config(Config::Set { key, value, wait }) if key == groups::PIN_ZERO => {
+            groups::pin(&mut asked, &keyval_settings::normalize(key, value), wait)
+        }
+        Verb::Config(Config::Set { key, value, .. }) => {
             asked.order(&["CONFIGURE", key, &keyval_settings::normalize(key, value)], false)
         }
         Verb::Rebalance { dry_run } => asked.order(&["REBALANCE"], *dry_run),

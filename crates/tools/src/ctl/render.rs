@@ -141,8 +141,8 @@ fn node_row(node: &NodeStatus, level: Option<&FeatureLevelStatus>) -> Vec<String
     ]
 }
 
-/// `keyval ctl map`.
-pub(super) fn map(map: &Map) -> String {
+/// The rows of `keyval ctl map` for slots and pinned databases, below their titles.
+pub(super) fn map_rows(map: &Map) -> Vec<Vec<String>> {
     let mut rows = vec![["slots", "ranges", "served", "replicas, head first"].map(str::to_owned).to_vec()];
     rows.extend(map.runs.iter().map(|run: &Run| {
         vec![span(run.slots), span(run.ranges), if run.served { "yes" } else { "NO" }.to_owned(), holders(&run.holders)]
@@ -151,14 +151,14 @@ pub(super) fn map(map: &Map) -> String {
         let served = if pinned.served { "yes" } else { "NO" }.to_owned();
         vec![format!("db {}", pinned.database), pinned.range.to_string(), served, holders(&pinned.holders)]
     }));
-    table(&rows)
+    rows
 }
 
 fn span((first, last): (u16, u16)) -> String {
     if first == last { first.to_string() } else { format!("{first}-{last}") }
 }
 
-fn holders(holders: &[ReplicaStatus]) -> String {
+pub(super) fn holders(holders: &[ReplicaStatus]) -> String {
     if holders.is_empty() {
         return "none".to_owned();
     }
@@ -219,7 +219,12 @@ fn copy_row(range: &RangeComparison, holder: &ReplicaComparison) -> Vec<String> 
     };
     vec![
         range.range.to_string(),
-        range.database.map_or_else(|| span(range.slots), |database| format!("db {database}")),
+        match range.database {
+            Some(database) => format!("db {database}"),
+            // Besides a pinned database, only a key group has keys of all slots.
+            None if range.slots == (0, keyval_types::SLOTS - 1) => "group".to_owned(),
+            None => span(range.slots),
+        },
         range.epoch.to_string(),
         holder.name.clone(),
         holder.state.clone(),
@@ -317,7 +322,7 @@ mod tests {
     fn the_map_shows_states_where_they_are_not_the_usual_one() {
         let holder = |name: &str, state: &str| ReplicaStatus { id: "1".into(), name: name.into(), state: state.into() };
         let run = |slots, ranges, served, holders| Run { slots, ranges, served, holders };
-        let text = map(&Map {
+        let rows = map_rows(&Map {
             version: 1,
             ranges: 3,
             databases: Vec::new(),
@@ -327,7 +332,7 @@ mod tests {
             ],
         });
         assert_eq!(
-            text,
+            table(&rows),
             "slots  ranges  served  replicas, head first\n\
              0-31   0-1     yes     n1, n2 (loading)\n\
              32-47  2       NO      none"

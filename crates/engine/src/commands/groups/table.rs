@@ -247,6 +247,17 @@ impl GroupTable {
         Stored { version, departures, groups, ..self.stored.clone() }.into()
     }
 
+    /// The table with its counters raised by `jump`, after later versions of it may have been lost. Every rule begins anew, so that
+    /// no sweep under a lost version settles it.
+    #[must_use]
+    pub fn jumped(&self, jump: u64) -> Self {
+        let mut stored = self.stored.clone();
+        let version = stored.version + jump;
+        (stored.version, stored.departures) = (version, stored.departures + jump);
+        stored.groups.iter_mut().flat_map(|group| &mut group.rules).for_each(|rule| rule.since = version);
+        stored.into()
+    }
+
     /// The table with other forbidden patterns.
     #[must_use]
     pub fn with_forbidden(&self, forbidden: Vec<Pattern>) -> Self {

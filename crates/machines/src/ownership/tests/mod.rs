@@ -2,6 +2,7 @@
 
 mod drain;
 mod failed_archives;
+mod groups;
 mod homes;
 mod large;
 mod successor;

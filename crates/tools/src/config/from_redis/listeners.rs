@@ -34,7 +34,8 @@ impl Conversion {
             self.report.set("client.listen", address, "From bind and port, or their defaults in Redis.");
             let comment = "As in a standalone Redis, database 0 runs pipelines in order and is limited to one \
                            node's memory. Transactions work either way. \
-                           Remove this before the first start to shard it (docs/databases.md).";
+                           To shard it at any time, while clients are served: \
+                           keyval ctl config set databases.pin_zero false (docs/databases.md).";
             self.report.set("databases.pin_zero", true, comment);
         }
         self.announce("client.announce", &["replica-announce-ip"], "replica-announce-port")?;

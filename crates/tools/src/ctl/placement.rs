@@ -1,0 +1,94 @@
+//! `keyval ctl map`, `locate` and `explain`, whose replies name key groups beside the fields of `messages::status`.
+
+use keyval_messages::status::{Location, Map, ReplicaStatus};
+use keyval_os::output::{escape_field, table};
+use serde::{Deserialize, Serialize};
+
+use super::render;
+
+/// A reply about a key or range, with the key group that it belongs to.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Grouped<T> {
+    #[serde(flatten)]
+    pub reply: T,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    group: Option<serde_json::Value>,
+}
+
+/// The reply to `MESH MAP`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct FullMap {
+    #[serde(flatten)]
+    map: Map,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<GroupRange>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    spare_ranges: Vec<u16>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct GroupRange {
+    name: String,
+    range: u16,
+    served: bool,
+    holders: Vec<ReplicaStatus>,
+}
+
+impl FullMap {
+    /// Whether all slots and key groups are served.
+    pub fn is_served(&self) -> bool {
+        self.map.runs.iter().all(|run| run.served) && self.groups.iter().all(|group| group.served)
+    }
+}
+
+/// `keyval ctl map`.
+pub(super) fn map(FullMap { map, groups, spare_ranges }: &FullMap) -> String {
+    let mut map = map.clone();
+    map.databases.retain(|pinned| !spare_ranges.contains(&pinned.range));
+    let mut rows = render::map_rows(&map);
+    rows.extend(groups.iter().map(|group| {
+        let served = if group.served { "yes" } else { "NO" }.to_owned();
+        vec![format!("group {}", group.name), group.range.to_string(), served, render::holders(&group.holders)]
+    }));
+    let spare: Vec<String> = spare_ranges.iter().map(u16::to_string).collect();
+    match spare.is_empty() {
+        true => table(&rows),
+        false => format!(
+            "{}\n\nempty, and kept for key groups or a pinned database 0: range {}",
+            table(&rows),
+            spare.join(", ")
+        ),
+    }
+}
+
+/// `keyval ctl locate`.
+pub(super) fn location(Grouped { reply, group }: &Grouped<Location>) -> String {
+    let Some(group) = group else { return render::location(reply) };
+    let [name, pattern, origin, state, reason] = ["name", "pattern", "origin", "state", "reason"]
+        .map(|field| escape_field(group[field].as_str().unwrap_or("-")));
+    format!("{}\ngroup     {name} by {pattern} ({origin}, {state}): {reason}", render::location(reply))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_map_names_groups_and_sets_spare_ranges_apart() {
+        let json = r#"{"version":1,"ranges":16,"runs":[{"slots":[0,16383],"ranges":[0,15],"served":true,"holders":[]}],
+            "databases":[{"database":0,"range":31,"served":true,"holders":[]}],
+            "groups":[{"name":"jobs","range":33,"served":false,"holders":[]}],"spare_ranges":[31,32]}"#;
+        let reply: FullMap = serde_json::from_str(json).unwrap();
+        let text = map(&reply);
+        assert!(text.contains("group jobs  33") && text.ends_with("range 31, 32") && !text.contains("db 0"), "{text}");
+        assert!(!reply.is_served());
+    }
+
+    #[test]
+    fn a_location_shows_the_group_of_its_key() {
+        let json = r#"{"key":"q:1","slot":1,"range":32,"epoch":1,"generation":1,"served":true,"head":null,"holders":[],
+            "group":{"name":"jobs","pattern":"q:*","origin":"learned","state":"settled","reason":"busy"}}"#;
+        let text = location(&serde_json::from_str(json).unwrap());
+        assert!(text.ends_with("\ngroup     jobs by q:* (learned, settled): busy"), "{text}");
+    }
+}

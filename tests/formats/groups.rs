@@ -1,0 +1,61 @@
+//! The changes of the key groups in the Raft log, their table in a snapshot, and the requests and replies of a move.
+
+use bytes::Bytes;
+use keyval_engine::commands::groups::{
+    GroupOrigin, GroupTable, Listing, PULL, Pattern, RuleState, relocated, stale, with_version,
+};
+use keyval_machines::groups::GroupChange;
+use keyval_messages::ownership::Command;
+use keyval_types::{FeatureLevel, RangeId};
+
+use crate::golden::{Golden, case, wrap};
+use crate::raft::{apply, dictionary};
+use crate::samples::*;
+
+fn patterns() -> Vec<Pattern> {
+    vec![Pattern::Prefix("q:".into()), Pattern::Key("jobs".into())]
+}
+
+fn add(name: &str, patterns: Vec<Pattern>) -> GroupChange {
+    GroupChange::Add { name: name.into(), patterns, origin: GroupOrigin::Learned, reason: "busy".into() }
+}
+
+#[test]
+fn key_groups_keep_their_bytes() {
+    let changes = variants!(GroupChange:
+        Add { name: "jobs".into(), patterns: patterns(), origin: GroupOrigin::Operator, reason: "busy".into() },
+        Remove { name: "jobs".into(), origin: GroupOrigin::Learned, reason: "idle".into() },
+        Keep("jobs".into()),
+        Forbid(patterns()),
+        Allow(patterns()),
+        Pin(true),
+        Settle { name: "jobs".into(), version: 7 },
+    );
+    let mut grouped = dictionary();
+    apply(&mut grouped, &Command::RaiseFeatureLevel(FeatureLevel::KEY_GROUPS));
+    for change in [
+        add("jobs", patterns()),
+        GroupChange::Settle { name: "jobs".into(), version: 1 },
+        add("mail", vec![Pattern::Prefix("mail:".into())]),
+        GroupChange::Forbid(vec![Pattern::Prefix("cache:".into())]),
+        GroupChange::Pin(true),
+    ] {
+        apply(&mut grouped, &change.to_command());
+    }
+    assert_eq!(grouped.groups().named("mail").map(|group| group.range), Some(RangeId(33)));
+    let table: GroupTable = grouped.groups().as_ref().clone();
+    let mut golden = Golden::open("groups.txt")
+        .cbor(wrap(changes, |change| change.to_command()))
+        .cbor(variants!(Pattern: Prefix(KEY), Key(KEY), All))
+        .cbor(variants!(RuleState: Joining, Settled, Leaving))
+        .cbor(variants!(GroupOrigin: Operator, Learned, Kept))
+        .cbor(case("GroupTable", table))
+        .cbor(case("Dictionary/groups", grouped))
+        .cbor(case("versioned", with_version(7, &[Bytes::from("DBSIZE")]).to_vec()))
+        .cbor(case("Listing/request", Listing::request(7, 256, 100).to_vec()))
+        .cbor(case("Listing/reply", Listing { cursor: 512, keys: vec![KEY] }.into_reply()))
+        .cbor(case("relocated", relocated()))
+        .cbor(case("stale", stale()));
+    golden.bytes("pull-name", PULL);
+    golden.finish();
+}
