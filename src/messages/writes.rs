@@ -7,7 +7,8 @@
 //! Sequence numbers have no gaps, so they are not encoded. Each write is the increase of its epoch over the previous write's, its
 //! number of changes, and then the changes. A count of zero stands for the next out-of-line write.
 //!
-//! The entries of the reply log that belong to the writes travel with them, in a buffer of their own.
+//! The entries of the reply log that belong to the writes travel with them, in a buffer of their own. So does the head's version
+//! of the table of key groups.
 
 use std::slice::Iter;
 
@@ -29,6 +30,13 @@ pub struct Writes {
     /// Entries of the range's reply log. They need feature level 9.
     #[serde(skip_serializing_if = "Bytes::is_empty")]
     replies: Bytes,
+    /// The version of the head's table of key groups. Any but zero needs feature level 9.
+    #[serde(skip_serializing_if = "is_zero")]
+    groups: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// A deserialized [`Writes`] that has not been validated yet.
@@ -39,6 +47,8 @@ struct UncheckedWrites {
     apart: Vec<Write>,
     #[serde(default)]
     replies: Bytes,
+    #[serde(default)]
+    groups: u64,
 }
 
 /// A borrowed write, in any of its representations.
@@ -55,7 +65,7 @@ pub enum WriteRef<'a> {
 impl Writes {
     /// Combines a buffer that [`put_write`] has filled with the writes that it left out of the buffer, such as large ones.
     pub fn new(text: Bytes, apart: Vec<Write>) -> Self {
-        Self { text, apart, replies: Bytes::new() }
+        Self { text, apart, replies: Bytes::new(), groups: 0 }
     }
 
     /// Adds encoded entries of the reply log.
@@ -72,6 +82,22 @@ impl Writes {
         &self.replies
     }
 
+    /// Adds the version of the head's table of key groups.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn with_groups_version(mut self, version: u64) -> Self {
+        self.groups = version;
+        self
+    }
+
+    /// The version of the head's table of key groups.
+    #[doc(hidden)]
+    #[inline]
+    pub fn groups_version(&self) -> u64 {
+        self.groups
+    }
+
     /// Validates a buffer that contains all its writes inline. None if it is malformed.
     pub fn read(text: Bytes) -> Option<Self> {
         Self::read_with_replies(text, Bytes::new())
@@ -80,7 +106,7 @@ impl Writes {
     /// Like [`Writes::read`], with entries of the reply log.
     #[doc(hidden)]
     pub fn read_with_replies(text: Bytes, replies: Bytes) -> Option<Self> {
-        Self::try_from(UncheckedWrites { text, apart: Vec::new(), replies }).ok()
+        Self::try_from(UncheckedWrites { text, apart: Vec::new(), replies, groups: 0 }).ok()
     }
 
     /// The encoded buffer, if it contains all the writes. None if some are stored separately, such as large ones.
@@ -114,7 +140,7 @@ impl Writes {
 impl TryFrom<UncheckedWrites> for Writes {
     type Error = &'static str;
 
-    fn try_from(UncheckedWrites { text, apart, replies }: UncheckedWrites) -> Result<Self, Self::Error> {
+    fn try_from(UncheckedWrites { text, apart, replies, groups }: UncheckedWrites) -> Result<Self, Self::Error> {
         let mut decoder = Decoder { reader: Reader::new(&text), apart: apart.iter(), last: Stamp::default() };
         while !decoder.is_at_end() {
             decoder.next().ok_or("malformed writes")?;
@@ -125,7 +151,7 @@ impl TryFrom<UncheckedWrites> for Writes {
         if !replies::is_valid(&replies) {
             return Err("malformed replies");
         }
-        Ok(Self { text, apart, replies })
+        Ok(Self { text, apart, replies, groups })
     }
 }
 

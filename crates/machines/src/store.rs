@@ -92,6 +92,7 @@ impl Machine for Store {
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.shared.load.start_step();
+        self.shared.cascades.start_step();
         let input = if self.shared.scripts.lent.is_empty() { input } else { self.unless_deferred(input) };
         match input {
             Input::Timer => self.shared.watches.trim(now.instant),
@@ -432,6 +433,7 @@ impl Store {
         let ranges = dictionary.chains.len();
         let owned = (self.config.worker..ranges).step_by(self.config.workers);
         self.replicas.resize_with(ranges.max(self.replicas.len()), || None);
+        let groups_before = self.shared.groups.version();
         self.shared.adopt(now.instant, &dictionary);
         for range in owned.map(|range| RangeId(range as u16)) {
             let chain = dictionary.chain(range);
@@ -439,6 +441,9 @@ impl Store {
             if known.is_none_or(|known| !Arc::ptr_eq(known, chain)) {
                 self.adopt_chain(now, range, chain, &adoption.promises, effects);
             }
+        }
+        if self.shared.groups.version() != groups_before {
+            self.on_groups_changed(now, effects);
         }
         self.touch_stalled();
     }
@@ -517,8 +522,9 @@ impl Store {
             let ahead = settled.get(turn + 4).and_then(|(range, _)| self.replica(*range));
             ahead.into_iter().for_each(RangeReplica::prefetch_durable);
             let Some(replica) = self.replica_mut(range) else { continue };
+            let was_awaited = replica.is_awaited(limits);
             replica.on_archived(place);
-            if replica.is_awaited(limits) {
+            if was_awaited {
                 self.touched.push(range);
             }
         }
@@ -549,7 +555,8 @@ impl Store {
             records.push(record);
         }
         let number = self.shared.archive.record_batch(copies, snapshot_bytes);
-        effects.push(Effect::Archive { number, records, is_awaited: self.limits.archiving == Archiving::Through });
+        let is_awaited = self.shared.archive.take_awaited() || self.limits.archiving == Archiving::Through;
+        effects.push(Effect::Archive { number, records, is_awaited });
     }
 
     /// Schedules `settle` for the ranges whose timers have fired.

@@ -104,12 +104,16 @@ fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buffer: &mut B
             let Some(text) = writes.inline_bytes() else { return false };
             begin(buffer, FORWARD, 2);
             put_stamp(buffer, *previous);
-            let has_replies = !writes.replies().is_empty();
-            buffer.put_slice(&[1, MAP + 1 + u8::from(has_replies), 0]);
+            let (has_replies, groups) = (!writes.replies().is_empty(), writes.groups_version());
+            buffer.put_slice(&[1, MAP + 1 + u8::from(has_replies) + u8::from(groups > 0), 0]);
             put_bytes(buffer, text);
             if has_replies {
                 buffer.put_u8(2);
                 put_bytes(buffer, writes.replies());
+            }
+            if groups > 0 {
+                buffer.put_u8(3);
+                put_number(buffer, 0, groups);
             }
         }
         ChainMessage::Ack { sequence, unkept } => {
@@ -209,15 +213,24 @@ impl Reader<'_> {
         Some((streaming, u32::try_from(self.number(0)?).ok()?))
     }
 
-    /// Reads writes that are all inline, with or without entries of the reply log.
+    /// Reads writes that are all inline, with or without entries of the reply log and the version of the key groups.
     fn writes(&mut self) -> Option<Writes> {
         if self.consume(&[MAP + 1, 0]) {
             return Writes::read(self.slice()?);
         }
-        self.expect(&[MAP + 2, 0])?;
+        let has_both = self.consume(&[MAP + 3, 0]);
+        if !has_both {
+            self.expect(&[MAP + 2, 0])?;
+        }
         let text = self.slice()?;
-        self.expect(&[2])?;
-        Writes::read_with_replies(text, self.slice()?)
+        let has_replies = self.consume(&[2]);
+        let replies = if has_replies { self.slice()? } else { Bytes::new() };
+        let writes = Writes::read_with_replies(text, replies)?;
+        if has_both != has_replies {
+            return has_replies.then_some(writes);
+        }
+        self.expect(&[3])?;
+        Some(writes.with_groups_version(self.number(0)?))
     }
 
     fn chunk(&mut self) -> Option<ChainMessage> {
@@ -340,7 +353,8 @@ mod tests {
             true => Change::Delete(key),
             false => Change::Put(key, Value { data: vec![7; length].into(), expires_ms }),
         });
-        (vec((0..3_u64, change), 0..5), vec(any_number(), 0..3)).prop_map(|(row, numbers)| {
+        let groups = prop_oneof![Just(0), any_number()];
+        (vec((0..3_u64, change), 0..5), vec(any_number(), 0..3), groups).prop_map(|(row, numbers, groups)| {
             let mut text = Vec::new();
             for (epochs, change) in row {
                 put_write(&mut text, epochs, WriteRef::Apart(&Write { changes: vec![change], recipe: None }));
@@ -350,7 +364,7 @@ mod tests {
                 let (sequence, node, incarnation, reply) = (Sequence(1), NodeId(2), Incarnation(3), StoredReply::Ok);
                 ReplyEntry { sequence, node, incarnation, source: 4, number, low_water: 0, reply }.put(&mut replies);
             }
-            Writes::new(text.into(), Vec::new()).with_replies(replies.into())
+            Writes::new(text.into(), Vec::new()).with_replies(replies.into()).with_groups_version(groups)
         })
     }
 

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
-use keyval_types::{Now, SLOTS, Slot};
+use keyval_types::{Now, SLOTS};
 
+use super::groups::Locator;
 use super::{
     Args, ChangeLog, CommandError, DataCommand, Flags, KeyMap, KeyPlaces, Options, ReplyWriter, Txn, arg_list, errors,
     resolve,
@@ -52,20 +53,25 @@ impl<'a> Call<'a> {
     /// and it reaches no further than its keys.
     #[inline(always)]
     pub fn routing_key(self) -> Option<&'a [u8]> {
-        self.routing_key_in(KeyMap::Sharded(SLOTS.into()))
+        self.routing_key_in(KeyMap::Sharded(SLOTS.into()).into())
     }
 
-    /// Like [`Call::routing_key`], in any database. The keys of a pinned one need not share a slot.
+    /// Like [`Call::routing_key`], in any database. The keys must share a range. In that of a group or a pinned database, they need not
+    /// share a slot.
     #[inline(always)]
-    pub fn routing_key_in(self, map: KeyMap) -> Option<&'a [u8]> {
+    pub fn routing_key_in(self, locator: Locator<'_>) -> Option<&'a [u8]> {
         let first =
             self.first_key().filter(|_| self.args.len() <= self.command.work.max_arguments && !self.may_block())?;
-        if self.command.work.reaches_further && self.may_reach_further() {
+        if self.command.work.reaches_further && (self.may_reach_further() || self.has_grouped_patterns(locator)) {
             return None;
         }
         let has_one_key = self.command.keys.last == self.command.keys.first && self.command.work.movable_keys.is_none();
-        let share_slot = || self.keys().skip(1).all(|key| Slot::of_key(key) == Slot::of_key(first));
-        (has_one_key || map.is_pinned() || share_slot()).then_some(first)
+        (has_one_key || locator.is_pinned() || self.are_keys_together(first, locator)).then_some(first)
+    }
+
+    fn are_keys_together(self, first: &[u8], locator: Locator<'_>) -> bool {
+        let mut others = self.keys().skip(1).peekable();
+        others.peek().is_none() || others.all(locator.companions_of(first))
     }
 
     /// The key and the field or member that the command probably looks up. This is a guess, good only for prefetching.

@@ -3,6 +3,8 @@
 //! They are stored as the elements of collections with reserved ids, so they are replicated, moved and archived with the keys.
 //! They belong to no key: digests, scans and eviction do not see them, and a flush keeps them.
 
+use keyval_messages::chain::ChangeRef;
+
 use super::Keyspace;
 use super::collection::CollectionId;
 
@@ -22,6 +24,12 @@ impl Ledger {
 
     pub(crate) const fn id(self) -> CollectionId {
         CollectionId::reserved(self as u8 + 1)
+    }
+
+    /// The table and the name of the record that a change sets or deletes. None for a change to anything else.
+    pub fn changed_by(change: ChangeRef<'_>) -> Option<(Self, &[u8])> {
+        let (id, name) = CollectionId::split(change.key().filter(|_| change.is_element())?)?;
+        Self::ALL.into_iter().find(|table| table.id() == id).map(|table| (table, name))
     }
 }
 

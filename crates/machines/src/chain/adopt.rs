@@ -50,6 +50,7 @@ impl RangeReplica {
         // An earlier head may go on returning older values until its leases have expired (guard T16).
         self.times.note_all_changed(self.leases.wait_until().max(ctx.instant()));
         self.reset_epoch_state();
+        self.reset_groups(ctx.shared);
         self.connect_neighbours(ctx);
         if planted::is(Bug::HeadIsClean) && self.is_head() {
             self.clean = self.applied.sequence;
@@ -167,6 +168,7 @@ impl RangeReplica {
         self.role = None;
         self.cancel_transfer(ctx);
         ctx.shared.watches.forget(self.range);
+        ctx.shared.cleared.forget(self.range);
         self.locks.release_all();
         self.locks.dismiss_waiters(self.epoch, ctx);
         self.dismiss_waiters(ctx);
@@ -182,6 +184,7 @@ impl RangeReplica {
         }
         if !self.continues_tenure(before) {
             ctx.shared.watches.forget(self.range);
+            ctx.shared.cleared.forget(self.range);
             self.locks.release_all();
             self.dismiss_waiters(ctx);
             self.drop_announcements(ctx);

@@ -76,6 +76,8 @@ pub(crate) struct ArchiveQueue {
     unflushed_bytes: usize,
     /// When the next flush is due.
     due: Option<Instant>,
+    /// Whether an acknowledgement waits for the next flush, although the archive is write-behind.
+    is_awaited: bool,
     /// The batches that the archive has not confirmed, oldest first.
     in_flight: VecDeque<Batch>,
     /// The total size of the `in_flight` batches.
@@ -173,6 +175,17 @@ impl ArchiveQueue {
     /// Makes a pending flush due now.
     pub fn flush_now(&mut self, now: Instant) {
         self.due = self.due.map(|_| now);
+    }
+
+    /// Like [`ArchiveQueue::flush_now`], for a write whose acknowledgement waits.
+    pub fn flush_awaited(&mut self, now: Instant) {
+        self.is_awaited = true;
+        self.flush_now(now);
+    }
+
+    /// Whether the batch that is being flushed has such a write.
+    pub fn take_awaited(&mut self) -> bool {
+        std::mem::take(&mut self.is_awaited)
     }
 
     /// If a flush is due, returns the dropped ranges and the changed ranges.
@@ -283,6 +296,7 @@ impl RangeReplica {
             write.changes().for_each(|change| self.count_unflushed(change, ctx));
         }
         self.schedule_flush(ctx);
+        self.await_if_moving(write, ctx);
     }
 
     fn count_unflushed(&mut self, change: ChangeRef<'_>, ctx: &mut Context) {
@@ -409,13 +423,19 @@ impl RangeReplica {
         if position.copy == self.archive.copy {
             self.archive.durable = self.archive.durable.max(position.sequence);
             self.archive.was_up_to_date |= self.whole && position.sequence == self.applied.sequence;
+            self.release_awaited(self.archive.durable);
         }
     }
 
-    /// The last write that this replica may acknowledge: with write-through the last durable one, otherwise any.
+    /// The last write that this replica may acknowledge: with write-through the last durable one, otherwise any before the first of
+    /// a move that is not durable (guard K5).
     pub(super) fn ack_limit(&self, limits: &Limits) -> Sequence {
         let waits = limits.archiving == Archiving::Through && !planted::is(Bug::ThroughUnsynced);
-        if waits { self.archive.durable } else { Sequence(u64::MAX) }
+        if waits {
+            self.archive.durable
+        } else {
+            self.first_awaited().map_or(Sequence(u64::MAX), |first| Sequence(first.0 - 1))
+        }
     }
 
     /// The last write that counts toward a joining replica's promotion to serving. With write-behind, that is the last durable one.
@@ -426,7 +446,7 @@ impl RangeReplica {
 
     /// Whether a client's reply, or this replica's promotion to serving, waits for the archive.
     pub fn is_awaited(&self, limits: &Limits) -> bool {
-        limits.archiving == Archiving::Through || !self.serves()
+        limits.archiving == Archiving::Through || !self.serves() || self.first_awaited().is_some()
     }
 
     /// The last write of this copy, if it is complete and valid. Also keeps the copy, since the commander may restart the range from it.

@@ -12,10 +12,9 @@
 use std::time::Duration;
 
 use keyval_engine::commands::cross_range::{is_escape, is_oversized, oversized};
+use keyval_engine::commands::groups::{is_relocated, relocated};
 use keyval_engine::commands::scripting::Retry;
-use keyval_engine::commands::{
-    Call, CallRules, ChangeLog, Flags, KeyMap, KeyScope, ReplyWriter, Route, Txn, check_write_size, errors,
-};
+use keyval_engine::commands::{Call, CallRules, ChangeLog, Flags, ReplyWriter, Txn, check_write_size};
 use keyval_engine::keyspace::Hint;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::Write;
@@ -84,6 +83,8 @@ pub(crate) enum Handled {
     Done,
     /// Its reply hands the command to a coordinator, because a script reached outside the range or the command is too large.
     Escaped,
+    /// Like `Escaped`, because of the key groups. The reply reflects no key, so it waits for nothing.
+    Relocated,
     /// It did not run, because the command is blocked or is answered from the reply log.
     Skipped,
     /// It must be rolled back and run again later, for example once a lock is free.
@@ -95,7 +96,7 @@ pub(crate) enum Handled {
 impl Handled {
     #[inline(always)]
     pub fn has_reply(self) -> bool {
-        matches!(self, Self::Done | Self::Escaped)
+        matches!(self, Self::Done | Self::Escaped | Self::Relocated)
     }
 }
 
@@ -169,7 +170,7 @@ impl RangeReplica {
             return (status, Handled::Skipped);
         }
         let has_transactions = self.has_transactions();
-        if has_transactions && !self.passes_locks(invocation, ctx) {
+        if has_transactions && !invocation.is_cascaded() && !self.passes_locks(invocation, ctx) {
             return (Status::Blocked, Handled::Skipped);
         }
         let recorded_id =
@@ -185,6 +186,9 @@ impl RangeReplica {
         let is_blocked = reply.overflowed()
             || !handled.has_reply()
             || has_transactions && has_changes && !self.may_change(invocation, ctx);
+        if ctx.shared.groups.is_active() && !is_blocked && handled == Handled::Done {
+            self.note_fenced_command(invocation, ctx.shared);
+        }
         let entry = match recorded_id {
             Some(id) if !is_blocked && (has_changes || !is_own_direct(id, invocation, ctx)) => {
                 let value = take_reply(reply);
@@ -198,6 +202,7 @@ impl RangeReplica {
             () if is_blocked => Status::Blocked,
             () if !ctx.shared.change_log().outbox.is_empty() => self.finish_messages(invocation, admission, reply, ctx),
             () if has_changes => self.finish_write(invocation, admission, reply, ctx),
+            () if handled == Handled::Relocated => Status::Replied,
             () => self.finish_read(invocation, admission, reply, ctx),
         };
         if status == Status::Blocked {
@@ -242,6 +247,7 @@ impl RangeReplica {
             return Some(Status::Blocked);
         }
         let Verdict::Answer(answer) = self.verdict(id, invocation.writes, &mut ctx.shared.replies) else { return None };
+        self.repeat_cascade(invocation, &answer, ctx.shared);
         // The recorded reply may reflect any write so far (guard G11).
         Some(match () {
             () if invocation.is_direct() => Status::Blocked,
@@ -283,7 +289,8 @@ impl RangeReplica {
         } else if may_reply || self.may_execute_early(ctx) {
             self.advance_clean(ctx);
         } else {
-            return None;
+            let admission = Admission { may_reply: false, is_unreplicated: false };
+            return self.will_relocate(invocation, ctx.shared).then_some(admission);
         }
         if invocation.writes && self.writes_wait(ctx) {
             return None;
@@ -300,9 +307,16 @@ impl RangeReplica {
         ctx: &mut Context,
     ) -> Handled {
         if let Some(finished) = ctx.shared.take_finished_script() {
-            let handled = if is_escape(&finished) { Handled::Escaped } else { Handled::Done };
+            let handled = match () {
+                () if is_escape(&finished) => Handled::Escaped,
+                () if is_relocated(&finished) => Handled::Relocated,
+                () => Handled::Done,
+            };
             reply.replace(finished);
             return handled;
+        }
+        if let Some(objection) = self.objection(invocation, ctx.shared) {
+            return self.object(objection, invocation, reply);
         }
         // A command that may look at any key, such as `DBSIZE`, first has a batch of expired keys deleted (guard G9).
         if invocation.keyed().is_none() && self.expires_now(ctx) {
@@ -329,14 +343,15 @@ impl RangeReplica {
             return done(reply, aborted);
         }
         let (now, evicts, options) = (ctx.now, ctx.shared.limits.eviction.evicts(), ctx.shared.options(self.range));
-        let nest = || (self.key_scope(ctx), self.refuse_growth(ctx), ctx.shared.scripting(invocation.is_direct()));
+        let nest = || (self.refuse_growth(ctx), ctx.shared.scripting(invocation.is_direct()));
         let nesting = call.command.work.is_compound.then(nest);
         let log = ctx.shared.change_log.as_deref_mut().expect("no commit is under way");
         let mut txn = Txn::new(&mut self.keyspace, log, now);
-        if let Some((scope, out_of_memory, scripting)) = &nesting {
+        if let Some((out_of_memory, scripting)) = &nesting {
+            let scope = ctx.shared.groups.scope(self.range, ctx.shared.cleared.of(self.range));
             txn.set_scripting(scripting);
             txn.set_audience(ctx.shared.listeners.audience.as_deref());
-            txn.set_rules(CallRules { scope: *scope, read_only: false, out_of_memory: out_of_memory.as_ref() });
+            txn.set_rules(CallRules { scope, read_only: false, out_of_memory: out_of_memory.as_ref() });
         }
         txn.count_reads(evicts);
         txn.set_no_touch(invocation.request.is_some_and(PendingRequest::is_no_touch));
@@ -348,33 +363,23 @@ impl RangeReplica {
             log.roll_back(&mut self.keyspace);
             reply.replace(error.into());
         }
-        let Some((.., scripting)) = &nesting else { return Handled::Done };
+        let Some((_, scripting)) = &nesting else { return Handled::Done };
         match scripting.retry() {
             Some(Retry::Later) => Handled::MustWait,
             Some(Retry::OnOwnThread) => Handled::NeedsThread,
+            None if scripting.is_relocated() => self.object(relocated(), invocation, reply),
             None if scripting.has_escaped() => Handled::Escaped,
             None => Handled::Done,
         }
     }
 
-    /// The keys that belong to this range.
-    pub(super) fn key_scope(&self, ctx: &Context) -> KeyScope {
-        match ctx.shared.mesh.dictionary().map(|dictionary| dictionary.key_map_of(self.range)) {
-            Some(KeyMap::Sharded(ranges)) => KeyScope::Shard { range: self.range, ranges },
-            _ => KeyScope::Database,
-        }
-    }
-
-    /// The error if a command is not allowed now: its feature level is too high, its database has moved, or memory is full.
+    /// The error if a command is not allowed now: its feature level is too high, or memory is full.
     #[inline(always)]
     fn refusal(&self, call: Call<'_>, ctx: &Context) -> Option<Reply> {
         if call.command.work.level > FeatureLevel::BASE
             && let Some(Err(refusal)) = ctx.shared.mesh.dictionary().map(|it| it.check_command(call.command))
         {
             return Some(refusal);
-        }
-        if ctx.shared.databases.is_unused(self.range) && !matches!(call.command.work.route, Route::Every(_)) {
-            return Some(errors::database_moved());
         }
         if call.command.flags.has(Flags::DENYOOM) { self.refuse_growth(ctx) } else { None }
     }

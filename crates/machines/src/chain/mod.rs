@@ -18,7 +18,7 @@
 //! | catching up | `reconcile` resends missed writes from the `backlog`, `transfer` streams a full copy |
 //! | memory | `memory` accounts, `evict` and `expiry` delete keys, `sweep` deletes orphaned elements, `garbage` frees dropped copies |
 //! | durability | `archiving` feeds the archive, `follow` serves backups, `verify` compares replicas |
-//! | features | `blocking` wakes blocked clients, `cross_range` locks keys for transactions, `watch`, `script`, `announce` |
+//! | features | `blocking` wakes blocked clients, `cross_range` locks keys for transactions, `groups` fences keys that move, `watch`, `script`, `announce` |
 //!
 //! `context` holds the state that the ranges of a store share.
 
@@ -35,6 +35,7 @@ mod execute;
 mod expiry;
 mod follow;
 mod garbage;
+mod groups;
 mod handover;
 mod key_count;
 mod lease;
@@ -80,6 +81,7 @@ use cross_range::{Locks, RangeTimes};
 pub(super) use cross_range::{aged_request, split_aged_reply};
 pub(super) use evict::EvictionRank;
 pub(super) use execute::{Invocation, Operation, ReplyTo, Status};
+use groups::GroupState;
 use handover::{Handover, Releases};
 pub use key_count::key_count_request;
 use lease::LeaseState;
@@ -152,6 +154,8 @@ pub(super) struct RangeReplica {
     predecessor: Option<Predecessor>,
     /// The replies to numbered commands (guard G28).
     replies: ReplyLog,
+    /// What this replica keeps for key groups.
+    groups: GroupState,
     /// The version of the chain with which this replica's latest unbroken tenure as the head began (guard G30).
     head_since: Version,
     /// The range's list of replicas, from the newest dictionary that this replica has processed.
@@ -268,6 +272,7 @@ impl RangeReplica {
             predecessor: None,
             successor: None,
             replies: ReplyLog::default(),
+            groups: GroupState::default(),
             head_since: Version(0),
             gate: CatchUpGate::default(),
             handover: Handover::default(),
@@ -605,6 +610,7 @@ impl RangeReplica {
             (predecessor.acknowledged, predecessor.durable) = (Sequence(0), Sequence(0));
         }
         self.begin_copy(ctx);
+        self.forget_awaited();
         self.is_from_archive = false;
         self.whole = false;
         self.applied = Stamp::default();

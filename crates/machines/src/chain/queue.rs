@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use crate::chain::{Context, RangeReplica, ReplyTo, RequestKind, StoreContext};
 use crate::exactly_once::WriteId;
+use keyval_engine::commands::groups::split_version;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
 use keyval_types::{Epoch, Instant, NodeId, Sequence, prefetch};
@@ -30,11 +31,15 @@ pub(crate) struct PendingRequest {
     pub since: Instant,
     /// The node whose router sent the command.
     pub from: NodeId,
-    /// The request, without its id.
+    /// The request, without its id and the version of the groups.
     pub request: Request,
     pub kind: RequestKind,
     /// Present if the command is numbered.
     pub id: Option<WriteId>,
+    /// The version of the table of groups that the request has named, or else zero.
+    pub groups: u64,
+    /// Whether the request must be relocated, because an earlier one of its session was handed to a coordinator.
+    pub is_cascaded: bool,
 }
 
 /// Identifies a client session in the mesh: the node that it is connected to, and its id there.
@@ -83,8 +88,22 @@ impl PendingRequest {
     #[inline]
     pub fn new(ReplyTo { ticket, place, since }: ReplyTo, from: NodeId, mut request: Request) -> Self {
         let id = WriteId::strip(&mut request.words);
+        let (groups, command) = split_version(&request.words);
+        if command.len() < request.words.len() {
+            request.words = command.iter().cloned().collect();
+        }
         let kind = RequestKind::decode(&request.words);
-        Self { ticket, place, since, from, request, id: id.filter(|_| kind.may_be_numbered()), kind }
+        Self {
+            ticket,
+            place,
+            since,
+            from,
+            request,
+            id: id.filter(|_| kind.may_be_numbered()),
+            kind,
+            groups,
+            is_cascaded: false,
+        }
     }
 
     /// Whether the client has `CLIENT NO-TOUCH` on, so that its reads leave the LRU and LFU data alone.
@@ -170,7 +189,8 @@ impl Queue {
     }
 
     /// Queues a command that cannot run yet, or refuses it if the store's queues are full.
-    pub fn hold(&mut self, pending: PendingRequest, ctx: &mut Context) {
+    pub fn hold(&mut self, mut pending: PendingRequest, ctx: &mut Context) {
+        ctx.shared.cascades.mark(&mut pending);
         if !ctx.shared.load.has_room_to_hold(&pending, self.held.len(), &ctx.shared.limits) {
             return pending.refuse_busy(ctx);
         }
@@ -188,11 +208,19 @@ impl Queue {
     }
 
     /// Queues a command that has waited elsewhere, ahead of those that did not arrive before it.
-    pub fn hold_by_arrival(&mut self, pending: PendingRequest, ctx: &mut Context) {
+    pub fn hold_by_arrival(&mut self, mut pending: PendingRequest, ctx: &mut Context) {
+        ctx.shared.cascades.mark(&mut pending);
         let place = self.held.iter().take_while(|held| held.since < pending.since).count();
         self.behind_writes = false;
         self.count(&pending, ctx);
         self.held.insert(place, pending);
+    }
+
+    /// Has a session's commands relocated when their turn comes.
+    pub fn cascade(&mut self, session: Session) {
+        if self.sessions.contains_key(&session) {
+            self.held.iter_mut().filter(|held| held.session() == session).for_each(PendingRequest::cascade);
+        }
     }
 
     /// Removes a session's commands, and returns them in order.

@@ -260,6 +260,7 @@ impl RangeReplica {
             self.whole = true;
             self.schedule_flush(ctx);
         }
+        self.note_head_groups_version(writes.groups_version());
         let is_complete = self.apply_forwarded(previous, &writes, ctx);
         self.receive_replies(previous.sequence, &writes, ctx);
         if !is_complete || sites::fires(Site::HelloAgain) {

@@ -56,12 +56,14 @@ impl RangeReplica {
     }
 
     /// Whether settings and role allow reads at this replica. A write-through archive rules them out: a replica knows that a write
-    /// is durable on the replicas after it, but not on those before it.
+    /// is durable on the replicas after it, but not on those before it. So does a table of key groups that is older than the head's,
+    /// by which a key that has moved away would seem absent.
     fn allows_replica_reads(&self, shared: &StoreContext) -> bool {
         shared.replica_reads.enabled_since().is_some()
             && shared.limits.archiving != Archiving::Through
             && self.serves()
             && !self.is_head()
+            && !self.has_older_groups(shared)
     }
 
     /// Freezes the commit point while a replica that was removed may still serve reads under its lease (guard G26). With

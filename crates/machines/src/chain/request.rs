@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingRequest, WaiterId};
 use keyval_engine::commands::cross_range::ParticipantRequest;
+use keyval_engine::commands::groups::LIST_MOVING;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::transaction_id::TransactionId;
 use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter, arg_list, errors};
@@ -34,6 +35,11 @@ pub(crate) enum RequestKind {
         command: &'static DataCommand,
         start: usize,
         is_first: bool,
+    },
+    /// Lists the keys that must leave the range (`MOVING`).
+    Listing {
+        cursor: u64,
+        count: usize,
     },
     /// `SCRIPT KILL`.
     Kill,
@@ -88,6 +94,9 @@ impl RequestKind {
             }
             [b"WATCH", ..] => Self::Watch,
             [b"UNWATCH", ..] => Self::Unwatch,
+            [LIST_MOVING, cursor, count] => decimal(cursor)
+                .zip(decimal(count))
+                .map_or(Self::Unknown, |(cursor, count)| Self::Listing { cursor, count }),
             [KEY_COUNT] => Self::KeyCount,
             all if *all == KILL => Self::Kill,
             [_, _, ..] if args.is(0, "mesh") && args.is(1, "stamps") => Self::Stamps,
@@ -98,13 +107,17 @@ impl RequestKind {
 
     /// Whether the reply log serves such a request. The others have receipts or commit records, or read again on purpose.
     pub fn may_be_numbered(&self) -> bool {
-        !matches!(self, Self::Blocking(..) | Self::Participant(_) | Self::Aged { .. })
+        !matches!(self, Self::Blocking(..) | Self::Participant(_) | Self::Aged { .. } | Self::Listing { .. })
     }
 
     /// Whether the request watches keys or releases them, once it has run.
     pub fn changes_watches(&self) -> bool {
         matches!(self, Self::Exec(_) | Self::Once(..) | Self::Watch | Self::Unwatch)
     }
+}
+
+fn decimal<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 impl RangeReplica {
@@ -123,7 +136,8 @@ impl RangeReplica {
 
     /// Like [`RangeReplica::execute_request`], but also returns a request that has met a lock.
     #[expect(clippy::result_large_err, reason = "a blocked request is handed back, which must not allocate")]
-    pub(super) fn try_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
+    pub(super) fn try_request(&mut self, mut pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
+        ctx.shared.cascades.mark(&mut pending);
         let mut reply = ReplyWriter::building();
         match self.dispatch(&pending, &mut reply, ctx) {
             (Status::Replied | Status::RepliedWithExpiry, _) => pending.answer(take_reply(&mut reply), ctx),
@@ -170,11 +184,15 @@ impl RangeReplica {
                 let read = Call { command, args: Args(&args.0[start..]) };
                 self.execute_aged((read, is_first), &invocation, reply, ctx)
             }
+            RequestKind::Listing { cursor, count } => self.execute_listing((cursor, count), &invocation, reply, ctx),
             _ => self.execute(&invocation, reply, ctx),
         };
         // If a script reached outside this range, a coordinator reruns the transaction and checks its watched keys.
         if pending.kind.changes_watches() && handled == Handled::Done && status != Status::Blocked {
             self.update_watches(args, ctx);
+        }
+        if matches!(handled, Handled::Escaped | Handled::Relocated) && status != Status::Blocked {
+            self.start_cascade(pending, ctx.shared);
         }
         (status, handled)
     }

@@ -12,16 +12,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyval_acl::Users;
+use keyval_engine::commands::groups::relocated;
 use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
-    Args, Audience, Call, CallRules, ChangeLog, KeyScope, Options, ReplyWriter, Txn, arg_list, check_write_size,
+    Args, Audience, Call, CallRules, ChangeLog, Options, ReplyWriter, Txn, arg_list, check_write_size,
 };
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Now, RangeId};
 
+use crate::chain::groups::{ClearedKeys, GroupView};
 use crate::chain::{Context, PendingRequest, RangeReplica, StoreContext};
 use crate::scripts::LongScripts;
 
@@ -88,7 +90,8 @@ pub struct ScriptJob {
     options: Options,
     counts_reads: bool,
     is_no_touch: bool,
-    scope: KeyScope,
+    groups: GroupView,
+    cleared: Option<ClearedKeys>,
     out_of_memory: Option<Reply>,
     scripts: Arc<Scripts>,
     users: Option<Arc<Users>>,
@@ -113,12 +116,13 @@ impl ScriptJob {
         txn.configure(self.options);
         txn.count_reads(self.counts_reads);
         txn.set_no_touch(self.is_no_touch);
-        txn.set_rules(CallRules { scope: self.scope, read_only: false, out_of_memory: self.out_of_memory.as_ref() });
+        let scope = self.groups.scope(self.range, self.cleared.as_ref());
+        txn.set_rules(CallRules { scope, read_only: false, out_of_memory: self.out_of_memory.as_ref() });
         txn.set_scripting(&scripting);
         txn.set_audience(self.audience.as_deref());
         if let Err(error) = call.run(&mut txn, &mut reply).and_then(|()| check_write_size(&self.log, &reply)) {
             self.log.roll_back(&mut self.keyspace);
-            reply.replace(error.into());
+            reply.replace(if scripting.is_relocated() { relocated() } else { error.into() });
         }
         self.reply = reply.take_value().filter(|_| scripting.retry().is_none());
         self.was_stopped = scripting.was_killed();
@@ -177,7 +181,8 @@ impl RangeReplica {
             options: ctx.shared.options(self.range),
             counts_reads: ctx.shared.limits.eviction.evicts(),
             is_no_touch: pending.is_no_touch(),
-            scope: self.key_scope(ctx),
+            groups: ctx.shared.groups.clone(),
+            cleared: ctx.shared.cleared.of(self.range).cloned(),
             out_of_memory: self.refuse_growth(ctx),
             scripts: ctx.shared.stored_scripts(),
             users: ctx.shared.users(),
@@ -213,7 +218,9 @@ impl RangeReplica {
         ctx.shared.scripts.lent.retain(|range| *range != self.range);
         self.keyspace = job.keyspace;
         let mut log = job.log;
-        let Some(reply) = job.reply.filter(|_| is_killed || !job.was_stopped) else {
+        // The script's keys were checked against the table of groups with which it started (guard K1 in docs/protocol.md).
+        let is_current = !ctx.shared.groups.differs_from(job.groups.version(), self.range);
+        let Some(reply) = job.reply.filter(|_| if job.was_stopped { is_killed } else { is_current }) else {
             log.roll_back(&mut self.keyspace);
             return self.queue.hold_first(pending, ctx);
         };

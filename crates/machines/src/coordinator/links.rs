@@ -24,7 +24,7 @@ use crate::router::{Effect, Input};
 const OWN_TICKET: u64 = 1 << 63;
 
 /// The bit that is set in the session ids of the coordinator's own requests. The worker's number follows in the next bits.
-const OWN_SESSION: u64 = 1 << 61;
+pub(crate) const OWN_SESSION: u64 = 1 << 61;
 const WORKER_SHIFT: u32 = 48;
 
 /// Why the coordinator submitted a batch of requests to the router, which decides what handles the replies.

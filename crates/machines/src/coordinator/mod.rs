@@ -20,6 +20,8 @@ mod waits;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use links::OWN_SESSION;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

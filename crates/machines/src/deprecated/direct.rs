@@ -112,7 +112,7 @@ impl Store {
     /// The worker that probably can run a command on this key. `here` is as for [`Store::get_at_once`].
     #[deprecated(note = "look the key's range up in the dictionary")]
     pub fn worker_for(&self, key: &[u8], here: bool) -> Option<usize> {
-        let (range, dictionary) = (self.key_map(keyval_types::Database::ZERO)?.range_of(key), self.dictionary()?);
+        let (range, dictionary) = (self.locator(keyval_types::Database::ZERO)?.range_of(key), self.dictionary()?);
         let candidates = if here && dictionary.settings.read_any.is_some() { usize::MAX } else { 1 };
         let mut replicas = dictionary.chains.get(usize::from(range.0))?.holders.iter().take(candidates);
         let is_local = replicas.any(|holder| holder.node == self.config.me && holder.state.serves());

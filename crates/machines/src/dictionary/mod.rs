@@ -22,6 +22,8 @@ mod settings;
 mod snapshot;
 mod successor;
 #[cfg(test)]
+mod test_support;
+#[cfg(test)]
 pub(crate) mod tests;
 mod users;
 

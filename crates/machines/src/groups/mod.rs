@@ -3,7 +3,9 @@
 //! `keyval_engine::commands::groups` has the table, and explains how keys move.
 
 mod change;
+mod load;
 mod report;
 
 pub use change::GroupChange;
+pub use load::RangeLoad;
 pub use report::{GroupReport, GroupsReport, MoveProgress, UngroupedWork};

@@ -1,10 +1,11 @@
-//! What a store does for pinned (single-range) databases: it maps keys to ranges, and shares the node's memory with the other workers.
+//! What a store does for pinned (single-range) databases and key groups: it maps keys to ranges, and shares the node's memory with the other workers.
 
 use keyval_engine::commands::KeyMap;
+use keyval_engine::commands::groups::Locator;
 use keyval_types::{Database, Now, RangeId};
 
 use super::{BACKLOG_BYTES, Effect, Store};
-use crate::chain::RangeReplica;
+use crate::chain::{Context, RangeReplica};
 use crate::dictionary::Dictionary;
 
 impl Store {
@@ -14,19 +15,47 @@ impl Store {
         self.ranges.map(|sharded| KeyMap::of_database(database, sharded, self.shared.databases.is_zero_pinned()))
     }
 
+    /// Finds the ranges of a database's keys. Unlike [`Store::key_map`], it knows the key groups. None before the first dictionary.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn locator(&self, database: Database) -> Option<Locator<'_>> {
+        self.key_map(database).map(|map| self.locator_of(map))
+    }
+
+    #[inline(always)]
+    pub(crate) fn locator_of(&self, map: KeyMap) -> Locator<'_> {
+        self.shared.groups.locator(map)
+    }
+
+    pub(super) fn on_groups_changed(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        for replica in self.replicas.iter_mut().flatten() {
+            if replica.on_groups_changed(&mut Context { now, shared: &mut self.shared, effects, expected: 1 }) {
+                self.touched.push(replica.range());
+            }
+        }
+    }
+
     pub(super) fn adopt_databases(&mut self, dictionary: &Dictionary) {
         self.ranges = Some(dictionary.sharded_ranges());
         self.share_backlog(dictionary);
     }
 
-    /// Divides the backlog memory among the ranges. Those with a whole (pinned) database get half, because each may take all writes
-    /// of the mesh.
+    /// Divides the backlog memory among the ranges. Those with a whole (pinned) database or a key group get half, because each may
+    /// take all writes of the mesh.
     fn share_backlog(&mut self, dictionary: &Dictionary) {
         let sharded = dictionary.sharded().filter(|(range, _)| self.owns(*range)).count();
-        let pinned = dictionary.pinned().filter(|(_, range, _)| self.owns(*range)).count();
+        let pinned = dictionary.ranges().skip(dictionary.sharded_ranges());
+        let pinned = pinned.filter(|(range, _)| self.owns(*range) && self.is_in_use(*range, dictionary)).count();
         let bytes = BACKLOG_BYTES.min(self.shared.limits.memory / 8) / if pinned > 0 { 2 } else { 1 };
         self.shared.limits.backlog_bytes = self.limits.backlog_bytes.min(bytes / sharded.max(1));
         self.shared.pinned_backlog_bytes = self.limits.backlog_bytes.min(bytes / pinned.max(1));
+    }
+
+    /// Whether a range behind the sharded ones may take writes. The first group creates the ranges of all databases, most of them for
+    /// nothing, so from then on those count only if they have keys.
+    fn is_in_use(&self, range: RangeId, dictionary: &Dictionary) -> bool {
+        let has_group_ranges = dictionary.chains.len() > dictionary.sharded_ranges() + Database::COUNT;
+        !has_group_ranges || dictionary.groups().of_range(range).is_some() || self.keys(range) > 0
     }
 
     /// Drops the ranges that `before` had and `dictionary` lacks. That happens only after `MESH TAKEOVER` by a node with an older

@@ -1,7 +1,7 @@
 //! Direct execution, the fast path: a session runs commands on its worker's store straight from its input buffer, between two of
 //! the store's inputs.
 //!
-//! Any data command whose keys share a slot or a pinned database qualifies. It takes the same path as a request (`chain::execute`), but
+//! Any data command whose keys share a slot, a key group or a pinned database qualifies. It takes the same path as a request (`chain::execute`), but
 //! nothing is copied or queued, and the reply is encoded in place. The caller must not overtake an earlier request of its client for the
 //! same range, and must step the store afterwards if [`Store::is_unsettled`].
 
@@ -133,13 +133,14 @@ impl<'a> Lookahead<'a> {
         self.commands.clear();
         self.ways.clear();
         self.rejected = None;
-        let Some(map) = store.key_map(database) else { return 0 };
+        let Some(locator) = store.locator(database) else { return 0 };
         while self.commands.len() < limit.min(PREFETCH_GROUP) {
             let first = self.arguments.len();
             let Some(length) = resp::borrow_arguments(input, MAX_ARGUMENTS, &mut self.arguments) else { break };
             let Some(call) = Call::new(Args(&self.arguments[first..])) else { break };
             let parsed = Parsed { command: call.command, arguments: first..self.arguments.len(), length };
-            let Some(way) = call.routing_key_in(map).and_then(|key| store.locate_with(map, key, call.command.writes()))
+            let Some(way) =
+                call.routing_key_in(locator).and_then(|key| store.locate_with(locator, key, call.command.writes()))
             else {
                 self.rejected = Some(parsed);
                 break;

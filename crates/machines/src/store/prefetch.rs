@@ -7,7 +7,7 @@
 use crate::chain::{AccessKind, Archiving, RangeReplica};
 use crate::exactly_once::WriteId;
 use crate::store::Store;
-use keyval_engine::commands::KeyMap;
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::keyspace::{Hint, KeyPrefetch};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::client::Request;
@@ -34,13 +34,13 @@ impl Store {
     /// Locates a key of database 0 for a read or a write. None if this store does not hold its range.
     #[inline(always)]
     pub fn locate(&self, key: &[u8], writes: bool) -> Option<KeyLocation> {
-        self.locate_with(self.key_map(Database::ZERO)?, key, writes)
+        self.locate_with(self.locator(Database::ZERO)?, key, writes)
     }
 
-    /// Like [`Store::locate`], in any database.
+    /// Like [`Store::locate`], in any database. The locator must be this store's, because a direct call trusts the location.
     #[inline(always)]
-    pub fn locate_with(&self, map: KeyMap, key: &[u8], writes: bool) -> Option<KeyLocation> {
-        self.locate_in(map.range_of(key), key, writes)
+    pub fn locate_with(&self, locator: Locator<'_>, key: &[u8], writes: bool) -> Option<KeyLocation> {
+        self.locate_in(locator.range_of(key), key, writes)
     }
 
     #[inline(always)]

@@ -2,6 +2,7 @@
 
 use keyval_engine::commands::tally::Tally;
 
+use crate::groups::RangeLoad;
 use crate::store::Store;
 
 impl Store {
@@ -14,5 +15,11 @@ impl Store {
     /// How many data commands each range has run here, by the range's number.
     pub fn commands_by_range(&self) -> &[u64] {
         &self.shared.commands_by_range
+    }
+
+    /// The size and traffic of the ranges that this store heads, except those in which a long script is running.
+    #[doc(hidden)]
+    pub fn range_loads(&self) -> Vec<RangeLoad> {
+        self.replicas.iter().flatten().filter_map(|replica| replica.load(&self.shared)).collect()
     }
 }

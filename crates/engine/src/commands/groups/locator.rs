@@ -1,6 +1,6 @@
 //! Finds the range of a key in a database that may have key groups.
 
-use keyval_types::RangeId;
+use keyval_types::{RangeId, Slot};
 
 use super::table::{GroupTable, RuleState};
 use crate::commands::KeyMap;
@@ -78,6 +78,18 @@ impl<'a> Locator<'a> {
             Some((range, RuleState::Settled)) => Place { range, source: None },
             Some((range, RuleState::Joining)) => Place { range, source: Some(self.map.range_of(key)) },
             Some((range, RuleState::Leaving)) => Place { range: self.map.range_of(key), source: Some(range) },
+        }
+    }
+
+    /// A test for the keys with which `first` can be used without a coordinator: those of its group or pinned database, or else those of
+    /// its slot that are in its range.
+    #[inline]
+    pub fn companions_of(self, first: &[u8]) -> impl Fn(&[u8]) -> bool + use<'a> {
+        let range = self.groups.map(|_| self.range_of(first));
+        let needs_slot = !self.is_pinned() && range.is_none_or(|range| self.map.ids().contains(&range.0));
+        let slot = needs_slot.then(|| Slot::of_key(first));
+        move |key: &[u8]| {
+            slot.is_none_or(|slot| Slot::of_key(key) == slot) && range.is_none_or(|range| self.range_of(key) == range)
         }
     }
 

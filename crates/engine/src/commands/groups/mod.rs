@@ -1,7 +1,7 @@
 //! Key groups: keys of database 0 that work together, and so live together in a range of their own. docs/protocol.md has the guards.
 //!
-//! `table` lists the groups and their rules, and is part of the dictionary. `locator` finds the range of a key by it. `requests` has
-//! what nodes exchange while keys move.
+//! `table` lists the groups and their rules, and is part of the dictionary. `locator` finds the range of a key by it. `fence` tells
+//! which keys a range may serve. `requests` has what nodes exchange while keys move.
 //!
 //! - A rule is *joining*, *settled* or *leaving*. Until it is settled or gone, each of its keys is at its *source* or at its
 //!   *destination*, and never at both.
@@ -10,10 +10,12 @@
 //! - A head takes part in a transaction only under the coordinator's version of the table. From then on it creates no key of that rule
 //!   as its source.
 
+mod fence;
 mod locator;
 mod requests;
 mod table;
 
+pub use fence::Fence;
 pub use locator::{Locator, Place};
 pub use requests::{LIST_MOVING, Listing, PULL, is_relocated, is_stale, relocated, split_version, stale, with_version};
 pub use table::{Group, GroupOrigin, GroupTable, MAX_GROUPS, PIN_GROUP, Pattern, Rule, RuleState, group_range};

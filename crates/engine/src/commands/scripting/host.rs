@@ -172,6 +172,10 @@ impl<'t, 'a> TxnHost<'t, 'a> {
             Refusal::Unknown => self.other_command(args).unwrap_or(Reply::error(UNKNOWN)),
             Refusal::WrongArity(_) => Reply::error(WRONG_ARITY),
             Refusal::ForeignKey | Refusal::WholeDatabase(_) => return Declined::Escapes,
+            Refusal::Relocated => {
+                self.txn.scripting().into_iter().for_each(|scripting| scripting.is_relocated.set(true));
+                return Declined::Escapes;
+            }
             other => other.into_reply(args),
         })
     }

@@ -107,6 +107,7 @@ pub struct Scripting {
     was_killed: Cell<bool>,
     was_stopped: Cell<bool>,
     has_escaped: Cell<bool>,
+    is_relocated: Cell<bool>,
 }
 
 /// Why a command must be rolled back and run again.
@@ -164,6 +165,7 @@ impl Scripting {
             was_killed: Cell::new(false),
             was_stopped: Cell::new(false),
             has_escaped: Cell::new(false),
+            is_relocated: Cell::new(false),
         }
     }
 
@@ -185,6 +187,11 @@ impl Scripting {
     /// Whether a script has reached beyond its range. The whole command must be rolled back.
     pub fn has_escaped(&self) -> bool {
         self.has_escaped.get()
+    }
+
+    /// Whether a script has escaped only because of the key groups. Its reply must then be `relocated`, which no client sees.
+    pub fn is_relocated(&self) -> bool {
+        self.has_escaped() && self.is_relocated.get()
     }
 
     /// Whether the kill flag has stopped a script.

@@ -7,16 +7,18 @@ use keyval_messages::client::Reply;
 use keyval_types::{Database, RangeId};
 
 use super::Txn;
+use crate::commands::groups::{Fence, relocated};
 use crate::commands::{
     Args, Call, DataCommand, Flags, KeyMap, ReplyWriter, Savepoint, errors, nested_only, publish, table,
 };
+use crate::keyspace::Keyspace;
 use crate::resp::ProtocolError;
 
 /// What the nested commands of a transaction may do.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CallRules<'a> {
     /// The keys that they may access.
-    pub scope: KeyScope,
+    pub scope: KeyScope<'a>,
     /// Refuses commands that may write.
     pub read_only: bool,
     /// The error for commands that may need memory, if the range has none to spare.
@@ -24,8 +26,8 @@ pub struct CallRules<'a> {
 }
 
 /// The keys that belong to the keyspace of a transaction.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum KeyScope {
+#[derive(Clone, Copy, Debug, Default)]
+pub enum KeyScope<'a> {
     /// Any key: the keyspace is a whole database.
     #[default]
     Database,
@@ -36,14 +38,20 @@ pub enum KeyScope {
         /// The number of sharded ranges.
         ranges: usize,
     },
+    /// The keys that a range of database 0 may serve by the table of groups.
+    Fenced(Fence<'a>),
 }
 
-impl KeyScope {
-    /// Whether a key belongs to the keyspace.
-    pub fn contains(self, key: &[u8]) -> bool {
+impl KeyScope<'_> {
+    /// Why a command needs more than the keyspace, as far as its keys show.
+    fn refusal(self, call: Call<'_>, keyspace: &Keyspace) -> Option<Refusal> {
         match self {
-            Self::Database => true,
-            Self::Shard { range, ranges } => RangeId::of_key(key, ranges) == range,
+            Self::Database => None,
+            Self::Shard { .. } if !call.command.is_keyed() => Some(Refusal::WholeDatabase(call.command)),
+            Self::Shard { range, ranges } => {
+                call.keys().any(|key| RangeId::of_key(key, ranges) != range).then_some(Refusal::ForeignKey)
+            }
+            Self::Fenced(fence) => fence.refusal(call, keyspace),
         }
     }
 }
@@ -76,6 +84,8 @@ pub enum Refusal {
     ForeignKey,
     /// The command works on a whole database, and the keyspace is only a part of one.
     WholeDatabase(&'static DataCommand),
+    /// The range would run the command, but for the key groups.
+    Relocated,
 }
 
 impl Refusal {
@@ -94,6 +104,7 @@ impl Refusal {
             Self::OutOfMemory(reply) => reply,
             Self::ForeignKey => errors::cross_slot(),
             Self::WholeDatabase(command) => errors::needs_pinned_database(command.name),
+            Self::Relocated => relocated(),
         }
     }
 }
@@ -126,8 +137,11 @@ impl<'a> Txn<'a> {
 
     /// Whether a command that was admitted needs more than this keyspace all the same.
     pub(in crate::commands) fn is_exceeded_by(&self, call: Call<'_>) -> bool {
-        let leaves_slot =
-            || matches!(self.rules.scope, KeyScope::Shard { ranges, .. } if call.leaves_slot(KeyMap::Sharded(ranges)));
+        let leaves_slot = || match self.rules.scope {
+            KeyScope::Database => false,
+            KeyScope::Shard { ranges, .. } => call.leaves_slot(KeyMap::Sharded(ranges).into()),
+            KeyScope::Fenced(fence) => call.leaves_slot(fence.locator),
+        };
         call.command.work.reaches_further
             && (call.leaves_database(self.pinned_database().unwrap_or_default()) || leaves_slot())
     }
@@ -158,9 +172,10 @@ impl<'a> Txn<'a> {
             () if args.len() > command.work.max_arguments => Refusal::TooManyArguments(command.work.max_arguments),
             () if command.work.level > self.options.level => Refusal::FeatureLevel(command),
             () if rules.read_only && command.writes() => Refusal::ReadOnly,
-            () if !command.is_keyed() && rules.scope != KeyScope::Database => Refusal::WholeDatabase(command),
-            () if !call.keys().all(|key| rules.scope.contains(key)) => Refusal::ForeignKey,
-            () => return out_of_memory.map_or(Ok(call), |reply| Err(Refusal::OutOfMemory(reply.clone()))),
+            () => {
+                let refusal = rules.scope.refusal(call, self.keyspace);
+                return refusal.or_else(|| out_of_memory.cloned().map(Refusal::OutOfMemory)).map_or(Ok(call), Err);
+            }
         })
     }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingReply, Condition, Supply, WaiterId, conditions};
+use keyval_engine::commands::groups::is_relocated;
 use keyval_engine::commands::{Args, Call, ReplyWriter, Txn, errors};
 use keyval_messages::client::{NotApplied, Outcome, Reply};
 use keyval_types::{FeatureLevel, Instant, NodeId};
@@ -91,8 +92,10 @@ impl RangeReplica {
         run: impl FnOnce(&mut Self, &mut Context) -> Reply,
     ) -> Status {
         let (status, _) = self.execute_with(invocation, reply, ctx, |replica, reply, ctx| {
-            reply.replace(run(replica, ctx));
-            Handled::Done
+            let value = run(replica, ctx);
+            let handled = if is_relocated(&value) { Handled::Relocated } else { Handled::Done };
+            reply.replace(value);
+            handled
         });
         status
     }
@@ -126,7 +129,10 @@ impl RangeReplica {
             (result, update) = match Call::new(command).filter(|call| call.may_block()) {
                 None => (errors::syntax(), Update::None),
                 Some(_) if replica.is_fenced(caller, number) => (BlockingReply::NotApplied.into(), Update::None),
-                Some(call) => replica.run_attempt(invocation, (caller, number), call, ctx),
+                Some(call) => match replica.objection(invocation, ctx.shared) {
+                    Some(objection) => (objection, Update::Leave),
+                    None => replica.run_attempt(invocation, (caller, number), call, ctx),
+                },
             };
             result
         });
@@ -144,6 +150,10 @@ impl RangeReplica {
     ) -> Status {
         let mut update = Update::None;
         let status = self.execute_step(invocation, reply, ctx, |replica, ctx| {
+            if let Some(objection) = replica.objection(invocation, ctx.shared) {
+                update = Update::Leave;
+                return objection;
+            }
             let result;
             (result, update) = match Call::new(command).map(|call| replica.conditions(call, ctx)) {
                 None => (errors::syntax(), Update::None),
@@ -291,6 +301,13 @@ impl RangeReplica {
         let listeners = waiters.remove_all(|(from, _)| from == node, ctx);
         self.answer_listeners(listeners, BlockingReply::Woken, ctx);
         true
+    }
+
+    /// Wakes and drops all blocked clients, because their keys may belong to other ranges now.
+    pub(super) fn wake_all_waiters(&mut self, ctx: &mut Context) {
+        let Some(mut waiters) = self.waiters.take() else { return };
+        let listeners = waiters.remove_all(|_| true, ctx);
+        self.answer_listeners(listeners, BlockingReply::Woken, ctx);
     }
 
     /// Whether a key that clients are blocked on has changed, so that `settle` must be called to wake them.

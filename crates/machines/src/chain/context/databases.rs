@@ -3,16 +3,16 @@
 use std::ops::Range;
 
 use crate::dictionary::Dictionary;
-use keyval_types::{Database, RangeId};
+use keyval_types::{Database, FeatureLevel, RangeId};
 
 /// How the adopted dictionary maps databases to ranges. It is cached here because every command needs it.
 #[derive(Clone, Debug)]
 pub(crate) struct DatabaseLayout {
-    /// The number of sharded ranges. Each range from this number on holds one whole (pinned) database.
+    /// The number of sharded ranges. Each range from this number on holds one whole (pinned) database or a key group.
     sharded_ranges: usize,
     /// Whether database 0 is pinned to a single range instead of being sharded.
     pin_zero: bool,
-    /// The ranges that database 0 would use if `pin_zero` had the opposite value.
+    /// The ranges that database 0 would use if `pin_zero` had the opposite value. None from feature level 9 on, where `groups` fences them.
     unused_ranges: Range<u16>,
 }
 
@@ -24,10 +24,11 @@ impl Default for DatabaseLayout {
 
 impl DatabaseLayout {
     pub fn new(dictionary: &Dictionary) -> Self {
+        let is_fenced = dictionary.feature_level() >= FeatureLevel::KEY_GROUPS;
         Self {
             sharded_ranges: dictionary.sharded_ranges(),
             pin_zero: dictionary.settings.pin_zero,
-            unused_ranges: dictionary.unused_by_zero().ids(),
+            unused_ranges: if is_fenced { 0..0 } else { dictionary.unused_by_zero().ids() },
         }
     }
 
@@ -36,16 +37,16 @@ impl DatabaseLayout {
         self.pin_zero
     }
 
-    /// Whether a range holds one whole (pinned) database rather than a shard.
+    /// Whether a range holds one whole (pinned) database or a key group, rather than a shard.
     #[inline]
     pub fn is_pinned(&self, range: RangeId) -> bool {
         usize::from(range.0) >= self.sharded_ranges
     }
 
-    /// The database that is pinned to this range. None for a sharded range.
+    /// The database that is pinned to this range. None for a range that holds only a part of database 0.
     #[inline]
     pub fn pinned_database(&self, range: RangeId) -> Option<Database> {
-        range.pinned_database(self.sharded_ranges)
+        range.pinned_database(self.sharded_ranges).filter(|database| self.pin_zero || *database != Database::ZERO)
     }
 
     /// Whether database 0 has moved away from a range, which then refuses commands on keys.

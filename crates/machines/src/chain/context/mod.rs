@@ -13,6 +13,7 @@ use super::archiving::ArchiveQueue;
 use super::cross_range::{KeyTimes, TransactionCounters};
 use super::expiry::ExpiryScheduler;
 use super::garbage::Garbage;
+use super::groups::{Cascades, Cleared, GroupView};
 use super::lease::HeldLeases;
 use super::memory::Memory;
 use super::replica_reads::ReplicaReads;
@@ -71,6 +72,12 @@ pub struct StoreContext {
     pub mesh: MeshView,
     /// How databases map to ranges.
     pub databases: DatabaseLayout,
+    /// Where the keys of database 0 are.
+    pub(crate) groups: GroupView,
+    /// The moving keys that are known to be absent at their sources.
+    pub(crate) cleared: Cleared,
+    /// The sessions whose further requests in this step are relocated.
+    pub(crate) cascades: Cascades,
     /// Whether replicas other than heads serve reads.
     pub replica_reads: ReplicaReads,
     /// The leases that this node holds.
@@ -87,7 +94,7 @@ pub struct StoreContext {
     pub load: Load,
     /// The store's memory use, and which other nodes are full.
     pub memory: Memory,
-    /// Replaces [`Limits::backlog_bytes`] for a range that holds a whole (pinned) database.
+    /// Replaces [`Limits::backlog_bytes`] for a range that holds a whole (pinned) database or a key group.
     pub pinned_backlog_bytes: usize,
     /// Counters of the keys and writes sent to other replicas.
     pub transfers: TransferCounters,
@@ -129,6 +136,9 @@ impl StoreContext {
             limits,
             mesh: MeshView::default(),
             databases: DatabaseLayout::default(),
+            groups: GroupView::default(),
+            cleared: Cleared::default(),
+            cascades: Cascades::default(),
             replica_reads: ReplicaReads::default(),
             leases: HeldLeases::default(),
             large_transfers: Arc::default(),
@@ -160,6 +170,10 @@ impl StoreContext {
         self.replies.adopt(self.mesh.dictionary().map(Arc::as_ref), dictionary);
         self.mesh = MeshView::new(dictionary);
         self.databases = DatabaseLayout::new(dictionary);
+        if dictionary.groups().version() != self.groups.version() {
+            self.cleared = Cleared::default();
+        }
+        self.groups = GroupView::new(dictionary);
         self.replica_reads.adopt(now, &dictionary.settings);
         self.leases.invalidate_caches();
     }

@@ -125,6 +125,9 @@ impl RangeReplica {
         self.execute_with(&invocation, reply, ctx, |replica, reply, ctx| {
             let tally = ctx.shared.change_log().tally.mark();
             let handled = replica.run(&invocation, reply, ctx);
+            if handled == Handled::Relocated {
+                return handled;
+            }
             if !is_first {
                 ctx.shared.change_log().tally.roll_back_to(tally);
             }

@@ -14,7 +14,7 @@ use keyval_engine::commands::cross_range::{
     self, Environment, MAX_KEYS, ParticipantReply, ParticipantRequest, Plan, Step, StepResult, locks_of, steps_to_run,
 };
 use keyval_engine::commands::transaction::WatchToken;
-use keyval_engine::commands::{ReplyWriter, errors};
+use keyval_engine::commands::{KeyScope, ReplyWriter, errors};
 use keyval_engine::keyspace::Ledger;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
@@ -87,7 +87,10 @@ impl RangeReplica {
     ) -> Option<ParticipantReply> {
         let done_if = |condition| if condition { ParticipantReply::Done } else { ParticipantReply::Lost };
         Some(match request {
-            ParticipantRequest::Run { id, priority, token, steps, plan } => {
+            ParticipantRequest::Run { groups, .. } if self.is_stale_coordinator(*groups, ctx.shared) => {
+                ParticipantReply::Stale
+            }
+            ParticipantRequest::Run { id, priority, token, steps, plan, .. } => {
                 return self.run_steps((*id, *priority, *token), (steps, *plan), invocation, ctx);
             }
             ParticipantRequest::Renew(id) => done_if(self.locks.renew(*id, invocation.reply_to.since, ctx)),
@@ -121,7 +124,10 @@ impl RangeReplica {
         }
         let wanted = locks_of(steps);
         if let Some(refusal) = self.refuse_keys(&wanted, ctx) {
-            return Some(ParticipantReply::Refused(refusal));
+            return Some(refusal);
+        }
+        if !self.announce_groups(ctx) {
+            return None;
         }
         let missing = match token.map(|token| self.locks.holder(id, token)) {
             Some(None) if planted::is(Bug::LocksRegained) => wanted,
@@ -148,6 +154,7 @@ impl RangeReplica {
             return Some(ParticipantReply::Refused(cross_range::too_many_keys()));
         }
         let results = self.run_draft(&mut holder, (steps, plan), ctx);
+        self.note_cleared(steps, &results, ctx.shared);
         match results.last() {
             _ if given_plan.is_some() => {}
             Some(StepResult::Refused(refusal)) => return Some(ParticipantReply::Refused(refusal.clone())),
@@ -160,14 +167,19 @@ impl RangeReplica {
         Some(ParticipantReply::Ran { token, results, writes, clock, waited, draft_bytes })
     }
 
-    /// The error reply if some of the keys do not belong to this range.
-    fn refuse_keys(&self, keys: &LockSet, ctx: &Context) -> Option<Reply> {
+    /// The reply if some of the keys do not belong to this range. Where there are groups, a move needs keys at both of its ends, so only
+    /// the version of the table is checked.
+    fn refuse_keys(&self, keys: &LockSet, ctx: &Context) -> Option<ParticipantReply> {
         let LockSet::Keys(keys) = keys else { return None };
-        let scope = self.key_scope(ctx);
-        match () {
-            () if ctx.shared.databases.is_unused(self.range) => Some(errors::database_moved()),
-            () if !keys.iter().all(|key| scope.contains(key)) => Some(errors::cross_slot()),
-            () => None,
+        match ctx.shared.groups.scope(self.range, None) {
+            _ if ctx.shared.groups.was_left_unversioned(self.range) => Some(ParticipantReply::Stale),
+            _ if ctx.shared.databases.is_unused(self.range) => {
+                Some(ParticipantReply::Refused(errors::database_moved()))
+            }
+            KeyScope::Shard { range, ranges } if keys.iter().any(|key| RangeId::of_key(key, ranges) != range) => {
+                Some(ParticipantReply::Refused(errors::cross_slot()))
+            }
+            _ => None,
         }
     }
 

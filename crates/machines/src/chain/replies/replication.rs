@@ -31,6 +31,7 @@ impl RangeReplica {
             let replies = ctx.shared.sent.write_buffer(|buffer| self.replies.copy(after, last, buffer));
             writes = writes.with_replies(replies.freeze());
         }
+        let writes = writes.with_groups_version(self.forwarded_groups_version(ctx.shared));
         self.send(to, ChainMessage::Forward { previous, writes }, ctx);
     }
 

@@ -49,7 +49,14 @@ impl TestMesh {
     fn run_step(&mut self, age: u64, token: Option<LockToken>, line: &str) -> u64 {
         let arguments = request(line).words.iter().cloned().collect();
         let steps = vec![Step::Command { arguments, needs_memory: false, is_scripted: false }];
-        self.coordinate(ParticipantRequest::Run { id: attempt(age), priority: age, token, steps, plan: None })
+        self.coordinate(ParticipantRequest::Run {
+            id: attempt(age),
+            priority: age,
+            token,
+            steps,
+            plan: None,
+            groups: 0,
+        })
     }
 
     fn participant_reply(&self, ticket: u64) -> ParticipantReply {

@@ -8,6 +8,7 @@ mod command_replay;
 mod direct;
 mod exhaustive;
 mod follow;
+mod groups;
 mod guards;
 mod large;
 mod locks;

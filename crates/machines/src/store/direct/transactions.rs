@@ -1,14 +1,15 @@
 //! Reads whole `MULTI`/`EXEC` transactions from an input buffer, for direct execution (the fast path).
 //!
 //! A transaction qualifies if all of it has arrived, from `MULTI` to `EXEC`, and each queued command would qualify for direct execution
-//! with the same slot or pinned database. It becomes the call that the session's `EXEC` request would make, with borrowed arguments.
+//! with the same slot, key group or pinned database. It becomes the call that the session's `EXEC` request would make, with borrowed arguments.
 
 use std::ops::Range;
 
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::transaction::exec_call;
-use keyval_engine::commands::{Args, Call, Flags, KeyMap};
+use keyval_engine::commands::{Args, Call, Flags};
 use keyval_engine::resp;
-use keyval_types::{Database, Now, Slot};
+use keyval_types::{Database, Now};
 use smallvec::SmallVec;
 
 use super::{Client, DirectCall, Execution, MAX_ARGUMENTS, Parsed, ReplyWriter};
@@ -69,9 +70,9 @@ impl<'a> TransactionLookahead<'a> {
 
     /// Reads up to `limit` transactions, as long as they qualify for direct execution on `store`, and prefetches their first keys.
     pub fn fill(&mut self, mut input: &'a [u8], store: &Store, database: Database, limit: usize) {
-        let Some(map) = store.key_map(database) else { return };
+        let Some(locator) = store.locator(database) else { return };
         while self.transactions.len() < limit.min(PREFETCH_GROUP)
-            && let Some((transaction, way)) = self.read(input, store, map)
+            && let Some((transaction, way)) = self.read(input, store, locator)
         {
             input = &input[transaction.length..];
             self.transactions.push(transaction);
@@ -94,7 +95,12 @@ impl<'a> TransactionLookahead<'a> {
         })
     }
 
-    fn read(&mut self, input: &'a [u8], store: &Store, map: KeyMap) -> Option<(ParsedTransaction, KeyLocation)> {
+    fn read(
+        &mut self,
+        input: &'a [u8],
+        store: &Store,
+        locator: Locator<'_>,
+    ) -> Option<(ParsedTransaction, KeyLocation)> {
         let (start, first_queued) = (self.arguments.len(), self.queued.len());
         let (mut rest, mut routing_key, mut writes) = (after_multi(input)?, None, false);
         self.arguments.extend_from_slice(&[b"EXEC", b"", b"0"]);
@@ -102,9 +108,9 @@ impl<'a> TransactionLookahead<'a> {
             if let Some(rest) = after(rest, b"*1\r\n$4\r\nEXEC\r\n") {
                 break rest;
             }
-            let (parsed, key) = self.read_queued(rest, map)?;
+            let (parsed, key) = self.read_queued(rest, locator)?;
             let first = *routing_key.get_or_insert(key);
-            let is_local = map.is_pinned() || key == first || Slot::of_key(key) == Slot::of_key(first);
+            let is_local = locator.is_pinned() || key == first || locator.companions_of(first)(key);
             if !is_local || self.arguments.len() - start > MAX_ARGUMENTS {
                 return None;
             }
@@ -115,12 +121,12 @@ impl<'a> TransactionLookahead<'a> {
         self.arguments[start + 1] = routing_key?;
         let (arguments, queued) = (start..self.arguments.len(), first_queued..self.queued.len());
         let transaction = ParsedTransaction { arguments, queued, writes, length: input.len() - rest.len() };
-        Some((transaction, store.locate_with(map, routing_key?, writes)?))
+        Some((transaction, store.locate_with(locator, routing_key?, writes)?))
     }
 
     /// Parses one command inside `MULTI`, and appends its argument count and arguments to `arguments`. Returns the command and its
     /// first key.
-    fn read_queued(&mut self, input: &'a [u8], map: KeyMap) -> Option<(Parsed, &'a [u8])> {
+    fn read_queued(&mut self, input: &'a [u8], locator: Locator<'_>) -> Option<(Parsed, &'a [u8])> {
         self.arguments.push(b"");
         let first = self.arguments.len();
         let length = resp::borrow_arguments(input, MAX_QUEUED_ARGUMENTS, &mut self.arguments)?;
@@ -128,7 +134,7 @@ impl<'a> TransactionLookahead<'a> {
         self.arguments[first - 1] = decimal(arguments.len());
         let call = Call::new(Args(&self.arguments[first..]))?;
         let command = call.command;
-        if command.work.is_compound || command.flags.has(Flags::NO_MULTI) || call.routing_key_in(map).is_none() {
+        if command.work.is_compound || command.flags.has(Flags::NO_MULTI) || call.routing_key_in(locator).is_none() {
             return None;
         }
         let key = self.arguments[first + call.first_key_place()?];

@@ -12,7 +12,7 @@ use keyval_messages::cross_range::{AttemptId, Intent, LockSet};
 use keyval_types::{Instant, RangeId};
 use keyval_wire::codec;
 
-use super::claims::Obstacle;
+use super::claims::{Obstacle, key_set};
 use super::lines::Lines;
 use super::{is_serving, is_up};
 use crate::chain::Context;
@@ -39,6 +39,15 @@ fn has_lock(keyspace: &Keyspace, name: &[u8]) -> bool {
 
 pub(super) fn has_intent_on(keyspace: &Keyspace, key: &[u8]) -> bool {
     keyspace.has_ledger(Ledger::Locks) && (has_lock(keyspace, ALL_KEYS) || has_lock(keyspace, &lock_name(key)))
+}
+
+/// The keys that intents have locked, among those that `is_selected` accepts. All keys if an intent has locked the whole range.
+pub(super) fn locked_by_intents(keyspace: &Keyspace, is_selected: impl Fn(&[u8]) -> bool) -> LockSet {
+    if has_lock(keyspace, ALL_KEYS) {
+        return LockSet::All;
+    }
+    let keys = keyspace.ledger(Ledger::Locks).filter_map(|(name, _)| name.strip_prefix(b"k"));
+    key_set(keys.filter(|key| is_selected(key)))
 }
 
 /// Whether an intent has a lock of this kind.

@@ -33,12 +33,12 @@ use claims::{Blocked, Obstacle, key_set};
 use holders::Holders;
 pub(super) use holders::LockHolder;
 pub(super) use intents::lock_names;
-use intents::{Intents, has_intent, has_intent_on};
+use intents::{Intents, has_intent, has_intent_on, locked_by_intents};
 use lines::Lines;
 use waiters::{KeptRanks, WaiterNumber, Waiters};
 
 use super::overdue::Audit;
-use crate::chain::{Context, Invocation, Operation, RangeReplica};
+use crate::chain::{Context, Invocation, Operation, PendingRequest, RangeReplica, RequestKind};
 
 /// The logical clock and counters for cross-range transactions, which all ranges of a store share.
 #[derive(Clone, Copy, Debug, Default)]
@@ -157,7 +157,8 @@ impl Locks {
         self.0.iter().flat_map(|table| table.holders.drafts())
     }
 
-    /// Drops all in-memory locks, because this node's tenure as the head has ended (guard T3).
+    /// Drops all in-memory locks, because this node's tenure as the head has ended (guard T3), or the key groups have changed
+    /// (guard K3).
     pub fn release_all(&mut self) {
         if let Some(table) = &mut self.0 {
             (table.holders, table.intents) = Default::default();
@@ -282,10 +283,21 @@ impl RangeReplica {
         }
         let claim = match invocation.operation {
             Operation::Data(call, _) => Some(Claim::of_call(call, invocation.writes)),
+            Operation::Other(pending) if matches!(pending.kind, RequestKind::Listing { .. }) => {
+                self.listing_claim(pending, ctx)
+            }
             Operation::Other(pending) => Claim::of_request(pending, ctx),
             Operation::Participant => None,
         };
         claim.is_none_or(|claim| self.admits(claim, invocation, ctx))
+    }
+
+    /// The intents on keys that must leave this range, for which a listing waits (guard K4). It waits only once, so that a stream of
+    /// moves cannot starve it: a later intent was prepared under the listing's table, and creates no such key.
+    fn listing_claim(&self, pending: &PendingRequest, ctx: &Context) -> Option<Claim> {
+        let is_departing = |key: &[u8]| ctx.shared.groups.is_departing(key, self.range);
+        let waits = self.locks.retrying().is_none() && !self.is_stale(pending, ctx.shared);
+        waits.then(|| Claim { keys: locked_by_intents(&self.keyspace, is_departing), access: Access::Read })
     }
 
     /// Whether the locks allow the changes that could not be foreseen: those of a script or an `EXEC` (guard T5), and the deletion of

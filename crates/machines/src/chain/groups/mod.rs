@@ -1,0 +1,129 @@
+//! The replicas' part in key groups. `keyval_engine::commands::groups` explains how keys move, and docs/protocol.md has the guards.
+//!
+//! - A range of database 0 runs a command only if its keys belong there and cannot be at their sources (guards K1 and K2).
+//! - A head takes part in a transaction, or runs a command on all its keys, only under the sender's version of the table (guard K3).
+//! - A replica serves no reads while its table is older than its head's.
+//! - While keys move, the records of transactions are acknowledged only once they are durable (guard K5).
+//!
+//! `view` is the adopted table, and `cleared` the keys that are known to be absent at their sources. `fence` checks commands, `cascade`
+//! keeps a session in order behind a relocated command, `listing` serves the sweep, and `durability` holds acknowledgements back.
+
+mod cascade;
+mod cleared;
+mod durability;
+mod fence;
+mod listing;
+mod view;
+
+use keyval_engine::commands::cross_range::{Step, StepResult};
+use keyval_faults::planted::{self, Bug};
+
+pub(super) use cascade::Cascades;
+pub(super) use cleared::{Cleared, ClearedKeys};
+use durability::AwaitedWrites;
+pub(super) use view::GroupView;
+
+use crate::chain::{Context, RangeReplica, StoreContext};
+use crate::groups::RangeLoad;
+
+/// What one replica keeps for key groups.
+#[derive(Clone, Debug, Default)]
+pub(super) struct GroupState {
+    /// The newest version of the table that the head of this epoch has sent down the chain. Zero at the head.
+    head_version: u64,
+    /// At the head: the newest version under which it has made a write in this epoch only to send that version.
+    announced: u64,
+    awaited: AwaitedWrites,
+    /// See [`RangeLoad::multi_key`].
+    multi_key: u64,
+}
+
+impl RangeReplica {
+    /// Drops what a range of database 0 has promised under the previous version of the table (guard K3). Returns whether the caller
+    /// must call `settle`.
+    pub fn on_groups_changed(&mut self, ctx: &mut Context) -> bool {
+        if !self.is_head() || !ctx.shared.groups.holds_zero(self.range) {
+            return false;
+        }
+        if !planted::is(Bug::GroupsUnchecked) {
+            self.locks.release_all();
+        }
+        ctx.shared.watches.forget(self.range);
+        self.wake_all_waiters(ctx);
+        true
+    }
+
+    /// Starts an epoch. The dictionary that has brought it is newer than any under which a head wrote in an earlier one.
+    pub(super) fn reset_groups(&mut self, shared: &StoreContext) {
+        (self.groups.head_version, self.groups.announced) = (0, 0);
+        self.note_inherited_intents(shared);
+    }
+
+    /// The version of the table that travels with this replica's forwards.
+    #[inline]
+    pub(super) fn forwarded_groups_version(&self, shared: &StoreContext) -> u64 {
+        match shared.groups.version() {
+            version if version > 0 && self.is_head() && shared.groups.holds_zero(self.range) => version,
+            _ => self.groups.head_version,
+        }
+    }
+
+    /// Takes the head's version of the table from a `Forward`, before its writes are applied.
+    #[inline]
+    pub(super) fn note_head_groups_version(&mut self, version: u64) {
+        self.groups.head_version = self.groups.head_version.max(version);
+    }
+
+    /// Whether this replica may have applied writes that its head made under a newer table.
+    #[inline]
+    pub(super) fn has_older_groups(&self, shared: &StoreContext) -> bool {
+        self.groups.head_version > shared.groups.version()
+    }
+
+    /// Whether a transaction's steps must be refused, because its coordinator maps keys by another table (guard K3).
+    pub(super) fn is_stale_coordinator(&self, version: u64, shared: &StoreContext) -> bool {
+        shared.groups.differs_from(version, self.range) && !planted::is(Bug::GroupsUnchecked)
+    }
+
+    /// Makes sure that the reply to the running request leaves only once all replicas know of this head's table. The reply may let
+    /// another range create a key, for which a replica with an older table would go on answering that it is absent. Returns false if the
+    /// request has to wait.
+    pub(super) fn announce_groups(&mut self, ctx: &mut Context) -> bool {
+        let StoreContext { groups, replica_reads, .. } = &*ctx.shared;
+        let version = groups.version();
+        let is_needed =
+            groups.is_moving() && groups.holds_zero(self.range) && replica_reads.may_be_served(ctx.instant());
+        if !is_needed || self.groups.announced == version {
+            return true;
+        }
+        if !self.accepts_writes(ctx) {
+            return false;
+        }
+        self.commit_internal(Vec::new(), ctx);
+        self.groups.announced = version;
+        true
+    }
+
+    /// Remembers the keys that a transaction has found absent at their sources.
+    pub(super) fn note_cleared(&self, steps: &[Step], results: &[StepResult], shared: &mut StoreContext) {
+        for (step, result) in steps.iter().zip(results) {
+            if let Step::Cleared(keys) = step
+                && !matches!(result, StepResult::Refused(_))
+            {
+                let arriving = keys.iter().filter(|key| shared.groups.is_arriving(key, self.range));
+                arriving.for_each(|key| shared.cleared.insert(self.range, key));
+            }
+        }
+    }
+
+    /// The size and traffic of the range. None unless this replica is the head and has its keyspace at hand.
+    pub fn load(&self, shared: &StoreContext) -> Option<RangeLoad> {
+        (self.is_head() && !self.is_lent()).then(|| RangeLoad {
+            range: self.range,
+            keys: self.keyspace.len() as u64,
+            bytes: self.keyspace.bytes() as u64,
+            commands: shared.commands_by_range.get(usize::from(self.range.0)).copied().unwrap_or(0),
+            multi_key: self.groups.multi_key,
+        })
+    }
+}

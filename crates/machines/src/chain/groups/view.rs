@@ -1,0 +1,130 @@
+//! The adopted table of key groups, with what follows from it for each range.
+
+use std::sync::Arc;
+
+use keyval_engine::commands::groups::{Fence, GroupTable, Locator};
+use keyval_engine::commands::{KeyMap, KeyScope};
+use keyval_types::{Database, FeatureLevel, RangeId};
+
+use super::ClearedKeys;
+use crate::dictionary::Dictionary;
+
+/// What a store knows about where the keys of database 0 are. All of it comes from one dictionary.
+#[derive(Clone, Debug)]
+pub(crate) struct GroupView {
+    /// Whether database 0 has, or has had, other ranges than the sharded ones. Otherwise no sender can be wrong about a key's range.
+    is_active: bool,
+    /// Whether the feature level allows the replies of key groups.
+    relocates: bool,
+    /// Copies from `table`, which every write reads.
+    is_moving: bool,
+    version: u64,
+    table: Arc<GroupTable>,
+    zero: KeyMap,
+    sharded_ranges: usize,
+}
+
+impl Default for GroupView {
+    fn default() -> Self {
+        Self {
+            is_active: false,
+            relocates: false,
+            is_moving: false,
+            version: 0,
+            table: Arc::default(),
+            zero: KeyMap::Sharded(0),
+            sharded_ranges: 0,
+        }
+    }
+}
+
+impl GroupView {
+    pub fn new(dictionary: &Dictionary) -> Self {
+        let (table, sharded_ranges) = (Arc::clone(dictionary.groups()), dictionary.sharded_ranges());
+        // The pinned range of database 0 is the last before the groups' ranges. A sender may know a group before this node does.
+        let has_other_ranges = dictionary.chains.len() > usize::from(Database::ZERO.pinned_range(sharded_ranges).0);
+        Self {
+            is_active: table.version() > 0 || dictionary.settings.pin_zero || has_other_ranges,
+            relocates: dictionary.feature_level() >= FeatureLevel::KEY_GROUPS,
+            is_moving: table.is_moving(),
+            version: table.version(),
+            table,
+            zero: dictionary.key_map(Database::ZERO),
+            sharded_ranges,
+        }
+    }
+
+    #[inline(always)]
+    pub fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    #[inline]
+    pub fn relocates(&self) -> bool {
+        self.relocates
+    }
+
+    #[inline]
+    pub fn is_moving(&self) -> bool {
+        self.is_moving
+    }
+
+    #[inline]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The locator of the database with this map.
+    #[inline(always)]
+    pub fn locator(&self, map: KeyMap) -> Locator<'_> {
+        if self.version == 0 { map.into() } else { Locator::new(map, &self.table) }
+    }
+
+    /// Whether a range is one that database 0 may use.
+    #[inline]
+    pub fn holds_zero(&self, range: RangeId) -> bool {
+        range.pinned_database(self.sharded_ranges).is_none_or(|database| database == Database::ZERO)
+    }
+
+    /// Whether a sender with this version of the table may disagree with this node about the keys of a range.
+    pub fn differs_from(&self, version: u64, range: RangeId) -> bool {
+        version != self.version && self.holds_zero(range)
+    }
+
+    /// Whether database 0 is not in this range, although no table says so: it was pinned or unpinned below feature level 9.
+    pub fn was_left_unversioned(&self, range: RangeId) -> bool {
+        self.relocates && self.version == 0 && self.holds_zero(range) && !self.zero.ids().contains(&range.0)
+    }
+
+    /// Whether a key is moving to this range.
+    pub fn is_arriving(&self, key: &[u8], range: RangeId) -> bool {
+        let place = self.locator(self.zero).place_of(key);
+        place.range == range && place.source.is_some()
+    }
+
+    /// Whether a key is moving away from this range.
+    pub fn is_departing(&self, key: &[u8], range: RangeId) -> bool {
+        self.locator(self.zero).place_of(key).source == Some(range)
+    }
+
+    /// The fence of a range. None if every command that reaches the range belongs there.
+    pub fn fence<'a>(&'a self, range: RangeId, cleared: Option<&'a ClearedKeys>) -> Option<Fence<'a>> {
+        let is_fenced =
+            self.is_active && self.relocates && self.holds_zero(range) && self.zero != KeyMap::Pinned(range);
+        is_fenced.then(|| Fence {
+            range,
+            locator: self.locator(self.zero),
+            cleared: cleared.map(Arc::as_ref),
+            is_pin_disputed: self.zero.is_pinned() || range == Database::ZERO.pinned_range(self.sharded_ranges),
+        })
+    }
+
+    /// The keys that the commands of a script or an `EXEC` may access in a range.
+    pub fn scope<'a>(&'a self, range: RangeId, cleared: Option<&'a ClearedKeys>) -> KeyScope<'a> {
+        match (self.fence(range, cleared), KeyMap::of_range(range, self.sharded_ranges)) {
+            (Some(fence), _) => KeyScope::Fenced(fence),
+            (None, KeyMap::Sharded(ranges)) => KeyScope::Shard { range, ranges },
+            (None, KeyMap::Pinned(_)) => KeyScope::Database,
+        }
+    }
+}
