@@ -132,7 +132,8 @@ impl Subject for Engine {
     /// Unknown subcommands, `HELP` and commands that reach another database or slot are answered outside the engine.
     fn accepts(&self, command: &Command) -> bool {
         let arguments: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-        let leaves = |call: Call<'_>| call.leaves_database(Database::ZERO) || call.leaves_slot(KeyMap::Sharded(1));
+        let leaves =
+            |call: Call<'_>| call.leaves_database(Database::ZERO) || call.leaves_slot(KeyMap::Sharded(1).into());
         if Call::new(Args(&arguments)).is_some_and(leaves) {
             return false;
         }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest};
+use keyval_engine::commands::groups::Locator;
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::cross_range::{AttemptId, REQUEST_NAME};
 use keyval_types::{FeatureLevel, Now, RangeId, Timing};
@@ -18,6 +18,7 @@ use super::cleanup::Task;
 use super::program::Stacks;
 use super::transaction::Round;
 use crate::dictionary::Dictionary;
+use crate::groups::Evidence;
 use crate::router::{Effect, Input};
 
 /// The bit that is set in the tickets of the coordinator's own requests, to tell their replies from those for clients.
@@ -69,6 +70,8 @@ pub(super) struct Links {
     pub effects: Vec<Effect>,
     /// Whether a new transaction was queued while handling the current input, and has yet to be started.
     pub has_queued_transaction: bool,
+    /// The keys of database 0 that clients have used together across ranges.
+    pub evidence: Evidence,
     /// A logical clock: the latest transaction start time (`priority`) that this coordinator has issued or learnt from a head.
     clock: u64,
     last_number: u64,
@@ -85,6 +88,7 @@ impl Links {
             stacks: Stacks::default(),
             effects: Vec::new(),
             has_queued_transaction: false,
+            evidence: Evidence::default(),
             clock: 0,
             last_number: 0,
             unsubmitted: Vec::new(),
@@ -112,11 +116,11 @@ impl Links {
     }
 
     /// How the keys of the database with this spanning range map to ranges. The coordinator must have a dictionary.
-    pub fn key_map(&self, spanning: RangeId) -> KeyMap {
+    pub fn locator(&self, spanning: RangeId) -> Locator<'_> {
         self.dictionary
             .as_ref()
             .expect("a dictionary is known")
-            .key_map(spanning.spanned_database().unwrap_or_default())
+            .locator(spanning.spanned_database().unwrap_or_default())
     }
 
     pub fn park(&self) -> Duration {

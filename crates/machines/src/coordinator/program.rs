@@ -90,6 +90,7 @@ impl Job {
             pin_zero: dictionary.settings.pin_zero,
             events: Some(dictionary.config.keyspace_events).filter(|events| events.is_enabled()).unwrap_or_default(),
             level: dictionary.feature_level(),
+            groups: Some(&**dictionary.groups()).filter(|groups| groups.version() > 0),
         };
         let limits = self.limits.overridden_by(&dictionary.config);
         let scripting = &|| {

@@ -2,12 +2,14 @@
 //!
 //! Each head replies with its part and with the *age* of the keys: how long they had been unchanged. If every age exceeds the time
 //! from sending the requests to that reply, all values were current when the requests were sent (guard T16 in docs/protocol.md).
-//! Otherwise the read is tried again, and runs as a transaction if its keys keep changing.
+//! Otherwise the read is tried again, and runs as a transaction if its keys keep changing. So does a read of keys that are moving
+//! to another range.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyval_engine::commands::cross_range::{Failure, SplitCommand};
+use keyval_engine::commands::groups::is_relocated;
 use keyval_engine::commands::{Args, Call, Route, arg_list};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{Reply, Request};
@@ -53,11 +55,14 @@ pub(super) fn is_snapshot(request: &Request) -> bool {
 
 impl Coordinator {
     pub(super) fn start_snapshot(&mut self, reads: Vec<(Origin, Request)>, history: History) {
-        let dictionary = self.links.dictionary.as_ref().expect("the feature level is known");
+        if reads.iter().any(|(_, request)| self.has_moving_key(request)) {
+            return self.begin_all(reads);
+        }
         let (mut splits, mut requests) = (Vec::new(), Vec::new());
         for (_, request) in &reads {
-            let map = dictionary.key_map(request.range.spanned_database().unwrap_or_default());
-            let (split, parts) = SplitCommand::new(&request.words, map).expect("such a read has only keys");
+            let map = self.links.locator(request.range);
+            let (split, parts) =
+                SplitCommand::new(&request.words, |key| map.range_of(key)).expect("such a read has only keys");
             splits.push((split, parts.len()));
             requests.extend(parts.into_iter().map(|(range, part)| aged_request(range, part, history.tries == 0)));
         }
@@ -65,6 +70,11 @@ impl Coordinator {
         let (replies, sent) = (vec![Reply::Null; outstanding], self.links.now.instant);
         self.snapshots.insert(number, Snapshot { reads, splits, replies, outstanding, sent, youngest: None, history });
         self.links.submit_as(session, (true, false), Purpose::Snapshot(number), requests);
+    }
+
+    fn has_moving_key(&self, read: &Request) -> bool {
+        let map = self.links.locator(read.range);
+        map.is_moving() && read.words[1..].iter().any(|key| map.place_of(key).source.is_some())
     }
 
     pub(super) fn on_snapshot_reply(&mut self, number: u64, place: u32, reply: Reply) {
@@ -87,6 +97,7 @@ impl Coordinator {
         let has_failed = replies.iter().any(|reply| matches!(reply, Reply::Error(_)));
         let tries = history.tries + 1;
         match youngest {
+            _ if replies.iter().any(is_relocated) => self.begin_all(reads),
             // The keys have aged since the last try, so they may not have been written again.
             Some(_) if !has_failed && tries < MAX_TRIES && youngest > history.youngest => {
                 self.start_snapshot(reads, History { tries, youngest });

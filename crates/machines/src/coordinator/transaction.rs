@@ -137,6 +137,8 @@ pub(super) struct Transaction {
 struct Attempt {
     id: AttemptId,
     priority: u64,
+    /// The version of the key groups by which the attempt finds its ranges (guard K3 in docs/protocol.md).
+    groups: u64,
     started: Instant,
     renew_at: Instant,
     /// The ranges that have not answered their last request to renew the locks. They get no other, so that a slow head is not flooded.
@@ -242,6 +244,7 @@ impl Transaction {
         // So it queues once as the youngest.
         let has_lost_once = self.report.restarts == 1 && !self.has_waited;
         let priority = if has_lost_once { links.next_priority() } else { priority };
+        let groups = dictionary.groups().version();
         let Some(program) = Program::new(self.job(id, dictionary, links), &mut links.stacks) else {
             return self.fail(errors::busy(), links);
         };
@@ -249,6 +252,7 @@ impl Transaction {
         self.attempt = Some(Attempt {
             id,
             priority,
+            groups,
             started: now,
             renew_at: now + 2 * links.timing().heartbeat_interval(),
             renewing: BTreeSet::new(),
@@ -369,7 +373,7 @@ impl Transaction {
             Phase::Running(_) => self.resume(links),
             Phase::Validating(finished) => {
                 let finished = std::mem::take(finished);
-                self.finish(finished, None);
+                self.finish(finished, None, links);
             }
             Phase::Preparing(..) | Phase::Committing(..) => self.prepare_or_commit(links),
         }
@@ -398,7 +402,7 @@ impl Transaction {
             attempt.publisher = attempt.publisher.or(steps.iter().any(publishes).then_some(range));
             attempt.asked.push(range);
             let token = attempt.participants.entry(range).or_default().token;
-            (range, ParticipantRequest::Run { id: attempt.id, priority, token, steps, plan })
+            (range, ParticipantRequest::Run { id: attempt.id, priority, token, steps, plan, groups: attempt.groups })
         };
         let requests = work.into_iter().map(request).collect();
         self.send_round(Round::Run, requests, links);
@@ -470,7 +474,7 @@ impl Transaction {
             (_, Ok(ParticipantReply::Done)) => {
                 let finished = std::mem::take(finished);
                 let committed = (attempt.id, primary, attempt.waves(primary));
-                self.finish(finished, Some(committed));
+                self.finish(finished, Some(committed), links);
             }
             (Round::Commit, Err(error)) if !is_refusal(&error) && !planted::is(Bug::DoubtAborts) => {
                 self.ask_for_decision(primary, links);
@@ -498,6 +502,7 @@ impl Transaction {
             }
             Ok(ParticipantReply::Refused(error)) => self.fail_or_separate(error, links),
             Ok(ParticipantReply::Paused) => self.restart_later(paused(), links),
+            Ok(ParticipantReply::Stale) => self.restart_with_new_table(links),
             Ok(_) => self.restart_at_once(links),
             Err(error) if has_code(&error, "UNCERTAIN") => self.restart_later(errors::try_again(), links),
             Err(error) if has_code(&error, "TRYAGAIN") => self.restart_later(error, links),
@@ -521,6 +526,20 @@ impl Transaction {
         if !self.shares_fate(&error) || self.members[0].troubled >= PATIENCE_PARKS * links.park() {
             self.fail_or_separate(error, links);
         } else if self.prepare_restart(links) {
+            self.wait(links);
+        }
+    }
+
+    /// Restarts after a pause in which this node or the head adopts the newer key groups. That is no conflict, and it fails only if one
+    /// of them stays cut off from the commander.
+    fn restart_with_new_table(&mut self, links: &mut Links) {
+        self.members.iter_mut().for_each(|member| member.troubled += RETRY_PAUSE);
+        if self.members[0].troubled >= PATIENCE_PARKS * links.park() {
+            return self.fail_or_separate(errors::try_again(), links);
+        }
+        self.abort(links);
+        self.drop_cancelled();
+        if !self.is_over() {
             self.wait(links);
         }
     }
@@ -568,7 +587,12 @@ impl Transaction {
         self.end(std::iter::repeat_with(|| (error.clone(), ranges, ending)));
     }
 
-    fn finish(&mut self, finished: Vec<Finished>, committed: Option<Committed>) {
+    fn finish(&mut self, finished: Vec<Finished>, committed: Option<Committed>, links: &mut Links) {
+        // A blocking command is counted when it arrives, however often it is tried.
+        let counted = self.members.iter().zip(&finished).filter(|(member, _)| member.waiter.is_none());
+        for joined in counted.filter_map(|(_, it)| it.joined.as_ref()) {
+            links.evidence.record(&joined.keys, joined.ranges);
+        }
         self.outcome.committed = committed;
         let ending = |is_refused| if is_refused { Ending::Aborted } else { Ending::Committed };
         self.end(finished.into_iter().map(|it| (it.reply, it.ranges, ending(it.is_refused))));

@@ -10,7 +10,8 @@ use super::executor::{Command, Executor};
 use super::parts::{owned, with_keys};
 use super::protocol::Step;
 use super::split::SplitCommand;
-use crate::commands::{KeyMap, errors, execute};
+use crate::commands::groups::Locator;
+use crate::commands::{errors, execute};
 use crate::keyspace::Keyspace;
 
 pub(super) fn is_error(reply: &Reply) -> bool {
@@ -23,15 +24,15 @@ fn is_null(reply: &Reply) -> bool {
 
 impl Executor<'_> {
     /// `MGET`, `MSET`, `DEL` and their like: the same command for the keys of each range.
-    pub(super) fn split(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
-        let Some((split, parts)) = SplitCommand::new(&owned(&command.call.args), map) else {
+    pub(super) fn split(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
+        let Some((split, parts)) = SplitCommand::new(&owned(&command.call.args), |key| self.range_of(map, key)) else {
             return Ok(errors::wrong_number(command.call.command.name));
         };
         split.join(self.replies(parts.into_iter().map(|(range, part)| (range, command.step(part))).collect())?)
     }
 
     /// `BLPOP`, `LMPOP` and their like: the same command for one key after the other, until one has an element.
-    pub(super) fn pop_first(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+    pub(super) fn pop_first(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         // Without data the command finds nothing, or reports its malformed arguments.
         let mut reply = execute(&mut Keyspace::new(), self.now, &owned(&command.call.args)).reply;
         if is_error(&reply) {
@@ -47,7 +48,7 @@ impl Executor<'_> {
     }
 
     /// `LMOVE` and its other forms: a push, then a pop.
-    pub(super) fn move_element(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+    pub(super) fn move_element(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let args = command.call.args;
         let (source, destination) = (args[1], args[2]);
         // Moving within the source checks the arguments and the source's type, and shows the element.
@@ -68,7 +69,7 @@ impl Executor<'_> {
     }
 
     /// `SMOVE`: a removal, then an addition.
-    pub(super) fn move_member(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+    pub(super) fn move_member(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let args = command.call.args;
         let (source, destination, member) = (args[1], args[2], args[3]);
         let count = |key| (map.range_of(key), Step::Probe(owned(&[b"SCARD", key])));
@@ -87,7 +88,7 @@ impl Executor<'_> {
     }
 
     /// `XREAD` and `XREADGROUP`: the same command for each stream.
-    pub(super) fn read_streams(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+    pub(super) fn read_streams(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let reads = |step: &dyn Fn(Vec<Bytes>) -> Step| {
             let read = |(number, key)| (map.range_of(key), step(with_keys(command.call, &[number])));
             self.replies(command.call.keys().enumerate().map(read).collect())

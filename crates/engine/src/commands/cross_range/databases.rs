@@ -70,7 +70,7 @@ impl Executor<'_> {
     }
 
     fn swap(&self, command: Command<'_>, databases: [Database; 2]) -> Result<Reply, Failure> {
-        let (first, second) = match databases.map(|database| self.layout.key_map(database)) {
+        let (first, second) = match databases.map(|database| self.layout.locator(database).map()) {
             _ if databases[0] == databases[1] => return Ok(Reply::ok()),
             [KeyMap::Pinned(first), KeyMap::Pinned(second)] => (first, second),
             _ => return Ok(Reply::error("ERR SWAPDB works between pinned databases, and database 0 is sharded")),
@@ -104,7 +104,7 @@ impl Executor<'_> {
         let key = |key| if let Reply::Bulk(key) = key { Ok((key, true)) } else { Err(malformed()) };
         let keys: BTreeMap<Bytes, bool> = keys.into_iter().map(key).collect::<Result<_, _>>()?;
         if !keys.is_empty() {
-            self.fetch(&keys, KeyMap::Pinned(range), &mut scratch)?;
+            self.fetch(&keys, KeyMap::Pinned(range).into(), &mut scratch)?;
             self.reply(range, write(keys.into_keys().map(Change::Delete).collect()))?;
         }
         Ok(scratch)
@@ -112,7 +112,7 @@ impl Executor<'_> {
 
     fn store_all(&self, command: Command<'_>, range: RangeId, mut scratch: Scratch) -> Result<(), Failure> {
         for key in scratch.keyspace.keys().map(|entry| entry.to_key()).collect::<Vec<_>>() {
-            self.store(command, KeyMap::Pinned(range), &key, &mut scratch, Vec::new())?;
+            self.store(command, KeyMap::Pinned(range).into(), &key, &mut scratch, Vec::new())?;
         }
         self.discard(scratch)
     }

@@ -19,6 +19,7 @@ use super::pages::{Page, large_keys};
 use super::placeholders::{self, Base, id_of, size_of_changes, stage};
 use super::protocol::{Plan, Step, StepResult};
 use super::staging::Staged;
+use super::usage::{self, Presence};
 use crate::commands::tally::{Observation, ScriptCalls};
 use crate::commands::{Args, Audience, ChangeLog, DataCommand, Options, Txn, arg_list};
 use crate::keyspace::Keyspace;
@@ -121,7 +122,9 @@ pub fn locks_of(steps: &[Step]) -> LockSet {
             Step::Unchanged(key, _)
             | Step::Export { key, .. }
             | Step::ExportPage { key, .. }
+            | Step::Inspect(key)
             | Step::Stage { key, .. } => _ = keys.insert(key.clone()),
+            Step::Cleared(_) => {}
             Step::Read(read) => _ = keys.insert(read.key.clone()),
             Step::Adopt { header, .. } => keys.extend(ChangeRef::from(header).key().map(Bytes::copy_from_slice)),
             Step::ExportAll | Step::LargeKeys => return LockSet::All,
@@ -243,9 +246,12 @@ impl Draft {
         let private = steps.iter().take_while(|step| !matches!(step, Step::Stage { .. } | Step::Adopt { .. })).count();
         let mut results = self.run_privately((&steps[..private], plan), (keyspace, log), environment);
         let is_complete = results.len() == private && !matches!(results.last(), Some(StepResult::Refused(_)));
-        if let Some(step @ Step::Stage { is_first, elements, .. }) = steps.get(private).filter(|_| is_complete) {
-            let result = environment.out_of_memory.cloned().map_or(StepResult::Reply(Reply::ok()), StepResult::Refused);
-            if environment.out_of_memory.is_none() {
+        if let Some(step @ Step::Stage { is_first, elements, ignores_limit, .. }) =
+            steps.get(private).filter(|_| is_complete)
+        {
+            let refusal = environment.out_of_memory.filter(|_| !ignores_limit);
+            let result = refusal.cloned().map_or(StepResult::Reply(Reply::ok()), StepResult::Refused);
+            if refusal.is_none() {
                 self.add(step, &result, Vec::new(), Vec::new());
                 self.staged.add(*is_first, elements, keyspace, log);
                 self.key_records += elements.len();
@@ -360,6 +366,9 @@ impl Draft {
         self.bytes += size_of_changes(&changes);
         self.bytes += messages.iter().map(|it| it.channel.len() + it.message.len()).sum::<usize>();
         self.changes.extend(changes);
+        if let Step::Write { changes, .. } = step {
+            self.changes.extend(changes.iter().filter(|change| usage::is_note((*change).into())).cloned());
+        }
         self.messages.extend(messages);
     }
 }
@@ -402,6 +411,8 @@ pub(super) fn run_step(
             Reply::Integer((!has_expired && (environment.is_unchanged)(key, *token)).into())
         }
         Step::Read(read) => read.run(&mut txn),
+        Step::Inspect(key) => Presence::of(&mut txn, key).into_reply(),
+        Step::Cleared(_) => Reply::ok(),
         Step::Export { key, with_value } => return export_key(&mut txn, key, *with_value, room),
         Step::ExportPage { key, from } => {
             if *from == 0 && txn.peek(key).is_some() {

@@ -7,10 +7,13 @@ use keyval_messages::client::{Reply, Request};
 use keyval_messages::cross_range::LockToken;
 use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now, RangeId};
 
+use super::evidence::{JoinedKeys, Witness};
 use super::lookahead::Lookahead;
 use super::parts::owned;
 use super::protocol::{Step, StepResult};
+use super::whereabouts::Whereabouts;
 use super::{Failure, Ranges, reach};
+use crate::commands::groups::{GroupTable, Locator, PULL, group_range};
 use crate::commands::scripting::{Clock, Retry, ScriptLimits, Scripting};
 use crate::commands::transaction::{self, MAX_TRANSACTION_BYTES};
 use crate::commands::txn::Remote;
@@ -20,7 +23,7 @@ use crate::resp;
 
 /// What a transaction knows of the mesh.
 #[derive(Clone, Copy, Debug)]
-pub struct Layout {
+pub struct Layout<'a> {
     /// The number of sharded ranges.
     pub sharded: usize,
     /// The number of ranges that exist, pinned ones included.
@@ -31,19 +34,29 @@ pub struct Layout {
     pub events: KeyspaceEvents,
     /// The feature level that the mesh has committed.
     pub level: FeatureLevel,
+    /// The key groups, if the mesh has ever had one. An attempt uses one table throughout.
+    pub groups: Option<&'a GroupTable>,
 }
 
-impl Layout {
-    /// How the keys of a database map to ranges.
-    pub fn key_map(&self, database: Database) -> KeyMap {
-        KeyMap::of_database(database, self.sharded, self.pin_zero)
+impl<'a> Layout<'a> {
+    /// Finds the ranges of a database's keys.
+    pub fn locator(&self, database: Database) -> Locator<'a> {
+        let map = KeyMap::of_database(database, self.sharded, self.pin_zero);
+        self.groups.map_or_else(|| map.into(), |groups| Locator::new(map, groups))
+    }
+
+    /// Whether a range is one of those that database 0 may use.
+    pub(super) fn is_of_database_zero(&self, range: RangeId) -> bool {
+        usize::from(range.0) < self.sharded
+            || range == Database::ZERO.pinned_range(self.sharded)
+            || range >= group_range(self.sharded, 0)
     }
 }
 
 /// What one attempt at a group of transactions runs with.
 pub struct Job<'a> {
     /// What the coordinator knows of the mesh.
-    pub layout: Layout,
+    pub layout: Layout<'a>,
     /// When the attempt began.
     pub now: Now,
     /// Gives each attempt its own random numbers.
@@ -65,6 +78,8 @@ pub struct Finished {
     pub is_refused: bool,
     /// The number of ranges that it used.
     pub ranges: u32,
+    /// Present if a key group could have kept the transaction in fewer ranges.
+    pub joined: Option<JoinedKeys>,
 }
 
 /// The result of a group of transactions.
@@ -72,18 +87,19 @@ pub struct Finished {
 pub struct Executed {
     /// One result for each transaction.
     pub transactions: Vec<Finished>,
-    /// The ranges that have run only wrong guesses, or steps of refused transactions. They must be aborted instead of committed.
+    /// The ranges that have run only wrong guesses, steps of refused transactions, or searches for moving keys that they do not
+    /// have. They must be aborted instead of committed.
     pub unused: Vec<RangeId>,
 }
 
-/// Runs transactions one after the other, each a data command or an `EXEC` request for a spanning range. The caller commits or aborts
+/// Runs transactions one after the other, each a data command, an `EXEC` request or a `PULL` for a spanning range. The caller commits or aborts
 /// what they have done in the ranges.
 ///
 /// # Errors
 /// When the attempt must be aborted.
 pub fn execute(requests: &[Request], job: &Job<'_>, ranges: &dyn Ranges) -> Result<Executed, Failure> {
     let (lookahead, home) = (RefCell::new(Lookahead::new(requests, job, ranges)), Cell::new(None));
-    let mut transactions = Vec::new();
+    let (whereabouts, mut transactions) = (RefCell::new(Whereabouts::default()), Vec::new());
     while transactions.len() < requests.len() {
         for (index, request) in requests.iter().enumerate().skip(transactions.len()) {
             let (args, scripting) = (arg_list(&request.words), (job.scripting)());
@@ -94,32 +110,60 @@ pub fn execute(requests: &[Request], job: &Job<'_>, ranges: &dyn Ranges) -> Resu
                 seed: Cell::new(job.seed.wrapping_mul(0x9e37_79b9).wrapping_add((index as u32) << 16)),
                 scripting: &scripting,
                 home: &home,
+                whereabouts: &whereabouts,
+                writes: request.write,
+                is_staging: Cell::new(false),
+                witness: RefCell::new(Witness::of(Args(&args))),
                 failure: RefCell::default(),
             };
             lookahead.borrow_mut().begin_run(reach::has_script(Args(&args)), requests.len() - index);
             let result = executor.transaction(Args(&args), request.range.spanned_database().unwrap_or_default());
             let mut lookahead = lookahead.borrow_mut();
             if !lookahead.is_guessing() {
-                transactions.push(lookahead.finish_transaction(result)?);
+                let mut finished = lookahead.finish_transaction(result)?;
+                if finished.is_refused {
+                    whereabouts.borrow_mut().roll_back();
+                } else {
+                    whereabouts.borrow_mut().settle();
+                    finished.joined = executor.witness.take().and_then(Witness::finish);
+                }
+                transactions.push(finished);
             } else if !lookahead.may_guess_more() {
                 break;
             }
         }
         lookahead.borrow_mut().send_guesses()?;
+        whereabouts.borrow_mut().roll_back();
     }
-    Ok(Executed { transactions, unused: lookahead.into_inner().finish()? })
+    let (mut lookahead, whereabouts) = (lookahead.into_inner(), whereabouts.into_inner());
+    // Only now is it certain that no finding is a guess.
+    let cleared = whereabouts.cleared();
+    if !cleared.is_empty() {
+        lookahead.begin_run(false, 1);
+        let result = lookahead.round(cleared).map(|_| Reply::ok());
+        lookahead.finish_transaction(result)?;
+    }
+    let mut unused = lookahead.finish()?;
+    unused.extend(whereabouts.idle_sources());
+    Ok(Executed { transactions, unused })
 }
 
 /// One run of one transaction.
 pub(super) struct Executor<'a> {
     lookahead: &'a dyn Rounds,
-    pub layout: Layout,
+    pub layout: Layout<'a>,
     pub now: Now,
     /// Seeds the random numbers of the next script.
     seed: Cell<u32>,
     scripting: &'a Scripting,
     /// The first range that got a step. It publishes all messages of the group, so that they keep their order.
     home: &'a Cell<Option<RangeId>>,
+    pub whereabouts: &'a RefCell<Whereabouts>,
+    /// Whether the transaction may write. If not, it reads a moving key where it is.
+    pub writes: bool,
+    /// Whether the running command has staged a page. A pull must not stage another collection in between.
+    pub is_staging: Cell<bool>,
+    witness: RefCell<Option<Witness>>,
     /// Why the running script was stopped, if one of its commands is the reason.
     failure: RefCell<Option<Failure>>,
 }
@@ -175,10 +219,19 @@ impl Executor<'_> {
     /// Runs steps in one round, in their order within each range. Returns one result for each.
     ///
     /// The results may be guesses, and the transaction then runs again. So any result of the right type must be tolerated.
-    pub fn round(&self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
+    pub fn round(&self, mut steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
         let Some((first, _)) = steps.first() else { return Ok(Vec::new()) };
         self.settle_at(*first);
-        self.lookahead.round(steps)
+        self.witness.borrow_mut().iter_mut().for_each(|witness| witness.observe(&steps, self.layout));
+        if self.is_moving() {
+            self.pull_for_steps(&mut steps)?;
+        }
+        self.send(steps)
+    }
+
+    /// Like [`Executor::round`], but runs the steps where they are addressed to, wherever their keys are.
+    pub fn send(&self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
+        if steps.is_empty() { Ok(Vec::new()) } else { self.lookahead.round(steps) }
     }
 
     /// Lets the coordinator's thread do other work. Call it after every few milliseconds of computation without a round.
@@ -200,6 +253,7 @@ impl Executor<'_> {
         match (transaction::queued_commands(args), Call::new(args)) {
             (Some(commands), _) => self.exec(args, &commands, database),
             (None, Some(call)) => self.command(Command::of_client(call, database)),
+            (None, None) if args.0.first() == Some(&PULL) => self.pull_listed(&args.0[1..]),
             (None, None) => Err(Failure::Refused(errors::syntax())),
         }
     }
@@ -222,7 +276,7 @@ impl Executor<'_> {
 
     /// The range that can run a command alone.
     fn single_range(&self, Command { call, database, .. }: Command<'_>) -> Option<RangeId> {
-        let map = self.layout.key_map(database);
+        let map = self.layout.locator(database);
         if call.command.work.is_compound || call.leaves_database(database) || call.leaves_slot(map) {
             return None;
         }
@@ -231,22 +285,23 @@ impl Executor<'_> {
         if can_stage && reach::is_staged_when_large(call.command) && call.keys().nth(1).is_some() {
             return None;
         }
-        match map {
+        match map.map() {
             _ if call.command.flags.has(Flags::PUBSUB) => self.home.get().or_else(|| map.ranges().next()),
             _ if call.command.name == "flushall" => None,
             KeyMap::Pinned(range) => Some(range),
             KeyMap::Sharded(_) => {
-                let mut ranges = call.keys().map(|key| map.range_of(key));
+                let mut ranges = call.keys().map(|key| self.range_of(map, key));
                 ranges.next().filter(|first| ranges.all(|range| range == *first))
             }
         }
     }
 
     fn command(&self, command: Command<'_>) -> Result<Reply, Failure> {
+        self.pull_named([command])?;
         if let Some(range) = self.single_range(command) {
             return self.reply(range, command.step(owned(&command.call.args)));
         }
-        let (entry, map) = (command.call.command, self.layout.key_map(command.database));
+        let (entry, map) = (command.call.command, self.layout.locator(command.database));
         match (entry.name, entry.work.route) {
             _ if entry.work.is_compound => self.script(command),
             _ if command.call.leaves_database(command.database) => self.between_databases(command),
@@ -269,12 +324,21 @@ impl Executor<'_> {
     fn exec(&self, request: Args<'_>, commands: &[Args<'_>], mut database: Database) -> Result<Reply, Failure> {
         let mut round = Round { steps: watch_checks(request)?, checks: 0, replies: Vec::new(), bytes: 0 };
         round.checks = round.steps.len();
+        if round.steps.iter().any(|(range, check)| self.has_left(*range, check)) {
+            return Err(Failure::Refused(Reply::NullArray));
+        }
+        if self.is_moving() {
+            // The checks go first, because a pull deletes a key that has expired, and a later check would not notice that.
+            round.finish(self)?;
+            self.pull_named(calls_of(commands, database)).map_err(aborted)?;
+        }
         for &args in commands {
             if let Some(selected) = selected_database(args) {
                 database = selected;
                 continue;
             }
             let command = Command::of_client(admit(args)?, database);
+            self.pull_named([command]).map_err(aborted)?;
             match self.single_range(command) {
                 Some(range) => {
                     self.settle_at(range);
@@ -288,6 +352,14 @@ impl Executor<'_> {
         }
         round.finish(self)?;
         Ok(Reply::Array(round.replies))
+    }
+
+    /// Whether a check concerns a key that belongs to another range than when it was watched. The old range misses its changes.
+    fn has_left(&self, range: RangeId, check: &Step) -> bool {
+        let map = self.layout.locator(Database::ZERO);
+        self.layout.groups.is_some()
+            && self.layout.is_of_database_zero(range)
+            && matches!(check, Step::Unchanged(key, _) if map.range_of(key) != range)
     }
 
     /// Runs a script on an empty keyspace. Its commands come back through [`Remote`].
@@ -359,6 +431,14 @@ fn watch_checks(request: Args<'_>) -> Result<Vec<(RangeId, Step)>, Failure> {
         Ok((range, Step::Unchanged(bytes::Bytes::copy_from_slice(key), token)))
     };
     reach::watched_ranges(request).zip(watched.iter()).map(check).collect()
+}
+
+/// The data commands of an `EXEC` that begins in this database.
+fn calls_of<'a>(commands: &[Args<'a>], mut database: Database) -> impl Iterator<Item = Command<'a>> {
+    commands.iter().filter_map(move |&args| {
+        database = selected_database(args).unwrap_or(database);
+        Call::new(args).map(|call| Command::of_client(call, database))
+    })
 }
 
 /// The database of a valid `SELECT`. The session gives its reply.

@@ -17,7 +17,8 @@ use super::pages::{FIRST_PAGE_ELEMENTS, Page};
 use super::placeholders::{Base, export, size_of_changes};
 use super::protocol::Step;
 use super::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
-use crate::commands::{Call, ChangeLog, KeyMap, Txn, sort};
+use crate::commands::groups::Locator;
+use crate::commands::{Call, ChangeLog, Txn, sort};
 use crate::keyspace::{Amount, DiscardedKeyspace, Keyspace};
 
 /// The coordinator lets other work go first after it has copied or freed this much without a round.
@@ -41,7 +42,7 @@ impl Executor<'_> {
         Scratch { keyspace: Keyspace::new(), log: ChangeLog::default(), room: MAX_BYTES, now: self.now }
     }
 
-    pub(super) fn gather(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+    pub(super) fn gather(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let mut scratch = self.scratch();
         let named = named_keys(command.call);
         self.fetch(&named, map, &mut scratch)?;
@@ -66,7 +67,7 @@ impl Executor<'_> {
     pub(super) fn fetch(
         &self,
         keys: &BTreeMap<Bytes, bool>,
-        map: KeyMap,
+        map: Locator<'_>,
         scratch: &mut Scratch,
     ) -> Result<(), Failure> {
         if keys.len() > MAX_KEYS {
@@ -112,7 +113,12 @@ impl Executor<'_> {
     }
 
     /// Writes the keys that the scratch log has changed to their ranges, with the notifications in that log.
-    pub(super) fn write_back(&self, command: Command<'_>, map: KeyMap, mut scratch: Scratch) -> Result<(), Failure> {
+    pub(super) fn write_back(
+        &self,
+        command: Command<'_>,
+        map: Locator<'_>,
+        mut scratch: Scratch,
+    ) -> Result<(), Failure> {
         let of_keys = scratch.log.changes().filter(|change| !change.is_element()).filter_map(ChangeRef::key);
         let changed: BTreeSet<Bytes> = of_keys.map(Bytes::copy_from_slice).collect();
         // One range sends all notifications, so that they keep their order.
@@ -128,7 +134,7 @@ impl Executor<'_> {
     pub(super) fn store(
         &self,
         command: Command<'_>,
-        map: KeyMap,
+        map: Locator<'_>,
         key: &[u8],
         scratch: &mut Scratch,
         messages: Vec<Publication>,

@@ -8,6 +8,9 @@
 //! A large value travels in `pages`: `moves` streams them from key to key, and `staging` keeps them at the destination until the commit.
 //! `oversized` sends a large copy within one range the same way.
 //!
+//! While key groups change, `pulls` brings each key to its new range before a step uses it, and `whereabouts` remembers what the attempt
+//! has found. `usage` carries a key's idle time along. `evidence` notes which keys would gain from a group.
+//!
 //! On each head, a [`Draft`] runs the steps and keeps their changes out of the keyspace until the commit. Locks and the commit protocol
 //! are in `keyval-machines`.
 
@@ -15,6 +18,7 @@ mod algebra;
 mod compose;
 mod databases;
 mod draft;
+mod evidence;
 mod executor;
 mod gather;
 mod lookahead;
@@ -24,17 +28,21 @@ mod pages;
 mod parts;
 mod placeholders;
 mod protocol;
+mod pulls;
 mod reach;
 mod split;
 mod staging;
 #[cfg(test)]
 mod tests;
+mod usage;
+mod whereabouts;
 mod whole;
 
 use keyval_messages::client::Reply;
 use keyval_types::RangeId;
 
 pub use draft::{Draft, Environment, locks_of, steps_to_run};
+pub use evidence::JoinedKeys;
 pub use executor::{Executed, Finished, Job, Layout, execute};
 pub use oversized::{is_oversized, is_oversized_reply, may_be_oversized, oversized};
 pub use pages::Page;

@@ -14,7 +14,8 @@ use super::executor::{Command, Executor, malformed};
 use super::pages::Page;
 use super::protocol::{Step, StepResult};
 use crate::commands::generic::{CopyOptions, same_objects};
-use crate::commands::{CommandError, KeyMap, Outbox};
+use crate::commands::groups::Locator;
+use crate::commands::{CommandError, Outbox};
 
 /// A key in a database.
 pub(super) type Location<'a> = (Database, &'a [u8]);
@@ -33,11 +34,17 @@ pub(super) struct Destination {
     range: RangeId,
     key: Bytes,
     has_staged: bool,
+    ignores_limit: bool,
 }
 
 impl Destination {
     pub fn new(range: RangeId, key: Bytes) -> Self {
-        Self { range, key, has_staged: false }
+        Self { range, key, has_staged: false, ignores_limit: false }
+    }
+
+    /// Lets the pages be staged even if the range is at its memory limit.
+    pub fn ignoring_limit(self, ignores_limit: bool) -> Self {
+        Self { ignores_limit, ..self }
     }
 
     /// The step for a page other than the last, unless the page is empty.
@@ -46,7 +53,7 @@ impl Destination {
             return None;
         }
         let is_first = !std::mem::replace(&mut self.has_staged, true);
-        Some((self.range, Step::Stage { key: self.key.clone(), is_first, elements }))
+        Some((self.range, Step::Stage { key: self.key.clone(), is_first, elements, ignores_limit: self.ignores_limit }))
     }
 
     /// The steps for the last page. They delete the key if the page has no value.
@@ -94,7 +101,7 @@ impl Executor<'_> {
     }
 
     /// `RENAME`, `RENAMENX` or `COPY` within one database.
-    pub(super) fn move_value(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+    pub(super) fn move_value(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let args = command.call.args;
         let transfer = match command.call.command.name {
             "copy" => match CopyOptions::parse(args) {
@@ -121,7 +128,7 @@ impl Executor<'_> {
         target: Location<'_>,
     ) -> Result<Reply, Failure> {
         let place =
-            |(database, key): Location<'_>| (self.layout.key_map(database).range_of(key), Bytes::copy_from_slice(key));
+            |(database, key): Location<'_>| (self.layout.locator(database).range_of(key), Bytes::copy_from_slice(key));
         let ((source_range, source_key), (target_range, target_key)) = (place(source), place(target));
         let reads = vec![
             (source_range, self.first_page(source_key.clone(), true)),

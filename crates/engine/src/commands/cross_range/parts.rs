@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keyval_types::RangeId;
 
-use crate::commands::{Call, KeyMap, MovableKeys};
+use crate::commands::groups::Locator;
+use crate::commands::{Call, MovableKeys};
 
 /// A blocking command with only the keys of one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub struct Part {
 }
 
 /// What a blocking command waits for in each range.
-pub fn blocking_parts(call: Call<'_>, map: KeyMap) -> Vec<Part> {
+pub fn blocking_parts(call: Call<'_>, map: Locator<'_>) -> Vec<Part> {
     // A move waits for its source alone, and the head knows that.
     let is_move = matches!(call.command.name, "blmove" | "brpoplpush");
     let mut numbers: BTreeMap<RangeId, Vec<usize>> = BTreeMap::new();

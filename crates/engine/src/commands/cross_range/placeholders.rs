@@ -9,6 +9,7 @@ use keyval_messages::chain::{Change, ChangeRef, Value};
 use keyval_messages::pubsub::Publication;
 
 use super::pages::put_element;
+use super::usage;
 use crate::commands::ChangeLog;
 use crate::keyspace::collection::{CollectionId, Stored};
 use crate::keyspace::{Entry, Keyspace, Kind};
@@ -69,6 +70,11 @@ pub(super) fn stage(changes: &[Change], keyspace: &mut Keyspace, log: &mut Chang
     log.apply_early(keyspace);
     let mut base = Base::of(keyspace);
     for change in changes.iter().map(ChangeRef::from) {
+        if usage::is_note(change) {
+            log.apply_early(keyspace);
+            usage::restore(change, keyspace);
+            continue;
+        }
         match id_of(change).and_then(|id| id.resolve(base.0)) {
             Some(id) => log.push((&with_id(change, id)).into(), keyspace),
             None => log.push(change, keyspace),

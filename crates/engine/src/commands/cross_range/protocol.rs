@@ -36,6 +36,9 @@ pub enum ParticipantRequest {
         /// Without a plan, the head runs all steps or refuses the request. A plan needs feature level 9.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         plan: Option<Plan>,
+        /// The version of the key groups by which the coordinator has chosen the range (guard K3 in docs/protocol.md).
+        #[serde(default, skip_serializing_if = "is_default")]
+        groups: u64,
     },
     /// Extends the lease after which the head may release this transaction attempt's locks.
     Renew(AttemptId),
@@ -138,6 +141,9 @@ pub enum Step {
         is_first: bool,
         /// At least one element. The ids in their keys give only the data type.
         elements: Vec<Change>,
+        /// Whether the elements are taken even at the memory limit, because they only change their range.
+        #[serde(default, skip_serializing_if = "is_default")]
+        ignores_limit: bool,
     },
     /// Gives a key the collection that the attempt has staged last in this range.
     Adopt {
@@ -150,6 +156,15 @@ pub enum Step {
     Read(Read),
     /// Locks the whole range, and replies with the keys whose values should move in pages.
     LargeKeys,
+    /// Tells the destination of these moving keys that their sources do not have them (guard K2 in docs/protocol.md). That holds whether
+    /// or not the attempt commits.
+    Cleared(Vec<Bytes>),
+    /// Replies whether the range has a key, with its size and idle time. It does not count as a use of the key.
+    Inspect(Bytes),
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl Step {
@@ -159,9 +174,9 @@ impl Step {
             Self::Command { arguments, .. } | Self::Probe(arguments) => {
                 Txn::lookup(Args(&arg_list(arguments))).is_some_and(|command| command.is_keyed())
             }
-            Self::Unchanged(..) | Self::Export { .. } | Self::Read(_) => true,
+            Self::Unchanged(..) | Self::Export { .. } | Self::Read(_) | Self::Inspect(_) => true,
             Self::ExportAll | Self::ExportPage { .. } | Self::Stage { .. } | Self::Adopt { .. } => !self.is_bulk(),
-            Self::LargeKeys => false,
+            Self::LargeKeys | Self::Cleared(_) => false,
             Self::Write { changes, .. } => !changes.contains(&Change::Clear),
         }
     }
@@ -180,7 +195,10 @@ impl Step {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Command { arguments, .. } | Self::Probe(arguments) => arguments.iter().map(|it| it.len() + 8).sum(),
-            Self::Unchanged(key, _) | Self::Export { key, .. } | Self::ExportPage { key, .. } => key.len(),
+            Self::Unchanged(key, _) | Self::Export { key, .. } | Self::ExportPage { key, .. } | Self::Inspect(key) => {
+                key.len()
+            }
+            Self::Cleared(keys) => keys.iter().map(|key| key.len() + 8).sum(),
             Self::Read(read) => read.bytes(),
             Self::ExportAll | Self::LargeKeys => 0,
             Self::Write { changes, .. } | Self::Stage { elements: changes, .. } => size_of_changes(changes),
@@ -242,6 +260,8 @@ pub enum ParticipantReply {
     Paused,
     /// The transaction must fail with this error.
     Refused(Reply),
+    /// The head has another version of the key groups than the `Run` request, and has run nothing.
+    Stale,
 }
 
 /// [`keyval_types::span`] for an optional duration.

@@ -12,9 +12,10 @@ use keyval_types::{Database, RangeId, Slot};
 use twox_hash::XxHash3_64;
 
 use super::databases;
+use crate::commands::groups::{Locator, split_version};
 use crate::commands::scripting::ScriptKind;
 use crate::commands::transaction::{self, WatchToken};
-use crate::commands::{Args, Call, DataCommand, KeyMap, arg_list, sort};
+use crate::commands::{Args, Call, DataCommand, arg_list, sort};
 
 /// The reply of a head to a script that has escaped. A client sees it only where there is no coordinator, as on the cluster port.
 pub(in crate::commands) const ESCAPE: &str = "CROSSSLOT Script attempted to access a key outside the range of its declared keys, \
@@ -39,8 +40,14 @@ impl Call<'_> {
     }
 
     /// Whether the command may read keys that it does not name, in other ranges than that of its first key.
-    pub fn leaves_slot(self, map: KeyMap) -> bool {
-        !map.is_pinned() && self.has_foreign_patterns()
+    pub fn leaves_slot(self, map: Locator<'_>) -> bool {
+        if map.is_pinned() || !self.command.reads_unnamed_keys() {
+            return false;
+        }
+        // A grouped key is not with the other keys of its slot. Any pattern is foreign to one of two different slots.
+        let has_patterns = || [b"a", b"b"].iter().any(|key| sort::has_foreign_patterns(self, Slot::of_key(&key[..])));
+        let is_grouped = map.groups().is_some_and(|groups| groups.find(self.args[1]).is_some());
+        if is_grouped { has_patterns() } else { self.has_foreign_patterns() }
     }
 
     fn has_foreign_patterns(self) -> bool {
@@ -80,14 +87,17 @@ pub(super) fn watched_ranges(args: Args<'_>) -> impl Iterator<Item = RangeId> {
     args.0[1].as_chunks().0.iter().map(|range| RangeId(u16::from_be_bytes(*range)))
 }
 
-/// The request for a coordinator that takes the place of one that has escaped.
+/// The request for a coordinator that takes the place of one that has escaped or was relocated.
 pub fn widen(request: &Request, database: Database) -> Request {
-    let args = arg_list(&request.words);
+    let (_, command) = split_version(&request.words);
+    let args = arg_list(command);
     let words = match transaction::split_exec(Args(&args)) {
-        None => request.words.clone(),
+        None => command.iter().cloned().collect(),
         Some((watched, _)) => {
             let ranges = Bytes::from(request.range.0.to_be_bytes().repeat(watched.iter().count()));
-            [request.words[0].clone(), ranges].into_iter().chain(request.words[2..].iter().cloned()).collect()
+            // The id in front of an `EXEC` means nothing to a coordinator.
+            let name = if command[0] == "EXEC" { 0 } else { 2 };
+            [command[name].clone(), ranges].into_iter().chain(command[name + 2..].iter().cloned()).collect()
         }
     };
     Request { range: database.spanning_range(), words, ..request.clone() }

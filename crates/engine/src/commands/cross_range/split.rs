@@ -9,7 +9,7 @@ use keyval_types::RangeId;
 use super::Failure;
 use super::compose::is_error;
 use super::executor::malformed;
-use crate::commands::{Args, Call, Join, KeyMap, Route, arg_list};
+use crate::commands::{Args, Call, Join, Route, arg_list};
 
 /// The command for each range, in ascending order of the ranges.
 type Parts = Vec<(RangeId, Vec<Bytes>)>;
@@ -24,7 +24,7 @@ pub struct SplitCommand {
 
 impl SplitCommand {
     /// Divides a command. None if it is not of this kind, or if a key lacks its value.
-    pub fn new(words: &[Bytes], map: KeyMap) -> Option<(Self, Parts)> {
+    pub fn new(words: &[Bytes], range_of: impl Fn(&[u8]) -> RangeId) -> Option<(Self, Parts)> {
         let command = Call::new(Args(&arg_list(words)))?.command;
         let (Route::Split(join), width) = (command.work.route, command.keys.step as usize) else { return None };
         if !(words.len() - 1).is_multiple_of(width) {
@@ -32,7 +32,7 @@ impl SplitCommand {
         }
         let (mut parts, mut ranges) = (BTreeMap::new(), Vec::new());
         for item in words[1..].chunks(width) {
-            let range = map.range_of(&item[0]);
+            let range = range_of(&item[0]);
             parts.entry(range).or_insert_with(|| vec![words[0].clone()]).extend_from_slice(item);
             ranges.push(range);
         }

@@ -8,24 +8,28 @@ use super::Failure;
 use super::executor::{Command, Executor, malformed};
 use super::parts::owned;
 use super::split::join_replies;
+use crate::commands::groups::{GroupTable, Locator, ScanOrder};
 use crate::commands::scan::{Scan, parse_cursor};
-use crate::commands::{KeyMap, Route, errors};
-use crate::keyspace::CURSOR_BITS;
+use crate::commands::{Route, errors};
 
 /// The most ranges that one `SCAN` visits.
 const SCANNED_RANGES: usize = 64;
 
 impl Executor<'_> {
-    pub(super) fn on_whole_database(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+    pub(super) fn on_whole_database(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let entry = command.call.command;
-        let ids = if entry.name == "flushall" { 0..self.layout.total as u16 } else { map.ids() };
+        let ranges: Vec<RangeId> = match entry.name {
+            "flushall" => (0..self.layout.total as u16).map(RangeId).collect(),
+            _ => map.ranges().collect(),
+        };
+        self.whereabouts.borrow_mut().distrust_absences();
         let everywhere =
-            || self.replies(ids.clone().map(|id| (RangeId(id), command.step(owned(&command.call.args)))).collect());
+            || self.replies(ranges.iter().map(|range| (*range, command.step(owned(&command.call.args)))).collect());
         match entry.work.route {
             _ if entry.group == "cluster" => Ok(errors::not_in_transaction(entry.name)),
             Route::Every(_) if entry.name == "randomkey" => Ok(self.choose(everywhere()?)),
             Route::Every(join) => join_replies(everywhere()?, join),
-            _ => self.scan(command, usize::from(ids.end)),
+            _ => self.scan(command, map),
         }
     }
 
@@ -36,17 +40,18 @@ impl Executor<'_> {
         random.checked_rem(keys.len()).map_or(Reply::Null, |index| keys.swap_remove(index))
     }
 
-    /// The cursor is that of a `SCAN` outside a transaction: the range, and in the lower bits the position in it.
-    fn scan(&self, command: Command<'_>, ranges: usize) -> Result<Reply, Failure> {
+    /// The cursor is that of a `SCAN` outside a transaction.
+    fn scan(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let mut scan = match Scan::parse(command.call.args) {
             Ok(scan) => scan,
             Err(error) => return Ok(error.into()),
         };
-        let (first, mut found) = ((scan.cursor >> CURSOR_BITS) as usize, Vec::new());
-        scan.cursor &= (1 << CURSOR_BITS) - 1;
-        let mut range = first;
-        while range < ranges.min(first + SCANNED_RANGES) && found.len() < scan.count {
-            let step = match self.reply(RangeId(range as u16), command.step(scan.to_arguments()))? {
+        let order = ScanOrder::new(map, self.layout.groups.map_or(0, GroupTable::departures));
+        let (ranges, (first, position)) = (order.ranges(), order.resolve(scan.cursor));
+        scan.cursor = position;
+        let (mut index, mut found) = (first, Vec::new());
+        while index < ranges.len().min(first + SCANNED_RANGES) && found.len() < scan.count {
+            let step = match self.reply(ranges[index], command.step(scan.to_arguments()))? {
                 Reply::Array(step) => step,
                 error => return Ok(error),
             };
@@ -58,9 +63,9 @@ impl Executor<'_> {
             if scan.cursor != 0 {
                 break;
             }
-            range += 1;
+            index += 1;
         }
-        let cursor = if range < ranges { (range as u64) << CURSOR_BITS | scan.cursor } else { 0 };
+        let cursor = if index < ranges.len() { order.cursor(index, scan.cursor) } else { 0 };
         Ok(Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)]))
     }
 }

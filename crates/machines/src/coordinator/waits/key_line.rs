@@ -5,12 +5,14 @@
 //!
 //! - A line with clients and without supply has a `JOIN` or an `AWAIT` under way, or a timer that leads to one. So no write is missed.
 //! - The supply is a hint. Too much costs tries that find nothing, and too little costs a look.
+//! - The head cannot look at a key that may still be at its source. The line then assumes an element, and the try finds the key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingReply, Condition, Supply, WaiterId};
+use keyval_engine::commands::groups::is_relocated;
 use keyval_messages::client::{Reply, Request};
 use keyval_types::{Instant, RangeId};
 
@@ -194,6 +196,11 @@ impl KeyLine {
         let (later, supply) = (registration.joining.take()?, Supply::of(&reply));
         registration.reports_supply = supply.is_some();
         let finding = match supply {
+            _ if is_relocated(&reply) => {
+                self.fail(links);
+                self.grant(1);
+                None
+            }
             _ if matches!(reply, Reply::Error(_)) => {
                 self.fail(links);
                 Some(Finding::Failed(reply))
@@ -307,6 +314,6 @@ impl KeyLine {
     }
 
     fn range(&self, links: &Links) -> RangeId {
-        links.key_map(self.subject.database).range_of(&self.subject.key)
+        links.locator(self.subject.database).range_of(&self.subject.key)
     }
 }

@@ -18,11 +18,12 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingReply, BlockingRequest, Interest, WaiterId, Waiting};
-use keyval_engine::commands::cross_range::with_first_keys;
+use keyval_engine::commands::cross_range::{JoinedKeys, with_first_keys};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::{CommandArgs, Reply, Request};
-use keyval_types::{FeatureLevel, Instant, RangeId};
+use keyval_types::{Database, FeatureLevel, Instant, RangeId};
 
 use self::key_line::{Finding, Subject};
 use self::key_lines::KeyLines;
@@ -85,6 +86,8 @@ enum State {
     /// The session's next `ATTEMPT` tries this many of the client's lines.
     Woken(usize),
     Trying(usize),
+    /// A transaction brings the keys of an `XREAD` to their ranges, so that the heads can resolve its `$`.
+    Pulling,
 }
 
 /// What the session knows. From `Presumed` on it sends a `LEAVE` if it stops waiting.
@@ -117,7 +120,7 @@ impl Waits {
         self.lines.on_timer(now);
     }
 
-    /// Registers all lines again, because database 0 has moved to other ranges.
+    /// Registers all lines again, because keys of database 0 may belong to other ranges now.
     pub fn on_keys_moved(&mut self, links: &mut Links) {
         self.lines.reset_all(links);
     }
@@ -205,6 +208,12 @@ impl Waits {
             Waiting::For(interest) => {
                 let timeout = call.timeout(now.wall_ms).filter(|timeout| !timeout.is_zero());
                 let delay = timeout.map_or(MAX_LOOK_DELAY, |timeout| MAX_LOOK_DELAY.min(timeout / 2));
+                if command.write
+                    && command.range == Database::ZERO.spanning_range()
+                    && let Some(joined) = JoinedKeys::of(call, links.locator(command.range))
+                {
+                    links.evidence.record(&joined.keys, joined.ranges);
+                }
                 self.enter_lines(arrival, interest, links);
                 if has_tried || self.request_looks(arrival, delay, now.instant) {
                     self.wait(arrival, origin, now.instant);
@@ -279,7 +288,7 @@ impl Waits {
             State::Asking(origin) => self.start_try(arrival, count, origin),
             State::Blocked(Some(origin)) => self.answer(origin, BlockingReply::Woken.into()),
             State::Blocked(None) => {}
-            State::Woken(_) | State::Trying(_) => unreachable!("a woken client waits in no line"),
+            State::Woken(_) | State::Trying(_) | State::Pulling => unreachable!("a woken client waits in no line"),
         }
     }
 
@@ -296,12 +305,37 @@ impl Waits {
         self.actions.push_back(action);
     }
 
+    /// Pulls the keys of a client that is in no line yet. Unlike `PULL`, a command also tells the heads which keys do not exist.
+    fn start_pull(&mut self, arrival: Arrival, origin: Origin) {
+        let client = self.client(arrival);
+        client.state = State::Pulling;
+        let words = {
+            let args = arg_list(&client.command.words);
+            let keys = Call::new(Args(&args)).expect("it was admitted").keys().map(Bytes::copy_from_slice);
+            std::iter::once(Bytes::from_static(b"EXISTS")).chain(keys).collect()
+        };
+        let action = Action::Try(Request { words, write: true, ..client.command.clone() }, origin, client.waiter);
+        self.actions.push_back(action);
+    }
+
+    fn on_pulled(&mut self, arrival: Arrival, origin: Origin, reply: Reply, links: &mut Links) {
+        match reply {
+            // The client's own command has not run, whatever has become of the pull.
+            _ if has_code(&reply, "UNCERTAIN") => self.remove(arrival, errors::try_again(), links.now.instant),
+            Reply::Error(_) => self.remove(arrival, reply, links.now.instant),
+            _ if self.clients[&arrival].is_withdrawn => self.remove(arrival, errors::try_again(), links.now.instant),
+            _ => self.admit(arrival, origin, false, links),
+        }
+    }
+
     pub fn on_tried(&mut self, waiter: WaiterId, origin: Origin, reply: Reply, links: &mut Links) {
         let now = links.now.instant;
         let Some(&arrival) = self.arrivals.get(&waiter) else { return self.answer(origin, reply) };
         let client = self.client(arrival);
-        let State::Trying(count) = std::mem::replace(&mut client.state, State::Asking(origin)) else {
-            unreachable!("a client has one try at a time")
+        let count = match std::mem::replace(&mut client.state, State::Asking(origin)) {
+            State::Trying(count) => count,
+            State::Pulling => return self.on_pulled(arrival, origin, reply, links),
+            _ => unreachable!("a client has one try at a time"),
         };
         let tried: Vec<u64> = client.lines[..count].iter().map(|(id, _)| *id).collect();
         tried.iter().for_each(|id| self.lines.edit(*id).release(arrival, now));
@@ -406,6 +440,7 @@ impl Waits {
                     self.admit(arrival, origin, has_tried, links);
                 }
                 Resolution::Invalid => self.start_try(arrival, 0, origin),
+                Resolution::Relocated => self.start_pull(arrival, origin),
                 Resolution::Failed(error) => self.remove(arrival, error, links.now.instant),
             }
         }

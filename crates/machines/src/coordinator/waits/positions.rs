@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keyval_engine::commands::blocking::BlockingReply;
 use keyval_engine::commands::cross_range::{Part, blocking_parts};
+use keyval_engine::commands::groups::is_relocated;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::client::{Reply, Request};
 use keyval_types::RangeId;
@@ -24,6 +25,8 @@ pub(super) enum Resolution {
     Resolved(Vec<Bytes>),
     /// A key holds no stream, which a try of the command will report.
     Invalid,
+    /// A key is moving, and must be pulled before its head can tell.
+    Relocated,
     Failed(Reply),
 }
 
@@ -56,7 +59,7 @@ impl Positions {
     fn ask(&mut self, command: Command, clients: Vec<Arrival>, links: &mut Links) {
         let parts = {
             let args = arg_list(&command.1);
-            blocking_parts(Call::new(Args(&args)).expect("it is a valid XREAD"), links.key_map(command.0))
+            blocking_parts(Call::new(Args(&args)).expect("it is a valid XREAD"), links.locator(command.0))
         };
         let number = links.next_own_id();
         let waiter = links.own_waiter(number);
@@ -98,6 +101,7 @@ impl Query {
                 let first = arguments.len() - self.parts.iter().map(|it| it.key_numbers.len()).sum::<usize>();
                 numbers.iter().zip(ids).for_each(|(number, id)| arguments[first + number] = id);
             }
+            BlockingReply::Result(error) if is_relocated(&error) => self.resolution = Resolution::Relocated,
             BlockingReply::Result(error) => self.resolution = Resolution::Failed(error),
             _ => self.resolution = Resolution::Invalid,
         }

@@ -24,8 +24,9 @@ pub use self::read::Read;
 use self::reader::Reader;
 use super::Failure;
 use super::executor::{Command, Executor};
+use crate::commands::CommandError;
+use crate::commands::groups::Locator;
 use crate::commands::sorted_sets::algebra::{Operation, Output};
-use crate::commands::{CommandError, KeyMap};
 
 /// Why a command ends early.
 enum Stop {
@@ -48,7 +49,7 @@ impl From<Failure> for Stop {
 
 impl Executor<'_> {
     /// Runs a command page by page if it is one of this module's, and otherwise on whole values.
-    pub(super) fn compute(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+    pub(super) fn compute(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let reader = &Reader::new(self, command, map);
         let result = match command.call.command.name {
             // An older head does not know `Step::Read`.

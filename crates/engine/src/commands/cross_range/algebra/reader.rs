@@ -9,10 +9,10 @@ use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Publication;
 
 use super::read::{BYTES_PER_ELEMENT, Member, PAGE, Page, Read};
-use crate::commands::KeyMap;
 use crate::commands::cross_range::Failure;
 use crate::commands::cross_range::executor::{Command, Executor, malformed};
 use crate::commands::cross_range::protocol::Step;
+use crate::commands::groups::Locator;
 
 /// The first round reads between so many elements of each operand. They are wasted on an operand that is only searched.
 const MIN_FIRST_PAGE: usize = 16;
@@ -28,7 +28,7 @@ pub(super) type Operands<'a> = BTreeMap<&'a [u8], Page>;
 pub(super) struct Reader<'a> {
     pub executor: &'a Executor<'a>,
     pub command: Command<'a>,
-    pub map: KeyMap,
+    pub map: Locator<'a>,
     /// The elements that were asked for after the first round.
     requested: Cell<usize>,
     /// The elements that were handled since the last round or pause.
@@ -36,7 +36,7 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(executor: &'a Executor<'a>, command: Command<'a>, map: KeyMap) -> Self {
+    pub fn new(executor: &'a Executor<'a>, command: Command<'a>, map: Locator<'a>) -> Self {
         Self { executor, command, map, requested: Cell::new(0), handled: Cell::new(0) }
     }
 

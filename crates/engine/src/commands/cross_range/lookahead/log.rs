@@ -57,6 +57,14 @@ impl Digest {
             }
             Step::ExportAll => buffer.push(4),
             Step::LargeKeys => buffer.push(9),
+            Step::Cleared(keys) => {
+                buffer.push(10);
+                keys.iter().for_each(|key| put(buffer, key));
+            }
+            Step::Inspect(key) => {
+                buffer.push(11);
+                put(buffer, key);
+            }
             Step::Read(read) => {
                 buffer.push(16);
                 read.identify(|part| put(buffer, part));
@@ -70,8 +78,8 @@ impl Digest {
                 buffer.extend_from_slice(&from.to_le_bytes());
                 put(buffer, key);
             }
-            Step::Stage { key, is_first, elements } => {
-                buffer.extend([7, u8::from(*is_first)]);
+            Step::Stage { key, is_first, elements, ignores_limit } => {
+                buffer.extend([7, u8::from(*is_first), u8::from(*ignores_limit)]);
                 put(buffer, key);
                 put_write(buffer, elements, &[]);
             }

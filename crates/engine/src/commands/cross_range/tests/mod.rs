@@ -17,18 +17,20 @@ use crate::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, arg_list
 use crate::keyspace::{Amount, Keyspace, Ledger};
 
 mod algebra;
+mod groups;
 mod lookahead;
 mod staging;
 
 const RANGES: usize = 4;
 /// So few that the small collections of these tests are staged.
 const PAGE_ELEMENTS: usize = 2;
-const LAYOUT: Layout = Layout {
+const LAYOUT: Layout<'static> = Layout {
     sharded: RANGES,
     total: RANGES + 2,
     pin_zero: false,
     events: KeyspaceEvents::NONE,
     level: FeatureLevel::HIGHEST,
+    groups: None,
 };
 const NOW: Now = Now { instant: keyval_types::Instant(0), wall_ms: 1_000 };
 
