@@ -173,6 +173,7 @@ trait Rounds {
     fn round(&self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure>;
     fn pause(&self) -> Result<(), Failure>;
     fn require_certainty(&self) -> Result<(), Failure>;
+    fn allow_changes(&self, bytes: usize);
 }
 
 impl Rounds for RefCell<Lookahead<'_>> {
@@ -186,6 +187,10 @@ impl Rounds for RefCell<Lookahead<'_>> {
 
     fn require_certainty(&self) -> Result<(), Failure> {
         self.borrow_mut().require_certainty()
+    }
+
+    fn allow_changes(&self, bytes: usize) {
+        self.borrow_mut().allow_changes(bytes);
     }
 }
 
@@ -244,13 +249,20 @@ impl Executor<'_> {
         self.lookahead.require_certainty()
     }
 
+    /// Raises the limit on the attempt's changes, for some that the client has not asked for.
+    pub fn allow_changes(&self, bytes: usize) {
+        self.lookahead.allow_changes(bytes);
+    }
+
     /// Makes a range the one that publishes messages, unless another one is.
     fn settle_at(&self, range: RangeId) {
         self.home.set(self.home.get().or(Some(range)));
     }
 
     fn transaction(&self, args: Args<'_>, database: Database) -> Result<Reply, Failure> {
-        match (transaction::queued_commands(args), Call::new(args)) {
+        // The table of data commands lacks `KEYS`, which is a transaction while keys move.
+        let call = Txn::lookup(args).filter(|command| command.takes(args.len())).map(|command| Call { command, args });
+        match (transaction::queued_commands(args), call) {
             (Some(commands), _) => self.exec(args, &commands, database),
             (None, Some(call)) => self.command(Command::of_client(call, database)),
             (None, None) if args.0.first() == Some(&PULL) => self.pull_listed(&args.0[1..]),

@@ -201,14 +201,18 @@ impl Executor<'_> {
                 page = page_of(self.send(steps)?.into_iter().next())?;
             }
             let last = destination.finish(page.records, Vec::new(), needs_memory);
+            let (note, deletion) =
+                (write(usage::note(it.key.clone(), it.usage)), write(Change::Delete(it.key.clone())));
+            let bytes = last.iter().map(|(_, step)| step.bytes()).sum::<usize>() + deletion.bytes();
+            self.allow_changes(self.whereabouts.borrow_mut().note_moved(it.key.clone(), bytes));
             if is_paged {
                 // A key adopts the collection that was staged last, so this cannot wait for the next large key.
                 self.send(last)?;
             } else {
                 writes.extend(last);
             }
-            writes.push((it.destination, write(usage::note(it.key.clone(), it.usage))));
-            deletions.push((it.source, write(Change::Delete(it.key.clone()))));
+            writes.push((it.destination, note));
+            deletions.push((it.source, deletion));
         }
         writes.append(&mut deletions);
         self.send(writes).map(drop)

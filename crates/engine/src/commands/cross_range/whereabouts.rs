@@ -31,6 +31,8 @@ pub(super) struct Whereabouts {
     sources: BTreeSet<RangeId>,
     /// The ranges in which any run has done more than to find such keys absent.
     needed: BTreeSet<RangeId>,
+    /// The most bytes that any run has written to move each key.
+    moved_bytes: BTreeMap<Bytes, usize>,
 }
 
 impl Whereabouts {
@@ -69,6 +71,14 @@ impl Whereabouts {
 
     pub fn note_needed(&mut self, range: RangeId) {
         self.needed.insert(range);
+    }
+
+    /// Notes the bytes that move a key. Returns how many more they are than in earlier runs.
+    pub fn note_moved(&mut self, key: Bytes, bytes: usize) -> usize {
+        let most = self.moved_bytes.entry(key).or_default();
+        let more = bytes.saturating_sub(*most);
+        *most += more;
+        more
     }
 
     /// The steps that tell each destination which keys are not at their sources (guard K2 in docs/protocol.md).

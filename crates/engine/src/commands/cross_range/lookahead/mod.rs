@@ -167,6 +167,11 @@ impl<'a> Lookahead<'a> {
         Ok(())
     }
 
+    /// Raises the limit on the attempt's changes.
+    pub fn allow_changes(&mut self, bytes: usize) {
+        self.heads.limits.written = self.heads.limits.written.saturating_add(bytes);
+    }
+
     /// Ends a slice of computation, and lets other work go first.
     pub fn pause(&mut self) -> Result<(), Failure> {
         self.count_work(STEPS_PER_SLICE)?;

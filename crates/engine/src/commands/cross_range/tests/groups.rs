@@ -154,6 +154,16 @@ fn a_pull_of_large_keys_moves_a_first_part() {
 }
 
 #[test]
+fn commands_on_the_whole_database_see_each_key_once() {
+    let grouped = Grouped::default();
+    grouped.mesh.exec(&["MSET a 1 b 2"]);
+    grouped.write(RuleState::Joining, command("PULL a"));
+    let found = grouped.transact(RuleState::Joining, &[command("DBSIZE"), command("KEYS a*")], false);
+    assert_eq!(found[0].reply, Reply::Integer(2));
+    assert_eq!(found[1].reply, Reply::Array(vec![Reply::Bulk("a".into())]));
+}
+
+#[test]
 fn the_destination_wins_over_a_leftover() {
     let grouped = Grouped::default();
     grouped.write(RuleState::Settled, command("SET a 10"));
