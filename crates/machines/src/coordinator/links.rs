@@ -16,6 +16,7 @@ use keyval_wire::codec;
 use super::Config;
 use super::cleanup::Task;
 use super::program::Stacks;
+use super::sweep::TaskId;
 use super::transaction::Round;
 use crate::dictionary::Dictionary;
 use crate::groups::Evidence;
@@ -49,6 +50,8 @@ pub(super) enum Purpose {
     Await(WaiterId),
     /// The query for stream IDs that has this number.
     Positions(u64),
+    /// A sweep's request for the keys that must leave a range.
+    Listing(TaskId),
     Ignored,
 }
 
@@ -195,6 +198,11 @@ impl Links {
 
     pub fn take_submissions(&mut self) -> Vec<Input> {
         std::mem::take(&mut self.unsubmitted)
+    }
+
+    /// Why the batch `ticket` was sent, if it is one of the coordinator's own and has unanswered requests.
+    pub fn purpose_of(&self, ticket: u64) -> Option<Purpose> {
+        self.submissions.get(&ticket).map(|submission| submission.purpose)
     }
 
     /// Counts request `place` of the batch `ticket` as answered. Returns why it was sent, and to which range.

@@ -6,7 +6,7 @@
 //! `pipeline` keeps a session's commands in order around a transaction. `lines` gathers transactions on the same keys into groups.
 //! `transaction` takes a group from its first step to its replies, and `program` suspends its commands while they wait for a head.
 //! `cleanup` finishes committed transactions, also those of coordinators that have died. `snapshots` reads without locks. `waits` does
-//! for a blocking command over several ranges what a head does for one range.
+//! for a blocking command over several ranges what a head does for one range. `sweep` moves the keys of key groups.
 
 mod cleanup;
 mod lines;
@@ -14,6 +14,7 @@ mod links;
 mod pipeline;
 mod program;
 mod snapshots;
+mod sweep;
 mod transaction;
 mod waits;
 
@@ -26,23 +27,25 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use keyval_engine::commands::blocking::{BlockingRequest, WaiterId};
-use keyval_engine::commands::cross_range::{
-    Confinement, ParticipantReply, ParticipantRequest, may_be_oversized, may_escape,
-};
+use keyval_engine::commands::cross_range::{Confinement, ParticipantReply, ParticipantRequest, may_escape};
 use keyval_engine::commands::errors;
 use keyval_engine::commands::scripting::{Clock, MAX_RUNNING_SCRIPTS, ScriptLimits};
 use keyval_messages::client::{Reply, Request};
-use keyval_types::{FeatureLevel, Instant, Now};
+use keyval_types::{FeatureLevel, Instant, Now, RangeId};
 
 use self::cleanup::Cleanup;
 use self::lines::{Lines, Turn};
 use self::links::{Links, Purpose, decode};
-use self::pipeline::{Origin, Pipeline};
+use self::pipeline::{Origin, Owner, Pipeline};
 use self::snapshots::Snapshots;
+use self::sweep::{Sweeps, Task};
 use self::transaction::{Member, Transaction};
 use self::waits::{Action, Waits};
 use crate::Machine;
+use crate::dictionary::Dictionary;
 use crate::exactly_once::WriteId;
+use crate::groups::{Evidence, GroupChange, MoveProgress};
+use crate::router::diversion::{Run, RunId};
 use crate::router::{self, Effect, Input, Router};
 
 /// How many transactions without scripts run at a time. Each has a coroutine stack. Further ones are queued.
@@ -79,6 +82,9 @@ pub struct Coordinator {
     sessions: BTreeMap<u64, usize>,
     waits: Waits,
     cleanup: Cleanup,
+    sweeps: Sweeps,
+    /// The replies to diverted commands that have yet to be returned to the router.
+    finished_runs: Vec<(RunId, Vec<(u32, Reply)>)>,
 }
 
 #[derive(Debug)]
@@ -107,12 +113,10 @@ impl Machine for Coordinator {
             Input::Submit { ticket, session, requests, passes_on, reads_here }
                 if requests.iter().any(|it| {
                     let command = WriteId::split(&it.words).map_or(&it.words[..], |(_, command)| command);
-                    it.range.spanned_database().is_some()
-                        || may_be_oversized(command)
-                        || passes_on && may_escape(command)
+                    it.range.spanned_database().is_some() || passes_on && may_escape(command)
                 }) =>
             {
-                self.on_pipeline(Pipeline::new((ticket, session), requests, (passes_on, reads_here)));
+                self.on_pipeline(Pipeline::new((Owner::Session(ticket), session), requests, (passes_on, reads_here)));
             }
             Input::Overdue(overdue) => self.cleanup.on_overdue(overdue, &mut self.links),
             input => {
@@ -120,14 +124,17 @@ impl Machine for Coordinator {
                 self.router.step(now, input, effects);
             }
         }
-        if !self.links.is_idle() {
+        if !self.links.is_idle() || self.router.has_runs() || !self.finished_runs.is_empty() || self.sweeps.is_due() {
             self.exchange(start, effects);
         }
     }
 
     fn deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        [self.router.deadline(), timer, self.cleanup.deadline(), self.waits.deadline()].into_iter().flatten().min()
+        [self.router.deadline(), timer, self.cleanup.deadline(), self.waits.deadline(), self.sweeps.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }
 
@@ -135,7 +142,7 @@ impl Coordinator {
     /// A coordinator and its router, which know no dictionary yet.
     pub fn new(config: Config) -> Self {
         Self {
-            router: Router::of_worker(config.router, config.worker),
+            router: Router::of_worker(config.router, config.worker).with_diversion(Arc::clone(&config.confinement)),
             links: Links::new(config),
             pipelines: BTreeMap::new(),
             transactions: BTreeMap::new(),
@@ -146,6 +153,8 @@ impl Coordinator {
             sessions: BTreeMap::new(),
             waits: Waits::default(),
             cleanup: Cleanup::default(),
+            sweeps: Sweeps::default(),
+            finished_runs: Vec::new(),
         }
     }
 
@@ -154,19 +163,59 @@ impl Coordinator {
         &self.router
     }
 
+    /// The changes that the driver must order from the commander. Each is repeated until the dictionary shows it.
+    pub fn take_group_changes(&mut self) -> Vec<GroupChange> {
+        self.sweeps.take_changes()
+    }
+
+    /// How far the sweeps of this coordinator have come, by the range of each group.
+    pub fn move_progress(&self) -> Vec<(RangeId, MoveProgress)> {
+        self.sweeps.progress()
+    }
+
+    /// Which keys the transactions have used together since the last call.
+    pub fn take_evidence(&mut self) -> Evidence {
+        std::mem::take(&mut self.links.evidence)
+    }
+
     /// Updates the coordinator's own state from an input that is meant for the router.
     fn observe(&mut self, input: &Input) {
         match input {
             Input::Adopt(adoption) => {
                 let dictionary = &adoption.published.dictionary;
                 let old = self.links.dictionary.replace(dictionary.clone());
-                if old.is_some_and(|old| old.settings.pin_zero != dictionary.settings.pin_zero) {
+                let layout = |known: &Dictionary| (known.settings.pin_zero, known.groups().version());
+                if old.is_some_and(|old| layout(&old) != layout(dictionary)) {
                     self.with_waits(Waits::on_keys_moved);
+                }
+                if self.links.config.worker == 0 {
+                    self.update_sweeps(dictionary);
                 }
             }
             Input::Timer => self.on_timer(),
             Input::Withdraw(session) => self.on_withdraw(*session),
             _ => {}
+        }
+    }
+
+    fn update_sweeps(&mut self, dictionary: &Dictionary) {
+        let router::Config { me, incarnation, .. } = self.links.config.router;
+        let heads = |range: RangeId| {
+            let head = dictionary.chains.get(usize::from(range.0)).and_then(|chain| chain.head());
+            head.is_some_and(|head| head.node == me && head.incarnation == incarnation)
+        };
+        self.sweeps.adopt(dictionary.groups(), dictionary.sharded_ranges(), dictionary.paused.is_some(), heads);
+    }
+
+    fn advance_sweeps(&mut self) {
+        for task in self.sweeps.advance(self.links.now.instant) {
+            match task {
+                Task::List(id, request) => self.links.submit(Purpose::Listing(id), vec![request]),
+                Task::Pull(id, request) => {
+                    let session = self.links.next_own_id();
+                    self.on_pipeline(Pipeline::new((Owner::Sweep(id), session), vec![request], (true, false)));
+                }
+            }
         }
     }
 
@@ -188,6 +237,7 @@ impl Coordinator {
             self.with_transaction(number, Transaction::on_timer);
         }
         self.cleanup.on_timer(&mut self.links);
+        self.sweeps.on_timer(self.links.now.instant);
         self.with_waits(|waits, links| waits.on_timer(links.now.instant));
     }
 
@@ -200,12 +250,19 @@ impl Coordinator {
                 let Effect::Answer { ticket, place, reply } = effect else { unreachable!("only answers are taken") };
                 self.on_answer(ticket, place, reply);
             }
+            for Run { id, session, requests } in self.router.take_runs() {
+                self.on_pipeline(Pipeline::new((Owner::Router(id), session), requests, (true, false)));
+            }
+            self.advance_sweeps();
             self.start_queued();
             effects.append(&mut self.links.effects);
             start = effects.len();
             let submissions = self.links.take_submissions();
-            if submissions.is_empty() {
+            if submissions.is_empty() && self.finished_runs.is_empty() && !self.sweeps.is_due() {
                 return;
+            }
+            for (run, replies) in self.finished_runs.drain(..) {
+                self.router.finish_run(self.links.now.instant, &run, replies, effects);
             }
             self.router.step_all(self.links.now, submissions, effects);
         }
@@ -214,7 +271,7 @@ impl Coordinator {
     fn on_answer(&mut self, ticket: u64, place: u32, reply: Reply) {
         let Some((purpose, range)) = self.links.take_answer(ticket, place) else { return };
         match purpose {
-            Purpose::Segment { pipeline, first } => self.on_segment_reply(pipeline, (first + place, range), reply),
+            Purpose::Segment { pipeline, first } => self.complete((pipeline, first + place), reply),
             Purpose::Attempt { transaction, id, phase } => {
                 let (bytes, reply) = (reply.bulk_bytes(), decode(reply));
                 if self.transactions.get(&transaction).is_some_and(|entry| entry.transaction.attempt() == Some(id)) {
@@ -230,6 +287,7 @@ impl Coordinator {
             Purpose::Join(waiter) => self.with_waits(|waits, links| waits.on_joined(waiter, reply, links)),
             Purpose::Await(waiter) => self.with_waits(|waits, links| waits.on_awaited(waiter, reply, links)),
             Purpose::Positions(query) => self.with_waits(|waits, links| waits.on_positions(query, place, reply, links)),
+            Purpose::Listing(task) => self.sweeps.on_listed(self.links.now.instant, task, reply),
             Purpose::Ignored => {}
         }
     }

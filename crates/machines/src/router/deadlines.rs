@@ -86,8 +86,12 @@ impl Router {
         }
     }
 
-    /// Whether a held command may wait beyond its deadline, because it is only queued behind the transfer of a large value.
+    /// Whether a held command may wait beyond its deadline, because it is only queued behind the transfer of a large value, or behind
+    /// a diverted command, whose transaction has its own limits.
     pub(super) fn may_stay_parked(&self, now: Instant, command: CommandId) -> bool {
+        if self.is_behind_diverted(command) && !self.batches[&command.batch].is_withdrawn {
+            return true;
+        }
         let request = self.request(command);
         let is_queued = match self.entry(command).park_reason {
             // A transaction that was resent with `ONCE` must not wait longer: a later resend could arrive after the head has

@@ -14,6 +14,7 @@
 //!   flight in another message, because a store keeps the order of the commands that it refuses only within one message.
 //! - A command that comes back not applied after a later one of its queue was applied is refused, not applied out of order. So is
 //!   one that is behind a failed write of its batch and range (`order`).
+//! - A command that its head cannot run keeps its place in its queue while the coordinator runs it as a transaction (`diversion`).
 //!
 //! `parking` holds and resumes commands, `outcomes` handles replies and broken links, `deadlines` handles timeouts, `refusals`
 //! builds the errors, and `redirects` limits `MOVED` replies. Sessions decide which range a command belongs to, and `chain`
@@ -23,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::diversion::Diversions;
 use self::redirects::RecentRedirects;
 use self::refusals::ParkReason;
 use self::state::{Batch, CommandId, Destination, Entry, LinkState, Outgoing, Queues, RangeState, Route, Sent};
@@ -38,6 +40,7 @@ use keyval_messages::cross_range::{Overdue, Report};
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
 pub(crate) mod deadlines;
+pub(crate) mod diversion;
 mod once;
 mod order;
 mod outcomes;
@@ -222,6 +225,7 @@ pub struct Router {
     large_transfers: Arc<LargeTransfers>,
     /// While overdue commands wait behind the transfer of a large value: when their deadlines are checked next.
     recheck_at: Option<Instant>,
+    diversions: Diversions,
     /// The messages to send at the end of this step.
     outgoing: Vec<Outgoing>,
 }
@@ -254,6 +258,9 @@ impl Router {
     pub(crate) fn step_all(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>, effects: &mut Vec<Effect>) {
         inputs.into_iter().for_each(|input| self.handle(now.instant, input, effects));
         self.resume_unblocked(now.instant, effects);
+        while self.start_runs(effects) {
+            self.resume_unblocked(now.instant, effects);
+        }
         self.flush_outgoing(now.instant, effects);
     }
 
@@ -306,6 +313,7 @@ impl Router {
             redirects: RecentRedirects::default(),
             large_transfers: Arc::default(),
             recheck_at: None,
+            diversions: Diversions::default(),
             outgoing: Vec::new(),
         }
     }
@@ -315,7 +323,7 @@ impl Router {
         now: Instant,
         (ticket, session): (u64, u64),
         mut requests: Vec<Request>,
-        (forwards, reads_here): (bool, bool),
+        (passes_on, reads_here): (bool, bool),
         effects: &mut Vec<Effect>,
     ) {
         if requests.is_empty() {
@@ -327,7 +335,7 @@ impl Router {
         let mut commands: Vec<_> =
             requests.into_iter().map(|request| Entry::new(Request { session, ..request })).collect();
         resending::choose_numbered(&mut commands);
-        let forwards = forwards || commands.iter().any(|entry| entry.numbering.is_in_doubt());
+        let forwards = passes_on || commands.iter().any(|entry| entry.numbering.is_in_doubt());
         let (deadline, failed) = (now + self.config.park, BTreeMap::new());
         self.batches.insert(
             batch,
@@ -336,6 +344,7 @@ impl Router {
                 session,
                 deadline,
                 is_withdrawn: false,
+                is_from_client_port: passes_on,
                 forwards,
                 commands,
                 unanswered,
@@ -427,8 +436,8 @@ impl Router {
         *self.range_state(range).route.insert(route)
     }
 
-    /// Whether a range holds a whole (pinned) database. Such a range has no slots to redirect cluster clients to, so its commands
-    /// are forwarded even on the cluster port.
+    /// Whether a range holds a whole (pinned) database or a key group. Such a range has no slots to redirect cluster clients to, so
+    /// its commands are forwarded even on the cluster port.
     fn is_pinned(&self, range: RangeId) -> bool {
         self.adoption.as_ref().is_some_and(|adoption| adoption.published.dictionary.key_map_of(range).is_pinned())
     }
@@ -460,7 +469,7 @@ impl Router {
     }
 
     /// Adds a command to the message that goes to `to` at the end of this step. Returns false and does nothing if earlier commands
-    /// of the same session and range are in flight in another message, since this one could overtake them.
+    /// of the same session and range are diverted or in flight in another message, since this one could overtake them.
     fn send(&mut self, command: CommandId, to: Destination) -> bool {
         let mut request = self.request(command).clone();
         let is_exclusive = self.batches[&command.batch].resendable.is_some();
@@ -473,6 +482,7 @@ impl Router {
         let queue = self.queues.get_or_create(request.range, request.session);
         let follows_plain_read = queue.in_flight > 0 && queue.has_plain_read;
         if queue.in_flight > 0 && (queue.message_id != message_id || queue.is_exclusive || is_exclusive)
+            || queue.has_diverted_before(command)
             || follows_plain_read && has_id && !planted::is(Bug::ReadNotNumbered)
         {
             return false;

@@ -43,6 +43,7 @@ impl Router {
     /// Refuses the parked commands of the same session and range that precede `by`. `by` may have been applied, so they would run out
     /// of order. A command whose reply was lost stays: its head ran it first, so it is in the reply log if `by` depends on it.
     pub(super) fn refuse_overtaken(&mut self, by: CommandId, effects: &mut Vec<Effect>) {
+        self.refuse_overtaken_diverted(by, effects);
         if self.parked_queues.is_empty() {
             return;
         }

@@ -53,7 +53,7 @@ impl Router {
         let is_of_head = |router: &Self| router.route(range) == Route::To(to);
         let reason = match outcome {
             Outcome::Replied(reply) => {
-                self.on_reply(command, reply, effects);
+                self.on_head_reply(now, command, reply, effects);
                 if self.has_backoff(range) && is_of_head(self) && self.reset_backoff(range) {
                     self.resume(now, range, effects);
                 }

@@ -41,6 +41,13 @@ pub fn overtaken() -> Reply {
     )
 }
 
+/// The error for a script that first turns out to need other ranges after a later command for its range has already run.
+pub(super) fn script_overtaken() -> Reply {
+    Reply::error(
+        "TRYAGAIN the script used a key that it did not declare, and a later command of this pipeline ran first; nothing was applied",
+    )
+}
+
 /// The reply to a write that was sent on a connection that then broke.
 pub fn link_broke(name: &str) -> Reply {
     Reply::error(format!(
@@ -140,6 +147,13 @@ impl Router {
     fn slots(&self, range: RangeId) -> String {
         if let Some(database) = self.adoption.as_ref().and_then(|it| it.published.dictionary.pinned_database(range)) {
             return format!("the keys of database {database}");
+        }
+        if let Some(dictionary) = self.dictionary().filter(|known| known.is_group_range(range)) {
+            let group = dictionary.groups().of_range(range);
+            return group.map_or_else(
+                || "the keys of a former group".to_owned(),
+                |it| format!("the keys of group {}", it.name),
+            );
         }
         let (first, last) = range.slots(self.ranges());
         format!("slots {first}-{last}")

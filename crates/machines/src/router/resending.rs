@@ -66,6 +66,11 @@ impl Numbering {
     pub fn is_in_doubt(&self) -> bool {
         self.loss.is_some()
     }
+
+    /// Records that no send of the command was applied.
+    pub fn end_doubt(&mut self) {
+        self.loss = None;
+    }
 }
 
 /// Marks the commands of a batch that need numbers: the writes, and the reads that a write to their range follows, because such a read

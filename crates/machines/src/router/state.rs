@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
+use super::diversion::Diverted;
 use super::once::Resendable;
 use super::refusals::ParkReason;
 use super::resending::Numbering;
@@ -49,6 +50,7 @@ pub(super) struct Batch {
     pub deadline: Instant,
     /// The session no longer wants the commands run, so they get no more time.
     pub is_withdrawn: bool,
+    pub is_from_client_port: bool,
     /// Whether commands for another node's ranges are forwarded, rather than answered with `MOVED`.
     pub forwards: bool,
     pub commands: Vec<Entry>,
@@ -72,6 +74,8 @@ pub(super) struct Entry {
     pub check_at: Instant,
     pub was_sent: bool,
     pub numbering: Numbering,
+    /// Present once a head has replied that the command must run as a transaction.
+    pub diverted: Option<Diverted>,
 }
 
 impl Entry {
@@ -83,6 +87,7 @@ impl Entry {
             check_at: Instant(0),
             was_sent: false,
             numbering,
+            diverted: None,
         }
     }
 }
@@ -137,10 +142,20 @@ pub(super) struct Queue {
     pub has_plain_read: bool,
     /// The commands that are held until they can be sent, in submission order.
     pub parked: BTreeSet<CommandId>,
+    /// The commands that run as transactions, or wait to do so.
+    pub diverted: BTreeSet<CommandId>,
+    /// The latest command that may have been applied. Outcomes arrive in any order, so an earlier one may be diverted afterwards.
+    pub last_applied: Option<CommandId>,
     /// The commands wait for a live transaction, and do not time out before this instant.
     pub extended_until: Instant,
     /// The head has no room for more commands that wait for locks, so this queue sends none before this instant.
     pub paused_until: Instant,
+}
+
+impl Queue {
+    pub fn has_diverted_before(&self, command: CommandId) -> bool {
+        self.diverted.first().is_some_and(|first| *first < command)
+    }
 }
 
 /// Each session's queue of outstanding commands for each range. Empty queues are removed at the end of each step.
@@ -166,6 +181,7 @@ impl Queues {
             if let hash_map::Entry::Occupied(queue) = self.0.entry(queue)
                 && queue.get().in_flight == 0
                 && queue.get().parked.is_empty()
+                && queue.get().diverted.is_empty()
             {
                 queue.remove();
             }

@@ -1,5 +1,6 @@
 //! Unit tests of how the router holds, sends and refuses commands. `random` has the randomized test.
 
+mod diversion;
 mod locked;
 mod once;
 mod order;

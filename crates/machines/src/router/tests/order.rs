@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::coordinator::{self, Coordinator};
+use keyval_engine::commands::groups::relocated;
+use keyval_messages::cross_range::REQUEST_NAME;
 
 #[test]
 fn the_commands_behind_a_write_without_room_are_refused_in_its_range_only() {
@@ -37,13 +39,18 @@ fn step(coordinator: &mut Coordinator, instant: Instant, input: Input) -> Vec<Ef
     effects
 }
 
-/// Submits a lost script, which ends its segment, and then a lost write and a new write for `key`.
-fn start_pipeline(head: Option<NodeId>, key: &'static str) -> (Coordinator, Vec<Effect>) {
+fn new_coordinator(head: Option<NodeId>) -> Coordinator {
     let router = Config { me: ME, incarnation: INCARNATION, park: PARK };
     let (script_limits, confinement) = Default::default();
     let config = coordinator::Config { router, worker: 1, clock: None, script_limits, confinement };
     let mut coordinator = Coordinator::new(config);
     step(&mut coordinator, ms(0), adopt(dictionary(1, head)));
+    coordinator
+}
+
+/// Submits a lost script, which ends its segment, and then a lost write and a new write for `key`.
+fn start_pipeline(head: Option<NodeId>, key: &'static str) -> (Coordinator, Vec<Effect>) {
+    let mut coordinator = new_coordinator(head);
     let words = vec!["EVAL".into(), "return 1".into(), "1".into(), "a".into()].into();
     let requests =
         vec![lost(5, Request { words, ..request("a", true) }), lost(6, request(key, true)), request(key, true)];
@@ -68,6 +75,18 @@ fn the_coordinator_refuses_the_queued_commands_behind_a_failed_write_to_their_ra
     let effects = step(&mut coordinator, ms(0) + PARK, Input::Timer);
     assert_eq!(error_codes(&effects), ["UNCERTAIN", "UNCERTAIN", "TRYAGAIN"]);
     assert_eq!(coordinator.deadline(), None);
+}
+
+#[test]
+fn the_coordinator_runs_consecutive_relocated_commands_in_one_transaction() {
+    let mut coordinator = new_coordinator(Some(TWO));
+    let submit =
+        Input::Submit { ticket: 1, session: 1, requests: vec![set_of(1); 3], passes_on: true, reads_here: false };
+    step(&mut coordinator, ms(0), submit);
+    let outcomes = vec![Outcome::Replied(relocated()); 3];
+    let effects = step(&mut coordinator, ms(1), Input::Carried { peer: TWO, id: 1, from: 0, outcomes });
+    let [Effect::Carry { requests, .. }] = &effects[..] else { panic!("{effects:?}") };
+    assert_eq!((requests.len(), &requests[0].words[0][..]), (1, REQUEST_NAME));
 }
 
 #[test]

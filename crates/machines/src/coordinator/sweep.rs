@@ -1,0 +1,320 @@
+//! Moves the keys of joining and leaving rules that no client has moved, and then asks for those rules to be settled (guard K4 in
+//! docs/protocol.md).
+//!
+//! The first worker of the node that heads a group's range sweeps that group, for as long as the dictionary shows a moving rule. A
+//! *pass* lists each source from start to end, and pulls the keys that it finds. It then asks each source that had keys once more,
+//! which waits for the intents of those pulls.
+//!
+//! - A source that lists under some version of the table creates no more keys of the rules that are moving in it. So a cursor stays
+//!   valid for a group while that group's rules are unchanged.
+//! - Groups that begin to join at the same time share a pass. The passes of a node share its pace and its requests in flight.
+//! - Nothing is stored: a new head starts again.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::groups::{Group, GroupTable, Listing, PULL, Rule, RuleState};
+use keyval_engine::keyspace::CURSOR_BITS;
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::client::{Reply, Request};
+use keyval_types::{Database, Instant, RangeId};
+
+use crate::groups::{GroupChange, MoveProgress};
+
+#[cfg(test)]
+mod tests;
+
+/// How many keys a head looks at for one listing.
+const PAGE_KEYS: usize = 512;
+/// The rest after each full page. It limits a node's sweeps to a million keys a second, and lets them pass empty ranges at once.
+const PAGE_REST: Duration = Duration::from_micros(500);
+const MAX_LISTINGS: usize = 16;
+
+const PULL_KEYS: usize = 128;
+/// The rest after each key of a pull. It limits a node's sweeps to 50,000 moves a second.
+const KEY_REST: Duration = Duration::from_micros(20);
+const MAX_PULLS: usize = 4;
+
+/// A pass lists no further while this many keys wait to be pulled.
+const MAX_FOUND_KEYS: usize = 2048;
+
+/// The bounds of a pass's exponential backoff after an error.
+const MIN_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+
+const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Names a request: the number of its pass, and the index of a listing's source or the number of a pull.
+pub(super) type TaskId = (u64, usize);
+
+#[derive(Debug)]
+pub(super) enum Task {
+    /// A request for a head. Its reply goes to [`Sweeps::on_listed`].
+    List(TaskId, Request),
+    /// A transaction. Its reply goes to [`Sweeps::on_pulled`].
+    Pull(TaskId, Request),
+}
+
+/// The sweeps of one node.
+#[derive(Debug, Default)]
+pub(super) struct Sweeps {
+    table: Arc<GroupTable>,
+    is_paused: bool,
+    passes: BTreeMap<u64, Pass>,
+    last_pass: u64,
+    next_listing_at: Instant,
+    next_pull_at: Instant,
+    wake_at: Option<Instant>,
+    /// Whether anything has happened since the last [`Sweeps::advance`].
+    is_due: bool,
+    changes: Vec<GroupChange>,
+}
+
+#[derive(Debug, Default)]
+struct Pass {
+    /// The version of the table under which the pass began.
+    version: u64,
+    /// By the range of each group.
+    members: BTreeMap<RangeId, Member>,
+    sources: Vec<Source>,
+    /// The indexes of the sources that are to be asked next.
+    ready: VecDeque<usize>,
+    /// How many listings are in flight.
+    listings: usize,
+    /// The running pulls, each with the range of its group.
+    pulls: BTreeMap<usize, (RangeId, Vec<Bytes>)>,
+    last_pull: usize,
+    backoff: Duration,
+    /// The end of the backoff, or when a finished pass next asks for its rules to be settled.
+    not_before: Instant,
+}
+
+#[derive(Debug)]
+struct Member {
+    name: String,
+    rules: Vec<Rule>,
+    /// The keys that were listed, and are not being pulled yet.
+    found: VecDeque<Bytes>,
+    keys_moved: u64,
+}
+
+#[derive(Debug)]
+struct Source {
+    range: RangeId,
+    /// None once the range is listed to its end.
+    cursor: Option<u64>,
+    /// Whether the source must be asked again after the pulls.
+    had_keys: bool,
+}
+
+impl Sweeps {
+    /// Starts and ends sweeps to match a dictionary. `heads` tells whether this node heads a range.
+    pub fn adopt(&mut self, table: &Arc<GroupTable>, sharded: usize, is_paused: bool, heads: impl Fn(RangeId) -> bool) {
+        (self.table, self.is_paused, self.is_due) = (Arc::clone(table), is_paused, true);
+        self.passes.retain(|_, pass| {
+            pass.members
+                .retain(|range, member| heads(*range) && table.of_range(*range).is_some_and(|it| member.is(it)));
+            !pass.members.is_empty()
+        });
+        let is_swept = |group: &Group| self.passes.values().any(|pass| pass.members.contains_key(&group.range));
+        let is_moving = |group: &Group| has(group, RuleState::Joining) || has(group, RuleState::Leaving);
+        let new = table.groups().iter().filter(|group| is_moving(group) && heads(group.range) && !is_swept(group));
+        let (leaving, joining): (Vec<&Group>, Vec<&Group>) = new.partition(|group| has(group, RuleState::Leaving));
+        for groups in leaving.chunks(1).chain((!joining.is_empty()).then_some(&joining[..])) {
+            self.last_pass += 1;
+            self.passes.insert(self.last_pass, Pass::new(table.version(), groups, sharded));
+        }
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.wake_at
+    }
+
+    #[inline]
+    pub fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    pub fn on_timer(&mut self, now: Instant) {
+        self.is_due |= self.wake_at.is_some_and(|at| at <= now);
+    }
+
+    pub fn take_changes(&mut self) -> Vec<GroupChange> {
+        std::mem::take(&mut self.changes)
+    }
+
+    pub fn progress(&self) -> Vec<(RangeId, MoveProgress)> {
+        self.passes.values().flat_map(Pass::progress).collect()
+    }
+
+    /// The requests that may start now.
+    pub fn advance(&mut self, now: Instant) -> Vec<Task> {
+        let mut tasks = Vec::new();
+        if !std::mem::take(&mut self.is_due) {
+            return tasks;
+        }
+        let active = self.passes.values().filter(|pass| !pass.is_idle()).count().max(1);
+        let share = |limit: usize, from: Instant| if self.is_paused || now < from { 0 } else { limit.div_ceil(active) };
+        let (max_listings, max_pulls) =
+            (share(MAX_LISTINGS, self.next_listing_at), share(MAX_PULLS, self.next_pull_at));
+        for (number, pass) in self.passes.iter_mut().filter(|(_, pass)| pass.not_before <= now) {
+            if pass.is_idle() {
+                pass.recheck_sources();
+            }
+            if pass.is_idle() {
+                pass.settle(now, &mut self.changes);
+            }
+            pass.start_pulls(*number, max_pulls, &mut tasks);
+            pass.start_listings(*number, max_listings, self.table.version(), &mut tasks);
+        }
+        let times = self.passes.values().flat_map(|pass| [pass.not_before, self.next_listing_at, self.next_pull_at]);
+        self.wake_at = times.filter(|at| now < *at).min();
+        tasks
+    }
+
+    pub fn on_listed(&mut self, now: Instant, (number, index): TaskId, reply: Reply) {
+        let Some(pass) = self.passes.get_mut(&number) else { return };
+        self.is_due = true;
+        pass.listings -= 1;
+        let Ok(Listing { cursor, keys }) = Listing::from_reply(reply) else {
+            pass.ready.push_back(index);
+            return pass.back_off(now);
+        };
+        pass.backoff = Duration::ZERO;
+        let source = &mut pass.sources[index];
+        for key in keys {
+            // A source also lists the keys of groups that other passes and other nodes sweep.
+            if let Some(member) = self.table.find(&key).and_then(|(group, _)| pass.members.get_mut(&group.range)) {
+                member.found.push_back(key);
+                source.had_keys = true;
+            }
+        }
+        source.cursor = source.cursor.and(Some(cursor)).filter(|cursor| *cursor != 0);
+        if source.cursor.is_some() {
+            pass.ready.push_back(index);
+            self.next_listing_at = self.next_listing_at.max(now) + PAGE_REST;
+        }
+    }
+
+    pub fn on_pulled(&mut self, now: Instant, (number, pull): TaskId, reply: &Reply) {
+        let Some(pass) = self.passes.get_mut(&number) else { return };
+        self.is_due = true;
+        let (range, keys) = pass.pulls.remove(&pull).expect("a pull is answered once");
+        self.next_pull_at = self.next_pull_at.max(now) + KEY_REST * keys.len() as u32;
+        let Some(member) = pass.members.get_mut(&range) else { return };
+        let Reply::Integer(moved) = *reply else {
+            member.found.extend(keys);
+            return pass.back_off(now);
+        };
+        pass.backoff = Duration::ZERO;
+        member.keys_moved += moved.unsigned_abs();
+        // A negative count says that the transaction has stopped early.
+        if moved < 0 {
+            member.found.extend(keys);
+        }
+    }
+}
+
+impl Pass {
+    fn new(version: u64, groups: &[&Group], sharded: usize) -> Self {
+        let is_joining = groups.iter().any(|group| has(group, RuleState::Joining));
+        let of_joining = (0..sharded as u16).filter(|_| is_joining).map(RangeId);
+        let of_leaving = groups.iter().filter(|group| has(group, RuleState::Leaving)).map(|group| group.range);
+        let ranges = of_joining.chain(of_leaving).skip(usize::from(planted::is(Bug::SettledEarly)));
+        let sources: Vec<_> = ranges.map(|range| Source { range, cursor: Some(0), had_keys: false }).collect();
+        let members = groups.iter().map(|group| (group.range, Member::new(group))).collect();
+        Self { version, members, ready: (0..sources.len()).collect(), sources, ..Self::default() }
+    }
+
+    fn is_listing(&self) -> bool {
+        self.listings > 0 || !self.ready.is_empty()
+    }
+
+    fn found_keys(&self) -> usize {
+        self.members.values().map(|member| member.found.len()).sum()
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.is_listing() && self.pulls.is_empty() && self.found_keys() == 0
+    }
+
+    fn recheck_sources(&mut self) {
+        for (index, source) in self.sources.iter_mut().enumerate() {
+            if std::mem::take(&mut source.had_keys) {
+                self.ready.push_back(index);
+            }
+        }
+    }
+
+    fn settle(&mut self, now: Instant, changes: &mut Vec<GroupChange>) {
+        self.not_before = now + SETTLE_INTERVAL;
+        for member in self.members.values() {
+            let change = GroupChange::Settle { name: member.name.clone(), version: self.version };
+            if !changes.contains(&change) {
+                changes.push(change);
+            }
+        }
+    }
+
+    fn start_listings(&mut self, number: u64, limit: usize, version: u64, tasks: &mut Vec<Task>) {
+        while self.listings < limit
+            && self.found_keys() < MAX_FOUND_KEYS
+            && let Some(index) = self.ready.pop_front()
+        {
+            let Source { range, cursor, .. } = self.sources[index];
+            let words = Listing::request(version, cursor.unwrap_or(0), cursor.map_or(0, |_| PAGE_KEYS));
+            tasks.push(Task::List((number, index), Request { range, words, write: false, session: 0 }));
+            self.listings += 1;
+        }
+    }
+
+    fn start_pulls(&mut self, number: u64, limit: usize, tasks: &mut Vec<Task>) {
+        while self.pulls.len() < limit {
+            let min_keys = if self.is_listing() && self.found_keys() < MAX_FOUND_KEYS { PULL_KEYS } else { 1 };
+            let fullest = self.members.iter_mut().max_by_key(|(_, member)| member.found.len());
+            let Some((range, member)) = fullest.filter(|(_, member)| member.found.len() >= min_keys) else { return };
+            let count = member.found.len().min(PULL_KEYS);
+            let keys: Vec<Bytes> = member.found.drain(..count).collect();
+            let words = std::iter::once(Bytes::from_static(PULL)).chain(keys.iter().cloned()).collect();
+            self.last_pull += 1;
+            self.pulls.insert(self.last_pull, (*range, keys));
+            let request = Request { range: Database::ZERO.spanning_range(), words, write: true, session: 0 };
+            tasks.push(Task::Pull((number, self.last_pull), request));
+        }
+    }
+
+    /// Starts a backoff, twice as long as the last, unless one is running.
+    fn back_off(&mut self, now: Instant) {
+        if self.not_before <= now {
+            self.backoff = (self.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
+            self.not_before = now + self.backoff;
+        }
+    }
+
+    fn progress(&self) -> impl Iterator<Item = (RangeId, MoveProgress)> {
+        // A cursor is the upper part of a key's hash, so it rises evenly.
+        let searched =
+            |source: &Source| source.cursor.map_or(1000, |at| ((u128::from(at) * 1000) >> CURSOR_BITS).min(999));
+        let total: u128 = self.sources.iter().map(searched).sum();
+        let permille = total.checked_div(self.sources.len() as u128).unwrap_or(1000) as u16;
+        self.members
+            .iter()
+            .map(move |(range, member)| (*range, MoveProgress { permille, keys_moved: member.keys_moved }))
+    }
+}
+
+impl Member {
+    fn new(group: &Group) -> Self {
+        Self { name: group.name.clone(), rules: group.rules.clone(), found: VecDeque::new(), keys_moved: 0 }
+    }
+
+    fn is(&self, group: &Group) -> bool {
+        self.name == group.name && self.rules == group.rules
+    }
+}
+
+fn has(group: &Group, state: RuleState) -> bool {
+    group.rules.iter().any(|rule| rule.state == state)
+}

@@ -1,0 +1,111 @@
+use keyval_engine::commands::errors;
+use keyval_engine::commands::groups::{GroupOrigin, Pattern, group_range};
+
+use super::*;
+
+const NOW: Instant = Instant(1);
+
+/// A group with one rule, for the keys that begin with its name.
+fn group(index: usize, name: &'static str, state: RuleState) -> Group {
+    let rules = vec![Rule { pattern: Pattern::Prefix(name.into()), state, since: 0 }];
+    let (range, origin) = (group_range(16, index), GroupOrigin::Operator);
+    Group { name: name.into(), range, rules, origin, reason: String::new() }
+}
+
+fn adopt(sweeps: &mut Sweeps, sharded: usize, groups: Vec<Group>) {
+    let table = Arc::new(sweeps.table.with_groups(groups));
+    sweeps.adopt(&table, sharded, false, |_| true);
+}
+
+fn started(sharded: usize, state: RuleState) -> Sweeps {
+    let mut sweeps = Sweeps::default();
+    adopt(&mut sweeps, sharded, vec![group(0, "a", state)]);
+    sweeps
+}
+
+fn page(cursor: u64, keys: &[&'static str]) -> Reply {
+    Listing { cursor, keys: keys.iter().map(|key| Bytes::from(*key)).collect() }.into_reply()
+}
+
+/// Goes on to the next task, which must be the only one.
+fn next(sweeps: &mut Sweeps, now: &mut Instant) -> (TaskId, Request) {
+    let mut tasks = sweeps.advance(*now);
+    while tasks.is_empty() {
+        assert_eq!(sweeps.take_changes(), []);
+        *now = sweeps.deadline().expect("the sweep goes on");
+        sweeps.on_timer(*now);
+        tasks = sweeps.advance(*now);
+    }
+    let [Task::List(id, request) | Task::Pull(id, request)] = &tasks[..] else { panic!("{tasks:?}") };
+    (*id, request.clone())
+}
+
+fn settle(name: &str) -> GroupChange {
+    GroupChange::Settle { name: name.into(), version: 1 }
+}
+
+#[test]
+fn groups_that_join_together_pass_each_empty_range_once_and_without_a_rest() {
+    let (mut sweeps, mut listed) = (Sweeps::default(), Vec::new());
+    adopt(&mut sweeps, 1024, vec![group(0, "a", RuleState::Joining), group(1, "b", RuleState::Joining)]);
+    for _ in 0..=1024 / MAX_LISTINGS {
+        assert_eq!(sweeps.take_changes(), []);
+        for task in sweeps.advance(NOW) {
+            let Task::List(id, request) = task else { panic!("{task:?}") };
+            listed.push(request.range);
+            sweeps.on_listed(NOW, id, page(0, &[]));
+        }
+    }
+    assert_eq!(listed, (0..1024).map(RangeId).collect::<Vec<_>>());
+    assert_eq!(sweeps.take_changes(), [settle("a"), settle("b")]);
+}
+
+#[test]
+fn a_rule_is_settled_only_after_its_keys_are_pulled_and_their_source_is_asked_again() {
+    let (mut sweeps, mut now) = (started(16, RuleState::Leaving), NOW);
+    let (id, request) = next(&mut sweeps, &mut now);
+    assert_eq!(request.range, group_range(16, 0));
+    sweeps.on_listed(now, id, page(0, &["a1", "other", "a2"]));
+    for reply in [errors::try_again(), Reply::Integer(-1), Reply::Integer(1)] {
+        let (id, request) = next(&mut sweeps, &mut now);
+        assert_eq!(request.words[..], ["PULL", "a1", "a2"].map(Bytes::from));
+        sweeps.on_pulled(now, id, &reply);
+    }
+    for reply in [errors::try_again(), page(0, &[])] {
+        let (id, request) = next(&mut sweeps, &mut now);
+        assert_eq!(request.words, Listing::request(1, 0, 0));
+        sweeps.on_listed(now, id, reply);
+    }
+    for _ in 0..2 {
+        assert!(sweeps.advance(now).is_empty());
+        assert_eq!(sweeps.take_changes(), [settle("a")]);
+        now = now + SETTLE_INTERVAL;
+        sweeps.on_timer(now);
+    }
+    assert_eq!(sweeps.progress(), [(group_range(16, 0), MoveProgress { permille: 1000, keys_moved: 2 })]);
+    adopt(&mut sweeps, 16, Vec::new());
+    assert!(sweeps.advance(now).is_empty() && sweeps.deadline().is_none());
+}
+
+#[test]
+fn a_cursor_survives_a_change_of_another_group_but_not_of_its_own() {
+    let (mut sweeps, mut now) = (started(1, RuleState::Joining), NOW);
+    let (id, _) = next(&mut sweeps, &mut now);
+    sweeps.on_listed(now, id, page(7, &[]));
+    adopt(&mut sweeps, 1, vec![group(0, "a", RuleState::Joining), group(1, "b", RuleState::Settled)]);
+    let (id, request) = next(&mut sweeps, &mut now);
+    assert_eq!((request.words, now), (Listing::request(2, 7, PAGE_KEYS), NOW + PAGE_REST));
+    adopt(&mut sweeps, 1, vec![group(0, "a", RuleState::Leaving)]);
+    sweeps.on_listed(now, id, page(0, &[]));
+    assert_eq!(next(&mut sweeps, &mut now).1.words, Listing::request(3, 0, PAGE_KEYS));
+}
+
+#[test]
+fn nothing_is_swept_during_a_pause_or_by_another_node() {
+    for (is_paused, is_head) in [(true, true), (false, false)] {
+        let mut sweeps = started(16, RuleState::Joining);
+        let table = Arc::clone(&sweeps.table);
+        sweeps.adopt(&table, 16, is_paused, |_| is_head);
+        assert!(sweeps.advance(NOW).is_empty() && sweeps.take_changes().is_empty() && sweeps.deadline().is_none());
+    }
+}

@@ -1,0 +1,283 @@
+//! Hands the commands that a head cannot run to the coordinator that wraps the router, which runs them as transactions.
+//!
+//! A head *diverts* a command if its keys are moving (guard K2 in docs/protocol.md), if its script escapes, or if it copies too much.
+//! From feature level 9 on, the head also diverts the session's later commands for that range that have arrived.
+//!
+//! - A diverted command stays in its queue until its transaction has ended, and no later command of that queue is sent meanwhile.
+//! - A transaction may touch any key, so it starts when the earlier commands of its batch and of its queue are answered.
+//! - Consecutive diverted commands are handed over together, as a [`Run`].
+//! - A head looks in its reply log first, so a diverted command is no longer in doubt.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keyval_engine::commands::cross_range::{Confinement, is_escape, is_oversized_reply, may_escape, widen};
+use keyval_engine::commands::groups::{is_relocated, is_stale, split_version, stale};
+use keyval_engine::commands::transaction::exec_call;
+use keyval_engine::commands::{Args, Call, arg_list, errors};
+use keyval_messages::client::{Reply, Request};
+use keyval_types::{FeatureLevel, Instant};
+
+use super::refusals::{self, ParkReason};
+use super::state::{CommandId, Entry, Queue};
+use super::{Effect, Router};
+
+/// How far a diverted command has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Diverted {
+    /// It waits for earlier commands.
+    Waiting,
+    /// The coordinator has it.
+    Running,
+}
+
+/// Diverted commands of one batch, to be run in order. Their replies go to [`Router::finish_run`], all at once.
+#[derive(Debug)]
+pub(crate) struct Run {
+    pub id: RunId,
+    pub session: u64,
+    /// The commands, addressed to their database's spanning range.
+    pub requests: Vec<Request>,
+}
+
+/// Where the commands of a [`Run`] came from.
+#[derive(Debug)]
+pub(crate) struct RunId {
+    batch: u64,
+    /// The ticket with which the batch was submitted.
+    pub ticket: u64,
+    /// The index of each command in that batch.
+    pub places: Vec<u32>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Diversions {
+    /// Present if a coordinator wraps the router. Without one, nothing is diverted.
+    confinement: Option<Arc<Confinement>>,
+    /// The batches that may have waiting commands, each with an index below which all its commands are answered.
+    waiting: BTreeMap<u64, u32>,
+    /// The runs that the coordinator has yet to take.
+    runs: Vec<Run>,
+}
+
+impl Router {
+    /// The router of a coordinator, which must take its runs after each step. The replies to scripts are recorded in `confinement`.
+    pub(crate) fn with_diversion(mut self, confinement: Arc<Confinement>) -> Self {
+        self.diversions.confinement = Some(confinement);
+        self
+    }
+
+    #[inline]
+    pub(crate) fn has_runs(&self) -> bool {
+        !self.diversions.runs.is_empty()
+    }
+
+    pub(crate) fn take_runs(&mut self) -> Vec<Run> {
+        std::mem::take(&mut self.diversions.runs)
+    }
+
+    /// Answers the commands of a run, each given by its index in the run. The commands behind them go on in the next step.
+    pub(crate) fn finish_run(
+        &mut self,
+        now: Instant,
+        id: &RunId,
+        replies: Vec<(u32, Reply)>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let extended_until = now + self.config.park;
+        for (index, reply) in replies {
+            let command = CommandId { batch: id.batch, index: id.places[index as usize] };
+            let queue = self.end_diversion(command);
+            if errors::is_for_waiting(&reply) {
+                self.refuse(command, reply, effects);
+            } else {
+                queue.extended_until = extended_until;
+                self.answer(command, reply, effects);
+            }
+        }
+        self.diversions.waiting.entry(id.batch).or_default();
+    }
+
+    /// Handles a head's reply, which may say that the command must run elsewhere.
+    pub(super) fn on_head_reply(&mut self, now: Instant, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
+        self.record_confinement(command, &reply);
+        if !matches!(reply, Reply::Error(_)) {
+            self.on_reply(command, reply, effects);
+        } else if is_relocated(&reply) {
+            self.on_relocated(now, command, reply, effects);
+        } else if is_stale(&reply) {
+            self.answer(command, reply, effects);
+        } else if (is_oversized_reply(&reply) || is_escape(&reply) && self.can_escape(command))
+            && self.can_divert(command)
+        {
+            self.divert(command, effects);
+        } else {
+            self.on_reply(command, reply, effects);
+        }
+    }
+
+    fn can_divert(&self, command: CommandId) -> bool {
+        self.diversions.confinement.is_some() && can_be_transaction(&self.request(command).words)
+    }
+
+    fn record_confinement(&self, command: CommandId, reply: &Reply) {
+        let Some(confinement) = &self.diversions.confinement else { return };
+        let words = &self.request(command).words;
+        if may_escape(words) {
+            confinement.record(Args(&arg_list(words)), reply);
+        }
+    }
+
+    /// On the cluster port, a script that escapes gets the head's error, as from Redis Cluster.
+    fn can_escape(&self, command: CommandId) -> bool {
+        self.batches[&command.batch].is_from_client_port
+            && self.dictionary().is_some_and(|known| known.feature_level() >= FeatureLevel::CROSS_RANGE)
+    }
+
+    /// A request that cannot run as a transaction is sent again if it has only followed a diverted command. Otherwise its sender must
+    /// plan it again.
+    fn on_relocated(&mut self, now: Instant, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
+        if self.can_divert(command) {
+            self.divert(command, effects);
+        } else if self.is_behind_diverted(command) {
+            self.park(now, command, ParkReason::Order, effects);
+        } else {
+            let reply = if is_for_whole_range(&self.request(command).words) { stale() } else { reply };
+            self.answer(command, reply, effects);
+        }
+    }
+
+    fn divert(&mut self, command: CommandId, effects: &mut Vec<Effect>) {
+        let Request { range, session, .. } = *self.request(command);
+        // A command in doubt is in the reply log if a later one depends on it.
+        let is_overtaken = self.queues.get(range, session).is_some_and(|queue| queue.last_applied > Some(command));
+        if is_overtaken && !self.entry(command).numbering.is_in_doubt() {
+            return self.answer_overtaken(command, effects);
+        }
+        let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
+        let entry = &mut batch.commands[command.index as usize];
+        entry.diverted = Some(Diverted::Waiting);
+        entry.numbering.end_doubt();
+        let request = entry.request.as_mut().expect("the command is not answered");
+        if batch.resendable.take().is_some() {
+            // A coordinator does not understand `ONCE` and its id.
+            request.words = request.words[2..].iter().cloned().collect();
+        }
+        self.queues.get_or_create(range, session).diverted.insert(command);
+        self.diversions.waiting.entry(command.batch).or_default();
+    }
+
+    fn end_diversion(&mut self, command: CommandId) -> &mut Queue {
+        let Request { range, session, .. } = *self.request(command);
+        self.unblocked.push((range, session));
+        let queue = self.queues.get_or_create(range, session);
+        queue.diverted.remove(&command);
+        queue
+    }
+
+    /// Whether an earlier command of the same queue is diverted.
+    pub(super) fn is_behind_diverted(&self, command: CommandId) -> bool {
+        let Request { range, session, .. } = *self.request(command);
+        self.queues.get(range, session).is_some_and(|queue| queue.has_diverted_before(command))
+    }
+
+    /// Notes that `by` may have been applied, and refuses the diverted commands ahead of it in its queue. A head below feature level 9
+    /// goes on with the commands behind a script that has escaped.
+    pub(super) fn refuse_overtaken_diverted(&mut self, by: CommandId, effects: &mut Vec<Effect>) {
+        let Request { range, session, .. } = *self.request(by);
+        let queue = self.queues.get_or_create(range, session);
+        queue.last_applied = queue.last_applied.max(Some(by));
+        if !queue.has_diverted_before(by) {
+            return;
+        }
+        for command in queue.diverted.range(..by).copied().collect::<Vec<_>>() {
+            debug_assert_eq!(self.entry(command).diverted, Some(Diverted::Waiting));
+            self.end_diversion(command);
+            self.answer_overtaken(command, effects);
+        }
+    }
+
+    fn answer_overtaken(&mut self, command: CommandId, effects: &mut Vec<Effect>) {
+        let is_script = may_escape(&self.request(command).words);
+        self.answer(command, if is_script { refusals::script_overtaken() } else { refusals::overtaken() }, effects);
+    }
+
+    /// Hands over the diverted commands whose turn has come. Returns whether it has refused any, which may let others go on.
+    pub(super) fn start_runs(&mut self, effects: &mut Vec<Effect>) -> bool {
+        if self.diversions.waiting.is_empty() {
+            return false;
+        }
+        let mut has_refused = false;
+        for (batch, from) in std::mem::take(&mut self.diversions.waiting) {
+            let Some(entries) = self.batches.get(&batch).map(|it| &it.commands[from as usize..]) else { continue };
+            let unanswered = (from..).zip(entries).filter(|(_, entry)| entry.request.is_some());
+            let mut unanswered = unanswered.map(|(index, _)| CommandId { batch, index }).peekable();
+            let first = unanswered.peek().map_or(from, |command| command.index);
+            let ready: Vec<_> = unanswered.take_while(|command| self.is_ready(*command)).collect();
+            let count = ready.len();
+            let started = self.start_run(batch, ready, effects);
+            has_refused |= started < count;
+            if started == 0 {
+                self.diversions.waiting.insert(batch, first);
+            }
+        }
+        has_refused
+    }
+
+    /// Whether a command is diverted, and its queue has nothing in flight and nothing ahead of it but diverted commands of its batch.
+    fn is_ready(&self, command: CommandId) -> bool {
+        let Request { range, session, .. } = *self.request(command);
+        let is_first = |queue: &Queue| {
+            queue.in_flight == 0
+                && queue.parked.first().is_none_or(|parked| *parked > command)
+                && queue.diverted.first().is_some_and(|first| first.batch == command.batch)
+        };
+        self.entry(command).diverted == Some(Diverted::Waiting) && self.queues.get(range, session).is_some_and(is_first)
+    }
+
+    /// Makes a run of those commands that may still be applied, and refuses the others. Returns the length of the run.
+    fn start_run(&mut self, batch: u64, commands: Vec<CommandId>, effects: &mut Vec<Effect>) -> usize {
+        let source = &self.batches[&batch];
+        let (ticket, session, is_withdrawn) = (source.ticket, source.session, source.is_withdrawn);
+        let (mut places, mut requests) = (Vec::new(), Vec::new());
+        for command in commands {
+            if is_withdrawn || self.is_behind_failure(command) {
+                self.end_diversion(command);
+                self.refuse(
+                    command,
+                    if is_withdrawn { errors::try_again() } else { errors::behind_refused() },
+                    effects,
+                );
+                continue;
+            }
+            let request = self.request(command);
+            let database = self.dictionary().map(|known| known.database_of(request.range)).unwrap_or_default();
+            requests.push(widen(request, database));
+            places.push(command.index);
+            self.entry_mut(command).diverted = Some(Diverted::Running);
+        }
+        let count = requests.len();
+        if count > 0 {
+            self.diversions.runs.push(Run { id: RunId { batch, ticket, places }, session, requests });
+        }
+        count
+    }
+
+    fn entry_mut(&mut self, command: CommandId) -> &mut Entry {
+        &mut self.batches.get_mut(&command.batch).expect("the command is not answered").commands[command.index as usize]
+    }
+}
+
+/// Whether a request means the same to a coordinator as to the head of its range: a command with keys, a script, or an `EXEC`.
+fn can_be_transaction(words: &[Bytes]) -> bool {
+    let args = arg_list(words);
+    Call::new(Args(&args)).is_some_and(|call| call.keys().next().is_some())
+        || exec_call(Args(&args)).is_some()
+        || may_escape(words)
+}
+
+/// Whether a request is one range's part of a command for a whole database. Under version 0 of the key groups it has no prefix.
+fn is_for_whole_range(words: &[Bytes]) -> bool {
+    split_version(words).0 > 0 || Call::new(Args(&arg_list(words))).is_some() && !can_be_transaction(words)
+}
