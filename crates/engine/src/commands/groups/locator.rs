@@ -93,6 +93,15 @@ impl<'a> Locator<'a> {
         }
     }
 
+    /// Whether a key is kept together with related ones: in a pinned database, in a settled group or by a hash tag. Only then do the
+    /// earlier runs of a script show that it stays within its range. Otherwise they may have done so by chance.
+    pub fn keeps_together(self, key: &[u8]) -> bool {
+        match self.groups.and_then(|groups| groups.find(key)) {
+            Some((_, rule)) => rule.state == RuleState::Settled,
+            None => self.is_pinned() || key.contains(&b'{'),
+        }
+    }
+
     /// All ranges that may have keys of the database, in ascending order.
     pub fn ranges(self) -> impl Iterator<Item = RangeId> + use<'a> {
         self.map.ranges().chain(self.groups.into_iter().flat_map(GroupTable::groups).map(|group| group.range))

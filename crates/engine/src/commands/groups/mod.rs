@@ -13,9 +13,11 @@
 mod fence;
 mod locator;
 mod requests;
+mod scan;
 mod table;
 
 pub use fence::Fence;
 pub use locator::{Locator, Place};
 pub use requests::{LIST_MOVING, Listing, PULL, is_relocated, is_stale, relocated, split_version, stale, with_version};
+pub use scan::ScanOrder;
 pub use table::{Group, GroupOrigin, GroupTable, MAX_GROUPS, PIN_GROUP, Pattern, Rule, RuleState, group_range};

@@ -168,7 +168,7 @@ impl GroupTable {
         self.stored.version
     }
 
-    /// Rises whenever rules begin to leave or turn back. Keys may then move behind the cursor of a `SCAN`.
+    /// Rises whenever rules begin to leave or turn back, and when database 0 becomes pinned. Keys may then move behind the cursor of a `SCAN`.
     pub fn departures(&self) -> u64 {
         self.stored.departures
     }
@@ -242,6 +242,8 @@ impl GroupTable {
                     !is_same && [Some(&*rule), old].iter().flatten().any(|it| it.state == RuleState::Leaving);
             }
         }
+        let is_pinning = |pin: &Group| pin.rules.iter().any(|rule| rule.state != RuleState::Leaving);
+        has_departure |= groups.is_empty() && self.named(PIN_GROUP).is_some_and(is_pinning);
         let (version, departures) =
             (self.version() + u64::from(has_changed), self.departures() + u64::from(has_departure));
         Stored { version, departures, groups, ..self.stored.clone() }.into()
