@@ -10,6 +10,7 @@
 //! - One request is outstanding at a time. The router takes it to the current head, so the command outlasts moves and failovers.
 //! - An attempt with an unknown outcome is followed by another only after a head has confirmed that it took nothing.
 //! - `PRESUMED` blocks the client like `BLOCKED`, but a timeout ends the command only after a `BLOCKED` or a refusal.
+//! - If its keys move to another range, the command goes on at the coordinator, which follows them.
 //! - A timeout or an interruption waits for an outstanding attempt, and a result takes precedence over both.
 
 #[cfg(test)]
@@ -20,11 +21,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_engine::commands::blocking::BlockingReply;
 pub use keyval_engine::commands::blocking::WaiterId;
+use keyval_engine::commands::groups::is_relocated;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_machines::Machine;
 use keyval_machines::store::RECEIPT_LIFETIME;
 use keyval_messages::client::{CommandArgs, Reply, Request};
-use keyval_types::{Instant, Now, RangeId};
+use keyval_types::{Database, Instant, Now, RangeId};
 
 pub use super::action::Interruption;
 use super::errors;
@@ -128,6 +130,7 @@ impl Machine for BlockingCommand {
         let now = now.instant;
         match input {
             Input::Timer => {}
+            Input::Reply(reply) if is_relocated(&reply) && self.step != Step::Recall => self.relocate(now, effects),
             Input::Reply(reply) => {
                 if let Some(result) = self.on_reply(now, reply.into()) {
                     return effects.push(Effect::Finish(Some(result)));
@@ -233,6 +236,15 @@ impl BlockingCommand {
         };
         (self.step, self.send_at, self.withdraw_at) = (step, Some(now + pause), None);
         None
+    }
+
+    /// Leaves the head's line, and addresses the next attempt to the coordinator. Only keys of database 0 move.
+    fn relocate(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let is_at_head = self.range.spanned_database().is_none();
+        effects.extend((is_at_head && self.has_joined).then(|| self.leave()));
+        self.range = Database::ZERO.spanning_range();
+        let pause = if is_at_head { Duration::ZERO } else { RETRY_PAUSE };
+        (self.step, self.send_at, self.withdraw_at) = (Step::Attempt, Some(now + pause), None);
     }
 
     /// Notes that the command is in line. The IDs replace its last arguments.

@@ -2,18 +2,21 @@
 //!
 //! A pinned database is planned like a sharded one with a single range, except that its keys need not share a slot. On the cluster
 //! port, a command without keys still covers only what this node heads, because cluster clients send it to every node.
+//!
+//! A command on all keys of database 0 carries the version of the key groups, so that a head can refuse a plan that misses a range.
 
 use bytes::Bytes;
+use keyval_engine::commands::groups::{GroupTable, Locator, with_version};
 use keyval_engine::commands::{Args, Call, KeyMap, arg_list};
 use keyval_engine::resp::{self, ProtocolError};
 use keyval_machines::dictionary::Dictionary;
-use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_types::{Database, FeatureLevel, RangeId};
 
 use super::action::{CommandOutcome, ran};
 use super::errors;
 use super::fan_out::Reach;
-use super::plan::{Plan, one, plan};
+use super::plan::{Plan, one, plan, plan_by, scan};
 use super::spec::{Route, Spec, Work};
 use super::view::{ConnectionState, View};
 
@@ -50,18 +53,6 @@ impl Layout {
             coordinates: true,
         }
     }
-
-    /// The range that can run a command on the client port by itself, or else the database's spanning range. None for a command without
-    /// keys that any range can run.
-    pub(super) fn range_for(self, call: Call<'_>) -> Option<RangeId> {
-        let mut ranges = call.keys().map(|key| self.map.range_of(key));
-        let first = ranges.next();
-        let spans = call.leaves_database(self.database)
-            || call.leaves_slot(self.map)
-            || !call.command.is_keyed() && !self.map.is_pinned()
-            || ranges.any(|range| Some(range) != first);
-        if spans { Some(self.database.spanning_range()) } else { first }
-    }
 }
 
 /// SELECT index
@@ -80,52 +71,153 @@ fn parse_index(argument: &[u8]) -> Result<Database, Reply> {
     Ok(keyval_engine::commands::database_number(resp::integer(argument).ok_or_else(errors::not_an_integer)?)?)
 }
 
-/// Like [`plan`], in any database.
+/// Like [`plan`], in any database of a mesh without key groups.
 ///
 /// # Errors
 /// The error reply, when the command cannot be run.
 pub fn plan_in(spec: &Spec, arguments: CommandArgsVec, layout: Layout, reach: Reach<'_>) -> Result<Plan, Reply> {
-    if let Some(range) = coordinated_range(spec, &arguments, layout, reach) {
-        return Ok(one(spec, arguments, range));
-    }
-    match (spec.name, layout.map, reach) {
-        ("flushall" | "mesh|stamps", ..) => plan(spec, arguments, layout.total, reach),
-        ("mesh|follow", ..) => plan_follow(spec, arguments, layout),
-        (_, KeyMap::Pinned(range), _) => plan_pinned(spec, arguments, range, reach),
-        (_, KeyMap::Sharded(ranges), Reach::Mesh) => plan(spec, arguments, ranges, reach),
-        (_, KeyMap::Sharded(ranges), Reach::Node(headed)) => {
-            let sharded = &headed[..headed.partition_point(|range| usize::from(range.0) < ranges)];
-            plan(spec, arguments, ranges, Reach::Node(sharded))
-        }
-    }
+    Planner { layout, table: None }.plan(spec, arguments, reach)
 }
 
-/// The range of a command whose keys need not share a slot or a database, because a coordinator can run it if no single range can.
-fn coordinated_range(spec: &Spec, arguments: &[Bytes], layout: Layout, reach: Reach<'_>) -> Option<RangeId> {
-    let Work::Data(route, command) = spec.work else { return None };
-    if !layout.coordinates || arguments.len() > command.work.max_arguments {
-        return None;
+/// Plans the commands of a connection by its database's ranges and the mesh's key groups.
+#[derive(Clone, Copy, Debug)]
+pub struct Planner<'a> {
+    /// The ranges of the selected database.
+    pub layout: Layout,
+    /// The key groups, from the same dictionary. None while the node is joining.
+    pub table: Option<&'a GroupTable>,
+}
+
+impl<'a> Planner<'a> {
+    /// The planner for a layout, and the dictionary that it follows from.
+    pub fn new(layout: Layout, dictionary: Option<&'a Dictionary>) -> Self {
+        Self { layout, table: dictionary.map(|dictionary| &**dictionary.groups()) }
     }
-    let args = arg_list(arguments);
-    let call = Call { command, args: Args(&args) };
-    match reach {
-        Reach::Mesh if route == Route::Keys => layout.range_for(call),
-        Reach::Node(_) if layout.map.shared_range(call.keys()).is_err() => None,
-        _ => call.leaves_database(layout.database).then(|| layout.database.spanning_range()),
+
+    /// Finds the ranges of the selected database's keys.
+    #[inline]
+    pub fn locator(self) -> Locator<'a> {
+        self.table.map_or(self.layout.map.into(), |table| Locator::new(self.layout.map, table))
+    }
+
+    /// The version of the key groups.
+    pub fn version(self) -> u64 {
+        self.table.map_or(0, GroupTable::version)
+    }
+
+    /// Whether a command concerns all keys of database 0, or of one of its slots. It must be planned again if a head has another version
+    /// of the key groups.
+    #[inline]
+    pub fn may_become_stale(self, spec: &Spec) -> bool {
+        matches!(spec.work, Work::Data(Route::Every(_) | Route::Scan | Route::Slot, _) | Work::Walk(_))
+            && (self.layout.database == Database::ZERO && spec.name != "swapdb" || spec.name == "flushall")
+    }
+
+    /// Like [`plan_in`], with the key groups.
+    ///
+    /// # Errors
+    /// The error reply, when the command cannot be run.
+    pub fn plan(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>) -> Result<Plan, Reply> {
+        let version = self.version();
+        if version == 0 || !self.may_become_stale(spec) {
+            return self.route(spec, arguments, reach);
+        }
+        // This also checks the arguments for a transaction.
+        let mut plan = self.route(spec, arguments.clone(), reach)?;
+        if self.needs_transaction(spec, reach) {
+            return Ok(one(spec, arguments, self.layout.database.spanning_range()));
+        }
+        let words = |request: &Request| with_version(version, &request.words);
+        match &mut plan {
+            Plan::One(request) => request.words = words(request),
+            Plan::Many(requests, _) => {
+                let of_zero = requests.iter_mut().filter(|request| self.database_of(request.range) == Database::ZERO);
+                of_zero.for_each(|request| request.words = words(request));
+            }
+            Plan::Walk(walk) => walk.set_version(version),
+            Plan::Connection | Plan::Mesh => {}
+        }
+        Ok(plan)
+    }
+
+    /// Whether a key that moves could be counted twice, be missed, or survive a flush. On the cluster port the client adds up the reads
+    /// of all nodes, so only a flush can be a transaction.
+    fn needs_transaction(self, spec: &Spec, reach: Reach<'_>) -> bool {
+        self.table.is_some_and(GroupTable::is_moving)
+            && match reach {
+                Reach::Mesh => spec.writes() || matches!(spec.name, "dbsize" | "keys"),
+                Reach::Node(headed) => spec.writes() && !headed.is_empty(),
+            }
+    }
+
+    pub(super) fn database_of(self, range: RangeId) -> Database {
+        range.pinned_database(self.layout.sharded).unwrap_or_default()
+    }
+
+    fn route(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>) -> Result<Plan, Reply> {
+        if let Some(range) = self.coordinated_range(spec, &arguments, reach) {
+            return Ok(one(spec, arguments, range));
+        }
+        let (layout, locator) = (self.layout, self.locator());
+        match (spec.name, layout.map) {
+            ("flushall", _) => {
+                // The range of a new group may not exist yet.
+                let last_group = self.table.and_then(|table| table.groups().last());
+                let total = last_group.map_or(0, |group| usize::from(group.range.0) + 1).max(layout.total);
+                plan(spec, arguments, total, reach)
+            }
+            ("mesh|stamps", _) => plan(spec, arguments, layout.total, reach),
+            ("mesh|follow", _) => plan_follow(spec, arguments, layout),
+            ("scan", _) => {
+                let table = self.table.filter(|_| layout.database == Database::ZERO);
+                scan(arguments, locator, table.map_or(0, GroupTable::departures), reach)
+            }
+            (_, KeyMap::Pinned(range)) => plan_pinned(spec, arguments, range, reach),
+            (_, KeyMap::Sharded(_)) => plan_by(spec, arguments, locator, reach),
+        }
+    }
+
+    /// The range of a command whose keys need not share a slot or a database, because a coordinator can run it if no single range can.
+    fn coordinated_range(self, spec: &Spec, arguments: &[Bytes], reach: Reach<'_>) -> Option<RangeId> {
+        let (Work::Data(route, command), layout) = (spec.work, self.layout) else { return None };
+        if !layout.coordinates || arguments.len() > command.work.max_arguments {
+            return None;
+        }
+        let args = arg_list(arguments);
+        let call = Call { command, args: Args(&args) };
+        // The patterns of a `SORT` may stay within its key's slot, and yet leave that key's group.
+        let leaves_group = || call.leaves_slot(self.locator()) && !call.leaves_slot(layout.map.into());
+        match reach {
+            Reach::Mesh if route == Route::Keys => self.range_for(call),
+            Reach::Node(_) if layout.map.shared_range(call.keys()).is_err() => None,
+            _ => (call.leaves_database(layout.database) || leaves_group()).then(|| layout.database.spanning_range()),
+        }
+    }
+
+    /// The range that can run a command on the client port by itself, or else the database's spanning range. None for a command without
+    /// keys that any range can run.
+    pub(super) fn range_for(self, call: Call<'_>) -> Option<RangeId> {
+        let (locator, database) = (self.locator(), self.layout.database);
+        let mut ranges = call.keys().map(|key| locator.range_of(key));
+        let first = ranges.next();
+        let spans = call.leaves_database(database)
+            || call.leaves_slot(locator)
+            || !call.command.is_keyed() && !locator.is_pinned()
+            || ranges.any(|range| Some(range) != first);
+        if spans { Some(database.spanning_range()) } else { first }
     }
 }
 
 fn plan_pinned(spec: &Spec, arguments: CommandArgsVec, range: RangeId, reach: Reach<'_>) -> Result<Plan, Reply> {
-    let covered = usize::from(!matches!(reach, Reach::Node(headed) if !headed.contains(&range)));
     let single = match spec.work {
         Work::Data(Route::Keys, command) if arguments.len() > command.work.max_arguments => {
             return Err(ProtocolError::Words(command.work.max_arguments).reply());
         }
         Work::Data(Route::Keys, _) => return Ok(one(spec, arguments, range)),
         Work::Data(..) if spec.group == "cluster" => return Err(Reply::error("ERR a pinned database has no slots")),
-        Work::Data(Route::Every(_) | Route::Scan, _) if covered == 0 => Reach::Node(&[]),
+        Work::Data(Route::Every(_), _) if !reach.covers(range) => Reach::Node(&[]),
         Work::Data(..) => Reach::Mesh,
-        _ => return plan(spec, arguments, 1, Reach::Node(&[range][..covered])),
+        _ => return plan_by(spec, arguments, KeyMap::Pinned(range).into(), reach),
     };
     let mut plan = plan(spec, arguments, 1, single)?;
     match &mut plan {

@@ -12,6 +12,17 @@ pub enum Reach<'a> {
     Node(&'a [RangeId]),
 }
 
+impl Reach<'_> {
+    pub(super) fn covers(self, range: RangeId) -> bool {
+        !matches!(self, Self::Node(headed) if headed.binary_search(&range).is_err())
+    }
+
+    /// Whether a range that turns out to have another head counts as empty.
+    pub(super) fn skips_moved(self) -> bool {
+        matches!(self, Self::Node(_))
+    }
+}
+
 pub(super) fn is_moved(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if text.starts_with("MOVED "))
 }

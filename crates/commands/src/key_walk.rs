@@ -1,9 +1,10 @@
 //! `KEYS` and `RANDOMKEY`. The session runs them as rounds of `SCAN` requests, so no store spends longer on them than on a scan.
 
 use bytes::Bytes;
+use keyval_engine::commands::groups::{Locator, with_version};
 use keyval_engine::keyspace::CURSOR_BITS;
 use keyval_messages::client::{Reply, Request};
-use keyval_types::RangeId;
+use keyval_types::{Database, RangeId};
 
 use super::fan_out::{Reach, is_moved, take_step};
 use super::glob;
@@ -65,6 +66,17 @@ pub struct KeyWalk {
     open: Vec<Cursor>,
     found: Vec<Reply>,
     random_state: u64,
+    /// The version of the key groups that has planned the walk.
+    version: u64,
+    recheck: Recheck,
+}
+
+/// A key that moves may evade the scans. So `RANDOMKEY` then leaves it to a transaction to say that there is none.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Recheck {
+    Needless,
+    IfEmpty,
+    Sent,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -76,16 +88,28 @@ struct Cursor {
 }
 
 impl KeyWalk {
-    pub(super) fn new(goal: Goal, args: &[Bytes], ranges: usize, reach: Reach<'_>) -> Result<Self, Reply> {
+    pub(super) fn new(goal: Goal, args: &[Bytes], locator: Locator<'_>, reach: Reach<'_>) -> Result<Self, Reply> {
         let pattern = args.get(1).filter(|pattern| **pattern != "*").cloned();
         if pattern.as_ref().is_some_and(|pattern| pattern.len() > glob::LONGEST) {
             return Err(glob::too_long().into());
         }
-        let (unvisited, skips_moved) = match reach {
-            Reach::Mesh => ((0..ranges).map(|range| RangeId(range as u16)).collect(), false),
-            Reach::Node(headed) => (headed.to_vec(), true),
-        };
-        Ok(Self { goal, pattern, skips_moved, unvisited, open: Vec::new(), found: Vec::new(), random_state: 0 })
+        let skips_moved = reach.skips_moved();
+        let may_miss = goal == Goal::Random && locator.is_moving() && !skips_moved;
+        Ok(Self {
+            goal,
+            pattern,
+            skips_moved,
+            unvisited: locator.ranges().filter(|range| reach.covers(*range)).collect(),
+            open: Vec::new(),
+            found: Vec::new(),
+            random_state: 0,
+            version: 0,
+            recheck: if may_miss { Recheck::IfEmpty } else { Recheck::Needless },
+        })
+    }
+
+    pub(super) fn set_version(&mut self, version: u64) {
+        self.version = version;
     }
 
     /// The first step. `seed` decides what `RANDOMKEY` finds.
@@ -97,6 +121,9 @@ impl KeyWalk {
 
     /// The next step, from the replies to the last one's requests, in their order.
     pub fn step(&mut self, replies: Vec<Reply>) -> Step {
+        if self.recheck == Recheck::Sent {
+            return Step::Reply(replies.into_iter().next().unwrap_or(Reply::Null));
+        }
         for (cursor, reply) in std::mem::take(&mut self.open).into_iter().zip(replies) {
             match reply {
                 Reply::Array(page) => match take_step(page, &mut self.found) {
@@ -121,6 +148,11 @@ impl KeyWalk {
             let position = if self.goal == Goal::Random { self.random() >> (u64::BITS - CURSOR_BITS) } else { 0 };
             self.open.push(Cursor { range: self.unvisited.swap_remove(index), position, wraps: position != 0 });
         }
+        if self.open.is_empty() && self.found.is_empty() && self.recheck == Recheck::IfEmpty {
+            self.recheck = Recheck::Sent;
+            let (range, words) = (Database::ZERO.spanning_range(), vec![Bytes::from_static(b"RANDOMKEY")].into());
+            return Step::Send(vec![Request { range, words, write: false, session: 0 }]);
+        }
         if self.open.is_empty() {
             return Step::Reply(self.reply());
         }
@@ -134,7 +166,8 @@ impl KeyWalk {
         };
         let scan = ["SCAN".into(), cursor.position.to_string().into(), "COUNT".into(), count.to_string().into()];
         let pattern = self.pattern.iter().flat_map(|pattern| ["MATCH".into(), pattern.clone()]);
-        Request { range: cursor.range, words: scan.into_iter().chain(pattern).collect(), write: false, session: 0 }
+        let command: Vec<Bytes> = scan.into_iter().chain(pattern).collect();
+        Request { range: cursor.range, words: with_version(self.version, &command), write: false, session: 0 }
     }
 
     fn reply(&mut self) -> Reply {
@@ -163,7 +196,7 @@ impl KeyWalk {
 mod tests {
     use std::collections::BTreeSet;
 
-    use keyval_engine::commands::{errors, execute};
+    use keyval_engine::commands::{KeyMap, errors, execute};
     use keyval_engine::keyspace::Keyspace;
     use keyval_messages::chain::{Change, Value};
     use keyval_types::{Now, Slot};
@@ -187,7 +220,8 @@ mod tests {
 
     /// The reply, and the most keys that one round returned.
     fn run(ranges: &mut [Keyspace], goal: Goal, pattern: &'static str, seed: u64) -> (Reply, usize) {
-        let mut walk = KeyWalk::new(goal, &["".into(), pattern.into()], RANGES, Reach::Mesh).expect("a short pattern");
+        let mut walk = KeyWalk::new(goal, &["".into(), pattern.into()], KeyMap::Sharded(RANGES).into(), Reach::Mesh)
+            .expect("a short pattern");
         let (mut step, mut most) = (walk.start(seed), 0);
         loop {
             let requests = match step {
@@ -234,7 +268,9 @@ mod tests {
     #[test]
     fn an_error_ends_a_walk_but_a_moved_range_is_empty_on_the_cluster_port() {
         let step_after = |reply| {
-            let mut walk = KeyWalk::new(Goal::Matching, &[], RANGES, Reach::Node(&[RangeId(1)])).expect("no pattern");
+            let mut walk =
+                KeyWalk::new(Goal::Matching, &[], KeyMap::Sharded(RANGES).into(), Reach::Node(&[RangeId(1)]))
+                    .expect("no pattern");
             walk.start(1);
             walk.step(vec![reply])
         };

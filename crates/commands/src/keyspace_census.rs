@@ -36,7 +36,7 @@ fn ranges(published: &Published, head: Option<NodeId>) -> impl Iterator<Item = (
     let dictionary = &*published.dictionary;
     let databases = (0..Database::COUNT).filter_map(|number| Some((number, Database::new(number as i64)?)));
     let all =
-        databases.flat_map(|(number, database)| dictionary.key_map(database).ranges().map(move |it| (number, it)));
+        databases.flat_map(|(number, database)| dictionary.locator(database).ranges().map(move |it| (number, it)));
     all.filter(move |(_, range)| {
         let chain = dictionary.chains.get(usize::from(range.0));
         chain.is_some_and(|chain| head.is_none() || chain.head().map(|head| head.node) == head)

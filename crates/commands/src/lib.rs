@@ -54,6 +54,8 @@ mod work;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use database::Planner;
 pub use database::{Layout, plan_in};
 #[allow(deprecated)]
 pub use deprecated::{Scope, execute};

@@ -5,7 +5,7 @@
 //! On the cluster port nothing is split, because cluster clients group keys by slot themselves. There, a command without keys
 //! covers only the ranges that this node heads, because those clients send it to every node.
 //!
-//! A `SCAN` cursor holds a range number, and a position within the range in its lower bits. Ranges are scanned in order. The
+//! A `SCAN` cursor names a range, and a position within the range in its lower bits. Ranges are scanned in a [`ScanOrder`]. The
 //! first step in a range also queries the following ranges, because a range often has fewer keys than one step returns.
 
 use std::collections::BTreeMap;
@@ -18,13 +18,14 @@ use super::errors;
 use super::fan_out::{Reach, is_moved, take_step};
 use super::key_walk::KeyWalk;
 use super::spec::{Flags, Join, Route, Spec, Work, keys};
+use keyval_engine::commands::groups::{Locator, ScanOrder};
 use keyval_engine::commands::scan::{self, Scan};
 use keyval_engine::commands::slot_stats::Query;
-use keyval_engine::commands::{Args, arg_list, execute, flush, slot};
-use keyval_engine::keyspace::{CURSOR_BITS, Keyspace};
-use keyval_engine::resp::{Limits, ProtocolError};
+use keyval_engine::commands::{Args, KeyMap, arg_list, execute, flush, slot};
+use keyval_engine::keyspace::Keyspace;
+use keyval_engine::resp::{self, Limits, ProtocolError};
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply, Request};
-use keyval_types::{Now, RangeId, Slot};
+use keyval_types::{Database, Now, RangeId, Slot};
 
 /// The most ranges that one `SCAN` step queries.
 const MAX_SCAN_RANGES: usize = 64;
@@ -70,12 +71,14 @@ enum Strategy {
     Each,
     /// The first success, or else `NOTBUSY` if any range replied so.
     AnySuccess,
-    /// The slots of each range that was asked.
+    /// The keys of all ranges, up to this number.
+    Keys(usize),
+    /// The slots of each sharded range that was asked. The replies of the key groups follow those of these ranges.
     SlotStats(Query, Vec<RangeInclusive<u16>>),
-    /// The ranges queried, the range that follows them, and the number of keys wanted.
+    /// The cursor of the start of each range queried, the cursor that follows them, and the number of keys wanted.
     Scan {
-        ranges: Vec<RangeId>,
-        next: Option<RangeId>,
+        starts: Vec<u64>,
+        next: u64,
         count: usize,
     },
 }
@@ -85,12 +88,22 @@ enum Strategy {
 /// # Errors
 /// The error reply, if the command cannot be run.
 pub fn plan(spec: &Spec, arguments: CommandArgsVec, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
+    plan_by(spec, arguments, KeyMap::Sharded(ranges).into(), reach)
+}
+
+/// Like [`plan`], for a sharded database that may have key groups. In a pinned one, it plans only walks and commands without ranges.
+pub(super) fn plan_by(
+    spec: &Spec,
+    arguments: CommandArgsVec,
+    locator: Locator<'_>,
+    reach: Reach<'_>,
+) -> Result<Plan, Reply> {
     let (route, max_arguments) = match spec.work {
         Work::Connection(_) | Work::Subcommands | Work::Transaction(_) | Work::Scripting(_) | Work::PubSub(_) => {
             return Ok(Plan::Connection);
         }
         Work::Mesh => return Ok(Plan::Mesh),
-        Work::Walk(goal) => return Ok(Plan::Walk(Box::new(KeyWalk::new(goal, &arguments, ranges, reach)?))),
+        Work::Walk(goal) => return Ok(Plan::Walk(Box::new(KeyWalk::new(goal, &arguments, locator, reach)?))),
         Work::Data(route, command) => (route, command.work.max_arguments),
         Work::Head(route) => (route, MAX_HEAD_ARGUMENTS),
     };
@@ -100,21 +113,15 @@ pub fn plan(spec: &Spec, arguments: CommandArgsVec, ranges: usize, reach: Reach<
     match route {
         Route::Keys if spec.flags.has(Flags::NO_MANDATORY_KEYS) && keys(spec, &arguments).next().is_none() => {
             // A cluster client sends a script without keys to any node, and could not follow a redirection.
-            let headed = if let Reach::Node(headed) = reach { headed.first().copied() } else { None };
+            let headed = locator.ranges().find(|range| reach.covers(*range));
             Ok(one(spec, arguments, headed.unwrap_or(RangeId(0))))
         }
-        Route::Keys => {
-            let slot = shared_slot(spec, &arguments)?;
-            Ok(one(spec, arguments, slot.range(ranges)))
-        }
-        Route::Split(join) => split(spec, arguments, ranges, reach, join),
-        Route::Every(_) if spec.name == "cluster|slot-stats" => slot_stats(&arguments.into(), ranges, reach),
-        Route::Every(join) => every(spec, &arguments.into(), ranges, reach, join),
-        Route::Scan => scan(spec, arguments, ranges, reach),
-        Route::Slot => {
-            let slot = slot::parse(Args(&arg_list(&arguments)))?;
-            Ok(one(spec, arguments, slot.range(ranges)))
-        }
+        Route::Keys => in_one_slot(spec, arguments, locator),
+        Route::Split(join) => split(spec, arguments, locator, reach, join),
+        Route::Every(_) if spec.name == "cluster|slot-stats" => slot_stats(&arguments.into(), locator, reach),
+        Route::Every(join) => every(spec, &arguments.into(), locator, reach, join),
+        Route::Scan => scan(arguments, locator, 0, reach),
+        Route::Slot => on_slot(spec, arguments, locator),
     }
 }
 
@@ -130,7 +137,52 @@ fn shared_slot(spec: &Spec, arguments: &[Bytes]) -> Result<Slot, Reply> {
     if slots.all(|slot| slot == first) { Ok(first) } else { Err(errors::cross_slot()) }
 }
 
-fn split(spec: &Spec, arguments: CommandArgsVec, ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {
+/// The sharded range that has a slot.
+fn range_of_slot(slot: Slot, locator: Locator<'_>) -> RangeId {
+    slot.range(locator.map().ids().len())
+}
+
+fn group_ranges(locator: Locator<'_>) -> impl Iterator<Item = RangeId> {
+    locator.groups().into_iter().flat_map(|table| table.groups()).map(|group| group.range)
+}
+
+/// Plans a command whose keys must share a slot. It needs the coordinator if only some of them are in a group.
+fn in_one_slot(spec: &Spec, arguments: CommandArgsVec, locator: Locator<'_>) -> Result<Plan, Reply> {
+    let slot = shared_slot(spec, &arguments)?;
+    let range = match locator.groups() {
+        None => range_of_slot(slot, locator),
+        Some(_) => only_range(keys(spec, &arguments).map(|key| locator.range_of(key)))
+            .unwrap_or_else(|| Database::ZERO.spanning_range()),
+    };
+    Ok(one(spec, arguments, range))
+}
+
+/// None if there are no ranges, or different ones.
+pub(super) fn only_range(mut ranges: impl Iterator<Item = RangeId>) -> Option<RangeId> {
+    ranges.next().filter(|first| ranges.all(|range| range == *first))
+}
+
+/// Plans a command that names a slot. Any group may have keys of that slot.
+fn on_slot(spec: &Spec, arguments: CommandArgsVec, locator: Locator<'_>) -> Result<Plan, Reply> {
+    let range = range_of_slot(slot::parse(Args(&arg_list(&arguments)))?, locator);
+    if locator.groups().is_none() {
+        return Ok(one(spec, arguments, range));
+    }
+    // The heads refuse an invalid count.
+    let limit = arguments.get(3).map(|count| resp::integer(count).map_or(0, |count| count as usize));
+    let (strategy, words) = (limit.map_or(Strategy::Sum, Strategy::Keys), CommandArgs::from(arguments));
+    let request = |range| Request { range, words: words.clone(), write: false, session: 0 };
+    let requests = std::iter::once(range).chain(group_ranges(locator)).map(request).collect();
+    Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved: false }))
+}
+
+fn split(
+    spec: &Spec,
+    arguments: CommandArgsVec,
+    locator: Locator<'_>,
+    reach: Reach<'_>,
+    join: Join,
+) -> Result<Plan, Reply> {
     let step = spec.keys.step as usize;
     if !(arguments.len() - 1).is_multiple_of(step) {
         return Err(errors::wrong_number(spec.name));
@@ -139,14 +191,13 @@ fn split(spec: &Spec, arguments: CommandArgsVec, ranges: usize, reach: Reach<'_>
         return Err(errors::too_many_keys(MAX_KEYS));
     }
     if let Reach::Node(_) = reach {
-        let slot = shared_slot(spec, &arguments)?;
-        return Ok(one(spec, arguments, slot.range(ranges)));
+        return in_one_slot(spec, arguments, locator);
     }
-    let first = RangeId::of_key(&arguments[1], ranges);
-    if keys(spec, &arguments).skip(1).all(|key| RangeId::of_key(key, ranges) == first) {
-        return Ok(one(spec, arguments, first));
+    let shared = only_range(keys(spec, &arguments).map(|key| locator.range_of(key)));
+    if let Some(range) = shared {
+        return Ok(one(spec, arguments, range));
     }
-    let (requests, indexes): (Vec<_>, Vec<_>) = parts(spec, arguments, ranges).unzip();
+    let (requests, indexes): (Vec<_>, Vec<_>) = parts(spec, arguments, locator).unzip();
     let strategy = match join {
         Join::Sum => Strategy::Sum,
         Join::Ok => Strategy::Ok,
@@ -157,12 +208,12 @@ fn split(spec: &Spec, arguments: CommandArgsVec, ranges: usize, reach: Reach<'_>
 }
 
 /// One request for each range that has some of the keys, with the indexes of those keys in the command.
-fn parts(spec: &Spec, arguments: CommandArgsVec, ranges: usize) -> impl Iterator<Item = (Request, Vec<usize>)> {
+fn parts(spec: &Spec, arguments: CommandArgsVec, locator: Locator<'_>) -> impl Iterator<Item = (Request, Vec<usize>)> {
     let mut parts: BTreeMap<RangeId, (CommandArgsVec, Vec<usize>)> = BTreeMap::new();
     let mut arguments = arguments.into_iter();
     let (name, mut place) = (arguments.next().expect("an admitted command has a name"), 0);
     while let Some(key) = arguments.next() {
-        let part = parts.entry(RangeId::of_key(&key, ranges)).or_insert_with(|| (smallvec![name.clone()], Vec::new()));
+        let part = parts.entry(locator.range_of(&key)).or_insert_with(|| (smallvec![name.clone()], Vec::new()));
         part.0.extend(std::iter::once(key).chain(arguments.by_ref().take(spec.keys.step as usize - 1)));
         part.1.push(place);
         place += 1;
@@ -173,60 +224,73 @@ fn parts(spec: &Spec, arguments: CommandArgsVec, ranges: usize) -> impl Iterator
     })
 }
 
-fn every(spec: &Spec, arguments: &CommandArgs, ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {
+fn every(
+    spec: &Spec,
+    arguments: &CommandArgs,
+    locator: Locator<'_>,
+    reach: Reach<'_>,
+    join: Join,
+) -> Result<Plan, Reply> {
     if spec.writes() {
         flush::check_options(Args(&arg_list(arguments)))?;
     }
     let request = |range| Request { range, words: arguments.clone(), write: spec.writes(), session: 0 };
-    let requests = match reach {
-        Reach::Mesh => (0..ranges).map(|range| request(RangeId(range as u16))).collect(),
-        Reach::Node(headed) => headed.iter().map(|range| request(*range)).collect(),
-    };
+    let requests = locator.ranges().filter(|range| reach.covers(*range)).map(request).collect();
     let strategy = match join {
         Join::Ok => Strategy::Ok,
         Join::Each => Strategy::Each,
         Join::Values | Join::Sum => Strategy::Sum,
     };
-    Ok(Plan::Many(requests, Merge { strategy, writes: spec.writes(), skips_moved: matches!(reach, Reach::Node(_)) }))
+    Ok(Plan::Many(requests, Merge { strategy, writes: spec.writes(), skips_moved: reach.skips_moved() }))
 }
 
-fn slot_stats(arguments: &CommandArgs, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
+/// A node reports on the slots that it heads. Their keys in groups count too, wherever those are.
+fn slot_stats(arguments: &CommandArgs, locator: Locator<'_>, reach: Reach<'_>) -> Result<Plan, Reply> {
     let query = Query::parse(Args(&arg_list(arguments)))?;
-    let [first, last] = [query.slots.start(), query.slots.end()].map(|slot| Slot(*slot).range(ranges).0);
-    let is_covered = |range: &RangeId| !matches!(reach, Reach::Node(headed) if !headed.contains(range));
-    let asked = (first..=last).map(RangeId).filter(is_covered);
-    let slots = asked.clone().map(|range| range.slots(ranges)).map(|(first, last)| first.0..=last.0).collect();
-    let requests = asked.map(|range| Request { range, words: arguments.clone(), write: false, session: 0 }).collect();
-    let skips_moved = matches!(reach, Reach::Node(_));
-    Ok(Plan::Many(requests, Merge { strategy: Strategy::SlotStats(query, slots), writes: false, skips_moved }))
+    let [first, last] = [query.slots.start(), query.slots.end()].map(|slot| range_of_slot(Slot(*slot), locator).0);
+    let asked = (first..=last).map(RangeId).filter(|range| reach.covers(*range));
+    let slots = asked.clone().map(|range| range.slots(locator.map().ids().len()));
+    let slots: Vec<_> = slots.map(|(first, last)| first.0..=last.0).collect();
+    let request = |range| Request { range, words: arguments.clone(), write: false, session: 0 };
+    let requests = asked.chain(group_ranges(locator).filter(|_| !slots.is_empty())).map(request).collect();
+    let (strategy, skips_moved) = (Strategy::SlotStats(query, slots), reach.skips_moved());
+    Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved }))
 }
 
-fn scan(spec: &Spec, arguments: CommandArgsVec, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
+/// Plans a step of `SCAN` in any database. See [`ScanOrder::new`] for `departures`.
+pub(super) fn scan(
+    arguments: CommandArgsVec,
+    locator: Locator<'_>,
+    departures: u64,
+    reach: Reach<'_>,
+) -> Result<Plan, Reply> {
     let args = arg_list(&arguments);
     let whole @ Scan { cursor, count, .. } = Scan::parse(Args(&args))?;
-    let (from, place) = ((cursor >> CURSOR_BITS) as usize, cursor & ((1 << CURSOR_BITS) - 1));
-    let all: Vec<RangeId> = match reach {
-        Reach::Mesh => (from..ranges.min(from + MAX_SCAN_RANGES + 1)).map(|range| RangeId(range as u16)).collect(),
-        Reach::Node(headed) => {
-            headed.iter().copied().filter(|range| usize::from(range.0) >= from).take(MAX_SCAN_RANGES + 1).collect()
-        }
-    };
+    let order = ScanOrder::new(locator, departures);
+    let ((from, place), ranges) = (order.resolve(cursor), order.ranges());
+    let covered = (from..ranges.len()).filter(|index| reach.covers(ranges[*index]));
+    let all: Vec<usize> = covered.take(MAX_SCAN_RANGES + 1).collect();
     // The cursor's range may have moved to another node. The scan then starts at the beginning of the next range.
-    let place = if all.first().is_some_and(|first| usize::from(first.0) == from) { place } else { 0 };
+    let place = if all.first() == Some(&from) { place } else { 0 };
+    // The ranges of a step are scanned in any order, so a key must not be able to move between them (guard K6 in docs/protocol.md).
+    let is_sharded = |index: usize| locator.map().ids().contains(&ranges[index].0);
+    let may_join = |index: &usize| !locator.is_moving() || *index == all[0] || is_sharded(all[0]) && is_sharded(*index);
     let window = if place == 0 { MAX_SCAN_RANGES } else { 1 };
-    let asked: Vec<RangeId> = all.iter().copied().take(window).collect();
-    let request = |(at, range): (usize, &RangeId)| {
+    let asked: Vec<usize> = all.iter().copied().take(window).take_while(may_join).collect();
+    let request = |(at, index): (usize, &usize)| {
         let mut part = whole;
         part.cursor = if at == 0 { place } else { 0 };
         // The nth range is used only if those before it have fewer than `count` keys in all, so it probably has about count / n.
         if at > 1 && count > scan::DEFAULT_COUNT {
             part.count = count.div_ceil(at).max(scan::DEFAULT_COUNT);
         }
-        Request { range: *range, words: part.to_arguments().into(), write: spec.writes(), session: 0 }
+        Request { range: ranges[*index], words: part.to_arguments().into(), write: false, session: 0 }
     };
     let requests = asked.iter().enumerate().map(request).collect();
-    let strategy = Strategy::Scan { next: all.get(window).copied(), ranges: asked, count };
-    Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved: matches!(reach, Reach::Node(_)) }))
+    let starts = asked.iter().map(|index| order.cursor(*index, 0)).collect();
+    let next = all.get(asked.len()).map_or(0, |index| order.cursor(*index, 0));
+    let strategy = Strategy::Scan { starts, next, count };
+    Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved: reach.skips_moved() }))
 }
 
 impl Merge {
@@ -245,14 +309,15 @@ impl Merge {
             };
             return replies.into_iter().min_by_key(rank).unwrap_or_else(errors::joining);
         }
-        if let Strategy::Scan { ranges, next, count } = self.strategy {
-            let steps = ranges.into_iter().zip(replies).filter(|(_, reply)| !moved(reply)).collect();
+        if let Strategy::Scan { starts, next, count } = self.strategy {
+            let steps = starts.into_iter().zip(replies).filter(|(_, reply)| !moved(reply)).collect();
             return scanned(steps, next, count);
         }
         if let Strategy::SlotStats(query, slots) = self.strategy {
-            let (slots, replies): (Vec<_>, Vec<_>) =
-                slots.into_iter().zip(replies).filter(|(_, it)| !moved(it)).unzip();
-            return failure(&replies, false).unwrap_or_else(|| query.select(slots.into_iter().zip(replies)));
+            let slots: Vec<_> =
+                slots.into_iter().zip(&replies).filter(|(_, it)| !moved(it)).map(|(it, _)| it).collect();
+            let replies: Vec<Reply> = replies.into_iter().filter(|reply| !moved(reply)).collect();
+            return failure(&replies, false).unwrap_or_else(|| select_slots(&query, slots, &replies));
         }
         // The client may have sent the command to the new head before that node had the range.
         if writes && replies.iter().any(moved) {
@@ -270,6 +335,7 @@ impl Merge {
             Strategy::Values(indexes) => values(indexes, replies),
             Strategy::Ok => Reply::ok(),
             Strategy::Each => Reply::Array(replies),
+            Strategy::Keys(limit) => Reply::Array(replies.iter().flat_map(items).take(limit).cloned().collect()),
             _ => Reply::Integer(replies.iter().map(number).sum()),
         }
     }
@@ -303,32 +369,48 @@ fn number(reply: &Reply) -> i64 {
     if let Reply::Integer(number) = reply { *number } else { 0 }
 }
 
-/// The reply to `SCAN`: the next cursor, and the keys of as many ranges as it takes to reach `count`.
-fn scanned(steps: Vec<(RangeId, Reply)>, next: Option<RangeId>, count: usize) -> Reply {
-    let mut found = Vec::new();
-    let mut next_position = next.map(|range| (range, 0));
-    for (at, (range, reply)) in steps.into_iter().enumerate() {
+fn items(reply: &Reply) -> &[Reply] {
+    if let Reply::Array(items) = reply { items } else { &[] }
+}
+
+/// The reply to `CLUSTER SLOT-STATS` for these slots. Each of `replies` has pairs of a slot and a count, and several may have one slot.
+fn select_slots(query: &Query, slots: Vec<RangeInclusive<u16>>, replies: &[Reply]) -> Reply {
+    let mut sums: BTreeMap<i64, i64> = BTreeMap::new();
+    for [slot, keys] in replies.iter().flat_map(|reply| items(reply).as_chunks::<2>().0) {
+        *sums.entry(number(slot)).or_default() += number(keys);
+    }
+    let counts = |slots: RangeInclusive<u16>| {
+        let sums = sums.range(i64::from(*slots.start())..=i64::from(*slots.end()));
+        (slots, Reply::Array(sums.flat_map(|(slot, keys)| [*slot, *keys]).map(Reply::Integer).collect()))
+    };
+    query.select(slots.into_iter().map(counts))
+}
+
+/// The reply to `SCAN`: the next cursor, and the keys of as many ranges as it takes to reach `count`. Each step has the cursor of the
+/// start of its range.
+fn scanned(steps: Vec<(u64, Reply)>, next: u64, count: usize) -> Reply {
+    let (mut found, mut cursor) = (Vec::new(), next);
+    for (at, (start, reply)) in steps.into_iter().enumerate() {
+        assert!(at == 0 || start != 0, "a scan does not go back to its start");
         if at > 0 && found.len() >= count {
-            next_position = Some((range, 0));
+            cursor = start;
             break;
         }
         match (reply, at) {
             (Reply::Array(step), _) => {
                 let here = take_step(step, &mut found);
                 if here != 0 {
-                    next_position = Some((range, here));
+                    cursor = start | here;
                     break;
                 }
             }
             (error, 0) => return error,
             // Return the keys found so far. The client gets the error when it continues from this cursor.
             _ => {
-                next_position = Some((range, 0));
+                cursor = start;
                 break;
             }
         }
     }
-    assert!(next_position != Some((RangeId(0), 0)), "a scan does not go back to its start");
-    let cursor = next_position.map_or(0, |(range, place)| u64::from(range.0) << CURSOR_BITS | place);
     Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)])
 }

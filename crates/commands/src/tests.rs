@@ -3,6 +3,7 @@
 // The deprecated `execute` takes a shared keyspace, which suits these tests and keeps it covered.
 #![allow(deprecated)]
 
+mod groups;
 mod layers;
 mod scans;
 

@@ -19,7 +19,7 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
 
-use super::database::Layout;
+use super::database::{Layout, Planner};
 use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 pub use super::work::Control;
@@ -39,13 +39,17 @@ static WITHDRAWN: Spec = Spec {
 pub struct Routing<'a> {
     /// The ranges of the selected database.
     pub layout: Layout,
-    /// None while the node is joining.
+    /// The dictionary that `layout` follows from, with the key groups. None while the node is joining.
     pub dictionary: Option<&'a Dictionary>,
     /// This node, if the connection is redirected for the keys of others.
     pub redirects_from: Option<NodeId>,
 }
 
-impl Routing<'_> {
+impl<'a> Routing<'a> {
+    fn planner(&self) -> Planner<'a> {
+        Planner::new(self.layout, self.dictionary)
+    }
+
     /// Whether the connection's transactions may span ranges and databases.
     fn coordinates(&self) -> bool {
         self.layout.coordinates && self.redirects_from.is_none()
@@ -211,7 +215,7 @@ impl Transaction {
         self.watches.release();
     }
 
-    /// The requests that tell heads of keys that are no longer watched. Their order and replies do not matter.
+    /// The requests that tell heads of keys that are no longer watched, or fetch keys that could not be watched. Their order and replies do not matter.
     pub fn take_releases(&mut self) -> Vec<Request> {
         self.watches.take_releases()
     }
@@ -226,7 +230,7 @@ impl Transaction {
         if !routing.coordinates() {
             routing.layout.map.shared_range(keys)?;
         }
-        let ranges = self.watches.unwatched(routing.layout.map, keys)?;
+        let ranges = self.watches.unwatched(routing.planner().locator(), keys)?;
         let request = |(range, keys): &(RangeId, Vec<Bytes>)| Request {
             range: *range,
             words: watch_request(keys.clone()),

@@ -5,7 +5,7 @@ use keyval_engine::commands::{Args, Call, Join, ReplyWriter, Route};
 use keyval_engine::resp;
 use keyval_machines::direct::{self, DirectCall, DirectTransaction, Execution, Lookahead, TransactionLookahead};
 use keyval_machines::exactly_once::WriteId;
-use keyval_machines::store::{KeyLocation, PREFETCH_GROUP};
+use keyval_machines::store::{KeyLocation, PREFETCH_GROUP, Store};
 use keyval_messages::client::Reply;
 use keyval_types::RangeId;
 
@@ -28,6 +28,16 @@ pub(crate) struct Direct<'a, 'b, H> {
 pub(crate) fn runs_per_key(call: Call<'_>, client: Client, host: &impl Host) -> bool {
     let is_joined_read = call.command.work.route == Route::Split(Join::Values) && !call.command.writes();
     is_joined_read && client.forwards && host.allows(call)
+}
+
+/// Whether a client may use these keys together. A group's range takes keys of any slots, which the cluster port must refuse.
+#[inline(always)]
+pub(crate) fn obeys_slots<'a, K>(client: Client, store: &Store, keys: impl FnOnce() -> K) -> bool
+where
+    K: Iterator<Item = &'a [u8]>,
+{
+    let grouped = || store.locator(client.database).filter(|locator| locator.groups().is_some());
+    client.forwards || grouped().is_none_or(|locator| locator.map().shared_range(keys()).is_ok())
 }
 
 /// What the order of a command depends on.
@@ -87,7 +97,10 @@ impl<H: Host> Direct<'_, '_, H> {
     #[inline(always)]
     fn execute_call<'a>(&mut self, call: DirectCall<'a>, raw: &[u8], group: &mut H::Group<'a>) -> bool {
         let access = access_of(call.call, call.range());
-        if !self.may_start(call.call, access) || !self.context.host.allows(call.call) {
+        if !self.may_start(call.call, access)
+            || !self.context.host.allows(call.call)
+            || !obeys_slots(self.context.client, self.context.store, || call.call.keys())
+        {
             return false;
         }
         let (id, place) = (self.issue_id(access), self.batch.next_place());
@@ -152,10 +165,9 @@ impl<H: Host> Direct<'_, '_, H> {
     fn execute_per_key(&mut self, call: Call<'_>, length: usize) -> bool {
         let Context { store, client, output, host, .. } = self.context;
         let is_next = self.batch.is_done() && self.batch.has_room(output) && !self.batch.refuses(Level::Value);
-        if !is_next || !runs_per_key(call, *client, *host) {
+        if !is_next || !runs_per_key(call, *client, *host) || store.locator(client.database).is_none() {
             return false;
         }
-        let Some(map) = store.key_map(client.database) else { return false };
         let caller =
             direct::Client { replica_reads: client.replica_reads, ticket: self.turn.ticket, place: 0, id: None };
         let (mut group, start, tally) = (host.begin_group(), output.len(), store.tally().mark());
@@ -163,9 +175,10 @@ impl<H: Host> Direct<'_, '_, H> {
         resp::encode_array(call.args.len() - 1, output);
         for keys in call.args[1..].chunks(PREFETCH_GROUP) {
             let mut ways = [KeyLocation::default(); PREFETCH_GROUP];
-            ways.iter_mut()
-                .zip(keys)
-                .for_each(|(way, key)| *way = store.locate_with(map, key, false).unwrap_or_default());
+            let locator = store.locator(client.database);
+            for (way, key) in ways.iter_mut().zip(keys) {
+                *way = locator.and_then(|locator| store.locate_with(locator, key, false)).unwrap_or_default();
+            }
             store.prefetch(&mut ways[..keys.len()]);
             for (key, way) in keys.iter().zip(ways) {
                 let (args, mut reply) = ([call.args[0], key], ReplyWriter::encoding_elements(output, client.protocol));
@@ -209,7 +222,8 @@ impl<H: Host> Direct<'_, '_, H> {
     fn execute_transaction(&mut self, transaction: DirectTransaction<'_>) -> bool {
         let (exec, writes) = (transaction.exec, transaction.queued().any(|(call, _)| call.command.writes()));
         let access = Access { level: Level::Signal, range: exec.range(), writes };
-        if !self.may_start(exec.call, access) {
+        let keys = || transaction.queued().flat_map(|(call, _)| call.keys());
+        if !self.may_start(exec.call, access) || !obeys_slots(self.context.client, self.context.store, keys) {
             return false;
         }
         // The position of the `EXEC` reply in the batch. If an earlier reply is still missing, the `OK` and `QUEUED` replies are

@@ -1,7 +1,8 @@
 //! What a pipeline needs to know of its connection, and what it reports for the statistics.
 
 use keyval_commands::statistics::{ReplyKind, reply_bytes};
-use keyval_engine::commands::Call;
+use keyval_engine::commands::groups::Locator;
+use keyval_engine::commands::{Args, Call};
 use keyval_engine::resp::Protocol;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::{DirectCall, DirectTransaction};
@@ -21,6 +22,11 @@ pub struct Client {
     pub forwards: bool,
     /// Whether `MGET` may run as an independent command for each key although the mesh could make it atomic.
     pub splits_reads: bool,
+}
+
+/// Whether the earlier runs of a script show that it stays within its range (see [`Locator::keeps_together`]).
+pub fn keeps_keys_together(script: Args<'_>, locator: Locator<'_>) -> bool {
+    locator.is_pinned() || Call::new(script).and_then(Call::first_key).is_some_and(|key| locator.keeps_together(key))
 }
 
 /// What the statistics need to know of a reply.
@@ -66,7 +72,7 @@ pub trait Host {
     fn keeps_message_order(&self, call: Call<'_>, range: RangeId, dictionary: &Dictionary) -> bool;
 
     /// Whether a script may be sent together with later commands: the node knows it, and expects it to stay within its range.
-    fn knows_script(&self, call: Call<'_>) -> bool;
+    fn knows_script(&self, call: Call<'_>, locator: Locator<'_>) -> bool;
 
     /// Some direct commands are about to run.
     fn begin_group<'a>(&mut self) -> Self::Group<'a>;

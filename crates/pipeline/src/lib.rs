@@ -10,6 +10,7 @@
 //!
 //! - The commands for one range keep their order: none overtakes a request, and no request starts before the direct writes are over.
 //! - Commands for different ranges start in *stages* (`order`).
+//! - One table of key groups routes all commands of a batch, so that a key has one range in it ([`planning_dictionary`]).
 //! - The first three routes send a command once. If its outcome is unknown, it goes to the router under the number that it had.
 //!
 //! A driver passes each read to [`Pipeline::start`], and each reply to the matching `on_` method. After either it performs the
@@ -32,9 +33,9 @@ mod worker;
 pub use batch::{Batch, Known};
 pub use bundle::{Bundle, Cost, Meter, PeerBundles, divide};
 pub use forwarded::{CHECK_INTERVAL, Forwarded, Returned, sender_of};
-pub use host::{Client, Host, Observed, Summary};
+pub use host::{Client, Host, Observed, Summary, keeps_keys_together};
 pub use order::{Level, Ordering};
 pub use pipeline::{Context, MAX_UNREAD_BYTES, Pipeline, Step, Turn};
 pub use round::{Replies, Sent, Unpacked};
-pub use routes::{Destination, Peer};
+pub use routes::{Destination, Peer, planning_dictionary};
 pub use worker::WorkerState;

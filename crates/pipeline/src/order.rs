@@ -115,6 +115,11 @@ impl Stages {
         self.stage_of(access).max(self.last.unwrap_or(0))
     }
 
+    /// The earliest stage that starts when all unfinished commands are answered.
+    pub fn after_all(&self) -> u16 {
+        self.last.map_or(0, |last| last.saturating_add(1))
+    }
+
     fn causal_stage(&self, Access { level, range, .. }: Access) -> u16 {
         let is_skipped = level == Level::Reference && planted::is(Bug::StageSkipped);
         let after = |writes: &LastWrites| writes.stage + u16::from(writes.only_range != Some(range) && !is_skipped);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use keyval_commands::errors;
+use keyval_commands::{Planner, Reach, errors};
 use keyval_machines::store::{PREFETCH_GROUP, Store};
 use keyval_messages::client::{Outcome, Request};
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
@@ -104,6 +104,8 @@ pub enum Step {
     Unpack(Replies),
     /// Submit requests to the router. Their replies go to [`Batch::answer`].
     Submit(Vec<Request>),
+    /// Call [`Pipeline::replan`] after this pause, because a head has other key groups than those that planned a command.
+    Replan(Duration),
 }
 
 impl Pipeline {
@@ -209,7 +211,12 @@ impl Pipeline {
         if self.round.is_none() && !self.batch.may_resend() {
             self.hold.release(worker);
         }
-        requests.map(Step::Submit)
+        requests.map(Step::Submit).or_else(|| self.batch.take_pause().map(Step::Replan))
+    }
+
+    /// Repeats the command of a [`Step::Replan`]. It is the only unanswered one, so the planner should have the newest key groups.
+    pub fn replan(&mut self, planner: Planner<'_>, reach: Reach<'_>, now: Instant, worker: &WorkerState) {
+        self.batch.replan(planner, reach, now, worker.park);
     }
 
     /// Hands the direct writes with an unknown outcome to the router, ahead of all other requests.

@@ -28,6 +28,16 @@ pub struct Peer {
     pub incarnation: Incarnation,
 }
 
+/// The dictionary by which a driver plans a parsed command. `of_batch` is that of the worker's store when the batch began, and decides
+/// where keys belong. The node's `latest` one knows more of heads and ranges, and serves if it has the same key groups.
+#[inline]
+pub fn planning_dictionary<'a>(
+    latest: &'a Arc<Dictionary>,
+    of_batch: Option<&'a Arc<Dictionary>>,
+) -> &'a Arc<Dictionary> {
+    of_batch.filter(|of_batch| of_batch.groups().version() != latest.groups().version()).unwrap_or(latest)
+}
+
 /// Where the commands of one range can run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Route {

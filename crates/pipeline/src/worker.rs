@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keyval_engine::commands::KeyMap;
+use keyval_engine::commands::groups::Locator;
 use keyval_machines::exactly_once::{Numbers, Sender};
 use keyval_machines::store::{Config, Store};
 use keyval_types::{Database, RangeId};
@@ -35,13 +35,13 @@ impl WorkerState {
     /// Whether another worker or node serves a key. The store would decline its command, but only after loading a range that is
     /// rarely in the CPU cache.
     #[inline]
-    pub fn is_key_elsewhere(&mut self, store: &Store, map: KeyMap, key: &[u8]) -> bool {
-        self.is_elsewhere(store, || Some(map.range_of(key)))
+    pub fn is_key_elsewhere(&mut self, store: &Store, locator: Locator<'_>, key: &[u8]) -> bool {
+        self.is_elsewhere(store, || Some(locator.range_of(key)))
     }
 
     /// The same for the command at the front of `input`.
     pub(crate) fn is_command_elsewhere(&mut self, store: &Store, database: Database, input: &[u8]) -> bool {
-        self.is_elsewhere(store, || Some(first_command(input, store.key_map(database)?)?.0))
+        self.is_elsewhere(store, || Some(first_command(input, store.locator(database)?)?.0))
     }
 
     /// `range` is not called if this is the only worker of the mesh.

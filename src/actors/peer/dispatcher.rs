@@ -134,8 +134,9 @@ impl Dispatcher {
 
     /// Splits a peer's batch of forwarded commands by worker. If that fails, replies that none has run and returns no parts.
     fn bundles_of(&self, batch: &CommandBatch, replies: &Arc<Outbox>) -> PeerBundles {
-        let key_map = |database| Worker::find(&self.node, self.worker?)?.store().key_map(database);
-        divide(batch, self.node.workers, key_map).unwrap_or_else(|declined| {
+        let worker = self.worker.filter(|_| self.node.workers > 1).and_then(|number| Worker::find(&self.node, number));
+        let bundles = divide(batch, self.node.workers, worker.as_ref().map(|worker| worker.store()).as_deref());
+        bundles.unwrap_or_else(|declined| {
             send_replies(replies, declined);
             PeerBundles::new()
         })

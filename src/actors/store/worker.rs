@@ -231,9 +231,9 @@ impl Worker {
     /// command.
     pub fn queue_prefetch(&self, database: Database, key: &[u8], writes: bool) -> bool {
         let store = self.store();
-        let map =
-            store.key_map(database).filter(|map| !self.pipelines.borrow_mut().is_key_elsewhere(&store, *map, key));
-        let Some(way) = map.and_then(|map| store.locate_with(map, key, writes)) else { return false };
+        let locator =
+            store.locator(database).filter(|it| !self.pipelines.borrow_mut().is_key_elsewhere(&store, *it, key));
+        let Some(way) = locator.and_then(|locator| store.locate_with(locator, key, writes)) else { return false };
         self.prefetch_queue.borrow_mut().push(way);
         true
     }

@@ -1,5 +1,6 @@
 //! The steps of a blocking command, with the replies given by hand.
 
+use keyval_engine::commands::groups::relocated;
 use keyval_types::Incarnation;
 
 use super::*;
@@ -143,4 +144,22 @@ fn a_timeout_gets_the_refusal_if_the_keys_cannot_be_seen() {
     case.reply(BlockingReply::Presumed);
     assert_eq!(case.after(SECOND), "");
     assert_eq!(case.reply(errors::try_again()), "LEAVE 1-7-0; TRYAGAIN");
+}
+
+#[test]
+fn a_relocated_command_goes_on_at_the_coordinator_with_its_remaining_timeout() {
+    let mut case = Case::woken(1_000);
+    case.after(SECOND / 2);
+    assert_eq!(case.reply(relocated()), "LEAVE 1-7-0; ATTEMPT k 1-7-0 2 BLPOP k 0");
+    assert_eq!(case.command.range, Database::ZERO.spanning_range());
+    case.reply(BlockingReply::Blocked(Vec::new()));
+    assert_eq!(case.after(SECOND / 2), "LEAVE 1-7-0; NullArray");
+}
+
+#[test]
+fn a_timeout_never_shows_that_the_command_was_relocated() {
+    let mut case = Case::start("BLPOP k 1", 1_000);
+    assert_eq!(case.after(SECOND), "");
+    assert_eq!(case.reply(relocated()), "ATTEMPT k 1-7-0 1 BLPOP k 1");
+    assert_eq!(case.reply(BlockingReply::Blocked(Vec::new())), "LEAVE 1-7-0; NullArray");
 }

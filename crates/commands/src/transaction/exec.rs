@@ -10,6 +10,7 @@ use super::queue::{Queue, is_local, selection};
 use super::watches::{Watches, releases};
 use super::{Continuation, Rest, Routing, Step};
 use crate::errors;
+use crate::plan::only_range;
 use crate::spec::{Spec, Work, keys};
 
 /// Once the replies of a transaction's connection commands take this much memory, the remaining ones are refused.
@@ -69,15 +70,18 @@ pub(super) fn destination(queue: &Queue, watches: &Watches, routing: &Routing<'_
 /// The range that can run the whole transaction by itself, or else the spanning range of the connection's database.
 fn choose_range(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> RangeId {
     let (layout, spanning) = (routing.layout, routing.layout.database.spanning_range());
+    let planner = routing.planner();
     let range_of = |(spec, arguments): &(&Spec, CommandArgsVec)| match spec.work {
-        Work::Data(_, command) => layout.range_for(Call { command, args: Args(&arg_list(arguments)) }),
+        Work::Data(_, command) => planner.range_for(Call { command, args: Args(&arg_list(arguments)) }),
         Work::Walk(_) => (!layout.map.is_pinned()).then_some(spanning),
         _ => selection(spec, arguments).filter(|database| *database != layout.database).map(|_| spanning),
     };
     let mut ranges = queue.commands.iter().filter_map(range_of).chain(watches.keys().map(|(range, _)| *range));
     // Commands without keys run in the range of the others, which must therefore be one of this database.
     let first = ranges.next().unwrap_or(RangeId(layout.map.ids().start));
-    if layout.map.ids().contains(&first.0) && ranges.all(|range| range == first) { first } else { spanning }
+    let is_group = || planner.locator().groups().is_some_and(|table| table.of_range(first).is_some());
+    let is_own = layout.map.ids().contains(&first.0) || is_group();
+    if is_own && ranges.all(|range| range == first) { first } else { spanning }
 }
 
 /// The keys that the transaction names or watches.
@@ -86,13 +90,23 @@ fn all_keys<'a>(queue: &'a Queue, watches: &'a Watches) -> impl Iterator<Item = 
     named.chain(watches.keys().map(|(_, key)| key))
 }
 
-/// The range of a transaction that has no coordinator, and whose keys must therefore share a slot.
+/// The range of a transaction whose keys must share a slot. Only key groups can make it need a coordinator.
 fn locate(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<RangeId, Reply> {
-    let range = routing.layout.map.shared_range(all_keys(queue, watches))?;
-    if watches.keys().any(|(watched_range, _)| *watched_range != range) {
+    let (range, planner) = (routing.layout.map.shared_range(all_keys(queue, watches))?, routing.planner());
+    let has_groups = planner.version() > 0 && all_keys(queue, watches).next().is_some();
+    let is_foreign = |watched: RangeId| match has_groups {
+        true => planner.database_of(watched) != routing.layout.database,
+        false => watched != range,
+    };
+    if watches.keys().any(|(watched, _)| is_foreign(*watched)) {
         return Err(Reply::error("EXECABORT Transaction discarded because of: a watched key is in another database"));
     }
-    Ok(range)
+    if !has_groups {
+        return Ok(range);
+    }
+    let ranges = all_keys(queue, watches).map(|key| planner.locator().range_of(key));
+    let shared = only_range(ranges.chain(watches.keys().map(|(watched, _)| *watched)));
+    Ok(shared.unwrap_or_else(|| routing.layout.database.spanning_range()))
 }
 
 impl LocalCommands {

@@ -97,6 +97,11 @@ fn check_select(selection: Option<Database>, routing: &Routing<'_>) -> Result<()
 
 fn check_keys(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), Reply> {
     let range = routing.layout.map.shared_range(keys(spec, arguments))?;
+    // Any node serves the keys of a group.
+    let locator = routing.planner().locator();
+    if locator.groups().is_some() && keys(spec, arguments).any(|key| locator.range_of(key) != range) {
+        return Ok(());
+    }
     keys(spec, arguments).next().and_then(|key| redirection(key, range, routing)).map_or(Ok(()), Err)
 }
 

@@ -157,3 +157,12 @@ fn the_queue_and_the_watched_keys_are_bounded() {
     assert_eq!(transaction.memory(), 0);
     assert_error(send(&mut transaction, &PINNED, "EXEC"), "EXECABORT");
 }
+
+#[test]
+fn a_relocated_watch_fails_its_exec_and_fetches_the_keys() {
+    let mut transaction = Transaction::default();
+    assert_eq!(watch(&mut transaction, &COORDINATED, "a", keyval_engine::commands::groups::relocated()), Reply::ok());
+    let [fetch] = &transaction.take_releases()[..] else { panic!("not one request") };
+    assert_eq!((fetch.range, text(fetch).as_str()), (Database::ZERO.spanning_range(), "EXEC  0 2 EXISTS a"));
+    assert!(matches!(send(&mut transaction, &COORDINATED, "MULTI; SET a 1; EXEC"), Step::Reply(Reply::NullArray)));
+}

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keyval_engine::commands::KeyMap;
+use keyval_engine::commands::cross_range::exec_request;
+use keyval_engine::commands::groups::{Locator, is_relocated};
 use keyval_engine::commands::transaction::{WatchToken, unwatch_request};
 use keyval_messages::client::{Reply, Request};
-use keyval_types::RangeId;
+use keyval_types::{Database, RangeId};
 
 use crate::errors;
 
@@ -18,7 +19,7 @@ const KEY_OVERHEAD: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Watches {
-    /// A key has no token if its `WATCH` timed out.
+    /// A key has no token if its `WATCH` timed out or was relocated.
     keys: BTreeMap<(RangeId, Bytes), Option<WatchToken>>,
     bytes: usize,
     releases: Vec<Request>,
@@ -38,14 +39,14 @@ impl Watches {
         self.keys.keys()
     }
 
-    /// Whether a `WATCH` has timed out. A client that has pipelined it must not commit unguarded.
+    /// Whether a `WATCH` has timed out or was relocated. A client that has pipelined it must not commit unguarded.
     pub fn has_failed(&self) -> bool {
         self.keys.values().any(Option::is_none)
     }
 
     /// Those of the keys that have no token yet, each once, by range. They are copied, so that they do not keep an input buffer alive.
-    pub fn unwatched(&self, map: KeyMap, keys: &[Bytes]) -> Result<Vec<(RangeId, Vec<Bytes>)>, Reply> {
-        let is_new = |key: &&Bytes| self.keys.get(&(map.range_of(key), (*key).clone())).is_none_or(Option::is_none);
+    pub fn unwatched(&self, locator: Locator<'_>, keys: &[Bytes]) -> Result<Vec<(RangeId, Vec<Bytes>)>, Reply> {
+        let is_new = |key: &&Bytes| self.keys.get(&(locator.range_of(key), (*key).clone())).is_none_or(Option::is_none);
         let new: BTreeSet<&Bytes> = keys.iter().filter(is_new).collect();
         let bytes = self.bytes + new.iter().map(|key| key.len()).sum::<usize>();
         if self.len() + new.len() > MAX_KEYS || bytes > MAX_KEY_BYTES {
@@ -55,7 +56,8 @@ impl Watches {
             )));
         }
         let mut ranges: BTreeMap<RangeId, Vec<Bytes>> = BTreeMap::new();
-        new.into_iter().for_each(|key| ranges.entry(map.range_of(key)).or_default().push(Bytes::copy_from_slice(key)));
+        new.into_iter()
+            .for_each(|key| ranges.entry(locator.range_of(key)).or_default().push(Bytes::copy_from_slice(key)));
         Ok(ranges.into_iter().collect())
     }
 
@@ -68,13 +70,16 @@ impl Watches {
 
     fn record(&mut self, range: RangeId, keys: Vec<Bytes>, reply: Reply) -> Reply {
         let token = if let Reply::Bulk(token) = &reply { WatchToken::parse(token) } else { None };
+        // The `EXEC` fails as if a key had changed. The keys are fetched meanwhile, so that the client's next try can watch them.
+        let is_moving = is_relocated(&reply);
+        self.releases.extend(is_moving.then(|| fetch(&keys)));
         if token.is_some() || errors::is_for_waiting(&reply) {
             for key in keys {
                 let length = key.len();
                 self.bytes += if self.keys.insert((range, key), token).is_none() { length } else { 0 };
             }
         }
-        if token.is_some() { Reply::ok() } else { reply }
+        if token.is_some() || is_moving { Reply::ok() } else { reply }
     }
 
     /// Stops watching, and returns the keys with their tokens by range.
@@ -102,6 +107,13 @@ impl Watches {
     pub fn take_releases(&mut self) -> Vec<Request> {
         std::mem::take(&mut self.releases)
     }
+}
+
+/// A transaction that only uses keys of database 0, and so brings them to their destinations.
+fn fetch(keys: &[Bytes]) -> Request {
+    let exists = std::iter::once(Bytes::from_static(b"EXISTS")).chain(keys.iter().cloned()).collect();
+    let words = exec_request(Vec::new(), vec![exists]);
+    Request { range: Database::ZERO.spanning_range(), words, write: false, session: 0 }
 }
 
 /// The requests that tell the heads of keys that are no longer watched.

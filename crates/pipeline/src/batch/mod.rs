@@ -5,6 +5,7 @@ mod large_value;
 mod requests;
 #[cfg(test)]
 mod tests;
+mod whole;
 
 use std::collections::VecDeque;
 
@@ -21,6 +22,7 @@ use keyval_types::RangeId;
 use large_reply::LargeReply;
 pub(crate) use large_value::CHUNK_BYTES;
 use requests::{Part, Requests, Unsent};
+use whole::{WholeCommand, needs_new_plan};
 
 use crate::host::Client;
 use crate::order::{Access, Failure, Level, Ordering, Stages};
@@ -50,6 +52,8 @@ pub struct Batch {
     has_open_series: bool,
     /// The positions of the commands whose replies are dropped because of `CLIENT REPLY`, in order.
     muted: VecDeque<u32>,
+    /// The last command, while it is unanswered and may have to be planned again.
+    whole: Option<Box<WholeCommand>>,
 }
 
 #[derive(Debug)]
@@ -451,6 +455,7 @@ impl Batch {
     fn scatter(&mut self, place: u32, requests: Vec<Request>, then: Continuation) -> State {
         let left = requests.len();
         let stage = requests.iter().map(|request| self.stages.stage_of(access_of(request))).max().unwrap_or(0);
+        let stage = self.whole.as_ref().map_or(stage, |whole| stage.max(whole.first_stage));
         (0..).zip(requests).for_each(|(part, request)| self.queue(request, (place, part), stage));
         State::Many { then, replies: vec![Reply::Null; left], left }
     }
@@ -489,14 +494,22 @@ impl Batch {
         let Some(part) = self.requests.finish(place) else { return };
         // This request timed out, so refuse the rest of its stage, or under strict order all. Each might wait as long again, and run
         // after the client has given up.
-        if errors::is_for_waiting(&reply) && !planted::is(Bug::FailureForgotten) {
+        if errors::is_for_waiting(&reply) && !needs_new_plan(&reply) && !planted::is(Bug::FailureForgotten) {
             let (stage, is_strict) = (self.requests.stage(), self.stages.ordering() == Ordering::Strict);
             self.requests.refuse(|unsent| unsent.stage == stage || is_strict);
         }
         self.record_reply(part, reply);
     }
 
-    fn record_reply(&mut self, (place, part): Part, reply: Reply) {
+    #[inline]
+    fn record_reply(&mut self, part: Part, reply: Reply) {
+        match self.whole.as_ref().is_some_and(|whole| whole.place == part.0) {
+            true => self.record_whole_reply(part, reply),
+            false => self.store_reply(part, reply),
+        }
+    }
+
+    fn store_reply(&mut self, (place, part): Part, reply: Reply) {
         let Some(index) = (place as usize).checked_sub(self.written).filter(|index| *index < self.slots.len()) else {
             return;
         };
@@ -582,6 +595,7 @@ impl Batch {
     pub fn fail_unanswered(&mut self) {
         // Ignore late replies, which must not replace an error that is already partly written.
         self.requests.clear();
+        self.whole = None;
         for slot in &mut self.slots {
             if slot.is_open() {
                 slot.state = State::Ready(errors::given_up(slot.write.is_some()));

@@ -11,8 +11,9 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 use keyval_commands::errors;
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::tally::Lookups;
-use keyval_engine::commands::{ArgList, Args, Call, KeyMap, ReplyWriter};
+use keyval_engine::commands::{ArgList, Args, Call, ReplyWriter};
 use keyval_engine::resp::{Protocol, borrow_arguments};
 use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead, MAX_ARGUMENTS};
 use keyval_machines::store::{PREFETCH_GROUP, Store};
@@ -21,7 +22,7 @@ use keyval_messages::client::{Outcome, Reply};
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_types::{Database, Now, RangeId};
 
-pub(crate) use numbering::{Numbering, Positions};
+pub(crate) use numbering::{Numbering, Positions, Trailer};
 use peer::{MAX_ENCODED_BYTES, MAX_REPLY_BYTES, PeerPart};
 pub use peer::{PeerBundles, divide};
 
@@ -129,7 +130,9 @@ impl Bundle {
     /// store reports their outcomes under `ticket`, for [`Bundle::on_outcome`].
     pub fn execute(&mut self, store: &mut Store, now: Now, ticket: u64, meter: &mut impl Meter) -> usize {
         let bytes = std::mem::take(&mut self.commands);
-        let (mut commands, numbering) = Numbering::split(&bytes);
+        let (mut commands, Trailer { numbering, groups }) = Trailer::split(&bytes);
+        // Under other key groups, a command could be logged in another range than the one to which its sender would resend it.
+        let is_stale = store.dictionary().is_some_and(|dictionary| dictionary.groups().version() != groups);
         let (mut lookahead, mut waiting) = (Lookahead::default(), 0);
         let (waiting_before, mut value_bytes) = (store.waiting_reply_bytes(), 0);
         while lookahead.fill(commands, store, self.settings.database, PREFETCH_GROUP) > 0 {
@@ -139,8 +142,12 @@ impl Bundle {
                 if self.answers.len() == MAX_BATCH_COMMANDS || self.peer.is_some() && reply_bytes > MAX_REPLY_BYTES {
                     return waiting;
                 }
-                let (place, start) = (self.answers.len() as u32, meter.start(call.call));
-                let id = numbering.as_ref().and_then(|it| it.id_at(self.position(place), call.call.command.writes()));
+                let (place, writes) = (self.answers.len() as u32, call.call.command.writes());
+                if is_stale && (writes || numbering.is_some()) {
+                    return waiting;
+                }
+                let start = meter.start(call.call);
+                let id = numbering.as_ref().and_then(|it| it.id_at(self.position(place), writes));
                 let client = Client { replica_reads: self.settings.replica_reads, ticket, place, id: id.as_ref() };
                 let (execution, answer) = self.execute_one(&call, store, now, client);
                 match &answer {
@@ -206,8 +213,8 @@ impl Bundle {
 }
 
 /// The range and byte length of the command at the front of `input`. `None` unless it is a complete, single-range data command.
-pub(crate) fn first_command(input: &[u8], map: KeyMap) -> Option<(RangeId, usize)> {
+pub(crate) fn first_command(input: &[u8], locator: Locator<'_>) -> Option<(RangeId, usize)> {
     let mut args = ArgList::new();
     let length = borrow_arguments(input, MAX_ARGUMENTS, &mut args)?;
-    Some((map.range_of(Call::new(Args(&args))?.routing_key_in(map)?), length))
+    Some((locator.range_of(Call::new(Args(&args))?.routing_key_in(locator)?), length))
 }

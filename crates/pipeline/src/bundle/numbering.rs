@@ -1,10 +1,11 @@
-//! The numbers of a bundle's commands, which follow the commands as a trailer.
+//! The trailer of a bundle with writes: the numbers of its commands, and the version of the key groups. Either may be absent.
 //!
 //! | part | bytes |
 //! |---|---|
 //! | a bitmap of the positions of the numbered reads, lowest bit first | 0 or 32 |
 //! | the id of the first command, as in a request | 56 |
 //! | `#` without a bitmap and `%` with one, while a RESP command ends in a line feed | 1 |
+//! | the version of the key groups unless it is zero, big-endian, and `@` | 0 or 9 |
 //!
 //! Each position has the next number. Every write uses its number.
 
@@ -35,9 +36,6 @@ pub(crate) struct Numbering {
 }
 
 impl Numbering {
-    /// The most bytes of a trailer.
-    pub const MAX_BYTES: usize = 89;
-
     /// The id of the command at a position, if it is numbered.
     #[inline]
     pub fn id_at(&self, position: u8, writes: bool) -> Option<WriteId> {
@@ -45,16 +43,15 @@ impl Numbering {
         (writes || self.reads.contains(position)).then_some(WriteId { number, ..self.first })
     }
 
-    pub fn append_to(&self, commands: &mut BytesMut) {
+    fn append_to(&self, commands: &mut BytesMut) {
         let has_reads = self.reads != Positions::default();
         commands.extend_from_slice(if has_reads { &self.reads.0 } else { &[] });
         commands.extend_from_slice(&self.first.to_bytes());
         commands.put_u8(if has_reads { b'%' } else { b'#' });
     }
 
-    /// Separates the commands of a bundle from its trailer. With an invalid trailer there are no commands, so none runs.
     #[inline]
-    pub fn split(bytes: &[u8]) -> (&[u8], Option<Self>) {
+    fn split(bytes: &[u8]) -> (&[u8], Option<Self>) {
         match bytes.split_last() {
             Some((marker @ (b'#' | b'%'), rest)) => Self::decode(rest, *marker == b'%').unwrap_or_default(),
             _ => (bytes, None),
@@ -69,6 +66,39 @@ impl Numbering {
             false => (rest, Positions::default()),
         };
         Some((commands, Some(Self { first, reads })))
+    }
+}
+
+/// What follows the commands of a bundle.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Trailer {
+    pub numbering: Option<Numbering>,
+    /// The version of the key groups by which the sender has found the ranges.
+    pub groups: u64,
+}
+
+impl Trailer {
+    pub const MAX_BYTES: usize = 98;
+
+    pub fn append_to(&self, commands: &mut BytesMut) {
+        self.numbering.iter().for_each(|numbering| numbering.append_to(commands));
+        if self.groups > 0 {
+            commands.put_u64(self.groups);
+            commands.put_u8(b'@');
+        }
+    }
+
+    /// Separates the commands of a bundle from its trailer. With an invalid trailer there are no commands, so none runs.
+    #[inline]
+    pub fn split(bytes: &[u8]) -> (&[u8], Self) {
+        let (rest, groups) = match bytes.split_last() {
+            Some((b'@', rest)) => {
+                rest.split_last_chunk().map(|(rest, version)| (rest, u64::from_be_bytes(*version))).unwrap_or_default()
+            }
+            _ => (bytes, 0),
+        };
+        let (commands, numbering) = Numbering::split(rest);
+        (commands, Self { numbering, groups })
     }
 }
 
@@ -97,5 +127,22 @@ mod tests {
         assert_eq!(numbers.map(|id| id.map(|id| id.number)), [None, Some(15), Some(16)]);
         assert_eq!(Numbering::split(command), (command, None));
         assert_eq!(Numbering::split(b"*1\r\n$1\r\na\r\n#"), (&[][..], None));
+    }
+
+    #[test]
+    fn the_version_of_the_groups_comes_last_and_only_if_it_is_not_zero() {
+        let sender = Sender::sessions(NodeId(1), Incarnation(2), 0);
+        let first = WriteId { sender, number: 7, low_water: 3, version: Version(4), attempt: Attempt::First };
+        let command = &b"*1\r\n$1\r\na\r\n"[..];
+        for numbering in [None, Some(Numbering { first, reads: Positions::default() })] {
+            for (groups, end) in [(0, &b""[..]), (35, &b"\0\0\0\0\0\0\0#@"[..])] {
+                let (mut bytes, mut numbered) = (BytesMut::from(command), BytesMut::from(command));
+                Trailer { numbering, groups }.append_to(&mut bytes);
+                numbering.iter().for_each(|numbering| numbering.append_to(&mut numbered));
+                assert_eq!(bytes, [&numbered[..], end].concat());
+                assert_eq!(Trailer::split(&bytes), (command, Trailer { numbering, groups }));
+            }
+        }
+        assert_eq!(Trailer::split(b"*0\r\n@"), (&[][..], Trailer::default()));
     }
 }

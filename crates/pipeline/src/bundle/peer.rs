@@ -3,14 +3,15 @@
 //! Each worker replies for its own part. Whatever is not a data command for a range that this node heads is declined.
 
 use bytes::{Bytes, BytesMut};
-use keyval_engine::commands::KeyMap;
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::resp::{self, Protocol};
+use keyval_machines::store::Store;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, CommandBatch, MAX_BATCH_COMMANDS, ReplyInfo};
 use keyval_types::Database;
 use smallvec::SmallVec;
 
-use super::{Answer, Bundle, Numbering, Settings, first_command};
+use super::{Answer, Bundle, Settings, Trailer, first_command};
 
 /// A longer reply is sent to the peer as a `Reply` value rather than as RESP bytes, so that the peer can write it to its client in
 /// chunks.
@@ -31,12 +32,9 @@ pub(super) struct PeerPart {
 pub type PeerBundles = SmallVec<[(usize, Bundle); 1]>;
 
 /// Splits a peer's batch of commands among the workers. If it is invalid, returns the reply that none of them has run. With only one
-/// worker the commands are not parsed here, so an invalid one is declined when it is reached.
-pub fn divide(
-    batch: &CommandBatch,
-    workers: usize,
-    key_map: impl FnOnce(Database) -> Option<KeyMap>,
-) -> Result<PeerBundles, BatchReplies> {
+/// worker the commands are not parsed here, so an invalid one is declined when it is reached. Otherwise `store`, which is that of
+/// any worker, finds their ranges.
+pub fn divide(batch: &CommandBatch, workers: usize, store: Option<&Store>) -> Result<PeerBundles, BatchReplies> {
     let declined = || BatchReplies { id: batch.id, ..BatchReplies::default() };
     let protocol = if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
     let database = Database::new(batch.database.into()).ok_or_else(declined)?;
@@ -49,22 +47,22 @@ pub fn divide(
     if workers == 1 {
         return Ok([(0, bundle(batch.commands.clone(), Bytes::new()))].into());
     }
-    let (commands, numbering) = Numbering::split(&batch.commands);
-    let parts =
-        key_map(database).filter(|_| !commands.is_empty()).and_then(|map| sort_by_worker(commands, map, workers));
+    let (commands, trailer) = Trailer::split(&batch.commands);
+    let locator = store.and_then(|store| store.locator(database)).filter(|_| !commands.is_empty());
+    let parts = locator.and_then(|locator| sort_by_worker(commands, locator, workers));
     let parts = parts.ok_or_else(declined)?.into_iter().enumerate().filter(|(_, (commands, _))| !commands.is_empty());
     let numbered = |(worker, (mut commands, positions)): (usize, (BytesMut, Vec<u8>))| {
-        numbering.iter().for_each(|numbering| numbering.append_to(&mut commands));
+        trailer.append_to(&mut commands);
         (worker, bundle(commands.freeze(), positions.into()))
     };
     Ok(parts.map(numbered).collect())
 }
 
 /// Each worker's commands, with their positions in `input`. `None` if there are too many, or if any of them needs the router.
-fn sort_by_worker(mut input: &[u8], map: KeyMap, workers: usize) -> Option<Vec<(BytesMut, Vec<u8>)>> {
+fn sort_by_worker(mut input: &[u8], locator: Locator<'_>, workers: usize) -> Option<Vec<(BytesMut, Vec<u8>)>> {
     let (mut parts, mut positions) = (vec![(BytesMut::new(), Vec::new()); workers], 0..MAX_BATCH_COMMANDS);
     while !input.is_empty() {
-        let (range, length) = first_command(input, map)?;
+        let (range, length) = first_command(input, locator)?;
         let (commands, part_positions) = &mut parts[range.worker(workers)];
         part_positions.push(u8::try_from(positions.next()?).ok()?);
         commands.extend_from_slice(&input[..length]);

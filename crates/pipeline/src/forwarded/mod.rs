@@ -9,7 +9,6 @@
 
 use std::time::Duration;
 
-use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::tally::Lookups;
 use keyval_engine::resp::Protocol;
 use keyval_machines::dictionary::Dictionary;
@@ -21,7 +20,7 @@ use keyval_messages::ownership::MemberState;
 use keyval_types::{Instant, NodeId, Version};
 use rustc_hash::FxHashMap;
 
-use crate::bundle::{Answer, Bundle, Cost, Loss, Numbering, first_command};
+use crate::bundle::{Answer, Bundle, Cost, Loss, Trailer, first_command};
 use crate::routes::Peer;
 
 /// How often the driver must call [`Forwarded::check`] while bundles are unanswered.
@@ -159,11 +158,10 @@ impl<T> Outstanding<T> {
     fn loss(&self, dictionary: &Dictionary, now: Instant, has_large_transfer: bool) -> Option<Loss> {
         let Peer { node, incarnation } = self.peer;
         let is_suspect = || dictionary.member(node).is_none_or(|member| member.standing == MemberState::Suspect);
-        let (database, settings) = (self.bundle.settings.database, &dictionary.settings);
-        let map = KeyMap::of_database(database, dictionary.sharded_ranges(), settings.pin_zero);
-        let mut commands = Numbering::split(&self.bundle.commands).0;
+        let locator = dictionary.locator(self.bundle.settings.database);
+        let mut commands = Trailer::split(&self.bundle.commands).0;
         let ranges = std::iter::from_fn(|| {
-            let (range, length) = first_command(commands, map)?;
+            let (range, length) = first_command(commands, locator)?;
             commands = &commands[length..];
             Some(range)
         });

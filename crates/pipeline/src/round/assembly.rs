@@ -6,21 +6,22 @@
 //! fails.
 
 use bytes::BytesMut;
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::ScriptKind;
-use keyval_engine::commands::{ArgList, Args, Call, KeyMap};
+use keyval_engine::commands::{ArgList, Args, Call};
 use keyval_engine::resp::borrow_arguments;
 use keyval_faults::planted::{self, Bug};
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::MAX_ARGUMENTS;
-use keyval_machines::store::PREFETCH_GROUP;
+use keyval_machines::store::{PREFETCH_GROUP, Store};
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_types::{FeatureLevel, RangeId};
 use smallvec::SmallVec;
 
 use super::{Round, Sent, Share, ShareState, Source};
 use crate::batch::{Batch, CHUNK_BYTES};
-use crate::bundle::{Contents, Numbering, Positions};
-use crate::direct::{access_of, runs_per_key};
+use crate::bundle::{Contents, Positions, Trailer};
+use crate::direct::{access_of, obeys_slots, runs_per_key};
 use crate::host::{Client, Host};
 use crate::order::{Level, Ordering, Stages};
 use crate::pipeline::{Context, Turn};
@@ -45,7 +46,8 @@ struct Assembly<'a, H> {
     host: &'a H,
     worker: &'a mut WorkerState,
     dictionary: &'a Dictionary,
-    map: KeyMap,
+    store: &'a Store,
+    locator: Locator<'a>,
     stages: Stages,
     order: Vec<Source>,
     shares: SmallVec<[Share; 2]>,
@@ -67,7 +69,8 @@ pub(crate) fn assemble<H: Host>(
     turn: &mut Turn,
     Context { store, worker, client, host, .. }: &mut Context<'_, H>,
 ) -> Option<Box<Round>> {
-    let (dictionary, map) = (store.dictionary()?, store.key_map(client.database)?);
+    let store: &Store = store;
+    let (dictionary, locator) = (store.dictionary()?, store.locator(client.database)?);
     let is_alone = worker.workers == 1 && (dictionary.roster.len() == 1 || !client.forwards);
     if is_alone && (batch.stages().is_empty() || batch.stages().ordering() == Ordering::Slot) {
         return None;
@@ -80,7 +83,8 @@ pub(crate) fn assemble<H: Host>(
         host: &**host,
         worker,
         dictionary,
-        map,
+        store,
+        locator,
         stages: batch.stages().clone(),
         order: Vec::new(),
         shares: SmallVec::new(),
@@ -166,7 +170,7 @@ impl<H: Host> Assembly<'_, H> {
         };
         let sent =
             Sent { command: call.command, arguments: args.len() as u16, start: start as u32, length: length as u32 };
-        match call.routing_key_in(self.map) {
+        match call.routing_key_in(self.locator) {
             Some(key) => self.add_keyed(call, key, sent)?.extend_from_slice(&input[..length]),
             None if self.may_split(call) && args.len() - 1 <= room => self.add_per_key(call, sent)?,
             None => return None,
@@ -179,9 +183,10 @@ impl<H: Host> Assembly<'_, H> {
     /// be bundled.
     #[inline]
     fn add_keyed(&mut self, call: Call<'_>, key: &[u8], sent: Sent) -> Option<&mut BytesMut> {
-        let (access, is_script) = (access_of(call, self.map.range_of(key)), call.command.work.is_compound);
+        let (access, is_script) = (access_of(call, self.locator.range_of(key)), call.command.work.is_compound);
         if !self.host.allows(call)
-            || is_script && !self.host.knows_script(call)
+            || !obeys_slots(self.client, self.store, || call.keys())
+            || is_script && !self.host.knows_script(call, self.locator)
             || is_script && !self.host.keeps_message_order(call, access.range, self.dictionary)
             || access.writes && self.has_per_key_read
             || self.batch.refuses(access.level)
@@ -219,7 +224,7 @@ impl<H: Host> Assembly<'_, H> {
 
     fn add_per_key(&mut self, call: Call<'_>, sent: Sent) -> Option<()> {
         let routes: Vec<u16> =
-            call.keys().map(|key| self.route_for(self.map.range_of(key), false)).collect::<Option<_>>()?;
+            call.keys().map(|key| self.route_for(self.locator.range_of(key), false)).collect::<Option<_>>()?;
         self.has_per_key_read = true;
         self.order.push(Source::Array(routes.len() as u16, sent));
         for (key, route) in call.keys().zip(routes) {
@@ -258,7 +263,7 @@ impl<H: Host> Assembly<'_, H> {
             contents: Contents::default(),
             numbered_reads: Positions::default(),
             numbering: None,
-            state: ShareState::Unsent(BytesMut::with_capacity(room + Numbering::MAX_BYTES)),
+            state: ShareState::Unsent(BytesMut::with_capacity(room + Trailer::MAX_BYTES)),
         });
         self.shares.len() - 1
     }

@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 pub(crate) use assembly::assemble;
 pub use replies::{Replies, Unpacked};
 
-use crate::bundle::{Bundle, Contents, Numbering, Positions, Settings};
+use crate::bundle::{Bundle, Contents, Numbering, Positions, Settings, Trailer};
 use crate::host::Client;
 use crate::resending::{Hold, Routing};
 use crate::routes::Destination;
@@ -137,7 +137,11 @@ impl Round {
         let Contents { count, writes } = share.contents;
         if writes && self.routing.is_numbered {
             let first = hold.issue(count, self.routing.dictionary.version, worker);
-            share.numbering.insert(Numbering { first, reads: share.numbered_reads }).append_to(&mut commands);
+            share.numbering = Some(Numbering { first, reads: share.numbered_reads });
+        }
+        if writes {
+            let groups = self.routing.dictionary.groups().version();
+            Trailer { numbering: share.numbering, groups }.append_to(&mut commands);
         }
         let Client { protocol, replica_reads, database, .. } = self.client;
         let settings = Settings { protocol, replica_reads, database, counts_lookups: self.has_per_key_read };

@@ -2,9 +2,12 @@
 //!
 //! A multi-key read that is split by key, such as `MGET`, is answered from the bundles completely or not at all.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 use keyval_commands::errors;
 use keyval_engine::resp;
+use keyval_machines::dictionary::Dictionary;
 use keyval_machines::forwarding::{head_lost, link_broke, overtaken, unanswered};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_types::{Instant, RangeId};
@@ -52,6 +55,11 @@ impl Replies {
     /// When the first commands were sent.
     pub fn started_at(&self) -> Instant {
         self.round.started_at
+    }
+
+    /// The dictionary that has routed the round. Its key groups must also plan the commands that are dispatched again.
+    pub fn dictionary(&self) -> &Arc<Dictionary> {
+        &self.round.routing.dictionary
     }
 
     /// The raw bytes of a command.

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use keyval_commands::transaction::{Routing, Step, Transaction};
 use keyval_commands::view::{ConnectionState, PortKind, View};
-use keyval_commands::{self as commands, Layout, Plan, Reach, Spec, Work};
+use keyval_commands::{self as commands, Layout, Plan, Planner, Reach, Spec, Work};
 use keyval_engine::commands::cross_range::Confinement;
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_engine::resp::{self, Limits, Parser, Protocol};
 use keyval_machines::dictionary::Dictionary;
@@ -16,8 +17,9 @@ use keyval_machines::store::Store;
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_pipeline::{
     Client, Context, Host, Observed, Ordering, Pipeline, Replies, Summary, Turn, Unpacked, WorkerState,
+    keeps_keys_together,
 };
-use keyval_types::{Database, RangeId};
+use keyval_types::{Database, Instant, RangeId};
 
 /// The commands that a client sends at once on a new connection.
 #[derive(Clone, Debug)]
@@ -34,15 +36,20 @@ pub(crate) struct Connection {
 pub(super) struct Dispatch {
     pub view: View,
     pub layout: Layout,
+    /// The dictionary by which commands are planned.
+    pub dictionary: Option<Arc<Dictionary>>,
     pub confinement: Arc<Confinement>,
 }
 
 impl Dispatch {
+    fn planner(&self) -> Planner<'_> {
+        Planner::new(self.layout, self.dictionary.as_deref())
+    }
+
     /// Whether a script is expected to stay within its range.
-    fn is_confined(&self, script: Args<'_>) -> bool {
-        let has_tag = || Call::new(script).and_then(Call::first_key).is_some_and(|key| key.contains(&b'{'));
+    fn is_confined(&self, script: Args<'_>, locator: Locator<'_>) -> bool {
         self.view.door == PortKind::Cluster
-            || self.confinement.is_confined(script) && (has_tag() || self.layout.map.is_pinned())
+            || self.confinement.is_confined(script) && keeps_keys_together(script, locator)
     }
 }
 
@@ -59,6 +66,8 @@ pub(super) struct Ran {
 pub(super) struct Session {
     pub pipeline: Pipeline,
     pub client: Client,
+    /// When a stale command is planned again.
+    pub replan_at: Option<Instant>,
     state: ConnectionState,
     transaction: Transaction,
     parser: Parser,
@@ -79,7 +88,17 @@ impl Session {
             Client { protocol: Protocol::Resp3, replica_reads: forwards, database, forwards, splits_reads: true };
         let (pipeline, state) = (Pipeline::new(ordering), ConnectionState::new(id, false));
         let (transaction, parser) = (Transaction::default(), Parser::new(Limits::CLIENT));
-        Self { pipeline, client, state, transaction, parser, input, output: BytesMut::new(), answered: 0 }
+        Self {
+            pipeline,
+            client,
+            replan_at: None,
+            state,
+            transaction,
+            parser,
+            input,
+            output: BytesMut::new(),
+            answered: 0,
+        }
     }
 
     /// Whether commands are left that have not started.
@@ -120,6 +139,10 @@ impl Session {
         }
     }
 
+    pub fn replan(&mut self, node: &Dispatch, worker: &WorkerState) {
+        self.pipeline.replan(node.planner(), Reach::Mesh, node.view.now.instant, worker);
+    }
+
     /// The replies that are known by now, each with the position of its command.
     pub fn take_replies(&mut self) -> Vec<(u32, Reply)> {
         let batch = &mut self.pipeline.batch;
@@ -154,17 +177,20 @@ impl Session {
         if self.transaction.queues(spec) || matches!(spec.work, Work::Transaction(_)) {
             return self.on_transaction(spec, arguments, node);
         }
-        match commands::plan_in(spec, arguments.clone(), node.layout, Reach::Mesh) {
+        let (planner, protocol, seed) = (node.planner(), self.client.protocol, node.view.now.instant.0);
+        if planner.may_become_stale(spec) {
+            let added = self.pipeline.batch.add_whole(protocol, (spec, arguments), (planner, Reach::Mesh), seed);
+            return added.unwrap_or_else(|reply| self.reply(reply));
+        }
+        match planner.plan(spec, arguments.clone(), Reach::Mesh) {
             Ok(Plan::One(request)) => self.add_request(request, node),
-            Ok(Plan::Many(requests, merge)) => {
-                self.pipeline.batch.add_multi_range(self.client.protocol, requests, merge)
-            }
+            Ok(Plan::Many(requests, merge)) => self.pipeline.batch.add_multi_range(protocol, requests, merge),
             Ok(Plan::Connection) => {
                 let ran = commands::connection::run(&mut self.state, &node.view, spec, &arguments);
                 self.reply(ran.reply);
             }
             Ok(Plan::Mesh) => self.reply(unsupported("operator commands")),
-            Ok(Plan::Walk(_)) => self.reply(unsupported("KEYS and RANDOMKEY")),
+            Ok(Plan::Walk(walk)) => self.pipeline.batch.walk(protocol, walk, seed),
             Err(reply) => self.reply(reply),
         }
     }
@@ -172,7 +198,7 @@ impl Session {
     fn on_transaction(&mut self, spec: &'static Spec, arguments: CommandArgsVec, node: &Dispatch) {
         let routing = Routing {
             layout: node.layout,
-            dictionary: node.view.published.as_ref().map(|published| &*published.dictionary),
+            dictionary: node.dictionary.as_deref(),
             redirects_from: (!self.client.forwards).then_some(node.view.me.node),
         };
         let (batch, protocol) = (&mut self.pipeline.batch, self.client.protocol);
@@ -190,7 +216,7 @@ impl Session {
     }
 
     fn add_request(&mut self, request: Request, node: &Dispatch) {
-        let is_confined = |script: &Request| node.is_confined(Args(&arg_list(&script.words)));
+        let is_confined = |script: &Request| node.is_confined(Args(&arg_list(&script.words)), node.planner().locator());
         self.pipeline.batch.add_request(self.client.protocol, request, is_confined);
     }
 }
@@ -221,8 +247,8 @@ impl Host for Observer<'_> {
         true
     }
 
-    fn knows_script(&self, call: Call<'_>) -> bool {
-        self.node.is_confined(call.args)
+    fn knows_script(&self, call: Call<'_>, locator: Locator<'_>) -> bool {
+        self.node.is_confined(call.args, locator)
     }
 
     fn begin_group<'a>(&mut self) -> Self::Group<'a> {}

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use keyval_commands::Layout;
 use keyval_commands::view::{Identity, PortKind, View};
 use keyval_engine::commands::Call;
+use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::{DirectCall, Execution};
 use keyval_machines::{heartbeat, router, store};
 use keyval_messages::client::{Outcome, Reply};
@@ -14,6 +15,7 @@ use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::peer::PeerMessage;
 use keyval_pipeline::{
     Bundle, CHECK_INTERVAL, Client, Destination, Forwarded, Meter, Returned, Step, Turn, WorkerState, divide,
+    planning_dictionary,
 };
 use keyval_types::{Eviction, Instant, NodeId, Now, RangeId};
 
@@ -50,7 +52,7 @@ pub(super) struct Worker {
     pub sessions: BTreeMap<u64, Session>,
     /// The direct writes that wait for replication, by the ticket of their outcomes.
     waiting: BTreeMap<u64, Waiting>,
-    /// When to check the bundles that are out. None if there are none.
+    /// When to check the bundles that are out, and the commands to plan again. None if there are none.
     pub check_at: Option<Instant>,
 }
 
@@ -115,7 +117,7 @@ impl Node {
 
     /// Divides a peer's batch of commands among the workers.
     pub(super) fn on_commands(&mut self, connection: u64, batch: &CommandBatch, out: &mut Vec<Out>) {
-        match divide(batch, self.workers.len(), |database| self.stores[0].key_map(database)) {
+        match divide(batch, self.workers.len(), Some(&self.stores[0])) {
             Ok(parts) => parts.into_iter().for_each(|(worker, bundle)| {
                 self.post_to_worker(worker, WorkerInput::Execute(Origin::Peer(connection), bundle));
             }),
@@ -162,7 +164,7 @@ impl Node {
         }
         let lost = store.dictionary().map(|dictionary| forwarded.check(dictionary, now.instant, false));
         let mut waiting = Vec::new();
-        for (id, session) in sessions.iter_mut().filter(|(_, session)| session.pipeline.has_round()) {
+        for (id, session) in sessions.iter_mut().filter(|(_, it)| it.pipeline.has_round() || it.replan_at.is_some()) {
             session.pipeline.check_round(now.instant, store);
             waiting.push(*id);
         }
@@ -189,6 +191,10 @@ impl Node {
         let worker = self.worker_of_session(id);
         let Some(mut session) = self.workers[worker].sessions.remove(&id) else { return };
         input(&mut session);
+        if session.replan_at.take_if(|at| *at <= now.instant).is_some() {
+            let dispatch = self.dispatch(session.client, self.stores[worker].dictionary(), now);
+            session.replan(&dispatch, &self.workers[worker].pipelines);
+        }
         loop {
             while let Some(step) = session.pipeline.next_step(|| now.instant, &mut self.workers[worker].pipelines) {
                 self.perform_step((worker, id), &mut session, step, now, out);
@@ -200,7 +206,8 @@ impl Node {
             if !session.has_input() {
                 return drop(session.pipeline.close(now.instant, &mut self.workers[worker].pipelines));
             }
-            let (ticket, dispatch) = (self.next_ticket(), self.dispatch(session.client, now));
+            let (ticket, dispatch) =
+                (self.next_ticket(), self.dispatch(session.client, self.stores[worker].dictionary(), now));
             let parts = (&mut self.stores[worker], &mut self.workers[worker].pipelines);
             let ran = session.start(&mut Turn::new(now, ticket), parts, &dispatch);
             self.after_direct((worker, ticket), &ran, || Waiter::Session(id), out);
@@ -234,7 +241,14 @@ impl Node {
                     }
                 }
             }
-            Step::Unpack(replies) => session.unpack(replies, &self.dispatch(session.client, now)),
+            Step::Unpack(replies) => {
+                let dispatch = self.dispatch(session.client, Some(replies.dictionary()), now);
+                session.unpack(replies, &dispatch);
+            }
+            Step::Replan(pause) => {
+                session.replan_at = Some(now.instant + pause);
+                self.workers[worker].check_at.get_or_insert(now.instant + CHECK_INTERVAL);
+            }
             Step::Submit(requests) => {
                 self.routes.routed += 1;
                 let (passes_on, reads_here) = (session.client.forwards, session.client.replica_reads);
@@ -311,7 +325,8 @@ impl Node {
         }
     }
 
-    fn dispatch(&self, client: Client, now: Now) -> Dispatch {
+    /// `of_batch` has the key groups that route the session's batch.
+    fn dispatch(&self, client: Client, of_batch: Option<&Arc<Dictionary>>, now: Now) -> Dispatch {
         let candidate = &self.setup.candidate;
         let me = Identity {
             node: candidate.id,
@@ -326,10 +341,11 @@ impl Node {
             settings: BTreeMap::new(),
         };
         let assumed = Layout::assumed(self.setup.settings.ranges.into(), false, client.database);
-        let layout = self.known().map_or(assumed, |known| Layout::of(&known.dictionary, client.database));
+        let dictionary = self.known().map(|known| planning_dictionary(&known.dictionary, of_batch).clone());
+        let layout = dictionary.as_ref().map_or(assumed, |dictionary| Layout::of(dictionary, client.database));
         let door = if client.forwards { PortKind::Plain } else { PortKind::Cluster };
         let view =
             View { me: Arc::new(me), published: self.known().cloned(), door, now, clients: Vec::new(), facts: None };
-        Dispatch { view, layout, confinement: self.confinement.clone() }
+        Dispatch { view, layout, dictionary, confinement: self.confinement.clone() }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler, Message, SpawnHandle};
 use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
-use keyval_commands::{Flags, Plan, Reach, Spec, errors, plan_in};
+use keyval_commands::{Flags, Plan, Spec, errors};
 use keyval_engine::commands::{Args, Call, DataCommand, arg_list};
 use keyval_machines::{Machine, router};
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
@@ -71,9 +71,7 @@ impl Session {
         }
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
-        // The list of ranges that this node heads can be empty: only commands without keys are planned from it.
-        let reach = if self.connection.forwards() { Reach::Mesh } else { Reach::Node(&[]) };
-        let request = match plan_in(spec, arguments, layout, reach) {
+        let request = match self.connection.planner(&self.node).plan(spec, arguments, self.connection.reach()) {
             Ok(Plan::One(request)) => request,
             Ok(plan) => unreachable!("a blocking command has one range: {plan:?}"),
             Err(reply) => return self.reply(reply),

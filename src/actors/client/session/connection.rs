@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use keyval_commands::connection::{self as connection_commands, Need};
 use keyval_commands::view::{ConnectionState, Identity, NodeStats, PortKind, View, headed_ranges};
-use keyval_commands::{KeyMap, Layout, Spec, sentinel};
+use keyval_commands::{KeyMap, Layout, Planner, Reach, Spec, sentinel};
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
 use keyval_engine::commands::{Args, Call};
 use keyval_engine::resp::{Limits, Protocol};
+use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
-use keyval_pipeline::Ordering;
+use keyval_pipeline::{Ordering, keeps_keys_together, planning_dictionary};
 use keyval_settings::{MultiKey, Settings};
 use keyval_types::{Database, NodeId, RangeId, Version};
 
@@ -26,6 +28,8 @@ pub struct Connection {
     pub(super) port: PortKind,
     /// The mesh's state when this batch began.
     pub(super) published: Option<Arc<Published>>,
+    /// A dictionary with the key groups that route the commands of this batch.
+    planned_by: Option<Arc<Dictionary>>,
     /// A dictionary version and the ranges that this node headed in it. On the cluster port, commands without keys cover only those.
     pub(super) headed: (Version, Vec<RangeId>),
     /// One more than the highest range id that this connection's commands have needed for a pinned database, that is, a database that
@@ -43,6 +47,7 @@ impl Connection {
             state,
             port: client.port,
             published: None,
+            planned_by: None,
             headed: (Version(0), Vec::new()),
             ranges_in_use: 0,
             command: "",
@@ -52,6 +57,20 @@ impl Connection {
     /// Updates the connection's snapshot of the mesh's state.
     pub fn refresh(&mut self, node: &Node) {
         self.published = node.observed();
+    }
+
+    /// Has the key groups of this dictionary plan the next commands. Without one, those of the snapshot do.
+    pub(super) fn plan_by(&mut self, dictionary: Option<&Arc<Dictionary>>) {
+        let dictionary = dictionary.or(self.published.as_ref().map(|published| &published.dictionary));
+        // All workers share the reference count, so it is touched only for a new dictionary.
+        if self.planned_by.as_ref().map(Arc::as_ptr) != dictionary.map(Arc::as_ptr) {
+            self.planned_by = dictionary.cloned();
+        }
+    }
+
+    /// The dictionary by which commands are planned. None while the node is joining.
+    pub(super) fn dictionary(&self) -> Option<&Dictionary> {
+        Some(&**planning_dictionary(&self.published.as_ref()?.dictionary, self.planned_by.as_ref()))
     }
 
     /// Updates what `CLIENT LIST` shows.
@@ -131,13 +150,23 @@ impl Connection {
     }
 
     pub(super) fn layout(&self, node: &Node) -> Layout {
-        let layout = match &self.published {
-            Some(published) => Layout::of(&published.dictionary, self.database()),
+        let layout = match self.dictionary() {
+            Some(dictionary) => Layout::of(dictionary, self.database()),
             None => {
                 Layout::assumed(node.settings.mesh.ranges.into(), node.settings.databases.pin_zero, self.database())
             }
         };
-        Layout { total: layout.total.max(self.ranges_in_use.into()), ..layout }
+        let known = self.published.as_ref().map_or(0, |published| published.dictionary.chains.len());
+        Layout { total: layout.total.max(known).max(self.ranges_in_use.into()), ..layout }
+    }
+
+    pub(super) fn planner(&self, node: &Node) -> Planner<'_> {
+        Planner::new(self.layout(node), self.dictionary())
+    }
+
+    /// The ranges that a command without keys covers, as of the last [`Connection::count_headed`].
+    pub(super) fn reach(&self) -> Reach<'_> {
+        if self.forwards() { Reach::Mesh } else { Reach::Node(&self.headed.1) }
     }
 
     /// Records that this connection uses the ranges in `map`, so that its `FLUSHALL` covers them even while they are being created.
@@ -162,17 +191,14 @@ impl Connection {
         }
     }
 
-    /// Whether a script is expected to use only the keys of its range. Its earlier runs show that only if the client keeps keys together,
-    /// in a pinned database or by a hash tag. Otherwise they may have stayed in their range by chance.
-    pub(super) fn is_confined(&self, node: &Node, script: Args<'_>) -> bool {
-        let has_tag = || Call::new(script).and_then(Call::first_key).is_some_and(|key| key.contains(&b'{'));
-        !self.forwards()
-            || node.scripts.confinement.is_confined(script) && (has_tag() || self.layout(node).map.is_pinned())
+    /// Whether a script is expected to use only the keys of its range.
+    pub(super) fn is_confined(&self, node: &Node, script: Args<'_>, locator: Locator<'_>) -> bool {
+        !self.forwards() || node.scripts.confinement.is_confined(script) && keeps_keys_together(script, locator)
     }
 
     /// Whether a script may be sent together with later commands: the node knows it, and expects it to stay within its range.
-    pub(super) fn knows_script(&self, node: &Node, call: Call<'_>) -> bool {
-        let Some(published) = self.published.as_ref().filter(|_| self.is_confined(node, call.args)) else {
+    pub(super) fn knows_script(&self, node: &Node, call: Call<'_>, locator: Locator<'_>) -> bool {
+        let Some(published) = self.published.as_ref().filter(|_| self.is_confined(node, call.args, locator)) else {
             return false;
         };
         let (scripts, name) = (&published.dictionary.scripts, call.args[1]);

@@ -80,7 +80,11 @@ impl Handler<RetryHeld> for Session {
 
     fn handle(&mut self, _: RetryHeld, context: &mut Context<Self>) {
         let Some(arguments) = self.held_command.take().filter(|_| !self.closing) else { return };
-        self.connection.refresh(&self.node);
+        if self.pipeline.is_done() {
+            self.refresh_for_batch()
+        } else {
+            self.connection.refresh(&self.node)
+        }
         self.start(arguments, self.node.now().instant, context);
         if self.held_command.is_none() {
             self.advance(context);

@@ -4,11 +4,9 @@ use actix::{AsyncContext, Context};
 use bytes::Bytes;
 use keyval_commands::connection::{self as connection_commands, Need};
 use keyval_commands::server::runs_alone;
-use keyval_commands::view::PortKind;
-use keyval_commands::{Flags, Plan, Reach, Route, Spec, Work, acl, admit, errors, plan_in, sentinel};
-use keyval_engine::commands::{Args, arg_list};
+use keyval_commands::{Flags, Route, Spec, Work, acl, admit, sentinel};
 use keyval_engine::resp;
-use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_messages::client::{CommandArgsVec, Reply};
 
 use super::reply_cache::is_cached;
 use super::{Later, Session};
@@ -180,42 +178,6 @@ impl Session {
             resp::encode_flat(&ran.reply, protocol)
         });
         self.pipeline.batch.encoded(bytes, 0);
-    }
-
-    fn on_data(&mut self, spec: &'static Spec, covers_all_ranges: bool, mut arguments: CommandArgsVec) {
-        self.mark_script(spec, &mut arguments);
-        let layout = self.connection.layout(&self.node);
-        self.connection.note_use_of(layout.map);
-        if self.is_for_series(spec, &arguments, layout) {
-            return self.add_to_series(spec, arguments, layout);
-        }
-        if self.connection.port == PortKind::Cluster && covers_all_ranges {
-            if self.connection.published.is_none() {
-                return self.reply(errors::joining());
-            }
-            self.connection.count_headed(&self.node);
-        }
-        let reach = match self.connection.port {
-            PortKind::Plain => Reach::Mesh,
-            PortKind::Cluster => Reach::Node(&self.connection.headed.1),
-        };
-        let protocol = self.connection.protocol();
-        match plan_in(spec, arguments, layout, reach) {
-            Ok(Plan::One(request)) => self.add_request(request),
-            Ok(Plan::Many(requests, merge)) => self.pipeline.batch.add_multi_range(protocol, requests, merge),
-            Ok(Plan::Walk(walk)) => {
-                let seed = self.node.now().instant.0 ^ (self.worker.waiting.next_ticket() << 32);
-                self.pipeline.batch.walk(protocol, walk, seed);
-            }
-            Ok(Plan::Connection | Plan::Mesh) => unreachable!("what concerns no range was seen to before"),
-            Err(reply) => self.reply(reply),
-        }
-    }
-
-    /// Adds a single-request command to the batch.
-    pub(super) fn add_request(&mut self, request: Request) {
-        let is_confined = |script: &Request| self.connection.is_confined(&self.node, Args(&arg_list(&script.words)));
-        self.pipeline.batch.add_request(self.connection.protocol(), request, is_confined);
     }
 
     /// Runs a `MESH` command. Queries are answered locally, and changes wait for the commander.

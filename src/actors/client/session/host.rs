@@ -1,6 +1,7 @@
 //! What the pipeline asks of a session while it starts commands from their raw bytes: permissions, and the statistics.
 
 use keyval_engine::commands::Call;
+use keyval_engine::commands::groups::Locator;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::DirectTransaction;
 use keyval_messages::client::Reply;
@@ -39,8 +40,8 @@ impl Host for SessionHost<'_> {
         !self.has_watches && self.login.is_unrestricted()
     }
 
-    fn knows_script(&self, call: Call<'_>) -> bool {
-        self.connection.knows_script(self.node, call)
+    fn knows_script(&self, call: Call<'_>, locator: Locator<'_>) -> bool {
+        self.connection.knows_script(self.node, call, locator)
     }
 
     fn keeps_message_order(&self, call: Call<'_>, range: RangeId, dictionary: &Dictionary) -> bool {

@@ -160,7 +160,7 @@ impl Session {
             return false;
         }
         if parsed == 0 {
-            self.connection.refresh(&self.node);
+            self.refresh_for_batch();
         }
         match self.parser.next(&mut self.input) {
             Ok(Some(arguments)) => self.start(arguments, turn.now.instant, context),

@@ -8,7 +8,7 @@ use actix::Context;
 use bytes::Bytes;
 use keyval_commands::pubsub::Command;
 use keyval_commands::transaction::Routing;
-use keyval_commands::{KeyMap, Spec, Work};
+use keyval_commands::{KeyMap, Spec, Work, keys};
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_machines::dictionary::Dictionary;
@@ -143,37 +143,45 @@ impl Session {
                 self.range_of_script(Call { command, args: Args(&arg_list(arguments)) })
             }
             Work::Transaction(_) if self.transaction.commands().any(|(_, queued)| may_publish(queued)) => {
-                self.range_of_transaction(dictionary)
+                self.range_of_transaction()
             }
             _ => return None,
         };
         Some((range.map_or(Origin::Unknown, |range| Origin::of_range(range, dictionary)), dictionary))
     }
 
-    /// The range in which a script is expected to stay.
+    /// The range in which a script is expected to stay. A coordinator may run it while one of its keys moves.
     fn range_of_script(&self, call: Call<'_>) -> Option<RangeId> {
-        let range = match self.connection.layout(&self.node).map {
+        let locator = self.connection.planner(&self.node).locator();
+        let range = match locator.map() {
             KeyMap::Pinned(range) => Some(range),
-            map @ KeyMap::Sharded(_) => {
-                let mut ranges = call.keys().map(|key| map.range_of(key));
-                ranges.next().filter(|first| ranges.all(|range| range == *first))
+            KeyMap::Sharded(_) => {
+                let mut places = call.keys().map(|key| locator.place_of(key));
+                let shared =
+                    places.next().filter(|first| first.source.is_none() && places.all(|place| place == *first));
+                shared.map(|place| place.range)
             }
         };
-        range.filter(|_| self.connection.is_confined(&self.node, call.args))
+        range.filter(|_| self.connection.is_confined(&self.node, call.args, locator))
     }
 
     /// The range in which the open transaction is expected to stay.
-    fn range_of_transaction(&self, dictionary: &Dictionary) -> Option<RangeId> {
-        let may_leave = |queued: &[Bytes]| {
+    fn range_of_transaction(&self) -> Option<RangeId> {
+        let planner = self.connection.planner(&self.node);
+        let locator = planner.locator();
+        let may_leave = |spec: &Spec, queued: &[Bytes]| {
             may_be_oversized(queued)
-                || may_escape(queued) && !self.connection.is_confined(&self.node, Args(&arg_list(queued)))
+                || may_escape(queued) && !self.connection.is_confined(&self.node, Args(&arg_list(queued)), locator)
+                || locator.is_moving() && keys(spec, queued).any(|key| locator.place_of(key).source.is_some())
         };
         let routing = Routing {
-            layout: self.connection.layout(&self.node),
-            dictionary: Some(dictionary),
+            layout: planner.layout,
+            dictionary: self.connection.dictionary(),
             redirects_from: self.connection.only_head(&self.node),
         };
-        self.transaction.range(&routing).filter(|_| !self.transaction.commands().any(|(_, queued)| may_leave(queued)))
+        self.transaction
+            .range(&routing)
+            .filter(|_| !self.transaction.commands().any(|(spec, queued)| may_leave(spec, queued)))
     }
 }
 

@@ -20,6 +20,7 @@ mod login;
 mod message_order;
 mod monitor;
 mod multi_key;
+mod planning;
 mod pubsub;
 mod read_ahead;
 mod reading;

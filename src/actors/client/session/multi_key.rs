@@ -4,7 +4,7 @@
 //! those of its kind that follow it directly. The coordinator keeps such a *series* in order, and runs it in few round trips.
 
 use bytes::Bytes;
-use keyval_commands::{KeyMap, Layout, Plan, Reach, Route, Spec, Work, keys, lookup, plan};
+use keyval_commands::{Layout, Plan, Reach, Route, Spec, Work, keys, lookup, plan};
 use keyval_messages::client::{CommandArgsVec, Request};
 use keyval_settings::MultiKey;
 use keyval_types::FeatureLevel;
@@ -23,10 +23,11 @@ impl Session {
     }
 
     /// Whether a command belongs to a series. Once one has begun, so does a command of one range, which would otherwise cut it in two.
-    pub(super) fn is_for_series(&self, spec: &Spec, arguments: &[Bytes], layout: Layout) -> bool {
-        let (true, KeyMap::Sharded(_)) = (is_multi_key(spec), layout.map) else { return false };
+    pub(super) fn is_for_series(&self, spec: &Spec, arguments: &[Bytes]) -> bool {
+        let locator = is_multi_key(spec).then(|| self.connection.planner(&self.node).locator());
+        let Some(locator) = locator.filter(|locator| !locator.is_pinned()) else { return false };
         let level = self.connection.published.as_ref().map(|published| published.dictionary.feature_level());
-        let mut ranges = keys(spec, arguments).map(|key| layout.map.range_of(key));
+        let mut ranges = keys(spec, arguments).map(|key| locator.range_of(key));
         self.is_multi_key_atomic(level)
             && (self.pipeline.batch.has_open_series()
                 || ranges.next().is_some_and(|first| ranges.any(|range| range != first)))

@@ -118,7 +118,7 @@ impl Session {
             return false;
         }
         if let Suspension::AfterBatch(arguments) = std::mem::take(&mut self.suspension) {
-            self.connection.refresh(&self.node);
+            self.refresh_for_batch();
             let (output_length, place) = (self.output.len(), self.pipeline.batch.next_place());
             self.dispatch(*arguments, context);
             if self.is_suspended_mute {

@@ -33,6 +33,7 @@ impl Session {
                 }
                 Some(Step::Unpack(replies)) => self.unpack(replies, now(), context),
                 Some(Step::Submit(requests)) => self.submit(requests, context),
+                Some(Step::Replan(pause)) => Self::replan_after(pause, context),
                 None => return,
             }
         }
@@ -68,6 +69,7 @@ impl Session {
                 Unpacked::Resent(sent, place) => self.statistics.track_resent(&replies, sent, place),
                 Unpacked::Dispatch(arguments) => {
                     self.connection.refresh(&self.node);
+                    self.connection.plan_by(Some(replies.dictionary()));
                     // The remaining replies are written right after this, so keep the command from pausing the session.
                     self.has_caught_up = true;
                     self.dispatch(arguments, context);

@@ -16,7 +16,7 @@ impl Session {
         self.connection.note_use_of(layout.map);
         let routing = Routing {
             layout,
-            dictionary: self.connection.published.as_ref().map(|published| &*published.dictionary),
+            dictionary: self.connection.dictionary(),
             redirects_from: (!self.connection.forwards()).then_some(self.node.me.id),
         };
         let protocol = self.connection.protocol();

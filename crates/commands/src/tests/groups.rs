@@ -1,0 +1,104 @@
+//! Plans in a database with key groups.
+
+use keyval_engine::commands::groups::{
+    Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range, split_version,
+};
+use keyval_types::Database;
+
+use super::*;
+
+const NODE: Reach<'_> = Reach::Node(&[]);
+
+fn queue() -> RangeId {
+    group_range(RANGES, 0)
+}
+
+fn spanning() -> RangeId {
+    Database::ZERO.spanning_range()
+}
+
+fn table(state: RuleState) -> GroupTable {
+    let rules = vec![Rule { pattern: Pattern::Prefix("q:".into()), state, since: 0 }];
+    let group = Group { name: "q".into(), range: queue(), rules, origin: GroupOrigin::Operator, reason: String::new() };
+    GroupTable::default().with_groups(vec![group])
+}
+
+fn plan_with(state: RuleState, text: &str, reach: Reach<'_>) -> Result<Plan, Reply> {
+    let (table, words) = (table(state), words(text));
+    let planner = Planner { layout: Layout::assumed(RANGES, false, Database::ZERO), table: Some(&table) };
+    planner.plan(resolve(&words)?, words.into(), reach)
+}
+
+fn requests(state: RuleState, text: &str, reach: Reach<'_>) -> Vec<Request> {
+    match plan_with(state, text, reach) {
+        Ok(Plan::One(request)) => vec![request],
+        Ok(Plan::Many(requests, _)) => requests,
+        other => panic!("{text}: {other:?}"),
+    }
+}
+
+fn targets(state: RuleState, text: &str, reach: Reach<'_>) -> Vec<RangeId> {
+    requests(state, text, reach).iter().map(|request| request.range).collect()
+}
+
+fn merged(text: &str, replies: Vec<Reply>) -> Reply {
+    let Ok(Plan::Many(_, merge)) = plan_with(RuleState::Settled, text, Reach::Mesh) else { panic!("{text} is split") };
+    merge.finish(replies)
+}
+
+#[test]
+fn the_keys_of_one_group_make_one_request() {
+    for text in ["GET q:a", "RENAME q:a q:b", "MSET q:a 1 q:b 2", "BLPOP q:a q:b 0"] {
+        assert_eq!(targets(RuleState::Joining, text, Reach::Mesh), [queue()], "{text}");
+    }
+    assert_eq!(targets(RuleState::Leaving, "GET q:a", Reach::Mesh), [range_of("q:a")]);
+    assert_eq!(targets(RuleState::Settled, "RENAME q:a b", Reach::Mesh), [spanning()]);
+    assert_eq!(targets(RuleState::Settled, "MGET q:a b q:c", Reach::Mesh), [range_of("b"), queue()]);
+}
+
+#[test]
+fn the_cluster_port_keeps_its_slot_rules() {
+    assert_eq!(targets(RuleState::Settled, "GET q:a", NODE), [queue()]);
+    for name in ["RENAME", "MGET"] {
+        assert_eq!(plan_with(RuleState::Settled, &format!("{name} q:a q:b"), NODE), Err(errors::cross_slot()));
+        assert_eq!(targets(RuleState::Settled, &format!("{name} q:a {{q:a}}b"), NODE), [spanning()]);
+    }
+}
+
+#[test]
+fn commands_on_all_keys_cover_the_groups_and_carry_the_version() {
+    let headed = [RangeId(3), RangeId(RANGES as u16), queue()];
+    for text in ["DBSIZE", "FLUSHDB", "SCAN 0"] {
+        assert_eq!(targets(RuleState::Settled, text, Reach::Node(&headed)), [RangeId(3), queue()], "{text}");
+    }
+    assert_eq!(targets(RuleState::Settled, "DBSIZE", Reach::Mesh).len(), RANGES + 1);
+    let flush = requests(RuleState::Settled, "FLUSHALL", Reach::Mesh);
+    let unversioned = flush.iter().filter(|request| split_version(&request.words).0 == 0).count();
+    assert_eq!((flush.len(), unversioned), (RANGES + Database::COUNT + 1, Database::COUNT - 1));
+}
+
+#[test]
+fn while_keys_move_what_must_see_each_once_is_a_transaction() {
+    for text in ["DBSIZE", "KEYS *", "FLUSHDB", "FLUSHALL"] {
+        assert_eq!(targets(RuleState::Leaving, text, Reach::Mesh), [spanning()], "{text}");
+    }
+    assert_eq!(plan_with(RuleState::Leaving, "FLUSHDB SOON", Reach::Mesh), Err(errors::syntax()));
+    assert_eq!(targets(RuleState::Leaving, "DBSIZE", Reach::Node(&[RangeId(3)])), [RangeId(3)]);
+}
+
+#[test]
+fn a_scan_step_never_asks_the_source_and_the_destination_of_a_key_together() {
+    assert_eq!(targets(RuleState::Leaving, "SCAN 0", Reach::Mesh), [queue()]);
+    assert_eq!(targets(RuleState::Joining, "SCAN 0", Reach::Node(&[RangeId(3), queue()])), [RangeId(3)]);
+}
+
+#[test]
+fn commands_on_a_slot_add_its_keys_in_groups() {
+    let keys = |keys: &[&str]| Reply::Array(keys.iter().map(|key| Reply::text(*key)).collect());
+    assert_eq!(merged("CLUSTER COUNTKEYSINSLOT 7", vec![Reply::Integer(1), Reply::Integer(2)]), Reply::Integer(3));
+    assert_eq!(merged("CLUSTER GETKEYSINSLOT 7 2", vec![keys(&["a"]), keys(&["b", "c"])]), keys(&["a", "b"]));
+    let counts = |numbers: &[i64]| Reply::Array(numbers.iter().copied().map(Reply::Integer).collect());
+    let entry = Reply::Array(vec![Reply::Integer(7), Reply::Map(vec![(Reply::text("key-count"), Reply::Integer(3))])]);
+    let stats = merged("CLUSTER SLOT-STATS SLOTSRANGE 7 7", vec![counts(&[7, 1]), counts(&[7, 2, 9000, 5])]);
+    assert_eq!(stats, Reply::Array(vec![entry]));
+}

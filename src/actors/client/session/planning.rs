@@ -1,0 +1,90 @@
+//! Plans the parsed data commands, all of one batch by one table of key groups: that of the worker's store when the batch began.
+//!
+//! The pipeline keeps the order of a key's commands by their range. By two tables, one key could have two ranges in one batch.
+
+use std::time::Duration;
+
+use actix::{AsyncContext, Context, Handler, Message};
+use keyval_commands::view::PortKind;
+use keyval_commands::{Plan, Spec, errors};
+use keyval_engine::commands::{Args, arg_list};
+use keyval_messages::client::{CommandArgsVec, Reply, Request};
+
+use super::Session;
+use crate::actors::runtime::mailbox::deliver;
+
+/// It is time to plan a stale command again. This is a message, not a callback, so that the session resumes reading afterwards.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+struct Replan;
+
+impl Session {
+    /// Updates the connection's snapshot of the mesh, including the key groups. No unanswered command may have been routed by other
+    /// groups than those of the store.
+    pub(super) fn refresh_for_batch(&mut self) {
+        self.connection.refresh(&self.node);
+        self.connection.plan_by(self.worker.store().dictionary());
+    }
+
+    pub(super) fn on_data(&mut self, spec: &'static Spec, covers_all_ranges: bool, mut arguments: CommandArgsVec) {
+        self.mark_script(spec, &mut arguments);
+        let layout = self.connection.layout(&self.node);
+        self.connection.note_use_of(layout.map);
+        if self.is_for_series(spec, &arguments) {
+            return self.add_to_series(spec, arguments, layout);
+        }
+        if self.connection.port == PortKind::Cluster && covers_all_ranges {
+            if self.connection.published.is_none() {
+                return self.reply(errors::joining());
+            }
+            self.connection.count_headed(&self.node);
+        }
+        if let Err(reply) = self.add_planned(spec, arguments) {
+            self.reply(reply);
+        }
+    }
+
+    fn add_planned(&mut self, spec: &'static Spec, arguments: CommandArgsVec) -> Result<(), Reply> {
+        let (planner, reach) = (self.connection.planner(&self.node), self.connection.reach());
+        let (batch, protocol) = (&mut self.pipeline.batch, self.connection.protocol());
+        let seed = || self.node.now().instant.0 ^ (self.worker.waiting.next_ticket() << 32);
+        if planner.may_become_stale(spec) {
+            return batch.add_whole(protocol, (spec, arguments), (planner, reach), seed());
+        }
+        match planner.plan(spec, arguments, reach)? {
+            Plan::One(request) => self.add_request(request),
+            Plan::Many(requests, merge) => batch.add_multi_range(protocol, requests, merge),
+            Plan::Walk(walk) => batch.walk(protocol, walk, seed()),
+            Plan::Connection | Plan::Mesh => unreachable!("what concerns no range was seen to before"),
+        }
+        Ok(())
+    }
+
+    /// Adds a single-request command to the batch.
+    pub(super) fn add_request(&mut self, request: Request) {
+        let is_confined = |script: &Request| {
+            let locator = self.connection.planner(&self.node).locator();
+            self.connection.is_confined(&self.node, Args(&arg_list(&script.words)), locator)
+        };
+        self.pipeline.batch.add_request(self.connection.protocol(), request, is_confined);
+    }
+
+    pub(super) fn replan_after(pause: Duration, context: &mut Context<Self>) {
+        context.run_later(pause, |_, context| deliver(&context.address(), Replan));
+    }
+}
+
+impl Handler<Replan> for Session {
+    type Result = ();
+
+    fn handle(&mut self, _: Replan, context: &mut Context<Self>) {
+        self.refresh_for_batch();
+        if self.connection.port == PortKind::Cluster {
+            self.connection.count_headed(&self.node);
+        }
+        let (planner, reach) = (self.connection.planner(&self.node), self.connection.reach());
+        self.pipeline.replan(planner, reach, self.node.now().instant, &self.worker.pipelines.borrow());
+        self.answered = true;
+        self.advance(context);
+    }
+}
