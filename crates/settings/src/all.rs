@@ -18,6 +18,8 @@ pub struct AllSettings {
     pub client_multi_key: MultiKey,
     /// `client.ordering`.
     pub client_ordering: Ordering,
+    /// `[groups]`.
+    pub groups: GroupSettings,
     /// `[scripts]`.
     pub scripts: ScriptSettings,
 }
@@ -71,6 +73,28 @@ pub enum Ordering {
     Strict,
     /// Only the commands for one range keep their order.
     Slot,
+}
+
+/// `[groups]`. Only the commander's values count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupSettings {
+    /// Whether key groups are learned.
+    pub auto: bool,
+    /// The most learned groups.
+    pub max_learned: usize,
+    /// The size at which a learned group is dissolved. Zero: the memory limits decide.
+    pub max_bytes: usize,
+}
+
+impl GroupSettings {
+    /// The highest `max_learned`, which leaves room for operators' groups.
+    pub const MAX_LEARNED: usize = 48;
+}
+
+impl Default for GroupSettings {
+    fn default() -> Self {
+        Self { auto: true, max_learned: 32, max_bytes: 0 }
+    }
 }
 
 /// `[scripts]`.

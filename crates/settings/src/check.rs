@@ -8,7 +8,7 @@ use keyval_messages::ownership::{GiveUp, Role};
 use keyval_types::SLOTS;
 
 use super::text::Text;
-use super::{AllSettings, ScriptSettings, SettingsError, address, keys};
+use super::{AllSettings, GroupSettings, ScriptSettings, SettingsError, address, keys};
 
 /// More workers than this in one process bring no benefit.
 pub(super) const MAX_WORKERS: usize = 256;
@@ -35,6 +35,7 @@ pub(super) fn check(settings: &AllSettings, explicit: &[&str]) -> Verdict {
     check_mesh(settings)?;
     check_memory(settings)?;
     check_clients(settings)?;
+    check_groups(settings)?;
     check_scripts(settings)?;
     check_tls(settings)?;
     check_ports(settings)
@@ -154,6 +155,13 @@ fn check_clients(settings: &AllSettings) -> Verdict {
     require(settings, client.query_limit >= 64 << 10, &["client.query_limit"], || "must be at least 64KiB".into())?;
     require(settings, client.memory_limit >= 1 << 20, &["client.memory_limit"], || "must be at least 1MiB".into())?;
     require(settings, client.output_limit >= 1 << 20, &["client.output_limit"], || "must be at least 1MiB".into())
+}
+
+fn check_groups(settings: &AllSettings) -> Verdict {
+    let most = GroupSettings::MAX_LEARNED;
+    require(settings, settings.groups.max_learned <= most, &["groups.max_learned"], || {
+        format!("must be at most {most}")
+    })
 }
 
 fn check_scripts(settings: &AllSettings) -> Verdict {

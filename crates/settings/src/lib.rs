@@ -34,7 +34,7 @@ use std::net::SocketAddr;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_types::{Incarnation, NodeId, Timing, Version};
 
-pub use all::{AllSettings, MultiKey, Ordering, ScriptSettings};
+pub use all::{AllSettings, GroupSettings, MultiKey, Ordering, ScriptSettings};
 pub use check::MIN_MEMORY;
 pub use error::SettingsError;
 pub use keys::{Key, Scope, keys};

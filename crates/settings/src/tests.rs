@@ -182,6 +182,7 @@ fn inconsistent_sets_are_refused_by_name() {
         (&[("node.name", "two words")], "letters"),
         (&[("election.voters", "0")], "1 to 15"),
         (&[("node.workers", "0")], "auto"),
+        (&[("groups.max_learned", "49")], "at most 48"),
         (&[("scripts.memory_limit", "1MiB")], "at least 16MiB"),
         (&[("scripts.time_limit", "1us")], "at least 1ms"),
     ] {

@@ -12,6 +12,7 @@ use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
 use bytes::Bytes;
 use keyval_commands::blocking::WaiterId;
 use keyval_machines::coordinator::{self, Coordinator};
+use keyval_machines::groups::Evidence;
 use keyval_machines::router::{self, Effect, Input};
 use keyval_machines::{heartbeat, ownership};
 use keyval_messages::client::{RelayMessage, Reply, Request};
@@ -20,11 +21,14 @@ use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{NodeId, Version};
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
 
 use crate::actors::client::session::Session;
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
 use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors};
 use crate::actors::runtime::mailbox::{deliver, offer};
+pub use crate::actors::state::messages::Query;
+use crate::actors::state::messages::{GroupsSample, OrderRequest, SampleGroups};
 use crate::actors::state::node::Node;
 use crate::actors::state::scripts::script_clock;
 use crate::actors::store::addresses::Stores;
@@ -53,17 +57,6 @@ pub struct Notify {
     /// The id of the client on whose behalf the requests are sent.
     pub client: u64,
     pub requests: Vec<Request>,
-}
-
-/// Requests on behalf of a client that are not ordered with its commands. The replies go to a channel, which closes after the last.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Query {
-    /// The id of the client on whose behalf the requests are sent.
-    pub client: u64,
-    pub requests: Vec<Request>,
-    /// Receives the replies, each with the index of its request in `requests`.
-    pub reply_to: UnboundedSender<Vec<(u32, Reply)>>,
 }
 
 /// Replies for a session, each with the position of its command in the batch.
@@ -252,6 +245,18 @@ impl Handler<Query> for Router {
     }
 }
 
+impl Handler<SampleGroups> for Router {
+    type Result = ();
+
+    fn handle(&mut self, SampleGroups { takes_evidence, answer }: SampleGroups, _context: &mut Context<Self>) {
+        let loads = Worker::find(&self.node, self.worker).map(|worker| worker.store().range_loads());
+        let coordinator = self.driver.machine_mut();
+        let evidence = if takes_evidence { coordinator.take_evidence() } else { Evidence::default() };
+        let moves = coordinator.move_progress();
+        let _ = answer.send(GroupsSample { evidence, loads: loads.unwrap_or_default(), moves });
+    }
+}
+
 impl Handler<SubmitBlocking> for Router {
     type Result = ();
 
@@ -336,6 +341,10 @@ impl MachineActor for Router {
     fn flush(&mut self, _context: &mut Context<Self>) {
         for (ticket, answers) in std::mem::take(&mut self.answers) {
             self.send_replies(ticket, answers);
+        }
+        for change in self.driver.machine_mut().take_group_changes() {
+            // The coordinator repeats a change until it takes effect, so the answer is not needed.
+            offer(&self.node.actors().orders, OrderRequest { order: change.to_order(), answer: oneshot::channel().0 });
         }
     }
 }

@@ -1,10 +1,11 @@
 //! The control plane: the actors around the joining, election, heartbeat and ownership state machines. They share one thread,
-//! which handles no client data.
+//! which handles no client data. The tasks of `groups` run on the main thread.
 
 mod archive_outage;
 pub mod discovery;
 pub mod election;
 pub mod founder;
+pub mod groups;
 pub mod heartbeat;
 pub mod joining;
 mod journal_writer;

@@ -49,6 +49,11 @@ impl<M: Machine> Driver<M> {
     pub fn machine(&self) -> &M {
         &self.machine
     }
+
+    /// For calls that cause no effects and do not move the deadline.
+    pub fn machine_mut(&mut self) -> &mut M {
+        &mut self.machine
+    }
 }
 
 /// An actor around one state machine.

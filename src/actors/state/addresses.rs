@@ -8,8 +8,8 @@ use keyval_machines::{heartbeat, ownership, router, store};
 
 use crate::actors::runtime::environment::Thread;
 use crate::actors::state::messages::{
-    Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, ReportWanted, RosterChanged, Unblock, UsersChanged,
-    VerifyRequest,
+    Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, Query, ReportWanted, RosterChanged, SampleGroups,
+    Unblock, UsersChanged, VerifyRequest,
 };
 
 /// The actors that run for the whole life of the process.
@@ -27,11 +27,15 @@ pub struct Actors {
     /// The ownership actor, for other nodes that ask for a report.
     pub reports: Recipient<ReportWanted>,
     pub link_manager: Recipient<RosterChanged>,
+    /// The first worker's router, for the node's own requests.
+    pub queries: Recipient<Query>,
     /// The store actors, indexed by worker. The lists below are indexed the same way.
     pub stores: Vec<Recipient<store::Input>>,
     /// The stores, for health checks.
     pub health_checks: Vec<Recipient<HealthCheck>>,
     pub routers: Vec<Recipient<router::Input>>,
+    /// The routers, for what their workers know about key groups.
+    pub group_samples: Vec<Recipient<SampleGroups>>,
     pub threads: Vec<Thread>,
 }
 

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use actix::Message;
 use keyval_commands::blocking::Interruption;
 use keyval_machines::election::Published;
+use keyval_machines::groups::{Evidence, MoveProgress, RangeLoad};
+use keyval_messages::client::{Reply, Request};
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::monitoring::ReportRequest;
 use keyval_messages::ownership::{NodeDescriptor, Order};
 use keyval_messages::status::Verification;
-use keyval_types::NodeId;
+use keyval_types::{NodeId, RangeId};
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
 use crate::actors::runtime::exit::Exit;
@@ -72,6 +75,35 @@ pub struct ReportWanted {
     pub from: NodeId,
     pub id: u64,
     pub request: ReportRequest,
+}
+
+/// Requests on behalf of a client that are not ordered with its commands. The replies go to a channel, which closes after the last.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Query {
+    /// The id of the client on whose behalf the requests are sent.
+    pub client: u64,
+    pub requests: Vec<Request>,
+    /// Receives the replies, each with the index of its request in `requests`.
+    pub reply_to: UnboundedSender<Vec<(u32, Reply)>>,
+}
+
+/// Asks a router what its worker knows about key groups.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct SampleGroups {
+    /// Whether the coordinator hands over its evidence, and begins to collect anew.
+    pub takes_evidence: bool,
+    pub answer: oneshot::Sender<GroupsSample>,
+}
+
+/// A worker's reply to [`SampleGroups`].
+#[derive(Debug)]
+pub struct GroupsSample {
+    pub evidence: Evidence,
+    /// The ranges that the worker heads.
+    pub loads: Vec<RangeLoad>,
+    pub moves: Vec<(RangeId, MoveProgress)>,
 }
 
 /// Asks a gateway to stop accepting clients and to close its sessions.

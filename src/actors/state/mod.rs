@@ -10,6 +10,7 @@ pub mod client_memory;
 pub mod client_pause;
 pub mod clients;
 pub mod connections;
+pub mod groups;
 pub mod health;
 pub mod info;
 pub mod large_keys;

@@ -21,7 +21,7 @@ use keyval_storage::journal::Journal;
 use keyval_types::MeshId;
 
 use crate::actors::control::joining::{Joined, Joining};
-use crate::actors::control::{discovery, founder, recovery, transfer_notices};
+use crate::actors::control::{discovery, founder, groups, recovery, transfer_notices};
 use crate::actors::runtime::environment::{Environment, Thread};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::state::markers::Marker;
@@ -130,6 +130,7 @@ impl Supervisor {
         self.control.spawn(discovery::run(node.clone(), mesh));
         self.control.spawn(founder::run(node.clone(), mesh));
         self.control.spawn(transfer_notices::run(node.clone()));
+        groups::start(node);
         let max_heartbeats = node.settings.chaos.commander_max_beacons;
         if max_heartbeats > 0 {
             self.control.spawn(failover_drill::run(node.clone(), max_heartbeats));

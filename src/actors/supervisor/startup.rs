@@ -55,9 +55,11 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
         verifications: ownership.clone().recipient(),
         reports: ownership.clone().recipient(),
         link_manager: link_manager.clone().recipient(),
+        queries: routers[0].clone().recipient(),
         stores: recipients(&store_addresses),
         health_checks: recipients(&store_addresses),
         routers: recipients(&routers),
+        group_samples: recipients(&routers),
         threads,
     });
     if let Some(archive) = archive {

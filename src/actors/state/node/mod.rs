@@ -31,6 +31,7 @@ use crate::actors::state::addresses::{Actors, GatewayAddress, for_client};
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::clients::Clients;
 use crate::actors::state::connections::ConnectionTable;
+use crate::actors::state::groups::NodeGroups;
 use crate::actors::state::health::Health;
 use crate::actors::state::large_keys::LargeKeys;
 use crate::actors::state::large_transfers::TransferTracker;
@@ -83,6 +84,7 @@ pub struct Node {
     pub event_recorded: Notify,
     pub mesh_counters: MeshCounters,
     pub large_keys: LargeKeys,
+    pub groups: NodeGroups,
     #[cfg(test)]
     pub faults: Faults,
     view: MeshView,
@@ -130,6 +132,7 @@ impl Node {
             event_recorded: Notify::new(),
             mesh_counters: MeshCounters::default(),
             large_keys: LargeKeys::default(),
+            groups: NodeGroups::default(),
             #[cfg(test)]
             faults: Faults::default(),
             view: MeshView::default(),

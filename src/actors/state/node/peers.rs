@@ -12,6 +12,7 @@ use keyval_wire::handshake::LocalState;
 use super::Node;
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::groups::GROUPS_MESSAGE_ID;
 use crate::actors::state::messages::ReportWanted;
 use crate::actors::state::outbox::SendError;
 
@@ -56,6 +57,7 @@ impl Node {
             MonitoringMessage::Request { id, request } => {
                 offer(&self.actors().reports, ReportWanted { from, id, request })
             }
+            MonitoringMessage::Report { id: GROUPS_MESSAGE_ID, json } => self.groups.offer(from, json),
             MonitoringMessage::Report { id, json } => {
                 lock(&self.server.reports).remove(&(from, id)).is_some_and(|reply| reply.send(json).is_ok())
             }

@@ -1,0 +1,139 @@
+//! The newest sizes and traffic of all nodes and of their pinned and group ranges, as the commander knows them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use keyval_types::{Instant, NodeId, RangeId};
+use serde::{Deserialize, Serialize};
+
+use super::{MoveProgress, RangeLoad};
+
+/// Older figures are forgotten. Nodes report once a second.
+const MAX_AGE: Duration = Duration::from_secs(5);
+
+/// What a node reports of itself, and of the ranges that it heads.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeLoad {
+    /// When it was measured, by the node's own clock.
+    pub at: Instant,
+    /// Its `memory.max`. Zero if it has no limit, or holds no data.
+    pub memory_limit: u64,
+    /// The bytes that count toward that limit, those of all replicas included.
+    pub memory_used: u64,
+    /// The number of its worker threads.
+    pub workers: u64,
+    /// The sum over the sharded ranges.
+    pub sharded: ShardedLoad,
+    /// The pinned and group ranges.
+    pub ranges: Vec<RangeLoad>,
+    /// The sweeps that it runs.
+    pub moves: Vec<(RangeId, MoveProgress)>,
+}
+
+/// The sum of the [`RangeLoad`]s of the sharded ranges that a node heads.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct ShardedLoad {
+    /// The number of ranges.
+    pub ranges: u64,
+    /// Their keys.
+    pub keys: u64,
+    /// The memory of those keys.
+    pub bytes: u64,
+    /// A running total, which jumps when the node gains or loses a range.
+    pub commands: u64,
+}
+
+impl NodeLoad {
+    /// Adds a range that the node heads, in a mesh with this many sharded ranges.
+    pub fn add(&mut self, load: RangeLoad, sharded_ranges: usize) {
+        if usize::from(load.range.0) >= sharded_ranges {
+            self.ranges.push(load);
+            return;
+        }
+        self.sharded.ranges += 1;
+        self.sharded.keys += load.keys;
+        self.sharded.bytes += load.bytes;
+        self.sharded.commands += load.commands;
+    }
+}
+
+/// The size and traffic of a pinned or group range. The rates are None until its head has reported twice.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct RangeFigures {
+    /// The number of keys.
+    pub keys: u64,
+    /// The memory of those keys.
+    pub bytes: u64,
+    /// All commands.
+    pub commands_per_second: Option<f64>,
+    /// The transactions, scripts and multi-key commands.
+    pub multi_key_per_second: Option<f64>,
+    /// Zero if the range shrinks.
+    pub growth_per_second: Option<f64>,
+}
+
+#[derive(Debug)]
+struct Reported {
+    received: Instant,
+    load: NodeLoad,
+    ranges: BTreeMap<RangeId, RangeFigures>,
+    sharded_per_second: Option<f64>,
+}
+
+/// The newest report of each node. A node reports nothing while it is idle and the mesh has only sharded ranges.
+#[derive(Debug, Default)]
+pub struct Loads {
+    nodes: BTreeMap<NodeId, Reported>,
+}
+
+impl Loads {
+    /// Keeps a node's report, and derives rates from its previous one.
+    pub fn record(&mut self, now: Instant, node: NodeId, load: NodeLoad) {
+        let previous = self.nodes.get(&node).map(|known| &known.load).filter(|previous| previous.at < load.at);
+        let seconds = previous.map_or(1.0, |previous| load.at.since(previous.at).as_secs_f64());
+        let rate = |new: u64, old: u64| new.saturating_sub(old) as f64 / seconds;
+        let figures = |new: &RangeLoad| {
+            let old = previous.and_then(|previous| previous.ranges.iter().find(|old| old.range == new.range));
+            RangeFigures {
+                keys: new.keys,
+                bytes: new.bytes,
+                commands_per_second: old.map(|old| rate(new.commands, old.commands)),
+                multi_key_per_second: old.map(|old| rate(new.multi_key, old.multi_key)),
+                growth_per_second: old.map(|old| rate(new.bytes, old.bytes)),
+            }
+        };
+        let ranges = load.ranges.iter().map(|new| (new.range, figures(new))).collect();
+        let comparable = previous.filter(|previous| previous.sharded.ranges == load.sharded.ranges);
+        let sharded_per_second = comparable.map(|previous| rate(load.sharded.commands, previous.sharded.commands));
+        self.nodes.insert(node, Reported { received: now, load, ranges, sharded_per_second });
+    }
+
+    /// Forgets the nodes that have stopped reporting.
+    pub fn expire(&mut self, now: Instant) {
+        self.nodes.retain(|_, reported| now.since(reported.received) <= MAX_AGE);
+    }
+
+    /// The newest report of each node.
+    pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &NodeLoad)> {
+        self.nodes.iter().map(|(node, reported)| (*node, &reported.load))
+    }
+
+    /// The commands per second in the sharded ranges that a node heads.
+    pub fn sharded_per_second(&self, node: NodeId) -> Option<f64> {
+        self.nodes.get(&node)?.sharded_per_second
+    }
+
+    /// The figures of a pinned or group range. After a change of head, the later report counts.
+    pub fn range(&self, range: RangeId) -> Option<RangeFigures> {
+        let reports = self.nodes.values().filter_map(|it| Some((it.received, *it.ranges.get(&range)?)));
+        reports.max_by_key(|(received, _)| *received).map(|(_, figures)| figures)
+    }
+
+    /// How far the sweep of a group's range has come.
+    pub fn progress(&self, range: RangeId) -> Option<MoveProgress> {
+        let sweeps = self.nodes.values().flat_map(|it| it.load.moves.iter().map(move |sweep| (it.received, *sweep)));
+        let newest = sweeps.filter(|(_, sweep)| sweep.0 == range).max_by_key(|(received, _)| *received);
+        newest.map(|(_, (_, progress))| progress)
+    }
+}

@@ -1,0 +1,77 @@
+//! Builds the report for operators from the table of groups and the commander's figures.
+
+use keyval_engine::commands::groups::{Group, GroupOrigin, Pattern, RuleState};
+use keyval_types::RangeId;
+
+use super::policy::{Situation, has_state};
+use super::{GroupReport, GroupsReport, Learner, Loads, Policy};
+use crate::dictionary::Dictionary;
+
+impl GroupsReport {
+    /// The groups of a dictionary, without figures.
+    pub fn of_table(dictionary: &Dictionary, auto: bool) -> Self {
+        let table = dictionary.groups();
+        Self {
+            auto,
+            groups: table.groups().iter().map(|group| describe(group, dictionary)).collect(),
+            forbidden: table.forbidden().iter().map(Pattern::to_string).collect(),
+            ungrouped: Vec::new(),
+        }
+    }
+
+    /// The commander's report.
+    pub fn of_commander(dictionary: &Dictionary, policy: Policy, learner: &Learner) -> Self {
+        let mut report = Self::of_table(dictionary, policy.auto);
+        report.groups.iter_mut().for_each(|group| add_figures(group, learner.loads()));
+        report.ungrouped = learner.ungrouped(Situation::new(dictionary, policy));
+        report
+    }
+
+    /// This report with the figures of the commander's, whose table may be older or newer.
+    #[must_use]
+    pub fn with_figures_of(mut self, commander: &Self) -> Self {
+        for group in &mut self.groups {
+            if let Some(known) = commander.groups.iter().find(|it| it.name == group.name && it.range == group.range) {
+                (group.keys, group.bytes) = (known.keys, known.bytes);
+                (group.commands_per_second, group.saved_per_second) =
+                    (known.commands_per_second, known.saved_per_second);
+                group.progress = known.progress.filter(|_| known.state == group.state);
+            }
+        }
+        Self { auto: commander.auto, ungrouped: commander.ungrouped.clone(), ..self }
+    }
+}
+
+const SETTLED: &str = "settled";
+
+fn describe(group: &Group, dictionary: &Dictionary) -> GroupReport {
+    let origin = match group.origin {
+        GroupOrigin::Operator => "operator",
+        GroupOrigin::Learned => "learned",
+        GroupOrigin::Kept => "kept",
+    };
+    let moves = [(RuleState::Joining, "joining"), (RuleState::Leaving, "leaving")];
+    let state = moves.into_iter().find(|(state, _)| has_state(group, *state)).map_or(SETTLED, |(_, name)| name);
+    let exists = usize::from(group.range.0) < dictionary.chains.len();
+    let head = exists.then(|| dictionary.head_of(group.range)).flatten();
+    GroupReport {
+        name: group.name.clone(),
+        origin: origin.into(),
+        state: state.into(),
+        patterns: group.rules.iter().map(|rule| rule.pattern.to_string()).collect(),
+        reason: group.reason.clone(),
+        range: group.range.0,
+        head: head.map(|head| head.node.name.clone()),
+        ..GroupReport::default()
+    }
+}
+
+fn add_figures(group: &mut GroupReport, loads: &Loads) {
+    let range = RangeId(group.range);
+    group.progress = loads.progress(range).filter(|_| group.state != SETTLED);
+    if let Some(figures) = loads.range(range) {
+        (group.keys, group.bytes) = (Some(figures.keys), Some(figures.bytes));
+        (group.commands_per_second, group.saved_per_second) =
+            (figures.commands_per_second, figures.multi_key_per_second);
+    }
+}

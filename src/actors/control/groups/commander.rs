@@ -1,0 +1,113 @@
+//! Feeds the learner, and orders the changes that it decides on.
+//!
+//! Dissolving a group cannot wait, so it has a task of its own, apart from the one that waits for size estimates.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_rt::time::{sleep, timeout};
+use keyval_machines::groups::{Candidate, GroupChange, GroupsReport, Situation};
+use keyval_types::{Instant, NodeId};
+use tokio::sync::oneshot;
+
+use super::exchange::{self, GroupsMessage, Question};
+use super::{INTERVAL, last_report, policy, reporting, size};
+use crate::actors::runtime::mailbox::offer;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::messages::OrderRequest;
+use crate::actors::state::node::Node;
+
+const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a report is reused while the table stays the same.
+const REPORT_AGE: Duration = Duration::from_millis(250);
+
+/// Handles the messages about groups and follows the table, on every node. On the commander it also reviews the learned groups.
+pub async fn watch(node: Arc<Node>) {
+    let mut reported = (Instant::default(), 0);
+    loop {
+        let changed = node.changed();
+        node.groups.take_messages().into_iter().for_each(|(from, json)| on_message(&node, from, &json));
+        review(&node, &mut reported);
+        tokio::select! {
+            biased;
+            () = changed => {}
+            _ = timeout(INTERVAL, node.groups.arrived.notified()) => {}
+        }
+    }
+}
+
+fn on_message(node: &Arc<Node>, from: NodeId, json: &str) {
+    match serde_json::from_str(json) {
+        Ok(GroupsMessage::Status { load, evidence }) => {
+            lock(&node.groups.learner).record(node.now().instant, from, load, evidence);
+        }
+        Ok(GroupsMessage::Ask { id, question: Question::Groups }) => {
+            exchange::send_json(node, from, id, &last_report(node));
+        }
+        Ok(GroupsMessage::Ask { id, question: Question::Load }) => {
+            actix_rt::spawn(send_load(node.clone(), from, id));
+        }
+        Err(error) => tracing::debug!(%from, "ignored a message about key groups: {error}"),
+    }
+}
+
+async fn send_load(node: Arc<Node>, to: NodeId, id: u64) {
+    let Some(published) = node.published() else { return };
+    let (load, _) = reporting::measure(&node, &published.dictionary, false).await;
+    exchange::send_json(&node, to, id, &load);
+}
+
+/// `reported` has the time and the table version of the last report.
+fn review(node: &Node, reported: &mut (Instant, u64)) {
+    let Some(published) = node.published() else { return };
+    let (now, dictionary, mut learner) = (node.now().instant, &*published.dictionary, lock(&node.groups.learner));
+    learner.observe(now, dictionary.groups());
+    if !published.commanding {
+        learner.step_down();
+        *lock(&node.groups.report) = None;
+        return;
+    }
+    for change in learner.review(now, Situation::new(dictionary, policy(node))) {
+        // The learner repeats a change that has no effect, so the answer is not needed.
+        offer(&node.actors().orders, OrderRequest { order: change.to_order(), answer: oneshot::channel().0 });
+    }
+    let version = dictionary.groups().version();
+    if now.since(reported.0) >= REPORT_AGE || version != reported.1 {
+        *reported = (now, version);
+        let report = GroupsReport::of_commander(dictionary, policy(node), &learner);
+        *lock(&node.groups.report) = Some(Arc::new(report));
+    }
+}
+
+/// Looks for new groups once a second, while this node is the commander.
+pub async fn learn(node: Arc<Node>) {
+    loop {
+        node.wait_until(Node::is_commander).await;
+        sleep(INTERVAL).await; // polling interval
+        let Some(published) = node.published() else { continue };
+        let candidates = lock(&node.groups.learner).candidates(Situation::new(&published.dictionary, policy(&node)));
+        for candidate in candidates {
+            examine(&node, &candidate).await;
+        }
+    }
+}
+
+/// Estimates a candidate's size, and orders its change. If the estimate fails, the learner offers the candidate again.
+async fn examine(node: &Node, candidate: &Candidate) {
+    let Some(bytes) = size::estimate(node, &candidate.families, &candidate.examples).await else { return };
+    let Some(published) = node.published().filter(|published| published.commanding) else { return };
+    let situation = Situation::new(&published.dictionary, policy(node));
+    let change = lock(&node.groups.learner).decide(node.now().instant, situation, candidate, bytes);
+    let Some(change) = change else { return };
+    if let Some(refusal) = refusal_of(node, &change).await {
+        lock(&node.groups.learner).refuse(node.now().instant, candidate, format!("The group was refused: {refusal}."));
+    }
+}
+
+/// Orders a change and waits for its outcome. Returns the reason if it was refused.
+async fn refusal_of(node: &Node, change: &GroupChange) -> Option<String> {
+    let (answer, result) = oneshot::channel();
+    offer(&node.actors().orders, OrderRequest { order: change.to_order(), answer });
+    timeout(ORDER_TIMEOUT, result).await.ok()?.ok()?.err()
+}

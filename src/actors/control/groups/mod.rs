@@ -1,0 +1,55 @@
+//! Drives the learner of key groups (`machines::groups`), and answers operators' questions about groups.
+//!
+//! Its tasks run on the main thread, so that neither heartbeats nor clients wait for them. Any of their messages may be lost.
+
+mod commander;
+mod exchange;
+mod reporting;
+mod size;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyval_machines::groups::{GroupsReport, Policy};
+
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::node::Node;
+use exchange::Question;
+pub use size::check_fit;
+
+/// How often a node reports, and the commander looks for new groups.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+const _: () = assert!(keyval_settings::GroupSettings::MAX_LEARNED == keyval_machines::groups::MAX_LEARNED);
+
+/// Starts the tasks on the current thread, once the node belongs to a mesh.
+pub fn start(node: &Arc<Node>) {
+    actix_rt::spawn(reporting::run(node.clone()));
+    actix_rt::spawn(commander::watch(node.clone()));
+    actix_rt::spawn(commander::learn(node.clone()));
+}
+
+/// The groups in this node's dictionary, with the commander's figures if it answers.
+pub async fn report(node: &Node) -> Result<GroupsReport, String> {
+    let published = node.adopted().ok_or("this node belongs to no mesh yet")?;
+    let figures: Option<GroupsReport> = match published.commander {
+        Some(commander) => exchange::ask(node, &published.dictionary, commander, Question::Groups).await,
+        None => None,
+    };
+    let published = node.published().unwrap_or(published);
+    let report = GroupsReport::of_table(&published.dictionary, node.settings.groups.auto);
+    Ok(match figures {
+        Some(figures) => report.with_figures_of(&figures),
+        None => report,
+    })
+}
+
+/// The commander's latest report, which is about a second old at most. None on other nodes.
+pub fn last_report(node: &Node) -> Option<Arc<GroupsReport>> {
+    lock(&node.groups.report).clone().filter(|_| node.is_commander())
+}
+
+fn policy(node: &Node) -> Policy {
+    let settings = node.settings.groups;
+    Policy { auto: settings.auto, max_learned: settings.max_learned, max_bytes: settings.max_bytes as u64 }
+}

@@ -1,0 +1,58 @@
+//! Collects this node's evidence and loads from its workers, and sends them to the commander.
+
+use std::sync::Arc;
+
+use actix_rt::time::{Instant, sleep_until};
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::groups::{Evidence, NodeLoad};
+use keyval_messages::ownership::Role;
+use tokio::sync::oneshot;
+
+use super::INTERVAL;
+use super::exchange::{self, GroupsMessage};
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::messages::SampleGroups;
+use crate::actors::state::node::Node;
+
+/// Reports once a second, unless the node has no evidence and the mesh has only sharded ranges.
+pub async fn run(node: Arc<Node>) {
+    let mut due = Instant::now();
+    loop {
+        due = (due + INTERVAL).max(Instant::now() + INTERVAL / 2);
+        sleep_until(due).await; // polling interval
+        let Some(published) = node.adopted() else { continue };
+        let dictionary = &*published.dictionary;
+        let (load, evidence) = measure(&node, dictionary, true).await;
+        let has_news = !evidence.is_empty() || dictionary.chains.len() > dictionary.sharded_ranges();
+        // The commander always reports to itself, so that its own memory limit bounds the first group.
+        if let Some(commander) = published.commander.filter(|commander| has_news || *commander == node.me.id) {
+            exchange::send(&node, dictionary, commander, &GroupsMessage::Status { load, evidence });
+        }
+    }
+}
+
+/// This node's load, and its evidence since that was last taken.
+pub async fn measure(node: &Node, dictionary: &Dictionary, takes_evidence: bool) -> (NodeLoad, Evidence) {
+    let limit = dictionary.config.max_memory.unwrap_or(node.settings.memory.max as u64);
+    let mut load = NodeLoad {
+        at: node.now().instant,
+        memory_limit: if node.me.role == Role::Drone { limit } else { 0 },
+        memory_used: node.sum(|stats| &stats.held),
+        workers: node.workers as u64,
+        ..NodeLoad::default()
+    };
+    let (mut evidence, mut samples) = (Evidence::default(), Vec::new());
+    for router in &node.actors().group_samples {
+        let (answer, sample) = oneshot::channel();
+        // `deliver` ignores the mailbox capacity, but each caller waits for its samples.
+        deliver(router, SampleGroups { takes_evidence, answer });
+        samples.push(sample);
+    }
+    for sample in samples {
+        let Ok(sample) = sample.await else { continue };
+        sample.loads.into_iter().for_each(|range| load.add(range, dictionary.sharded_ranges()));
+        load.moves.extend(sample.moves);
+        evidence.merge(sample.evidence);
+    }
+    (load, evidence)
+}
