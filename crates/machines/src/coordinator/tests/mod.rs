@@ -2,5 +2,6 @@
 //! tests the code that implements them.
 
 mod exhaustive;
+mod groups;
 mod model;
 mod snapshot;
