@@ -50,6 +50,9 @@ pub use crate::deprecated::node::*;
 /// The most bytes that a simulated client writes at once. The checks of memory limits allow an overshoot of one such write.
 const MAX_WRITE_BYTES: usize = 3 << 10;
 
+/// The most bytes that one write of a move carries under simulated load. It can hold many keys.
+const MAX_MOVE_BYTES: usize = 256 << 10;
+
 /// An upper bound on the memory of a node's stores under simulated load, including overhead and data not yet freed.
 const MAX_STORE_BYTES: usize = 4 << 20;
 
@@ -639,7 +642,9 @@ impl Node {
         // A pinned range, which holds a whole database, may use the memory of all workers of its head.
         let pinned_full = self.setup.limits.memory.saturating_mul(max_workers).saturating_add(MAX_WRITE_BYTES);
         let Limits { backlog_bytes, dirty_bytes, streaming_bytes, chunk_bytes, .. } = self.setup.limits;
-        let max_backlog = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + MAX_WRITE_BYTES;
+        let has_groups = self.known().is_some_and(|known| known.dictionary.groups().version() > 0);
+        let max_write = if has_groups { MAX_MOVE_BYTES } else { MAX_WRITE_BYTES };
+        let max_backlog = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + max_write;
         vec![
             ("batches pending in stores", self.batches.len(), MAX_FRAMES),
             ("sessions", self.workers.iter().map(|worker| worker.sessions.len()).sum(), MAX_FRAMES),
@@ -762,6 +767,12 @@ impl Node {
             self.routers[worker].step(now, input, &mut effects);
             effects.drain(..).for_each(|effect| self.route_router(worker, effect, out));
             self.buffers.router = effects;
+            _ = self.routers[worker].take_evidence();
+            for change in self.routers[worker].take_group_changes() {
+                // No request of the simulation has such an id, so the result is ignored.
+                let id = u64::MAX - self.next_ticket();
+                self.post(MachineInput::Ownership(ownership::Input::Order { id, order: change.to_order() }));
+            }
         }
     }
 }

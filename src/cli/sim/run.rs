@@ -211,15 +211,18 @@ pub(super) fn print_counts(counts: &Counts, out: &mut impl Write) -> std::io::Re
     if counts.unfinished > 0 {
         writeln!(out, "{} key histories had too many concurrent operations to check", counts.unfinished)?;
     }
-    let (mut pipelines, mut faults) = (Vec::new(), Vec::new());
+    let (mut pipelines, mut groups, mut faults) = (Vec::new(), Vec::new(), Vec::new());
     for (kind, count) in &counts.faults {
-        match kind.strip_prefix("pipeline_") {
-            Some(kind) => pipelines.push(format!("{} {count}", kind.replace('_', " "))),
-            None => faults.push(format!("{kind} {count}")),
+        match kind.split_once('_') {
+            Some(("pipeline", kind)) => pipelines.push(format!("{} {count}", kind.replace('_', " "))),
+            Some(("group", kind)) => groups.push(format!("{} {count}", kind.replace('_', " "))),
+            _ => faults.push(format!("{kind} {count}")),
         }
     }
-    if !pipelines.is_empty() {
-        writeln!(out, "pipelines: {}", pipelines.join(", "))?;
+    for (title, counts) in [("pipelines", pipelines), ("groups", groups)] {
+        if !counts.is_empty() {
+            writeln!(out, "{title}: {}", counts.join(", "))?;
+        }
     }
     writeln!(out, "faults: {}", faults.join(", "))
 }

@@ -49,7 +49,7 @@ pub(super) struct Counts {
     pub operations: (u64, u64),
     /// Key histories that had too many concurrent operations to check.
     pub unfinished: u64,
-    /// The number of injected faults by kind, and of checked pipelines under names that begin with `pipeline_`.
+    /// The number of injected faults by kind, and of checks under names that begin with `pipeline_` or `group_`.
     pub faults: BTreeMap<String, u64>,
 }
 

@@ -32,7 +32,8 @@ impl Checker for ValidChains {
 }
 
 fn check_dictionary(dictionary: &Dictionary) -> Result<(), String> {
-    if dictionary.chains.len() != dictionary.sharded_ranges() + dictionary.pinned().count() {
+    let for_groups = dictionary.ranges().filter(|(range, _)| dictionary.is_group_range(*range)).count();
+    if dictionary.chains.len() != dictionary.sharded_ranges() + dictionary.pinned().count() + for_groups {
         return Err(format!("{} chains for {} ranges", dictionary.chains.len(), dictionary.settings.ranges));
     }
     for (range, chain) in dictionary.ranges() {

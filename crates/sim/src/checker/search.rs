@@ -78,6 +78,8 @@ pub(super) fn search<O: Modelled>(
         events.extend(span.end.map(|end| (end, Event::Reply, Open { index, has_reply: true })));
     }
     events.sort_unstable();
+    // What starts after the last reply cannot explain any reply.
+    events.truncate(events.iter().rposition(|(_, event, _)| *event == Event::Reply).map_or(0, |last| last + 1));
     let configurations = initial.into_iter().map(|state| Configuration { state, done: 0, done_unknown: 0 }).collect();
     let mut search = Search { history, open: [None; MAX_OPEN], configurations, visits: 0 };
     events.into_iter().try_for_each(|(_, event, operation)| match event {

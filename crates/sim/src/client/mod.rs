@@ -168,6 +168,18 @@ pub enum HistoryEntry {
     CollectionCall(CollectionCall),
 }
 
+impl HistoryEntry {
+    /// The generation in which the operation has ended.
+    pub(crate) fn last_generation(&mut self) -> &mut Generation {
+        match self {
+            Self::Operation(operation) => &mut operation.end.1,
+            Self::Counted(increment) => &mut increment.end.1,
+            Self::Called(call) => &mut call.end.1,
+            Self::CollectionCall(call) => &mut call.end.1,
+        }
+    }
+}
+
 impl Client {
     /// Creates a client that is connected to `at`. Its number, `name`, makes its values unique.
     pub fn new(name: u64, at: Host, habits: Workload) -> Self {

@@ -11,7 +11,8 @@ use crate::client::Workload;
 use crate::disk::Health;
 use crate::network::Host;
 use crate::node::{MachineId, MachineInput};
-use crate::world::{NodeSpec, Requester, World};
+use crate::world::{NodeSpec, Requester, World, add_group, parse_pattern, remove_group};
+use keyval_machines::groups::GroupChange;
 use keyval_machines::heartbeat;
 use keyval_machines::store::{Archiving, Limits};
 use keyval_messages::chain::{Change, Value};
@@ -260,6 +261,8 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> C
             let (key, value) = arguments.word().zip(arguments.word()).ok_or("expected a setting and its value")?;
             return order(world, Order::Configure { key, value }, arguments);
         }
+        "group" => return group(world, arguments),
+        "pin" | "unpin" => return order(world, GroupChange::Pin(name == "pin").to_order(), arguments),
         "rebalance" => return order(world, Order::Rebalance, arguments),
         "pausewrites" => {
             let since_ms = world.clock(Host(0)).wall_ms;
@@ -528,6 +531,19 @@ fn order(world: &mut World, order: Order, arguments: &mut Arguments) -> CommandR
     Ok(await_outcome(world, request))
 }
 
+/// Adds prefixes to a key group, or removes the group.
+fn group(world: &mut World, arguments: &mut Arguments) -> CommandResult {
+    let words = arguments.rest();
+    let change = match words.as_slice() {
+        [verb, name, prefixes @ ..] if verb == "add" => {
+            add_group(name, prefixes.iter().map(|prefix| parse_pattern(&format!("{prefix}*"))).collect())
+        }
+        [verb, name] if verb == "remove" => remove_group(name),
+        _ => return Err("expected add NAME PREFIX... or remove NAME".into()),
+    };
+    order(world, change.to_order(), arguments)
+}
+
 /// Sends an operator command about the node that the next argument names.
 fn order_about(world: &mut World, arguments: &mut Arguments, wanted: impl FnOnce(NodeId) -> Order) -> CommandResult {
     let node = node(world, &arguments.word().ok_or("expected a node")?)?;
@@ -540,7 +556,7 @@ fn verify(world: &mut World, arguments: &mut Arguments) -> CommandResult {
         Some(name) => find_host(world, &name)?,
         None => world.commander().ok_or("there is no commander: specify at=")?.host,
     };
-    let range = arguments.word().map(|key| world.key_map().range_of(key.as_bytes()));
+    let range = arguments.word().map(|key| world.range_of(key.as_bytes()));
     let request = world.verify(at, range, DEFAULT_TIMEOUT);
     Ok(await_outcome(world, request))
 }
@@ -558,7 +574,7 @@ fn await_outcome(world: &mut World, request: u64) -> String {
 fn tamper(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
     let host = find_host(world, &arguments.word().ok_or("tamper needs a node")?)?;
     let key = Bytes::from(arguments.word().ok_or("expected a key")?);
-    let range = world.key_map().range_of(&key);
+    let range = world.range_of(&key);
     let change = match arguments.word() {
         Some(value) => Change::Put(key, Value { data: Bytes::from(value), expires_ms: None }),
         None => Change::Delete(key),

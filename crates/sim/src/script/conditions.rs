@@ -24,6 +24,7 @@ pub(super) fn parse(words: &[String]) -> Result<Condition, Box<dyn Error>> {
         ["commander" | "served" | "agreed" | "balanced" | "whole" | "changing" | "equal" | "swept" | "unlocked"] => {
             true
         }
+        ["settled" | "moving"] => true,
         ["commander", _] | ["commander", "not", _] => true,
         ["term" | "version", "same" | "higher"] => true,
         ["settled" | "roster" | "learners" | "level", count] => count.parse::<usize>().is_ok(),
@@ -66,7 +67,7 @@ impl Condition {
             _ => return None,
         };
         let after = |preposition: &str| rest.chunks(2).find(|pair| pair[0] == preposition).map(|pair| pair[1].clone());
-        let range = after("of").map(|key| world.key_map().range_of(key.as_bytes()));
+        let range = after("of").map(|key| world.range_of(key.as_bytes()));
         Some(Watch::new(by.clone(), action, word.clone(), after("from").or_else(|| after("to")), range))
     }
 
@@ -81,6 +82,8 @@ impl Condition {
             ["commander", name] => commander().as_deref() == Some(name),
             ["term", how] => compare(how, Summary::of(world).term, remembered.term),
             ["version", how] => compare(how, Summary::of(world).version, remembered.version),
+            ["settled"] => world.are_groups_settled() && is_agreed(world),
+            ["moving"] => world.group_table().is_some_and(|table| table.is_moving()),
             ["served"] => world.is_served(),
             ["agreed"] => is_agreed(world),
             ["balanced"] => world.newest_dictionary().is_some_and(|it| find_imbalance(it).is_none()),
@@ -113,7 +116,7 @@ fn compare<T: Ord>(how: &str, now: T, then: T) -> bool {
 }
 
 fn are_members(world: &World, dictionary: &Dictionary, key: &str, members: &str) -> bool {
-    let range = world.key_map().range_of(key.as_bytes());
+    let range = world.range_of(key.as_bytes());
     dictionary.chains.get(usize::from(range.0)).is_some_and(|chain| shows::members(world, chain) == members)
 }
 

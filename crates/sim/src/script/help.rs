@@ -37,6 +37,10 @@ pub const COMMANDS: &[(&str, &str)] = &[
         "operator commands, sent to the commander or to another node",
     ),
     ("config node_expiry 1h [at=n1]", "changes a mesh-wide setting"),
+    (
+        "group add NAME PREFIX..., group remove NAME, pin, unpin; all with [at=n1]",
+        "moves keys into a key group or out of it, or database 0 into one range or out of it; it does not wait for the move",
+    ),
     ("takeover n4", "declares most voters permanently lost: n4 becomes the only voter"),
     (
         "pausewrites [for=MS] [at=n1], resumewrites [at=n1]",
@@ -87,6 +91,7 @@ pub const CONDITIONS: &[(&str, &str)] = &[
     ("equal", "all serving replicas of a range have the same data, and none of it is dirty"),
     ("swept", "no serving replica has elements of deleted collections"),
     ("unlocked", "no key is held by a lock or an intent of a cross-range transaction"),
+    ("moving, settled", "the keys of some group are moving; none are, and all running nodes know that"),
     ("level 2", "the mesh has committed this feature level"),
     ("changing", "a change of voters is in progress"),
     (
@@ -113,6 +118,7 @@ pub const CONDITIONS: &[(&str, &str)] = &[
 pub const SHOWS: &[(&str, &str)] = &[
     ("head KEY", "the head of a key's range"),
     ("show commander, roster, heads, seats, terms", "from the newest committed state; the term of each node"),
+    ("show groups", "whether database 0 is pinned, and the state of each rule of the key groups"),
     ("show memory", "how full each node is"),
     (
         "show transfers",
@@ -168,7 +174,8 @@ mod tests {
         rest\nfill n1\nhello n1\nrumour n3 n2\nlines\ncast color\nhelp cut\nhead color\nshow commander\nshow roster\n\
         show heads\nshow seats\nshow terms\nshow memory\nshow level\nshow votes\nshow holders color\nshow elements color\nshow transfers\nshow chain color\n\
         show events\nshow history at=n1\nshow clocks\nshow state\nstepdown\ntakeover n3\nuntil commander\ndrop n4\ndrain n3\nabort n3\npromote n3\ndemote n3\n\
-        weight n3\nzone n3\nrebalance\nconfig node_expiry 1h\npausewrites\nresumewrites\nverify\ntamper n2 color";
+        weight n3\nzone n3\nrebalance\nconfig node_expiry 1h\npausewrites\nresumewrites\nverify\ntamper n2 color\n\
+        group add jobs job\nshow groups\npin\nunpin";
 
     /// The string literals in the match patterns of a source file, between the markers `from` and `to`.
     fn arms(source: &str, from: &str, to: &str) -> BTreeSet<String> {

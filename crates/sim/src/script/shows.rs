@@ -39,6 +39,16 @@ pub(super) fn show(
     Ok(Some(output))
 }
 
+fn groups(world: &World) -> Result<String, Box<dyn Error>> {
+    let dictionary = world.newest_dictionary().ok_or("no dictionary is committed yet")?;
+    let mut output = format!("database 0 is {}\n", if dictionary.settings.pin_zero { "pinned" } else { "sharded" });
+    for group in dictionary.groups().groups() {
+        let rules: Vec<String> = group.rules.iter().map(|rule| format!("{} {:?}", rule.pattern, rule.state)).collect();
+        writeln!(output, "{} in range {}: {}", group.name, group.range, rules.join(", "))?;
+    }
+    Ok(output)
+}
+
 fn feature_level(place: &HostState) -> String {
     let Some(node) = &place.node else { return place.ended.clone().unwrap_or("down".into()) };
     let Some(published) = &node.published else { return "no dictionary".into() };
@@ -61,6 +71,7 @@ fn show_topic(world: &World, what: &str, arguments: &mut Arguments) -> Result<St
                 writeln!(output, "{name} {standing}")?;
             }
         }
+        "groups" => output = groups(world)?,
         "level" => {
             for place in &world.places {
                 writeln!(output, "{}: {}", place.name, feature_level(place))?;
@@ -185,7 +196,7 @@ pub(super) fn chain_of<'a>(
 ) -> Result<(RangeId, &'a Chain), Box<dyn Error>> {
     let key = arguments.word().ok_or("expected a key")?;
     world.newest_dictionary().ok_or("no dictionary is committed yet")?;
-    let range = world.key_map().range_of(key.as_bytes());
+    let range = world.range_of(key.as_bytes());
     Ok((range, world.newest_chain(range).ok_or("the database has not been used yet")?))
 }
 

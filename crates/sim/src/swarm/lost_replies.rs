@@ -178,7 +178,7 @@ impl Nemesis {
     }
 
     /// Like [`World::until`], but also runs the undo actions that fall due.
-    fn wait_until(&mut self, world: &mut World, within: Duration, holds: impl Fn(&World) -> bool) -> bool {
+    pub(super) fn wait_until(&mut self, world: &mut World, within: Duration, holds: impl Fn(&World) -> bool) -> bool {
         let until = world.now() + within;
         while !holds(world) && world.now() < until && world.checkers.violation().is_none() {
             self.wait_during(world, Duration::from_millis(5));
@@ -186,7 +186,7 @@ impl Nemesis {
         holds(world)
     }
 
-    fn wait_during(&mut self, world: &mut World, span: Duration) {
+    pub(super) fn wait_during(&mut self, world: &mut World, span: Duration) {
         let until = world.now() + span;
         self.wait(world, until);
     }
@@ -198,7 +198,7 @@ impl Nemesis {
     }
 
     fn target_of(&mut self, world: &World, tag: u32) -> Option<Target> {
-        let range = world.key_map().range_of(key_name(tag, 0, 0).as_bytes());
+        let range = world.range_of(key_name(tag, 0, 0).as_bytes());
         let chain = Chain::clone(world.newest_chain(range)?);
         let hosts: Vec<Host> = chain.serving().map(|replica| host_of(world, replica)).collect::<Option<_>>()?;
         let (&head, followers) = hosts.split_first()?;

@@ -11,6 +11,7 @@
 //! Runs are deterministic: [`run_seed`] returns the same digest for the same seed and options.
 
 mod lost_replies;
+mod moves;
 mod nemesis;
 mod operators;
 mod recovery;
@@ -64,6 +65,9 @@ const MIN_FAULT_TIME_FOR_SPANNING: Duration = Duration::from_secs(10);
 /// Runs with a shorter fault phase omit the pipelines, so that the seeds in `tests/regress` still reproduce their runs.
 const MIN_FAULT_TIME_FOR_PIPELINES: Duration = Duration::from_secs(10);
 
+/// Runs with a shorter fault phase have no key groups, so that the seeds in `tests/regress` still reproduce their runs.
+const MIN_FAULT_TIME_FOR_GROUPS: Duration = Duration::from_secs(10);
+
 /// The initial mesh sizes to draw from. Repeated entries are more likely.
 const NODES: [usize; 15] = [3, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 6, 7, 8, 9];
 
@@ -114,7 +118,8 @@ pub struct Outcome {
     pub simulated: Duration,
     /// The number of events in the digest.
     pub events: u64,
-    /// How often each kind of fault occurred. The names that begin with `pipeline_` count checked pipelines and their commands.
+    /// How often each kind of fault occurred. The names that begin with `pipeline_` count checked pipelines and their commands,
+    /// and those that begin with `group_` the changes and checks of key groups.
     pub faults: BTreeMap<&'static str, u64>,
     /// The numbers of client operations that succeeded and that did not.
     pub operations: (u64, u64),
@@ -218,7 +223,15 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     for host in world.hosts().collect::<Vec<_>>() {
         world.start(host);
     }
-    let habits = Workload { collections: collections(seed), ..nemesis.draw_workload() };
+    let mut habits = Workload { collections: collections(seed), ..nemesis.draw_workload() };
+    let has_groups = has_groups(seed, options);
+    if has_groups {
+        // Keys with a hash tag join no group, so only pinning moves them.
+        let pins = one_in(2, seed ^ 0x914);
+        habits.crowd *= u32::from(pins);
+        world.start_group_changes(pins);
+        nemesis.aim_at_moves(options.faults.as_deref());
+    }
     for index in 0..options.clients {
         let at = Host(index % world.places.len());
         world.add_client(habits, at);
@@ -230,6 +243,9 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
         nemesis.aim_at_transactions(options.faults.as_deref());
     } else {
         (0..options.clients / 2).for_each(|_| world.add_teller(Method::CORRECT));
+    }
+    if has_groups && !one_in(3, seed ^ 0x90B5) {
+        (world.job_queue.spans, world.job_queue.is_groupable) = (true, true);
     }
     if announces(seed) && options.harm >= MIN_FAULT_TIME_FOR_LEDGER {
         (0..options.clients / 2).for_each(|_| world.add_teller(&[Method::Announced]));
@@ -246,8 +262,12 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     while world.now() < until && world.checkers.violation().is_none() {
         nemesis.act(world);
     }
+    world.stop_group_changes();
     if world.checkers.violation().is_none() {
         recovery::heal(world, nemesis);
+    }
+    if world.checkers.violation().is_none() && has_groups {
+        moves::await_settled(world);
     }
     if world.checkers.violation().is_none() && world.job_queue.is_used() {
         recovery::drain_job_queue(world);
@@ -258,6 +278,9 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     if world.checkers.violation().is_none() && spans {
         // Only one run in four also waits until the transactions' commit decisions are deleted, because that takes long.
         transactions::check_released(world, one_in(4, seed ^ 0xDEC1));
+    }
+    if world.checkers.violation().is_none() && has_groups {
+        moves::check_size_during_a_move(world);
     }
     if world.checkers.violation().is_none() {
         recovery::check_writable(world);
@@ -361,6 +384,12 @@ fn spans_ranges(seed: u64) -> bool {
 /// Whether the run has the workloads that check exactly-once and the order within pipelines, as two in three do.
 fn has_pipelines(seed: u64, options: &Options) -> bool {
     options.clients > 0 && options.harm >= MIN_FAULT_TIME_FOR_PIPELINES && !one_in(3, seed ^ 0x919E)
+}
+
+/// Whether key groups change during the run. A mesh that fills up has none, because a move into a full node need not end.
+fn has_groups(seed: u64, options: &Options) -> bool {
+    let is_possible = database(seed) == Database::ZERO && memory(seed) == usize::MAX;
+    is_possible && options.clients > 0 && options.harm >= MIN_FAULT_TIME_FOR_GROUPS && one_in(2, seed ^ 0x6209)
 }
 
 /// True for one seed in `count`. It uses a separate generator, which keeps the run's other draws unchanged.

@@ -13,7 +13,8 @@ use rand::Rng;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 
-use super::lost_replies::AIMED_FAULTS;
+use super::lost_replies::{AIMED_FAULTS, AimedFault};
+use super::moves::MOVE_FAULTS;
 use crate::client::Workload;
 use crate::clock::Time;
 use crate::disk::{Disk, Health};
@@ -35,6 +36,9 @@ const MAX_TRANSACTION_PAUSE: Duration = Duration::from_secs(2);
 
 /// In a run with pipelines, one fault in this many is aimed at them.
 const AIMED_PERIOD: u32 = 5;
+
+/// In a run with key groups, one fault in this many is aimed at a move.
+const MOVE_PERIOD: u32 = 4;
 
 /// A round of pipelines starts just before a fault, but on average no more often than this.
 const MIN_ROUND_PAUSE: Duration = Duration::from_secs(5);
@@ -216,6 +220,8 @@ pub(super) struct Nemesis {
     faults: Vec<Fault>,
     /// The kinds of faults that may be aimed at pipelines. None if the run has no pipelines.
     aimed: Option<Vec<Fault>>,
+    /// The faults that may be aimed at the moves of key groups. Empty if the run has no groups.
+    move_faults: Vec<AimedFault>,
     /// The mean pause between two faults.
     pause: Duration,
     /// The longest delay between waking the clients and injecting a fault.
@@ -251,6 +257,7 @@ impl Nemesis {
             random,
             faults,
             aimed: None,
+            move_faults: Vec::new(),
             pause,
             max_fault_delay,
             undo: Vec::new(),
@@ -272,6 +279,12 @@ impl Nemesis {
         self.aimed = Some(only.map_or_else(|| ALL.to_vec(), <[Fault]>::to_vec));
     }
 
+    /// Aims some faults at the moves of key groups, as far as `only` allows their kinds.
+    pub(super) fn aim_at_moves(&mut self, only: Option<&[Fault]>) {
+        self.move_faults =
+            MOVE_FAULTS.into_iter().filter(|(kind, ..)| only.is_none_or(|it| it.contains(kind))).collect();
+    }
+
     /// Draws the clients' workload. Few keys cause contention, keys in few slots make replica transfers take many chunks, and long
     /// values make replication ship commands instead of values.
     pub(super) fn draw_workload(&mut self) -> Workload {
@@ -288,6 +301,7 @@ impl Nemesis {
         counts.extend((crowded > 0).then_some(("full node", crowded)));
         counts.extend(world.fired());
         counts.extend(world.pipeline_counts());
+        counts.extend(world.group_counts());
         counts
     }
 
@@ -302,7 +316,10 @@ impl Nemesis {
         }
         let moment = between(&mut self.random, (Duration::ZERO, self.max_fault_delay));
         self.wait(world, world.now() + moment);
-        let injected = if self.aimed.is_some() && self.random.gen_ratio(1, AIMED_PERIOD) {
+        let injected = if !self.move_faults.is_empty() && self.random.gen_ratio(1, MOVE_PERIOD) {
+            let (_, name, inject) = *self.move_faults.choose(&mut self.random).expect("the list is not empty");
+            inject(self, world).map(|()| name)
+        } else if self.aimed.is_some() && self.random.gen_ratio(1, AIMED_PERIOD) {
             self.inject_aimed(world)
         } else {
             self.inject(world, fault).map(|()| fault.name())

@@ -173,7 +173,7 @@ fn retry_with_flush(world: &mut World, command: &[&str]) -> Result<(), String> {
     }
 }
 
-fn ask(world: &mut World, command: &[&str]) -> Option<RequestOutcome> {
+pub(super) fn ask(world: &mut World, command: &[&str]) -> Option<RequestOutcome> {
     let arguments = command.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
     // Use the commander, because any other node may have left the mesh and exited.
     let at = world.commander().map_or(Host(0), |standing| standing.host);

@@ -19,16 +19,23 @@ impl World {
     /// Asks the commander to enable keyspace notifications, unless they are already on.
     pub(super) fn turn_notifications_on(&mut self) {
         let dictionary = self.newest_dictionary().filter(|it| it.feature_level() >= FeatureLevel::TRANSACTIONS);
-        if dictionary.is_some_and(|dictionary| dictionary.config.keyspace_events != EVENTS)
+        // A move that was taken for a write would notify `del`.
+        let events = if self.has_untouched_keys() { EVENTS.and(KeyspaceEvents::GENERIC) } else { EVENTS };
+        if dictionary.is_some_and(|dictionary| dictionary.config.keyspace_events != events)
             && let Some(host) = self.commander().map(|commander| commander.host)
         {
-            self.order(host, Order::Config(vec![ConfigChange::KeyspaceEvents(EVENTS)]), Duration::from_secs(2));
+            self.order(host, Order::Config(vec![ConfigChange::KeyspaceEvents(events)]), Duration::from_secs(2));
         }
     }
 
     pub(super) fn on_announced(&mut self, range: RangeId, chain: &Chain, announcements: &[Announcement]) {
         for announcement in announcements {
             let Announcement::Published(Publication { channel, message, .. }) = announcement else { continue };
+            self.check_notification(channel, message);
+            // The checker follows the counter within one range, and pinning moves it to another.
+            if self.groups.was_pinned() {
+                continue;
+            }
             let Some(number) = message.strip_prefix(LEDGER.as_bytes()).and_then(resp::integer) else { continue };
             self.tellers[0].notifications += u64::from(channel.starts_with(b"__keyevent@"));
             let entry = AnnouncedEntry { channel, number, chain, shortest_ledger: self.shortest_ledger(range, chain) };

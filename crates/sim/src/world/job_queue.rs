@@ -21,6 +21,9 @@ use crate::network::{Host, between};
 const KEYS: [&str; 2] = ["{queue}a", "{queue}b"];
 const SPANNING_KEYS: [&str; 2] = ["{b}queue", "{d}queue"];
 
+/// Keys without a hash tag, which key groups can bring together and separate.
+const GROUPABLE_KEYS: [&str; 2] = ["queue:a", "queue:b"];
+
 const PUSH_TIMEOUT: Duration = Duration::from_secs(4);
 const THINK: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(400));
 
@@ -38,6 +41,8 @@ pub struct JobQueue {
     pub recalled: u64,
     /// Whether the queue's two lists are in different ranges, so that each pop is a cross-range transaction.
     pub spans: bool,
+    /// Whether the lists have keys that groups can move. They span ranges at least some of the time.
+    pub(crate) is_groupable: bool,
     consumes: bool,
     consumers: Vec<Consumer>,
     /// The element that is being pushed, and the generation of the queue's ranges (which rises on data loss) when the push was sent.
@@ -70,7 +75,11 @@ struct Pop {
 impl JobQueue {
     /// The keys of the queue's two lists.
     pub fn keys(&self) -> [&'static str; 2] {
-        if self.spans { SPANNING_KEYS } else { KEYS }
+        match (self.is_groupable, self.spans) {
+            (true, _) => GROUPABLE_KEYS,
+            (false, true) => SPANNING_KEYS,
+            (false, false) => KEYS,
+        }
     }
 
     /// Whether the queue has any consumers.
@@ -109,7 +118,7 @@ impl World {
 
     /// Shows the checkers an event of the queue. `event` builds it from the queue's current generation, which rises on data loss.
     pub fn report_queue_event(&mut self, event: impl FnOnce(Generation) -> QueueEvent) {
-        let event = event(self.queue_generation());
+        let event = event(self.groups.at_end(self.queue_generation()));
         self.checkers.observe(self.queue.now(), &Fact::Queue(event));
     }
 
@@ -120,6 +129,15 @@ impl World {
     /// The range id to which pops are sent: that of the lists, or the pseudo-range for cross-range transactions if they are in two.
     fn queue_range(&self) -> RangeId {
         if self.job_queue.spans { self.database.spanning_range() } else { self.key_map().range_of(KEYS[0].as_bytes()) }
+    }
+
+    /// Like [`World::queue_range`], by the key groups that the node on this host knows.
+    fn queue_range_at(&self, host: Host) -> RangeId {
+        if !self.groups.are_used() && !self.job_queue.is_groupable {
+            return self.queue_range();
+        }
+        let [first, second] = self.job_queue.keys().map(|key| self.range_known_at(host, key.as_bytes()));
+        if first == second { first } else { self.database.spanning_range() }
     }
 
     pub(super) fn on_producer(&mut self) {
@@ -167,7 +185,7 @@ impl World {
             true => format!("BLPOP {a} {b} {seconds}"),
             false => format!("BRPOP {b} {a} {seconds}"),
         };
-        let (range, now) = (self.queue_range(), self.clock(connection.host).instant);
+        let (range, now) = (self.queue_range_at(connection.host), self.clock(connection.host).instant);
         let config = Config {
             id: connection.next_command,
             request: Request { range, words: arguments(&line).into(), write: true, session: 0 },
@@ -247,9 +265,10 @@ impl World {
                 self.report_queue_event(|end| QueueEvent::Popped(element, start, end));
             }
             // A pop in one range asks for its lost result until `RECALL_WINDOW` ends, so an earlier `UNCERTAIN` is a bug. A pop
-            // across ranges may give up sooner.
+            // across ranges, or of keys that move, may give up sooner.
             Some(Reply::Error(text))
-                if text.starts_with("UNCERTAIN") && (self.job_queue.spans || now >= began_at + RECALL_WINDOW) =>
+                if text.starts_with("UNCERTAIN")
+                    && (self.job_queue.spans || self.groups.was_pinned() || now >= began_at + RECALL_WINDOW) =>
             {
                 self.report_queue_event(QueueEvent::Unknown);
             }

@@ -6,6 +6,7 @@
 //! event.
 
 mod announcements;
+mod groups;
 mod hosts;
 mod inspect;
 mod job_queue;
@@ -23,6 +24,7 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+pub(crate) use groups::{add_group, parse_pattern, remove_group};
 pub use hosts::{HostState, NodeSpec};
 pub use inspect::CommanderInfo;
 pub use job_queue::JobQueue;
@@ -157,6 +159,8 @@ pub struct World {
     round: rounds::Round,
     /// The workloads that check exactly-once and the order within pipelines.
     pipelines: pipelines::Pipelines,
+    /// The operator of key groups, and the checks of their moves.
+    groups: groups::Groups,
     /// The string and collection keys that the clients currently use. They rotate, so that each history stays short.
     eras: KeyRotation,
     /// The scheduled events, and the current simulation time.
@@ -214,6 +218,7 @@ impl World {
             sites: false,
             round: rounds::Round::default(),
             pipelines: pipelines::Pipelines::default(),
+            groups: groups::Groups::default(),
             eras: KeyRotation::default(),
             queue: Queue::default(),
             names: BTreeMap::new(),
@@ -374,6 +379,7 @@ impl World {
         }
         if self.samples.is_multiple_of(QUEUE_SAMPLE_PERIOD) {
             (0..self.places.len()).for_each(|place| self.show_archive(Host(place)));
+            self.sample_groups();
         }
     }
 
@@ -518,9 +524,10 @@ impl World {
 
     /// Shows the checkers each chain that has changed in a newly committed dictionary.
     fn on_agreed(&mut self, before: Option<&Published>, dictionary: &Dictionary) {
+        self.on_group_table(dictionary);
         for (range, chain) in dictionary.ranges() {
             let known = before.and_then(|before| before.dictionary.chains.get(usize::from(range.0)));
-            self.seamless(range, known, chain);
+            self.seamless(dictionary, range, known, chain);
             if known.is_none_or(|known| known.epoch < chain.epoch) {
                 let copies = &self.replicas(range);
                 self.checkers.observe(self.queue.now(), &Fact::Agreed { range, dictionary, copies });
@@ -559,7 +566,7 @@ impl World {
     }
 
     /// Counts a restart of a range (a new generation) as lossless if it was recovered from an archive that has all acknowledged writes.
-    fn seamless(&mut self, range: RangeId, known: Option<&Arc<Chain>>, chain: &Chain) {
+    fn seamless(&mut self, dictionary: &Dictionary, range: RangeId, known: Option<&Arc<Chain>>, chain: &Chain) {
         let is_next = known.is_some_and(|known| known.generation.next() == chain.generation);
         let writes_through = self.places.iter().all(|place| place.spec.limits.archiving == Archiving::Through);
         let is_shared = self.places.iter().all(|place| place.spec.limits.shared);
@@ -567,16 +574,18 @@ impl World {
         let has_all = is_shared || matches!(&chain.cause, Cause::Recalled { from, lost } if lost.contains(from));
         if is_next && writes_through && has_all {
             *self.seamless.entry(range).or_default() += 1;
+        } else if known.is_some_and(|known| known.generation != chain.generation) {
+            self.on_loss(dictionary, range, chain, is_next && has_all && chain.revived.is_some());
         }
     }
 
     /// A number that rises whenever a range may have lost acknowledged writes: its generation, minus its lossless recoveries from
-    /// archives.
+    /// archives. With key groups it also counts the losses elsewhere that may concern the keys of the range's slots.
     pub fn generation(&self, range: RangeId) -> Generation {
         let seamless = self.seamless.get(&range).copied().unwrap_or_default();
         // The range of a pinned database is created on first use, in generation 1, so assume that value until it exists.
         let agreed = self.newest_chain(range).map_or(self.newest.is_some().into(), |chain| chain.generation.0);
-        Generation(agreed.saturating_sub(seamless))
+        Generation(agreed.saturating_sub(seamless) + self.groups.losses)
     }
 
     /// The chain of a range in the newest dictionary, if the range exists.
@@ -584,7 +593,7 @@ impl World {
         self.newest.as_ref()?.dictionary.chains.get(usize::from(range.0))
     }
 
-    /// How the keys of [`World::database`] map to ranges.
+    /// How the keys of [`World::database`] map to ranges, without key groups.
     pub fn key_map(&self) -> KeyMap {
         KeyMap::of_database(self.database, self.settings.ranges.into(), false)
     }

@@ -47,8 +47,10 @@ pub(super) struct Pipelines {
 struct Running {
     round: Box<dyn Round>,
     home: Host,
-    /// The range of each key.
+    /// The range of each key's slot, and then any other range in which a key was when the round began.
     ranges: Vec<RangeId>,
+    /// The version of the key groups when the round began. None if keys were moving.
+    groups: Option<u64>,
     /// What [`World::losses`] returned when the round began.
     losses: u64,
     /// The number of pipelines that are scheduled or in flight.
@@ -147,9 +149,13 @@ impl World {
     }
 
     fn start_round_at(&mut self, home: Host, id: u64, mut round: Box<dyn Round>) {
-        let ranges: Vec<RangeId> = round.keys().iter().map(|key| self.key_map().range_of(key.as_bytes())).collect();
+        let mut ranges: Vec<RangeId> = round.keys().iter().map(|key| self.key_map().range_of(key.as_bytes())).collect();
+        let others: Vec<RangeId> =
+            round.keys().iter().map(|key| self.range_of(key.as_bytes())).filter(|it| !ranges.contains(it)).collect();
+        ranges.extend(others);
+        let groups = self.groups.resting_version();
         let (losses, first) = (self.losses(&ranges), round.start(&mut self.random));
-        self.pipelines.rounds.insert(id, Running { round, home, ranges, losses, open: first.len() });
+        self.pipelines.rounds.insert(id, Running { round, home, ranges, groups, losses, open: first.len() });
         self.schedule_pipelines(id, first);
     }
 
@@ -214,7 +220,7 @@ impl World {
         let Running { round, ranges, losses, .. } = self.pipelines.rounds.remove(&id).expect("the round is running");
         self.pipelines.garbage.extend(round.keys());
         let may_evict = self.places.iter().any(|place| place.spec.limits.eviction != Eviction::No);
-        if may_evict || self.losses(&ranges) != losses {
+        if may_evict || self.groups.is_in_doubt() || self.losses(&ranges) != losses {
             return self.count("pipeline_rounds_with_data_loss");
         }
         self.count(round.name());
@@ -227,6 +233,11 @@ impl World {
     fn check_cause(&self, sent: &Sent, outcome: &RequestOutcome) -> Result<(), String> {
         let (Some(numbering), Some(newest)) = (sent.numbering, self.newest_dictionary()) else { return Ok(()) };
         if !has_code(outcome, &["UNCERTAIN"]) || !numbers_writes(newest, numbering.node) {
+            return Ok(());
+        }
+        // A command on a moving key runs as a transaction, which may give up sooner. Only pinning moves keys with a hash tag.
+        let groups = self.pipelines.rounds[&sent.round].groups;
+        if self.groups.was_pinned() && (groups.is_none() || groups != self.groups.resting_version()) {
             return Ok(());
         }
         let generation = generation_in(newest, &self.pipelines.rounds[&sent.round].ranges);

@@ -215,7 +215,10 @@ impl World {
                 self.told.extend(news.into_iter().map(|position| (first + position as u64, told.clone())));
             }
             Requester::Teller(teller) => self.on_teller_outcome(teller, &outcome),
-            Requester::Nobody => self.on_pipeline_outcome(first, &news, &outcome),
+            Requester::Nobody => {
+                self.on_pipeline_outcome(first, &news, &outcome);
+                self.on_untouched_outcome(first, &outcome);
+            }
             Requester::Producer => self.on_producer_outcome(&outcome),
             Requester::Consumer(consumer) => self.on_consumer_outcome(consumer, first, outcome),
             Requester::Client(client) => {
@@ -308,7 +311,10 @@ impl World {
         let mut client = self.clients[index].clone();
         let Some(range) = client.pending_range(position) else { return };
         let now = (self.now(), self.generation(range));
-        let fact = client.record_outcome(now, position, outcome, &mut self.eras);
+        let mut fact = client.record_outcome(now, position, outcome, &mut self.eras);
+        if let Some(entry) = &mut fact {
+            *entry.last_generation() = self.groups.at_end(now.1);
+        }
         match &fact {
             Some(HistoryEntry::Operation(operation)) => self.checkers.observe(now.0, &Fact::Operation(operation)),
             Some(HistoryEntry::Counted(counted)) => self.checkers.observe(now.0, &Fact::Counted(counted)),

@@ -121,7 +121,7 @@ impl World {
     }
 
     fn end_round_after_loss(&mut self) {
-        if self.round.generation != self.generation_of(&Keys::TAGS) {
+        if self.round.generation != self.generation_of(&Keys::TAGS) || self.groups.is_in_doubt() {
             self.start_round();
         }
     }

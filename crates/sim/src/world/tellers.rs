@@ -172,13 +172,14 @@ impl World {
             Some(Work::Relocation(task)) => task.command(),
             Some(Work::Pipeline(tasks)) => {
                 let commands: Vec<_> = tasks.iter_mut().map(|it| (it.take_queued(), split(it.command()))).collect();
-                let requests = commands.into_iter().map(|(queued, last)| self.request_for(last, &queued)).collect();
+                let requests =
+                    commands.into_iter().map(|(queued, last)| self.request_for(index, last, &queued)).collect();
                 return self.teller_sends(index, requests, None);
             }
         });
         let spec = commands::resolve(&arguments).expect("a teller sends valid commands");
         if matches!(spec.name, "mget" | "mset") {
-            return self.teller_sends(index, vec![self.request_for(arguments, &[])], None);
+            return self.teller_sends(index, vec![self.request_for(index, arguments, &[])], None);
         }
         if !teller.transaction.queues(spec) && !matches!(spec.work, commands::Work::Transaction(_)) {
             let (at, timeout) = (teller.at, teller.timeout());
@@ -202,14 +203,18 @@ impl World {
     }
 
     /// The request for a command, or for an `EXEC` of the `queued` commands. All but single-key commands go to the coordinator.
-    fn request_for(&self, arguments: CommandArgsVec, queued: &[String]) -> Request {
+    fn request_for(&self, index: usize, arguments: CommandArgsVec, queued: &[String]) -> Request {
         let resolve = |arguments: &CommandArgsVec| commands::resolve(arguments).expect("a teller sends valid commands");
         let (spec, spanning) = (resolve(&arguments), self.database.spanning_range());
         let queued: Vec<_> = queued.iter().map(|command| split(command)).collect();
         let (range, write, words) = match spec.name {
             "exec" => (spanning, queued.iter().any(|it| resolve(it).writes()), exec_request(Vec::new(), queued)),
             "eval" | "mget" | "mset" => (spanning, spec.name != "mget", arguments.into_iter().collect()),
-            _ => (self.key_map().range_of(&arguments[1]), spec.writes(), arguments.into_iter().collect()),
+            _ => (
+                self.range_known_at(self.tellers[index].at, &arguments[1]),
+                spec.writes(),
+                arguments.into_iter().collect(),
+            ),
         };
         Request { range, words, write, session: 0 }
     }
@@ -230,7 +235,7 @@ impl World {
 
     /// The host of a list's head, where a read arrives sooner than a coordinator's `Apply`.
     fn head_of_list(&self, list: usize) -> Option<Host> {
-        let range = self.key_map().range_of(Keys::Round(self.round.number).list(list).as_bytes());
+        let range = self.range_of(Keys::Round(self.round.number).list(list).as_bytes());
         self.find_host(self.newest_chain(range)?.head()?.node)
     }
 
@@ -309,6 +314,10 @@ impl World {
                 ("mirrors", operation.map(drop))
             }
             _ if !is_current => return,
+            // These accounts have no rounds, so a loss that tears their move changes the total for good.
+            (Work::Bank(_), _) if assignment.is_none() && self.groups.was_pinned() && self.groups.was_in_doubt() => {
+                return;
+            }
             (Work::Pipeline(tasks), _) => ("pipelines", check_pipeline(&tasks)),
             (Work::Relocation(task), _) => ("relocations", task.verdict),
             (_, Finished::Audit(balances)) if balances.iter().sum::<i64>() != 0 => {
