@@ -28,6 +28,7 @@ mod fixture;
 mod forwarding;
 mod founder;
 mod front_door;
+mod group_backups;
 mod growth;
 mod import;
 mod ipv6;

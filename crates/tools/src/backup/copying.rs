@@ -7,6 +7,9 @@
 //! same pause both times, then all were paused at one instant between the two replies. So the cut never contains a write without those
 //! that preceded it. Writes resume immediately, and the changes up to the reported stamps are fetched afterwards. The pause expires by
 //! itself if this process dies or is too slow.
+//!
+//! A key moves to or from its key group in a cross-range transaction, and a cut splits none (guard T13 in docs/protocol.md). So a cut
+//! has each key once, provided that it has every range that existed when the pause began.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -15,6 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::follow::{FollowReply, HeadPosition};
+use keyval_messages::status::Status;
 use keyval_os::clock::wall_ms;
 use keyval_types::{RangeId, Stamp};
 use keyval_wire::codec;
@@ -38,6 +42,8 @@ const MAX_POLLS_IN_PAUSE: usize = 8;
 const MAX_RESTARTS_PER_RANGE: usize = 5;
 /// How long all heads may take to confirm the pause.
 const PAUSE_CONFIRM_TIMEOUT: Duration = Duration::from_millis(800);
+/// The time between two checks whether the node has learned of the pause.
+const PAUSE_POLL: Duration = Duration::from_millis(2);
 /// The pause expires after this many milliseconds, before a node would reject a waiting write (`client.park`).
 const PAUSE_MS: &str = "1000";
 /// How long a range may go without replying, for example because it has no head.
@@ -107,8 +113,7 @@ impl<'a, P: Progress> Copier<'a, P> {
     /// When the mesh is unavailable for too long, or the disk fails.
     pub fn run(&mut self) -> Result<Cut, Failure> {
         for tries in 1..=MAX_CUT_ATTEMPTS {
-            self.catch_up()?;
-            if !self.heads_reply_within(MAX_HEAD_LATENCY * tries)? {
+            if !self.prepare(MAX_HEAD_LATENCY * tries)? {
                 self.progress.notice("ranges are moving, so client writes would be paused for too long; retrying");
                 thread::sleep(MAX_POLL_INTERVAL); // polling interval
                 continue;
@@ -124,6 +129,18 @@ impl<'a, P: Progress> Copier<'a, P> {
             self.progress.notice("a range's copy restarted while writes were paused; retrying");
         }
         Err(Failure::NoCut)
+    }
+
+    /// Copies all ranges, including those that are created meanwhile. Returns whether all heads then answer within this time.
+    fn prepare(&mut self, limit: Duration) -> Result<bool, Failure> {
+        loop {
+            let known = self.data.ranges();
+            self.catch_up()?;
+            let are_fast = self.heads_reply_within(limit)?;
+            if self.data.ranges() == known {
+                return Ok(are_fast);
+            }
+        }
     }
 
     fn all(&self) -> impl Iterator<Item = RangeId> + use<P> {
@@ -263,7 +280,13 @@ impl<'a, P: Progress> Copier<'a, P> {
 
     fn stamps_in_pause(&mut self, deadline: Instant) -> Result<Option<Vec<Stamp>>, Failure> {
         let mut before = None;
+        // The node asks the heads of the ranges in its own dictionary. That has all earlier ranges once it has the pause.
+        let mut knows_all_ranges = !self.ranges.keys_can_move;
         while Instant::now() < deadline {
+            if !knows_all_ranges {
+                knows_all_ranges = self.node_knows_pause();
+                continue;
+            }
             let heads = self.heads()?;
             let pause = heads.first().and_then(|head| head.paused);
             let paused = pause.filter(|_| heads.iter().all(|head| head.paused == pause));
@@ -275,6 +298,15 @@ impl<'a, P: Progress> Copier<'a, P> {
         Ok(None)
     }
 
+    fn node_knows_pause(&mut self) -> bool {
+        let status = super::json::<Status>(self.connection, "STATUS");
+        let is_paused = status.is_ok_and(|status| status.problems.iter().any(|it| it.code == "writes-paused"));
+        if !is_paused {
+            thread::sleep(PAUSE_POLL); // polling interval
+        }
+        is_paused
+    }
+
     /// Asks every head for its last write and whether it is paused. Empty if some range cannot reply now.
     fn heads(&mut self) -> Result<Vec<HeadPosition>, Failure> {
         let heads = match self.connection.call(&["MESH", "STAMPS"]) {
@@ -282,7 +314,7 @@ impl<'a, P: Progress> Copier<'a, P> {
             Ok(other) => return Err(Failure::BadReply(format!("{other:?}"))),
             Err(error) => return self.connection.wait(error).map(|()| Vec::new()),
         };
-        // A database may have been created since the backup began. Its range is not copied yet, so the snapshot will be retried.
+        // A database or a key group may have been created since the backup began. Its range must be copied before a cut counts.
         self.data.include(heads.len());
         if heads.len() != self.data.ranges() {
             return Ok(Vec::new());
@@ -412,9 +444,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut data = Data::begin(folder.path(), MeshId(1), 1).unwrap();
         let mut connection = Connection::new(&at, None);
-        Copier::new(&mut connection, &mut data, Ranges { sharded: 1, total: 1, are_named: false }, Quiet)
-            .run()
-            .unwrap();
+        Copier::new(
+            &mut connection,
+            &mut data,
+            Ranges { sharded: 1, total: 1, are_named: false, keys_can_move: false },
+            Quiet,
+        )
+        .run()
+        .unwrap();
         let keyspace = data.read(RangeId(0)).unwrap();
         assert!(keyspace.peek(b"first").is_some() && keyspace.peek(b"second").is_some(), "{} keys", keyspace.len());
         drop(connection);

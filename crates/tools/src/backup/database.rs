@@ -8,6 +8,7 @@ use keyval_storage::archive::{ArchiveError, Database, StoredMesh};
 use keyval_types::{MeshId, RangeId};
 
 use super::folder::Sum;
+use super::ranges::MAX_UNSHARDED;
 use super::{Failure, intents};
 
 /// How often a range is read again after a database error, and the pause before each attempt.
@@ -41,22 +42,22 @@ impl LostMesh {
         Ok(lost)
     }
 
-    /// Infers how many ranges share the slots, which the archive does not record. That number is a power of two, at most 16 ranges
-    /// of single-range (pinned) databases follow, and even an empty range has a copy. Only 16 and 32 remain ambiguous, and the
-    /// slots of the keys decide between them.
+    /// Infers how many ranges share the slots, which the archive does not record. Among several candidates, the slots of the keys
+    /// decide.
     fn count_sharded_ranges(&mut self) -> Result<usize, Failure> {
-        let all = self.mesh.ranges.next_power_of_two().max(MIN_RANGES);
-        let has_pinned = match all / 2 {
-            ..MIN_RANGES => false,
-            MIN_RANGES => !self.is_sharded_over(all)?,
-            half => self.mesh.ranges <= half + keyval_types::Database::COUNT,
-        };
-        Ok(if has_pinned { all / 2 } else { all })
+        let mut candidates = sharded_candidates(self.mesh.ranges);
+        let smallest = candidates.pop().expect("there is a candidate");
+        for candidate in candidates {
+            if self.is_sharded_over(candidate)? {
+                return Ok(candidate);
+            }
+        }
+        Ok(smallest)
     }
 
-    /// Whether every key is in the range that its slot would map to if the slots were divided among `ranges` ranges.
+    /// Whether every key of the first `ranges` ranges is where its slot would be if the slots were divided among them.
     fn is_sharded_over(&mut self, ranges: usize) -> Result<bool, Failure> {
-        for range in (0..self.mesh.ranges as u16).map(RangeId) {
+        for range in (0..self.mesh.ranges.min(ranges) as u16).map(RangeId) {
             if self.read_records(range)?.keys().any(|entry| RangeId::of_key(entry.key(), ranges) != range) {
                 return Ok(false);
             }
@@ -125,6 +126,17 @@ impl LostMesh {
     }
 }
 
+/// The numbers of sharded ranges that a mesh of `total` archived ranges can have, largest first. That number is a power of two, at
+/// most [`MAX_UNSHARDED`] ranges follow, and even an empty range has a copy. Only if none fits are the last copies taken as missing.
+fn sharded_candidates(total: usize) -> Vec<usize> {
+    let all = total.next_power_of_two().max(MIN_RANGES);
+    let halves = std::iter::successors(Some(all), |count| Some(count / 2)).take_while(|count| *count >= MIN_RANGES);
+    // The keys of a small mesh are checked anyway, so missing copies need not be ruled out there.
+    let fits = |count: &usize| (*count <= total || *count == 2 * MIN_RANGES) && total <= count + MAX_UNSHARDED;
+    let candidates: Vec<usize> = halves.filter(fits).collect();
+    if candidates.is_empty() { vec![all] } else { candidates }
+}
+
 fn choose(meshes: &[StoredMesh], wanted: Option<&str>, place: &str) -> Result<StoredMesh, String> {
     let is_candidate = |mesh: &&StoredMesh| match wanted {
         Some(prefix) => mesh.id.to_string().starts_with(&prefix.to_ascii_lowercase()),
@@ -141,4 +153,25 @@ fn choose(meshes: &[StoredMesh], wanted: Option<&str>, place: &str) -> Result<St
         format!("\n  {}  about {} records, last written {last_write}", mesh.id, mesh.rows)
     };
     Err(complaint + &meshes.iter().map(describe).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ranges_of_key_groups_are_not_taken_for_sharded_ones() {
+        for (total, expected) in [
+            (9, &[16][..]),
+            (18, &[32, 16]),
+            (33, &[32, 16]),
+            (64, &[64, 32, 16]),
+            (1000, &[1024]),
+            (1024, &[1024]),
+            (1041, &[1024]),
+            (1104, &[1024]),
+        ] {
+            assert_eq!(sharded_candidates(total), expected, "{total}");
+        }
+    }
 }

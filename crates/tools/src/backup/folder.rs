@@ -13,12 +13,13 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{Change, IntervalDigest};
 use keyval_messages::follow::{FollowPosition, FollowReply};
 use keyval_os::files;
-use keyval_types::{Database, MeshId, RangeId, Stamp};
+use keyval_types::{MeshId, RangeId, Stamp};
 use keyval_wire::codec;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
 use super::libraries::Libraries;
+use super::ranges::MAX_UNSHARDED;
 use super::value::Key;
 use super::{digest, extract};
 
@@ -26,7 +27,7 @@ use super::{digest, extract};
 const FORMAT: u32 = 1;
 /// The format in the manifest of a backup that has records of collections.
 const FORMAT_WITH_COLLECTIONS: u32 = 2;
-/// The format of a backup that has function libraries, or databases that are pinned to a range of their own.
+/// The format of a backup that has function libraries, or ranges of pinned databases or key groups.
 const FORMAT_WITH_DATABASES: u32 = 3;
 /// Later manifests have this text in their `form` field, and the format number in `format`. Release 0.1.0 has no error for a newer
 /// format, but its parse error quotes a `form` that is not a number.
@@ -333,7 +334,7 @@ impl Data {
         if self.ranges.iter().any(|kept| kept.has_collections) { FORMAT_WITH_COLLECTIONS } else { FORMAT }
     }
 
-    /// The number of ranges in the backup, including those of pinned (single-range) databases.
+    /// The number of ranges in the backup, including those of pinned (single-range) databases and key groups.
     pub fn ranges(&self) -> usize {
         self.ranges.len()
     }
@@ -343,9 +344,9 @@ impl Data {
         self.origin.ranges as usize
     }
 
-    /// Grows the index to `total` ranges, for databases pinned to a range of their own. It stops at the most that a mesh can have.
+    /// Grows the index to `total` ranges, for pinned databases and key groups. It stops at the most that a mesh can have.
     pub fn include(&mut self, total: usize) {
-        let total = total.min(self.sharded_ranges() + Database::COUNT).max(self.ranges());
+        let total = total.min(self.sharded_ranges() + MAX_UNSHARDED).max(self.ranges());
         self.ranges.resize_with(total, RangeIndex::default);
     }
 

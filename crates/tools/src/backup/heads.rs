@@ -1,4 +1,6 @@
 //! Connections to the heads of a mesh's ranges, for writing many keys without a forwarding hop.
+//!
+//! A key of a key group also goes to the head of its slot, which forwards it. So one key's commands share a connection while it moves.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -66,6 +68,11 @@ impl<'a> Heads<'a> {
 
     pub fn connection(&mut self) -> &mut Connection {
         self.connection
+    }
+
+    /// Whether commands for different slots may travel on different connections.
+    pub fn is_direct(&self) -> bool {
+        self.is_direct
     }
 
     pub fn database(&self) -> Database {

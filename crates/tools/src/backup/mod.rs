@@ -1,9 +1,9 @@
 //! `keyval ctl backup`, `keyval restore`, `keyval ctl export` and `keyval ctl import`. All four are clients of the mesh.
 //!
 //! A backup reads the ranges with `MESH FOLLOW` and `MESH STAMPS` (`copying`) and stores their records as they are (`folder`,
-//! `objects`). Everything else works with plain values (`value`), which `extract` takes out of a keyspace. An export writes them
-//! (`export_writer`) as JSON (`lines`) or CBOR (`items`). A restore or import writes them to a mesh with ordinary commands (`writing`).
-//! `rdb` does both for the files of Redis and Valkey.
+//! `objects`). Everything else works with plain values (`value`), which `extract` takes out of a keyspace. An export (`reading`)
+//! writes them (`export_writer`) as JSON (`lines`) or CBOR (`items`). A restore or import writes them to a mesh with ordinary commands
+//! (`writing`). `rdb` does both for the files of Redis and Valkey.
 
 mod assembly;
 mod aws;
@@ -23,6 +23,7 @@ mod lines;
 mod objects;
 mod ranges;
 pub(super) mod rdb;
+mod reading;
 mod rebuild;
 pub(super) mod scalars;
 mod source;
@@ -37,16 +38,13 @@ pub(super) mod writing;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
-use std::thread;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
 use keyval_client::{ClientError, Endpoint, TlsArguments};
-use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::Reply;
-use keyval_messages::follow::FollowReply;
 use keyval_messages::status::{Map, Status};
 use keyval_os::clock::wall_ms;
 use keyval_os::output::{complain, say_to};
@@ -66,15 +64,12 @@ use self::objects::{Objects, Place};
 use self::ranges::Ranges;
 pub use self::ranges::database_of;
 pub use self::rdb::{RdbOptions, Server, export_rdb};
+use self::reading::MeshReader;
 use self::source::{Location, Source};
 use self::writing::Writer;
 
 /// The maximum age of a staged backup that an earlier run failed to upload. A later run takes a new backup instead.
 const MAX_STAGED_AGE: Duration = Duration::from_secs(3600);
-
-/// How long an export waits for a range's pending cross-range transactions to finish, and the pause between its checks.
-const INTENT_TIMEOUT: Duration = Duration::from_secs(60);
-const INTENT_POLL: Duration = Duration::from_millis(2);
 
 /// Why a backup, restore, export or import failed.
 #[derive(Debug, thiserror::Error)]
@@ -227,6 +222,8 @@ impl ProgressLine {
 
 impl Progress for ProgressLine {
     fn copied(&self, ranges: usize, bytes: u64) {
+        // The ranges of key groups are found only during the copy.
+        self.0.set_length(self.0.length().unwrap_or(0).max(ranges as u64));
         self.0.set_position(ranges as u64);
         self.0.set_message(indicatif::HumanBytes(bytes).to_string());
     }
@@ -370,7 +367,7 @@ fn remove(folder: &Path) -> Result<(), FolderError> {
     std::fs::remove_dir_all(folder).map_err(|error| FolderError::Io { path: folder.to_owned(), error })
 }
 
-/// `keyval ctl export`. Each range is read at a different point in time.
+/// `keyval ctl export`.
 pub(super) fn export(
     at: &str,
     password: Option<&str>,
@@ -383,12 +380,14 @@ pub(super) fn export(
         return Err(Failure::Input("CBOR is binary; redirect the output or name a file".into()));
     }
     let mut connection = Connection::new(at, password);
-    let (_, ranges) = describe_mesh(&mut connection)?;
-    let (mut outlet, line) = (ExportWriter::open(file, cbor, output)?, ProgressLine::new(ranges.total, "exporting"));
-    for range in (0..ranges.total as u16).map(RangeId) {
-        outlet.put(database_of(range, ranges.sharded), &fetch(&mut connection, range, ranges)?)?;
+    let reader = MeshReader::open(&mut connection)?;
+    let (mut outlet, line) = (ExportWriter::open(file, cbor, output)?, ProgressLine::new(reader.ranges(), "exporting"));
+    for range in (0..reader.ranges() as u16).map(RangeId) {
+        let (database, keyspace) = reader.read(&mut connection, range)?;
+        outlet.put(database, &keyspace)?;
         line.copied(usize::from(range.0) + 1, outlet.sum.bytes);
     }
+    reader.finish(&mut connection)?;
     outlet.put_libraries(&libraries::fetch(&mut connection)?)?;
     let sum = outlet.finish()?;
     drop(line);
@@ -423,32 +422,4 @@ fn json<T: serde::de::DeserializeOwned>(connection: &mut Connection, what: &str)
         return Err(Failure::BadReply(format!("MESH {what}")));
     };
     serde_json::from_slice(&text).map_err(|error| Failure::BadReply(error.to_string()))
-}
-
-/// Reads a range as of a single write, including every cross-range transaction that was acknowledged before the call.
-fn fetch(connection: &mut Connection, range: RangeId, ranges: Ranges) -> Result<Keyspace, Failure> {
-    let (mut keyspace, mut place) = (Keyspace::new(), None);
-    // The cross-range transactions that were pending when the range was first fully read, and when that was. The loop waits for
-    // them.
-    let mut first = None;
-    loop {
-        let question = ranges.follow(range, place.as_ref(), None);
-        let Some(told) = connection.read_all::<FollowReply>(&[question])?.pop().flatten() else { continue };
-        if told.anew {
-            keyspace = Keyspace::new();
-        }
-        told.changes.iter().for_each(|change| keyspace.apply(change));
-        if told.place.after.is_none() {
-            let intents = intents::names(&keyspace);
-            let (awaited, since) = first.get_or_insert_with(|| (intents.clone(), Instant::now()));
-            if awaited.is_disjoint(&intents) {
-                return Ok(keyspace);
-            }
-            if since.elapsed() > INTENT_TIMEOUT {
-                return Err(Failure::Undecided(range));
-            }
-            thread::sleep(INTENT_POLL); // polling interval
-        }
-        place = Some(told.place);
-    }
 }

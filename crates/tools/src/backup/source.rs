@@ -60,7 +60,7 @@ impl Source {
         }
     }
 
-    /// The number of ranges that share the slots. Each later range holds one pinned database.
+    /// The number of ranges that share the slots. Each later range holds a pinned database or a key group.
     pub fn sharded_ranges(&self) -> usize {
         match self {
             Self::Backup(data, _) => data.sharded_ranges(),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use keyval_client::{Client, ClientError, ConnectOptions, Endpoint, command};
 use keyval_messages::client::Reply;
-use keyval_messages::status::{Location, Map, Nodes};
+use keyval_messages::status::{Map, Nodes};
 use keyval_os::clock::wall_ms;
 use keyval_os::output::complain;
 use keyval_types::Database;
@@ -78,8 +78,11 @@ impl Target {
     pub fn is_zero_pinned(&mut self) -> Result<bool> {
         // A database that is pinned to its own range gets that range on first use, so use it before locating a key.
         self.call(Database::ZERO, &["DBSIZE"])?;
-        let location: Location = self.retry(Database::ZERO, |client| client.json(&["MESH", "LOCATE", "key"]))?;
-        Ok(self.map()?.databases.iter().any(|pinned| pinned.range == location.range))
+        let location: serde_json::Value =
+            self.retry(Database::ZERO, |client| client.json(&["MESH", "LOCATE", "key"]))?;
+        // While the database is being pinned, the key is in a group, and the cluster port still redirects by slot.
+        let is_grouped = location.get("group").is_some();
+        Ok(!is_grouped && self.map()?.databases.iter().any(|pinned| location["range"] == pinned.range))
     }
 
     fn map(&mut self) -> Result<Map> {

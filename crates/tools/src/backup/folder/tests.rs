@@ -113,3 +113,16 @@ fn whatever_byte_is_changed_or_missing_nothing_is_restored_silently() {
     let (data, read) = Data::open(folder.path()).unwrap();
     assert!(matches!(data.read_cut(RangeId(0), &read), Err(FolderError::Damaged { .. })));
 }
+
+#[test]
+fn the_range_of_a_key_group_is_kept_when_a_backup_resumes_and_needs_no_new_format() {
+    let (folder, last) = (tempfile::tempdir().unwrap(), RangeId(1 + MAX_UNSHARDED as u16));
+    let mut data = begun(folder.path());
+    data.include(usize::MAX);
+    data.add(last, &reply(1, true, "grouped")).unwrap();
+    drop(data);
+    Data::begin(folder.path(), MESH, 2).unwrap().finish(folder.path(), 5, Libraries::default()).unwrap();
+    let (data, manifest) = Data::open(folder.path()).unwrap();
+    assert_eq!((manifest.origin.form, data.ranges()), (FORMAT_WITH_DATABASES, 2 + MAX_UNSHARDED));
+    assert!(data.read_cut(last, &manifest).unwrap().peek(b"grouped").is_some());
+}

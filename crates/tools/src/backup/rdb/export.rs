@@ -1,4 +1,4 @@
-//! `keyval ctl export --rdb`. Like any export, it reads one range at a time, each as of an instant of its own.
+//! `keyval ctl export --rdb`. It reads the mesh like any export (`reading`).
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -15,10 +15,9 @@ use super::convert::to_rdb;
 use crate::backup::connection::Connection;
 use crate::backup::copying::Progress;
 use crate::backup::folder::Sum;
+use crate::backup::reading::MeshReader;
 use crate::backup::scalars::Blob;
-use crate::backup::{
-    Failure, ProgressLine, database_of, describe_mesh, extract, fetch, is_stdout, libraries, report_export,
-};
+use crate::backup::{Failure, ProgressLine, extract, is_stdout, libraries, report_export};
 
 /// The server that an RDB file is for.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -85,15 +84,16 @@ fn replace_file(
 }
 
 fn write_mesh(connection: &mut Connection, format: Format, output: &mut dyn Write) -> Result<Sum, ExportError> {
-    let (_, ranges) = describe_mesh(connection)?;
+    let reader = MeshReader::open(connection)?;
     let (mut writer, mut sum) = (Writer::new(BufWriter::new(output), format)?, Sum::default());
     libraries::fetch(connection)?.iter().try_for_each(|source| writer.library(source))?;
-    let line = ProgressLine::new(ranges.total, "exporting");
-    for range in (0..ranges.total as u16).map(RangeId) {
-        let database = database_of(range, ranges.sharded).number() as u64;
-        write_range(&fetch(connection, range, ranges)?, database, &mut writer, &mut sum)?;
+    let line = ProgressLine::new(reader.ranges(), "exporting");
+    for range in (0..reader.ranges() as u16).map(RangeId) {
+        let (database, keyspace) = reader.read(connection, range)?;
+        write_range(&keyspace, database.number() as u64, &mut writer, &mut sum)?;
         line.copied(usize::from(range.0) + 1, sum.bytes);
     }
+    reader.finish(connection)?;
     drop(line);
     if let count @ 1.. = writer.approximated_consumers {
         complain(format_args!(

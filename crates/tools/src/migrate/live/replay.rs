@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use keyval_client::ClientError;
 use keyval_types::{Database, Slot};
 
 use super::follower::Follower;
@@ -130,10 +131,24 @@ impl Follower<'_> {
             // A database that is pinned to one range allows commands across slots, so all its commands share one connection to
             // keep their order.
             let slot = |write: &Write| if is_sharded { Slot::of_key(&write.keys[0].1) } else { Slot(0) };
+            // A key group accepts commands across slots too. Such a command could overtake those on the connection of its other slot.
+            let has_many_connections = is_sharded && self.writer.heads().is_direct();
+            let is_sent = |write: &Write| !has_many_connections || is_in_one_slot(write);
+            let sent = writes.iter().map(|(write, _)| write).filter(|write| is_sent(write));
             let commands: Vec<_> =
-                writes.iter().map(|(write, _)| (slot(write), write.command.as_deref().unwrap_or_default())).collect();
+                sent.map(|write| (slot(write), write.command.as_deref().unwrap_or_default())).collect();
             self.writer.select(database)?;
-            let outcomes = self.writer.heads().exchange(&commands);
+            let answers = self.writer.heads().exchange(&commands);
+            // The cluster port redirects by slot once database 0 is no longer pinned.
+            if database == Database::ZERO && self.is_zero_pinned && answers.iter().any(is_redirected) {
+                self.is_zero_pinned = self.target.is_zero_pinned()?;
+            }
+            let mut answers = answers.into_iter();
+            let outcome = |(write, _): &(Write, u64)| match is_sent(write) {
+                true => answers.next().expect("a command has an outcome"),
+                false => Outcome::Refused(ClientError::Refused("the keys are in several slots".into())),
+            };
+            let outcomes = writes.iter().map(outcome).collect();
             self.record(&writes, outcomes)?;
         }
         Ok(())
@@ -184,4 +199,12 @@ impl Follower<'_> {
         }
         Ok(())
     }
+}
+
+fn is_in_one_slot(write: &Write) -> bool {
+    write.keys.windows(2).all(|pair| Slot::of_key(&pair[0].1) == Slot::of_key(&pair[1].1))
+}
+
+fn is_redirected(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::NotApplied(ClientError::Refused(why)) if why.starts_with("MOVED "))
 }
