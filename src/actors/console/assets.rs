@@ -40,6 +40,7 @@ pub const ALL: &[Asset] = assets![
     "styles/theme.css",
     "styles/views.css",
     "views/events.js",
+    "views/groups.js",
     "views/hotspots.js",
     "views/key-details.js",
     "views/key-labels.js",

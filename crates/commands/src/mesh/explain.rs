@@ -1,7 +1,10 @@
-//! `MESH EXPLAIN`: the state of a range or node, and the events that led to it.
+//! `MESH EXPLAIN`: the state of a range, a node or some keys, and the events that led to it.
+
+mod groups;
 
 use std::collections::BTreeSet;
 
+use self::groups::{Membership, WithGroup};
 use super::View;
 use super::describe::{self, NO_MESH, availability, role, standing};
 use keyval_engine::commands::KeyMap;
@@ -9,8 +12,9 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_machines::history::Topic;
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::status::{EventStatus, Explanation};
+use keyval_messages::status::{EventStatus, Explanation, Location};
 use keyval_types::{Database, NodeId, RangeId, SLOTS, Slot};
+use serde::Serialize;
 
 /// An explanation has at most this many events.
 const MAX_EVENTS: usize = 50;
@@ -18,21 +22,61 @@ const MAX_EVENTS: usize = 50;
 /// This many of them are the newest failures, however many moves have followed.
 const RESERVED_FOR_FAILURES: usize = 25;
 
-enum Target {
+enum Target<'a> {
     Range(RangeId),
     Node(NodeId),
+    /// Keys of database 0, at least one.
+    Keys(Vec<&'a [u8]>),
 }
 
-/// Explains `range:N`, `slot:N`, `db:N`, `node:NAME`, a number (a slot) or a node's name.
+/// Explains `range:N`, `slot:N`, `db:N`, `group:NAME`, `key:KEY`, `keys:KEY KEY ...`, `node:NAME`, a number (a slot) or a node's name.
 ///
 /// # Errors
 /// When there is no such thing, or before this node knows a dictionary.
 pub fn explain(view: &View<'_>, what: &str) -> Result<Explanation, String> {
+    explain_target(view, what).map(|explained| explained.reply)
+}
+
+/// The reply to `MESH EXPLAIN`: [`explain`], with the subject's key group.
+pub(super) fn explain_with_group(view: &View<'_>, what: &str) -> Result<impl Serialize + use<>, String> {
+    explain_target(view, what)
+}
+
+/// The reply to `MESH LOCATE`: [`describe::locate`], with the key's group.
+pub(super) fn locate_with_group(view: &View<'_>, key: &[u8]) -> Result<impl Serialize + use<>, String> {
+    let locator = view.published.ok_or(NO_MESH)?.dictionary.locator(Database::ZERO);
+    Ok(WithGroup::<Location> { reply: describe::locate(view, key)?, group: Membership::of_key(locator, key) })
+}
+
+fn explain_target(view: &View<'_>, what: &str) -> Result<WithGroup<Explanation>, String> {
     let published = view.published.ok_or(NO_MESH)?;
-    match target(view, &published.dictionary, what)? {
-        Target::Range(range) => Ok(explain_range(view, published, range)),
-        Target::Node(node) => Ok(explain_node(view, published, node)),
-    }
+    let dictionary = &published.dictionary;
+    let locator = dictionary.locator(Database::ZERO);
+    let (mut reply, group) = match target(view, dictionary, what)? {
+        Target::Range(range) => {
+            (explain_range(view, published, range), dictionary.groups().of_range(range).map(Membership::of_group))
+        }
+        Target::Node(node) => (explain_node(view, published, node), None),
+        Target::Keys(keys) => match keys[..] {
+            [key] => {
+                let range = describe::existing(dictionary, locator.range_of(key))?;
+                (explain_range(view, published, range), Membership::of_key(locator, key))
+            }
+            _ => (explain_keys(dictionary, &keys), None),
+        },
+    };
+    reply.now.extend(group.iter().flat_map(|group| group.lines.iter().cloned()));
+    Ok(WithGroup { reply, group })
+}
+
+fn explain_keys(dictionary: &Dictionary, keys: &[&[u8]]) -> Explanation {
+    let locator = dictionary.locator(Database::ZERO);
+    let place = |key: &&[u8]| {
+        let range = locator.range_of(key);
+        format!("{} belongs to range {range}, {}", key.escape_ascii(), dictionary.describe_range(range))
+    };
+    let now = keys.iter().map(place).chain([groups::advice(locator, keys)]).collect();
+    Explanation { what: format!("{} keys of database 0", keys.len()), now, events: Vec::new() }
 }
 
 /// The range that `range:N`, `slot:N`, `db:N` or a number (a slot) means.
@@ -44,10 +88,11 @@ pub(super) fn range(view: &View<'_>, what: &str) -> Result<RangeId, String> {
     match target(view, &published.dictionary, what)? {
         Target::Range(range) => Ok(range),
         Target::Node(_) => Err(format!("ERR {what:?} is a node; expected range:N or slot:N")),
+        Target::Keys(_) => Err(format!("ERR {what:?} names keys; expected range:N or slot:N")),
     }
 }
 
-fn target(view: &View<'_>, dictionary: &Dictionary, what: &str) -> Result<Target, String> {
+fn target<'a>(view: &View<'_>, dictionary: &Dictionary, what: &'a str) -> Result<Target<'a>, String> {
     let (total, sharded) = (dictionary.chains.len(), dictionary.sharded_ranges());
     let number = |text: &str, below: usize| {
         let number = text.parse().ok().filter(|number: &u16| usize::from(*number) < below);
@@ -64,6 +109,13 @@ fn target(view: &View<'_>, dictionary: &Dictionary, what: &str) -> Result<Target
                 KeyMap::Sharded(_) => Err("ERR database 0 is sharded; name one of its ranges or slots".into()),
             }
         }
+        Some(("group", name)) => {
+            let group = dictionary.groups().named(name).ok_or_else(|| format!("ERR there is no key group {name:?}"))?;
+            describe::existing(dictionary, group.range).map(Target::Range)
+        }
+        Some(("key", key)) => Ok(Target::Keys(vec![key.as_bytes()])),
+        Some(("keys", keys)) if keys.trim_ascii().is_empty() => Err("ERR expected keys, separated by spaces".into()),
+        Some(("keys", keys)) => Ok(Target::Keys(keys.split_ascii_whitespace().map(str::as_bytes).collect())),
         Some(("node", name)) => describe::find_node(view, name).map(Target::Node),
         _ if what.bytes().all(|byte| byte.is_ascii_digit()) && !what.is_empty() => {
             Ok(Target::Range(Slot(number(what, slots)?).range(sharded)))

@@ -50,6 +50,10 @@ pub async fn map(caller: Caller) -> ApiResult<HttpResponse> {
     json_response(caller.inspect(command!["MESH", "MAP"]).await?)
 }
 
+pub async fn groups(caller: Caller) -> ApiResult<HttpResponse> {
+    json_response(caller.inspect(command!["MESH", "GROUP", "LIST"]).await?)
+}
+
 pub async fn events(caller: Caller, query: Query<Events>) -> ApiResult<HttpResponse> {
     json_response(caller.inspect(command!["MESH", "WATCH", query.after.to_string()]).await?)
 }

@@ -3,6 +3,7 @@
 //! The counters live with the workers that update them. A scrape reads them once, and encodes them.
 
 mod commands;
+mod groups;
 mod mesh;
 mod output;
 mod process;
@@ -35,6 +36,7 @@ impl Collector for NodeCollector {
         process::encode(out, node, &facts)?;
         commands::encode(out, node, &facts)?;
         transactions::encode(out, node)?;
+        groups::encode(out, node)?;
         mesh::encode(out, node, &facts)
     }
 }

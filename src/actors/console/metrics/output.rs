@@ -49,6 +49,20 @@ impl Output<'_> {
         Ok(())
     }
 
+    /// One gauge for each set of labels.
+    pub fn gauges<'v, const LABELS: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        series: impl Iterator<Item = ([(&'v str, &'v str); LABELS], f64)>,
+    ) -> fmt::Result {
+        let mut family = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for (labels, value) in series {
+            family.encode_family(&labels)?.encode_gauge(&value)?;
+        }
+        Ok(())
+    }
+
     /// One histogram for each value of `label`.
     pub fn histograms<'v>(
         &mut self,

@@ -10,6 +10,7 @@ import { icon } from "./parts/icons.js";
 import { themeButton } from "./parts/theme.js";
 import { badge, button, empty, notice } from "./parts/widgets.js";
 import { timeline } from "./views/events.js";
+import { groups } from "./views/groups.js";
 import { hotspots } from "./views/hotspots.js";
 import { keys } from "./views/keys.js";
 import { overview } from "./views/overview.js";
@@ -18,6 +19,7 @@ import { ranges } from "./views/ranges.js";
 const VIEWS = {
   overview: { title: "Overview", describe: overview },
   ranges: { title: "Ranges", describe: ranges },
+  groups: { title: "Groups", describe: groups },
   events: { title: "Events", describe: timeline },
   hotspots: { title: "Hot spots", describe: hotspots },
   keys: { title: "Keys", describe: keys },

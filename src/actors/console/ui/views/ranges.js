@@ -9,6 +9,7 @@ import { Resource } from "../lib/resource.js";
 import { currentState, explain, history } from "../parts/explanation.js";
 import { moveProgress } from "../parts/health.js";
 import { button, card, details, facts, loaded, nodeLabel, placeholder, segmented, swatch } from "../parts/widgets.js";
+import { groupsReport } from "./groups.js";
 import { healthOfRanges, loadOf, STYLES } from "./range-styles.js";
 
 const SLOTS = 16_384;
@@ -23,6 +24,8 @@ export function ranges(parameters) {
     const [sharded, pinned] = expand(data);
     const all = [...sharded, ...pinned];
     const selected = all.find((range) => String(range.id) === parameters.range);
+    const groups = groupsReport().data?.groups ?? [];
+    const group = groups.find((it) => String(it.range) === parameters.range);
     const style = STYLES[mode](all);
     const main = card(
       format.plural(sharded.length, "sharded range"),
@@ -31,9 +34,11 @@ export function ranges(parameters) {
       moveProgress(mesh.data.status),
       grid(sharded, style, selected),
       pinned.length > 0 && databases(pinned, style, selected),
+      groups.length > 0 && groupRanges(groups, group),
     );
     const hint = "Select a range to see its replicas and its history. The arrow keys move through the map.";
-    return h("div.split", {}, main, selected ? rangeDetails(selected) : placeholder("ranges", hint));
+    const side = selected ? rangeDetails(selected) : group && groupDetails(group);
+    return h("div.split", {}, main, side ?? placeholder("ranges", hint));
   });
 }
 
@@ -101,6 +106,23 @@ function databases(pinned, { pick }, selected) {
     return button([swatch(color, mark), range.name], () => setParameters({ range: range.id }), properties);
   };
   return h("div.stack", {}, h("h3", {}, "Pinned databases"), h("div.row.marked", {}, pinned.map(chip)));
+}
+
+function groupRanges(groups, selected) {
+  const chip = (group) => {
+    const properties = { key: group.name, "aria-pressed": group === selected, title: `Range ${group.range}` };
+    return button(h("bdi", {}, group.name), () => setParameters({ range: group.range }), properties);
+  };
+  return h("div.stack", {}, h("h3", {}, "Key groups"), h("div.row", {}, groups.map(chip)));
+}
+
+function groupDetails({ name, range, head, keys, bytes }) {
+  return details(
+    `Key group ${name}`,
+    () => setParameters({ range: null }),
+    facts({ Range: String(range), Head: head, Keys: format.count(keys), Size: format.bytes(bytes) }),
+    loaded(explain(`range:${range}`), (it) => [currentState(it), history("History", it.events)]),
+  );
 }
 
 function rangeDetails(range) {
