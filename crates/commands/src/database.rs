@@ -204,7 +204,7 @@ impl<'a> Planner<'a> {
             || call.leaves_slot(locator)
             || !call.command.is_keyed() && !locator.is_pinned()
             || ranges.any(|range| Some(range) != first);
-        if spans { Some(database.spanning_range()) } else { first }
+        if spans { Some(database.spanning_range()) } else { first.or_else(|| call.group_of_arguments(locator)) }
     }
 }
 

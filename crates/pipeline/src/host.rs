@@ -1,8 +1,8 @@
 //! What a pipeline needs to know of its connection, and what it reports for the statistics.
 
 use keyval_commands::statistics::{ReplyKind, reply_bytes};
+use keyval_engine::commands::Call;
 use keyval_engine::commands::groups::Locator;
-use keyval_engine::commands::{Args, Call};
 use keyval_engine::resp::Protocol;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::{DirectCall, DirectTransaction};
@@ -22,11 +22,6 @@ pub struct Client {
     pub forwards: bool,
     /// Whether `MGET` may run as an independent command for each key although the mesh could make it atomic.
     pub splits_reads: bool,
-}
-
-/// Whether the earlier runs of a script show that it stays within its range (see [`Locator::keeps_together`]).
-pub fn keeps_keys_together(script: Args<'_>, locator: Locator<'_>) -> bool {
-    locator.is_pinned() || Call::new(script).and_then(Call::first_key).is_some_and(|key| locator.keeps_together(key))
 }
 
 /// What the statistics need to know of a reply.

@@ -102,3 +102,10 @@ fn commands_on_a_slot_add_its_keys_in_groups() {
     let stats = merged("CLUSTER SLOT-STATS SLOTSRANGE 7 7", vec![counts(&[7, 1]), counts(&[7, 2, 9000, 5])]);
     assert_eq!(stats, Reply::Array(vec![entry]));
 }
+
+#[test]
+fn a_script_without_keys_goes_to_the_group_that_an_argument_names() {
+    assert_eq!(targets(RuleState::Settled, "EVAL return 0 7 q:a", Reach::Mesh), [queue()]);
+    assert_eq!(targets(RuleState::Settled, "EVAL q:a 0 7", Reach::Mesh), [RangeId(0)]);
+    assert_eq!(targets(RuleState::Settled, "EVAL return 1 b q:a", Reach::Mesh), [range_of("b")]);
+}

@@ -186,6 +186,7 @@ impl Coordinator {
                 let old = self.links.dictionary.replace(dictionary.clone());
                 let layout = |known: &Dictionary| (known.settings.pin_zero, known.groups().version());
                 if old.is_some_and(|old| layout(&old) != layout(dictionary)) {
+                    self.links.config.confinement.forget_escapes();
                     self.with_waits(Waits::on_keys_moved);
                 }
                 if self.links.config.worker == 0 {

@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_engine::commands::cross_range::{Confinement, is_escape, is_oversized_reply, may_escape, widen};
+use keyval_engine::commands::cross_range::{
+    Confinement, is_escape, is_oversized_reply, keeps_keys_together, may_escape, widen,
+};
 use keyval_engine::commands::groups::{is_relocated, is_stale, split_version, stale};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, arg_list, errors};
@@ -121,18 +123,27 @@ impl Router {
         self.diversions.confinement.is_some() && can_be_transaction(&self.request(command).words)
     }
 
+    /// A run on keys that are spread says nothing about the runs of the same script on keys that are kept together.
     fn record_confinement(&self, command: CommandId, reply: &Reply) {
-        let Some(confinement) = &self.diversions.confinement else { return };
-        let words = &self.request(command).words;
-        if may_escape(words) {
-            confinement.record(Args(&arg_list(words)), reply);
+        let Request { range, words, .. } = self.request(command);
+        if may_escape(words)
+            && let (Some(confinement), Some(known)) = (&self.diversions.confinement, self.dictionary())
+        {
+            let args = arg_list(words);
+            if keeps_keys_together(Args(&args), known.locator(known.database_of(*range))) {
+                confinement.record(Args(&args), reply);
+            }
         }
     }
 
-    /// On the cluster port, a script that escapes gets the head's error, as from Redis Cluster.
+    /// On the cluster port, a script that escapes gets the head's error, as from Redis Cluster. In a group's range it does not,
+    /// because it may only have used an ungrouped key of its own slot.
     fn can_escape(&self, command: CommandId) -> bool {
-        self.batches[&command.batch].is_from_client_port
-            && self.dictionary().is_some_and(|known| known.feature_level() >= FeatureLevel::CROSS_RANGE)
+        let (is_from_client_port, range) =
+            (self.batches[&command.batch].is_from_client_port, self.request(command).range);
+        self.dictionary().is_some_and(|known| {
+            known.feature_level() >= FeatureLevel::CROSS_RANGE && (is_from_client_port || known.is_group_range(range))
+        })
     }
 
     /// A request that cannot run as a transaction is sent again if it has only followed a diverted command. Otherwise its sender must

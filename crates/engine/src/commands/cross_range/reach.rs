@@ -50,6 +50,13 @@ impl Call<'_> {
         if is_grouped { has_patterns() } else { self.has_foreign_patterns() }
     }
 
+    /// For a script that declares no keys: the range of the first group whose keys one of its arguments resembles. That is a guess,
+    /// and the script escapes if it is wrong.
+    pub fn group_of_arguments(self, map: Locator<'_>) -> Option<RangeId> {
+        let table = map.groups().filter(|_| ScriptKind::of(self.command).is_some() && self.first_key().is_none())?;
+        self.args.0.iter().skip(3).find(|argument| table.find(argument).is_some()).map(|key| map.range_of(key))
+    }
+
     fn has_foreign_patterns(self) -> bool {
         self.command.reads_unnamed_keys() && sort::has_foreign_patterns(self, Slot::of_key(self.args[1]))
     }
@@ -145,6 +152,11 @@ impl Footprint {
     }
 }
 
+/// Whether the earlier runs of a script show that it stays within its range (see [`Locator::keeps_together`]).
+pub fn keeps_keys_together(script: Args<'_>, locator: Locator<'_>) -> bool {
+    locator.is_pinned() || Call::new(script).and_then(Call::first_key).is_some_and(|key| locator.keeps_together(key))
+}
+
 /// Remembers which scripts have stayed within their range. Only those may be sent together with later commands of their pipeline.
 ///
 /// It is a cache of fixed size that the workers of a node share. A script that it has lost counts as unknown, which is only slower.
@@ -175,6 +187,13 @@ impl Confinement {
             entry.store(hash | HAS_ESCAPED, Ordering::Relaxed);
         } else if !matches!(reply, Reply::Error(_)) && entry.load(Ordering::Relaxed) & !HAS_ESCAPED != hash {
             entry.store(hash, Ordering::Relaxed);
+        }
+    }
+
+    /// Makes the scripts that have escaped unknown again, because other key groups may keep their keys together.
+    pub fn forget_escapes(&self) {
+        for entry in self.0.iter().filter(|entry| entry.load(Ordering::Relaxed) & HAS_ESCAPED != 0) {
+            entry.store(0, Ordering::Relaxed);
         }
     }
 

@@ -326,4 +326,9 @@ fn a_script_is_confined_only_after_a_run_and_never_after_an_escape() {
     confinement.record(script, &Reply::error(ESCAPE));
     confinement.record(script, &Reply::ok());
     assert!(!confinement.is_confined(script));
+    confinement.forget_escapes();
+    assert!(!confinement.is_confined(script));
+    confinement.record(script, &Reply::ok());
+    confinement.forget_escapes();
+    assert!(confinement.is_confined(script), "until its escape is forgotten");
 }
