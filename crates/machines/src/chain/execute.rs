@@ -290,7 +290,7 @@ impl RangeReplica {
             self.advance_clean(ctx);
         } else {
             let admission = Admission { may_reply: false, is_unreplicated: false };
-            return self.will_relocate(invocation, ctx.shared).then_some(admission);
+            return self.will_relocate(invocation, ctx).then_some(admission);
         }
         if invocation.writes && self.writes_wait(ctx) {
             return None;
@@ -315,7 +315,7 @@ impl RangeReplica {
             reply.replace(finished);
             return handled;
         }
-        if let Some(objection) = self.objection(invocation, ctx.shared) {
+        if let Some(objection) = self.objection(invocation, ctx) {
             return self.object(objection, invocation, reply);
         }
         // A command that may look at any key, such as `DBSIZE`, first has a batch of expired keys deleted (guard G9).
@@ -348,7 +348,7 @@ impl RangeReplica {
         let log = ctx.shared.change_log.as_deref_mut().expect("no commit is under way");
         let mut txn = Txn::new(&mut self.keyspace, log, now);
         if let Some((out_of_memory, scripting)) = &nesting {
-            let scope = ctx.shared.groups.scope(self.range, ctx.shared.cleared.of(self.range));
+            let scope = ctx.shared.groups.scope(self.range, ctx.shared.cleared.of(self.range), now.wall_ms);
             txn.set_scripting(scripting);
             txn.set_audience(ctx.shared.listeners.audience.as_deref());
             txn.set_rules(CallRules { scope, read_only: false, out_of_memory: out_of_memory.as_ref() });

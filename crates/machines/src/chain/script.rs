@@ -116,7 +116,7 @@ impl ScriptJob {
         txn.configure(self.options);
         txn.count_reads(self.counts_reads);
         txn.set_no_touch(self.is_no_touch);
-        let scope = self.groups.scope(self.range, self.cleared.as_ref());
+        let scope = self.groups.scope(self.range, self.cleared.as_ref(), self.now.wall_ms);
         txn.set_rules(CallRules { scope, read_only: false, out_of_memory: self.out_of_memory.as_ref() });
         txn.set_scripting(&scripting);
         txn.set_audience(self.audience.as_deref());

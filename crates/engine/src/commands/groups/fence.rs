@@ -22,6 +22,8 @@ pub struct Fence<'a> {
     pub cleared: Option<&'a BTreeSet<Bytes>>,
     /// Whether a sender may be wrong about the pinning of database 0: this is its pinned range while it is sharded, or the reverse.
     pub is_pin_disputed: bool,
+    /// The time in Unix milliseconds. A record that has expired by then may be a leftover, so it does not show that a key has moved.
+    pub wall_ms: u64,
 }
 
 impl Fence<'_> {
@@ -32,7 +34,7 @@ impl Fence<'_> {
             return place.source == Some(self.range) && planted::is(Bug::SourceServes);
         }
         place.source.is_none()
-            || keyspace.peek(key).is_some()
+            || keyspace.get(key, self.wall_ms).is_some()
             || self.cleared.is_some_and(|cleared| cleared.contains(key))
             || planted::is(Bug::AbsentTrusted)
     }

@@ -129,7 +129,7 @@ impl RangeReplica {
             (result, update) = match Call::new(command).filter(|call| call.may_block()) {
                 None => (errors::syntax(), Update::None),
                 Some(_) if replica.is_fenced(caller, number) => (BlockingReply::NotApplied.into(), Update::None),
-                Some(call) => match replica.objection(invocation, ctx.shared) {
+                Some(call) => match replica.objection(invocation, ctx) {
                     Some(objection) => (objection, Update::Leave),
                     None => replica.run_attempt(invocation, (caller, number), call, ctx),
                 },
@@ -150,7 +150,7 @@ impl RangeReplica {
     ) -> Status {
         let mut update = Update::None;
         let status = self.execute_step(invocation, reply, ctx, |replica, ctx| {
-            if let Some(objection) = replica.objection(invocation, ctx.shared) {
+            if let Some(objection) = replica.objection(invocation, ctx) {
                 update = Update::Leave;
                 return objection;
             }

@@ -171,7 +171,7 @@ impl RangeReplica {
     /// the version of the table is checked.
     fn refuse_keys(&self, keys: &LockSet, ctx: &Context) -> Option<ParticipantReply> {
         let LockSet::Keys(keys) = keys else { return None };
-        match ctx.shared.groups.scope(self.range, None) {
+        match ctx.shared.groups.scope(self.range, None, ctx.now.wall_ms) {
             _ if ctx.shared.groups.was_left_unversioned(self.range) => Some(ParticipantReply::Stale),
             _ if ctx.shared.databases.is_unused(self.range) => {
                 Some(ParticipantReply::Refused(errors::database_moved()))

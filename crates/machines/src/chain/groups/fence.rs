@@ -1,7 +1,7 @@
 //! Checks a command against the table of groups, just before it runs (guards K1 to K3 in docs/protocol.md).
 //!
-//! By then a numbered command has been looked up in the reply log, and no intent is left on the command's keys. So a key that has a
-//! record here is not about to move.
+//! By then a numbered command has been looked up in the reply log, and no intent is left on the command's keys. So a key that
+//! lives here is not about to move.
 
 use keyval_engine::commands::groups::{Fence, is_relocated, relocated, stale};
 use keyval_engine::commands::{Args, Call, ReplyWriter, Route, arg_list, errors};
@@ -11,29 +11,30 @@ use keyval_messages::client::Reply;
 
 use crate::chain::execute::Handled;
 use crate::chain::request::{BlockingStep, RequestKind};
-use crate::chain::{Invocation, Operation, PendingRequest, RangeReplica, StoreContext};
+use crate::chain::{Context, Invocation, Operation, PendingRequest, RangeReplica, StoreContext};
 
 impl RangeReplica {
     /// The reply to a command that this range must not run because of where keys are. None if it may run.
     #[inline(always)]
-    pub(in crate::chain) fn objection(&self, invocation: &Invocation<'_>, shared: &StoreContext) -> Option<Reply> {
+    pub(in crate::chain) fn objection(&self, invocation: &Invocation<'_>, ctx: &Context) -> Option<Reply> {
         let is_marked = invocation.request.is_some_and(|pending| pending.is_cascaded || pending.groups > 0);
-        if shared.groups.is_active() || is_marked { self.find_objection(invocation, shared) } else { None }
+        if ctx.shared.groups.is_active() || is_marked { self.find_objection(invocation, ctx) } else { None }
     }
 
     #[inline(never)]
-    fn find_objection(&self, invocation: &Invocation<'_>, shared: &StoreContext) -> Option<Reply> {
+    fn find_objection(&self, invocation: &Invocation<'_>, ctx: &Context) -> Option<Reply> {
+        let shared = &*ctx.shared;
         if !shared.groups.relocates() && !invocation.is_cascaded() {
             return self.legacy_objection(invocation, shared);
         }
         match invocation.request {
             // The store has just located the keys of a direct call by this table.
             None if !shared.groups.is_moving() => {
-                debug_assert!(self.passes_fence(invocation, shared), "{}: located by another table", self.range);
+                debug_assert!(self.passes_fence(invocation, ctx), "{}: located by another table", self.range);
                 None
             }
             Some(pending) if self.is_stale(pending, shared) => Some(stale()),
-            _ => (invocation.is_cascaded() || !self.passes_fence(invocation, shared)).then(relocated),
+            _ => (invocation.is_cascaded() || !self.passes_fence(invocation, ctx)).then(relocated),
         }
     }
 
@@ -65,8 +66,9 @@ impl RangeReplica {
         }
     }
 
-    fn passes_fence(&self, invocation: &Invocation<'_>, shared: &StoreContext) -> bool {
-        let Some(fence) = shared.groups.fence(self.range, shared.cleared.of(self.range)) else { return true };
+    fn passes_fence(&self, invocation: &Invocation<'_>, ctx: &Context) -> bool {
+        let StoreContext { groups, cleared, .. } = &*ctx.shared;
+        let Some(fence) = groups.fence(self.range, cleared.of(self.range), ctx.now.wall_ms) else { return true };
         match invocation.operation {
             Operation::Data(call, _) => !call.command.is_keyed() || fence.admits(call, &self.keyspace),
             Operation::Other(pending) => admits_request(fence, pending, &self.keyspace),
@@ -93,8 +95,8 @@ impl RangeReplica {
 
     /// Whether a request will be relocated. That promises nothing about any key, so it needs no lease.
     #[cold]
-    pub(in crate::chain) fn will_relocate(&self, invocation: &Invocation<'_>, shared: &StoreContext) -> bool {
-        self.objection(invocation, shared).is_some_and(|objection| is_relocated(&objection))
+    pub(in crate::chain) fn will_relocate(&self, invocation: &Invocation<'_>, ctx: &Context) -> bool {
+        self.objection(invocation, ctx).is_some_and(|objection| is_relocated(&objection))
     }
 
     /// Counts a command that has passed the fence. The moving keys that it deletes are cleared, since they were here and so not at their

@@ -1,8 +1,7 @@
 //! Lists the keys that must leave a range, for the sweep (guard K4 in docs/protocol.md).
 //!
 //! Under the request's version of the table, no command creates such a key here. Only an intent from an earlier version still can, so the
-//! request first waits for the intents on such keys. Expired keys are deleted instead of being listed: a record that stayed behind would
-//! hide the key if its rule ever turned back.
+//! request first waits for the intents on such keys. Expired keys are deleted instead of being listed.
 
 use bytes::Bytes;
 use keyval_engine::commands::groups::Listing;
@@ -27,7 +26,7 @@ impl RangeReplica {
         ctx: &mut Context,
     ) -> (Status, Handled) {
         self.execute_with(invocation, reply, ctx, |replica, reply, ctx| {
-            if let Some(objection) = replica.objection(invocation, ctx.shared) {
+            if let Some(objection) = replica.objection(invocation, ctx) {
                 return replica.object(objection, invocation, reply);
             }
             if !replica.announce_groups(ctx) {

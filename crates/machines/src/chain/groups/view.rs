@@ -108,7 +108,7 @@ impl GroupView {
     }
 
     /// The fence of a range. None if every command that reaches the range belongs there.
-    pub fn fence<'a>(&'a self, range: RangeId, cleared: Option<&'a ClearedKeys>) -> Option<Fence<'a>> {
+    pub fn fence<'a>(&'a self, range: RangeId, cleared: Option<&'a ClearedKeys>, wall_ms: u64) -> Option<Fence<'a>> {
         let is_fenced =
             self.is_active && self.relocates && self.holds_zero(range) && self.zero != KeyMap::Pinned(range);
         is_fenced.then(|| Fence {
@@ -116,12 +116,13 @@ impl GroupView {
             locator: self.locator(self.zero),
             cleared: cleared.map(Arc::as_ref),
             is_pin_disputed: self.zero.is_pinned() || range == Database::ZERO.pinned_range(self.sharded_ranges),
+            wall_ms,
         })
     }
 
     /// The keys that the commands of a script or an `EXEC` may access in a range.
-    pub fn scope<'a>(&'a self, range: RangeId, cleared: Option<&'a ClearedKeys>) -> KeyScope<'a> {
-        match (self.fence(range, cleared), KeyMap::of_range(range, self.sharded_ranges)) {
+    pub fn scope<'a>(&'a self, range: RangeId, cleared: Option<&'a ClearedKeys>, wall_ms: u64) -> KeyScope<'a> {
+        match (self.fence(range, cleared, wall_ms), KeyMap::of_range(range, self.sharded_ranges)) {
             (Some(fence), _) => KeyScope::Fenced(fence),
             (None, KeyMap::Sharded(ranges)) => KeyScope::Shard { range, ranges },
             (None, KeyMap::Pinned(_)) => KeyScope::Database,

@@ -238,3 +238,13 @@ fn the_records_of_a_move_are_acknowledged_only_once_they_are_durable() {
     let prepared = transact(&mut mesh, 2);
     assert!(!is_awaited(&mut mesh, prepared));
 }
+
+#[test]
+fn an_expired_record_does_not_show_that_a_key_has_moved() {
+    let (mut mesh, here) = (mesh(), key("q:", 0));
+    run(&mut mesh, &format!("SET {here} 1 EX 100"));
+    adopt_rule(&mut mesh, RuleState::Leaving);
+    assert_eq!(run(&mut mesh, &format!("EXISTS {here}")), Reply::Integer(1));
+    mesh.now.wall_ms += 200_000;
+    assert_eq!(run(&mut mesh, &format!("EXISTS {here}")), relocated());
+}
