@@ -427,6 +427,11 @@ impl RangeReplica {
         }
     }
 
+    /// Whether the archive has synced all writes of this replica.
+    pub(super) fn is_archived(&self) -> bool {
+        self.archive.durable >= self.applied.sequence
+    }
+
     /// The last write that this replica may acknowledge: with write-through the last durable one, otherwise any before the first of
     /// a move that is not durable (guard K5).
     pub(super) fn ack_limit(&self, limits: &Limits) -> Sequence {

@@ -3,6 +3,9 @@
 //! The archives of two ranges lag independently. If all nodes crashed, the source's could have a key's deletion while the destination's
 //! lacked the key. So while keys move, each replica acknowledges a write with records of a transaction only once its own archive has it.
 //! A replica keeps these writes in mind across epochs, so a new head waits as long as the old one would have.
+//!
+//! A plain deletion at a source must be durable too before the rule settles, or the key would return there and stay. So a listing ends
+//! behind a write without changes, which replicas await in the same way.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -58,12 +61,31 @@ impl RangeReplica {
         {
             return;
         }
-        let mut is_awaited = false;
-        write.changes().for_each(|change| is_awaited |= self.groups.awaited.note(change, is_moving));
-        if is_awaited {
+        let (mut is_awaited, mut is_empty) = (false, true);
+        write.changes().for_each(|change| {
+            is_empty = false;
+            is_awaited |= self.groups.awaited.note(change, is_moving);
+        });
+        if is_awaited || is_empty && is_moving {
             self.groups.awaited.writes.push_back(self.applied.sequence.next());
             ctx.shared.archive.flush_awaited(ctx.now.instant);
         }
+    }
+
+    /// Makes sure that the reply to the running request leaves only once the writes so far are durable. A range whose head has archived
+    /// them all needs no further write. Returns false if the request has to wait.
+    pub(super) fn await_earlier_writes(&mut self, ctx: &mut Context) -> bool {
+        let is_needed = matches!(ctx.shared.limits.archiving, Archiving::Behind(_))
+            && !self.is_archived()
+            && self.groups.awaited.writes.back() != Some(&self.applied.sequence);
+        if !is_needed {
+            return true;
+        }
+        if !self.accepts_writes(ctx) {
+            return false;
+        }
+        self.commit_internal(Vec::new(), ctx);
+        true
     }
 
     /// Counts all intents as parts of moves, because some may have arrived in a full copy or from an archive.

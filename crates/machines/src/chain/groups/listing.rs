@@ -33,6 +33,9 @@ impl RangeReplica {
                 return Handled::MustWait;
             }
             let mut listing = replica.departing_keys(cursor, count.min(MAX_COUNT), ctx.shared);
+            if listing.cursor == 0 && !replica.await_earlier_writes(ctx) {
+                return Handled::MustWait;
+            }
             replica.expire_listed(&mut listing.keys, ctx);
             reply.replace(listing.into_reply());
             Handled::Done

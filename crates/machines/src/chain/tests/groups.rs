@@ -248,3 +248,19 @@ fn an_expired_record_does_not_show_that_a_key_has_moved() {
     mesh.now.wall_ms += 200_000;
     assert_eq!(run(&mut mesh, &format!("EXISTS {here}")), relocated());
 }
+
+#[test]
+fn a_listing_ends_only_once_the_earlier_deletions_are_durable() {
+    let limits = Limits { archiving: Archiving::Behind(Duration::from_secs(60)), ..unthrottled() };
+    let (mut mesh, deleted) = (TestMesh::with_limits(3, 1, limits).chained(&[A]), key("q:", 0));
+    run(&mut mesh, &format!("SET {deleted} 1"));
+    run(&mut mesh, &format!("DEL {deleted}"));
+    adopt_rule(&mut mesh, RuleState::Joining);
+    let listed = send(&mut mesh, &Listing::request(1, 0, 100), false);
+    assert_eq!(mesh.outcome(listed), None);
+    let last = mesh.nodes[&A].unsynced.last().map_or(0, |(number, _)| *number);
+    mesh.step(A, Input::Archived(last));
+    let end = Listing { cursor: 0, keys: Vec::new() }.into_reply();
+    assert_eq!(reply(&mesh, listed), end);
+    assert_eq!(ask(&mut mesh, &Listing::request(1, 0, 100), false), end, "an archived range answers at once");
+}
