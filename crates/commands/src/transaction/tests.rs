@@ -164,5 +164,6 @@ fn a_relocated_watch_fails_its_exec_and_fetches_the_keys() {
     assert_eq!(watch(&mut transaction, &COORDINATED, "a", keyval_engine::commands::groups::relocated()), Reply::ok());
     let [fetch] = &transaction.take_releases()[..] else { panic!("not one request") };
     assert_eq!((fetch.range, text(fetch).as_str()), (Database::ZERO.spanning_range(), "EXEC  0 2 EXISTS a"));
+    assert!(fetch.write);
     assert!(matches!(send(&mut transaction, &COORDINATED, "MULTI; SET a 1; EXEC"), Step::Reply(Reply::NullArray)));
 }

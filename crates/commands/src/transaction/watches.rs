@@ -109,11 +109,11 @@ impl Watches {
     }
 }
 
-/// A transaction that only uses keys of database 0, and so brings them to their destinations.
+/// A transaction that only uses keys of database 0, and so brings them to their destinations. Only a write does that.
 fn fetch(keys: &[Bytes]) -> Request {
     let exists = std::iter::once(Bytes::from_static(b"EXISTS")).chain(keys.iter().cloned()).collect();
     let words = exec_request(Vec::new(), vec![exists]);
-    Request { range: Database::ZERO.spanning_range(), words, write: false, session: 0 }
+    Request { range: Database::ZERO.spanning_range(), words, write: true, session: 0 }
 }
 
 /// The requests that tell the heads of keys that are no longer watched.

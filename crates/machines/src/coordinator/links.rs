@@ -15,6 +15,7 @@ use keyval_wire::codec;
 
 use super::Config;
 use super::cleanup::Task;
+use super::fetches::Fetches;
 use super::program::Stacks;
 use super::sweep::TaskId;
 use super::transaction::Round;
@@ -75,6 +76,7 @@ pub(super) struct Links {
     pub has_queued_transaction: bool,
     /// The keys of database 0 that clients have used together across ranges.
     pub evidence: Evidence,
+    pub fetches: Fetches,
     /// A logical clock: the latest transaction start time (`priority`) that this coordinator has issued or learnt from a head.
     clock: u64,
     last_number: u64,
@@ -92,6 +94,7 @@ impl Links {
             effects: Vec::new(),
             has_queued_transaction: false,
             evidence: Evidence::default(),
+            fetches: Fetches::default(),
             clock: 0,
             last_number: 0,
             unsubmitted: Vec::new(),

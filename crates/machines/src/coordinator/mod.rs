@@ -6,9 +6,11 @@
 //! `pipeline` keeps a session's commands in order around a transaction. `lines` gathers transactions on the same keys into groups.
 //! `transaction` takes a group from its first step to its replies, and `program` suspends its commands while they wait for a head.
 //! `cleanup` finishes committed transactions, also those of coordinators that have died. `snapshots` reads without locks. `waits` does
-//! for a blocking command over several ranges what a head does for one range. `sweep` moves the keys of key groups.
+//! for a blocking command over several ranges what a head does for one range. `sweep` moves the keys of key groups, and
+//! `fetches` moves those first that clients read.
 
 mod cleanup;
+mod fetches;
 mod lines;
 mod links;
 mod pipeline;
@@ -220,6 +222,14 @@ impl Coordinator {
         }
     }
 
+    fn start_fetch(&mut self) {
+        let may_write = self.links.dictionary.as_ref().is_some_and(|known| known.paused.is_none());
+        if may_write && let Some(request) = self.links.fetches.start() {
+            let session = self.links.next_own_id();
+            self.on_pipeline(Pipeline::new((Owner::Fetch, session), vec![request], (true, false)));
+        }
+    }
+
     fn on_withdraw(&mut self, session: u64) {
         self.with_waits(|waits, links| waits.on_withdraw(session, links.now.instant));
         if !self.sessions.contains_key(&session) {
@@ -255,6 +265,7 @@ impl Coordinator {
                 self.on_pipeline(Pipeline::new((Owner::Router(id), session), requests, (true, false)));
             }
             self.advance_sweeps();
+            self.start_fetch();
             self.start_queued();
             effects.append(&mut self.links.effects);
             start = effects.len();

@@ -38,6 +38,7 @@ pub(super) enum Owner {
     Session(u64),
     Router(RunId),
     Sweep(TaskId),
+    Fetch,
 }
 
 #[derive(Debug)]
@@ -73,7 +74,7 @@ impl Pipeline {
     fn answer(&mut self, place: u32, reply: Reply, effects: &mut Vec<Effect>) {
         match self.owner {
             Owner::Session(ticket) => effects.push(Effect::Answer { ticket, place, reply }),
-            Owner::Router(_) | Owner::Sweep(_) => self.replies.push((place, reply)),
+            Owner::Router(_) | Owner::Sweep(_) | Owner::Fetch => self.replies.push((place, reply)),
         }
     }
 
@@ -129,6 +130,7 @@ impl Coordinator {
             Owner::Session(_) => {}
             Owner::Router(run) => self.finished_runs.push((run, replies)),
             Owner::Sweep(task) => self.sweeps.on_pulled(self.links.now.instant, task, &replies[0].1),
+            Owner::Fetch => self.links.fetches.on_end(),
         }
     }
 
@@ -204,7 +206,7 @@ impl Coordinator {
         let (ticket, place) = match &self.pipelines[&number].owner {
             Owner::Session(ticket) => (*ticket, place),
             Owner::Router(run) => (run.ticket, run.places[place as usize]),
-            Owner::Sweep(_) => return,
+            Owner::Sweep(_) | Owner::Fetch => return,
         };
         match self.links.purpose_of(ticket) {
             None => self.links.effects.push(Effect::Coordinated { ticket, place, report }),

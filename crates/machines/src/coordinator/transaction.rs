@@ -593,6 +593,7 @@ impl Transaction {
         for joined in counted.filter_map(|(_, it)| it.joined.as_ref()) {
             links.evidence.record(&joined.keys, joined.ranges);
         }
+        finished.iter().for_each(|it| links.fetches.want(&it.unmoved));
         self.outcome.committed = committed;
         let ending = |is_refused| if is_refused { Ending::Aborted } else { Ending::Committed };
         self.end(finished.into_iter().map(|it| (it.reply, it.ranges, ending(it.is_refused))));

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::fmt;
 
+use bytes::Bytes;
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::cross_range::LockToken;
 use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now, RangeId};
@@ -80,6 +81,8 @@ pub struct Finished {
     pub ranges: u32,
     /// Present if a key group could have kept the transaction in fewer ranges.
     pub joined: Option<JoinedKeys>,
+    /// For the last transaction of a group: the moving keys that the group has read and left at their sources.
+    pub unmoved: Vec<Bytes>,
 }
 
 /// The result of a group of transactions.
@@ -142,6 +145,9 @@ pub fn execute(requests: &[Request], job: &Job<'_>, ranges: &dyn Ranges) -> Resu
         lookahead.begin_run(false, 1);
         let result = lookahead.round(cleared).map(|_| Reply::ok());
         lookahead.finish_transaction(result)?;
+    }
+    if let Some(last) = transactions.last_mut() {
+        last.unmoved = whereabouts.unmoved();
     }
     let mut unused = lookahead.finish()?;
     unused.extend(whereabouts.idle_sources());

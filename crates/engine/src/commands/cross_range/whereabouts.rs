@@ -92,6 +92,12 @@ impl Whereabouts {
         keys.into_iter().map(|(range, keys)| (range, Step::Cleared(keys))).collect()
     }
 
+    /// The keys that the attempt has read at their sources.
+    pub fn unmoved(&self) -> Vec<Bytes> {
+        let unmoved = self.findings.iter().filter(|(_, finding)| matches!(finding, Finding::AtSource(_)));
+        unmoved.map(|(key, _)| key.clone()).collect()
+    }
+
     /// The sources that had none of the keys, and so need no part in the commit. They cannot create these keys under this version of
     /// the table (guard K3), and under a later one only after they have waited for the attempt's locks at the destination.
     pub fn idle_sources(&self) -> impl Iterator<Item = RangeId> {

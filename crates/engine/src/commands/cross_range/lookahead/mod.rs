@@ -192,7 +192,7 @@ impl<'a> Lookahead<'a> {
         }
         self.allowance = self.allowance.map(|steps| steps + WASTE_PER_STEP * self.run.steps);
         (self.obstacle, self.received_before) = (None, self.heads.received);
-        Ok(Finished { reply, is_refused, ranges: self.run.ranges.len() as u32, joined: None })
+        Ok(Finished { reply, is_refused, ranges: self.run.ranges.len() as u32, joined: None, unmoved: Vec::new() })
     }
 
     /// Has the heads run the steps that were collected since the first guess, if there was one.

@@ -127,6 +127,7 @@ fn reads_find_keys_on_both_sides_and_move_none() {
     assert_eq!(grouped.write(RuleState::Joining, command("PULL a c d")), Reply::Integer(1));
     assert!(grouped.cleared.take().is_empty());
     let replies = grouped.transact(RuleState::Joining, &[command("SINTERCARD 2 a b"), command("EXISTS a b c")], false);
+    assert_eq!(replies[1].unmoved, ["b"]);
     assert_eq!(replies.into_iter().map(|it| it.reply).collect::<Vec<_>>(), [1, 2].map(Reply::Integer));
     assert_ne!(grouped.ranges_with("b"), [group()]);
 }
