@@ -1,10 +1,11 @@
 //! `SCAN` within one range. The planner in `keyval-commands` combines the ranges into one cursor.
 
 use bytes::Bytes;
+use keyval_types::Database;
 
 use super::args::integer;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Route, Txn, glob};
-use crate::keyspace::Kind;
+use crate::keyspace::{CURSOR_BITS, Kind};
 
 /// How many keys a call examines by default.
 pub const DEFAULT_COUNT: usize = 10;
@@ -88,7 +89,11 @@ pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
 ///
 /// The cursor is a position in this range. A cursor of 0 in the reply means that the range is finished.
 fn scan(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let (scan, wall_ms) = (Scan::parse(args)?, txn.wall_ms());
+    let (mut scan, wall_ms) = (Scan::parse(args)?, txn.wall_ms());
+    // Inside `MULTI` or a script, no planner has seen the cursor. It may date from before the pinning (guard K6 in docs/protocol.md).
+    if scan.cursor >> CURSOR_BITS != 0 && txn.pinned_database() == Some(Database::ZERO) {
+        scan.cursor = 0;
+    }
     let keyspace = txn.keyspace();
     let mut page = keyspace.scan(scan.cursor, scan.count);
     let (mut found, mut examined, mut total_steps) = (Vec::new(), 0, 0);
