@@ -167,7 +167,7 @@ impl<'a> Planner<'a> {
                 plan(spec, arguments, total, reach)
             }
             ("mesh|stamps", _) => plan(spec, arguments, layout.total, reach),
-            ("mesh|follow", _) => plan_follow(spec, arguments, layout),
+            ("mesh|follow", _) => plan_follow(spec, arguments, self),
             ("scan", _) => {
                 let table = self.table.filter(|_| layout.database == Database::ZERO);
                 scan(arguments, locator, table.map_or(0, GroupTable::departures), reach)
@@ -228,9 +228,15 @@ fn plan_pinned(spec: &Spec, arguments: CommandArgsVec, range: RangeId, reach: Re
     Ok(plan)
 }
 
-/// `MESH FOLLOW` names a slot, or any range as `range:N`. The selected database does not matter.
-fn plan_follow(spec: &Spec, arguments: CommandArgsVec, layout: Layout) -> Result<Plan, Reply> {
-    let Some(number) = arguments[2].strip_prefix(b"range:") else {
+/// `MESH FOLLOW` names a slot, or any range as `range:N`. A tool that knows of key groups writes `any:N` instead. The selected database
+/// does not matter.
+fn plan_follow(spec: &Spec, arguments: CommandArgsVec, planner: Planner<'_>) -> Result<Plan, Reply> {
+    let (layout, any) = (planner.layout, arguments[2].strip_prefix(b"any:"));
+    // An older tool would omit the ranges of the groups, or the keys that move while it reads.
+    if any.is_none() && planner.table.is_some_and(|table| !table.groups().is_empty()) {
+        return Err(Reply::error("ERR this mesh has key groups, which only a newer keyval can back up or export"));
+    }
+    let Some(number) = any.or_else(|| arguments[2].strip_prefix(b"range:")) else {
         // A tool that goes by slots would take its copy for complete.
         if layout.total > layout.sharded {
             return Err(Reply::error(
@@ -292,6 +298,7 @@ mod tests {
         assert!(targets("MESH FOLLOW 16383", 0, Reach::Mesh).is_err());
         assert_eq!(targets("MESH FOLLOW range:15", 1, Reach::Mesh), Ok(vec![15]));
         assert_eq!(targets("MESH FOLLOW range:17", 0, Reach::Mesh), Ok(vec![17]));
+        assert_eq!(targets("MESH FOLLOW any:17", 0, Reach::Mesh), Ok(vec![17]));
         assert!(targets("MESH FOLLOW range:18", 0, Reach::Mesh).is_err());
     }
 }

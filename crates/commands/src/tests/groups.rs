@@ -109,3 +109,11 @@ fn a_script_without_keys_goes_to_the_group_that_an_argument_names() {
     assert_eq!(targets(RuleState::Settled, "EVAL q:a 0 7", Reach::Mesh), [RangeId(0)]);
     assert_eq!(targets(RuleState::Settled, "EVAL return 1 b q:a", Reach::Mesh), [range_of("b")]);
 }
+
+#[test]
+fn only_a_tool_that_knows_of_groups_may_follow_a_range() {
+    assert_eq!(targets(RuleState::Settled, "MESH FOLLOW any:3", Reach::Mesh), [RangeId(3)]);
+    for text in ["MESH FOLLOW range:3", "MESH FOLLOW 0"] {
+        assert!(plan_with(RuleState::Settled, text, Reach::Mesh).is_err(), "{text}");
+    }
+}

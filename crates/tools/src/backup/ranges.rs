@@ -17,7 +17,7 @@ pub struct Ranges {
     pub total: usize,
     /// Whether every node accepts `MESH FOLLOW range:N`. Older ones need a slot.
     pub are_named: bool,
-    /// Whether the feature level allows key groups, which the commander may create at any time.
+    /// Whether the feature level allows key groups, which the commander may create at any time. `MESH FOLLOW` then needs `any:N`.
     pub keys_can_move: bool,
 }
 
@@ -32,7 +32,9 @@ impl Ranges {
     /// The `MESH FOLLOW` command for a range. See [`follow_command`].
     pub fn follow(self, range: RangeId, place: Option<&FollowPosition>, last: Option<Sequence>) -> Vec<Bytes> {
         let mut command = follow_command(range.slots(self.sharded).0, place, last);
-        if self.are_named {
+        if self.keys_can_move {
+            command[2] = format!("any:{range}").into();
+        } else if self.are_named {
             command[2] = format!("range:{range}").into();
         }
         command
