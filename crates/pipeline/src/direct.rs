@@ -177,7 +177,7 @@ impl<H: Host> Direct<'_, '_, H> {
             let mut ways = [KeyLocation::default(); PREFETCH_GROUP];
             let locator = store.locator(client.database);
             for (way, key) in ways.iter_mut().zip(keys) {
-                *way = locator.and_then(|locator| store.locate_with(locator, key, false)).unwrap_or_default();
+                *way = locator.and_then(|locator| store.locate_by(locator, key, false)).unwrap_or_default();
             }
             store.prefetch(&mut ways[..keys.len()]);
             for (key, way) in keys.iter().zip(ways) {

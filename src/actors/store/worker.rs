@@ -233,7 +233,7 @@ impl Worker {
         let store = self.store();
         let locator =
             store.locator(database).filter(|it| !self.pipelines.borrow_mut().is_key_elsewhere(&store, *it, key));
-        let Some(way) = locator.and_then(|locator| store.locate_with(locator, key, writes)) else { return false };
+        let Some(way) = locator.and_then(|locator| store.locate_by(locator, key, writes)) else { return false };
         self.prefetch_queue.borrow_mut().push(way);
         true
     }

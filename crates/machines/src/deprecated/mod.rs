@@ -303,7 +303,7 @@ pub mod store {
 
         #[deprecated(note = "use `locate_with`")]
         pub fn way_by(&self, map: KeyMap, key: &[u8], writes: bool) -> Option<KeyLocation> {
-            self.locate_with(self.locator_of(map), key, writes)
+            self.locate_with(map, key, writes)
         }
 
         #[deprecated(note = "use `prefetch`")]

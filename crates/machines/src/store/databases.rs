@@ -23,7 +23,7 @@ impl Store {
     }
 
     #[inline(always)]
-    pub(crate) fn locator_of(&self, map: KeyMap) -> Locator<'_> {
+    pub(super) fn locator_of(&self, map: KeyMap) -> Locator<'_> {
         self.shared.groups.locator(map)
     }
 

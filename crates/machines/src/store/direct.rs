@@ -140,7 +140,7 @@ impl<'a> Lookahead<'a> {
             let Some(call) = Call::new(Args(&self.arguments[first..])) else { break };
             let parsed = Parsed { command: call.command, arguments: first..self.arguments.len(), length };
             let Some(way) =
-                call.routing_key_in(locator).and_then(|key| store.locate_with(locator, key, call.command.writes()))
+                call.routing_key_in(locator).and_then(|key| store.locate_by(locator, key, call.command.writes()))
             else {
                 self.rejected = Some(parsed);
                 break;

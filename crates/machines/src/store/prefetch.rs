@@ -7,6 +7,7 @@
 use crate::chain::{AccessKind, Archiving, RangeReplica};
 use crate::exactly_once::WriteId;
 use crate::store::Store;
+use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::keyspace::{Hint, KeyPrefetch};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
@@ -34,12 +35,19 @@ impl Store {
     /// Locates a key of database 0 for a read or a write. None if this store does not hold its range.
     #[inline(always)]
     pub fn locate(&self, key: &[u8], writes: bool) -> Option<KeyLocation> {
-        self.locate_with(self.locator(Database::ZERO)?, key, writes)
+        self.locate_by(self.locator(Database::ZERO)?, key, writes)
     }
 
-    /// Like [`Store::locate`], in any database. The locator must be this store's, because a direct call trusts the location.
+    /// Like [`Store::locate`], in any database.
     #[inline(always)]
-    pub fn locate_with(&self, locator: Locator<'_>, key: &[u8], writes: bool) -> Option<KeyLocation> {
+    pub fn locate_with(&self, map: KeyMap, key: &[u8], writes: bool) -> Option<KeyLocation> {
+        self.locate_by(self.locator_of(map), key, writes)
+    }
+
+    /// Like [`Store::locate_with`]. The locator must be this store's, because a direct call trusts the location.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn locate_by(&self, locator: Locator<'_>, key: &[u8], writes: bool) -> Option<KeyLocation> {
         self.locate_in(locator.range_of(key), key, writes)
     }
 

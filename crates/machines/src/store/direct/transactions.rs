@@ -121,7 +121,7 @@ impl<'a> TransactionLookahead<'a> {
         self.arguments[start + 1] = routing_key?;
         let (arguments, queued) = (start..self.arguments.len(), first_queued..self.queued.len());
         let transaction = ParsedTransaction { arguments, queued, writes, length: input.len() - rest.len() };
-        Some((transaction, store.locate_with(locator, routing_key?, writes)?))
+        Some((transaction, store.locate_by(locator, routing_key?, writes)?))
     }
 
     /// Parses one command inside `MULTI`, and appends its argument count and arguments to `arguments`. Returns the command and its
