@@ -50,6 +50,7 @@ use keyval_messages::scripts::Scripts;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, RangeId, Term, Version};
 
 pub use crate::deprecated::dictionary::*;
+use crate::groups::Footprints;
 
 /// The mesh's replicated metadata. It is identical on all nodes at the same version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +83,8 @@ pub struct Dictionary {
     expired: BTreeSet<NodeId>,
     /// The key groups of database 0.
     groups: Arc<GroupTable>,
+    /// The coarse sizes and traffic by which ranges are placed.
+    footprints: Arc<Footprints>,
     /// Derived from `chains` and updated with each change, so that queries need no scan.
     counts: Counts,
     /// The committed feature level. It never falls.
@@ -185,6 +188,7 @@ impl Dictionary {
             users: Arc::default(),
             expired: BTreeSet::new(),
             groups: Arc::default(),
+            footprints: Arc::default(),
             feature_level,
             reported: ReportedLevels::default(),
         }
@@ -217,6 +221,7 @@ impl Dictionary {
             users: Arc::default(),
             expired,
             groups: Arc::default(),
+            footprints: Arc::default(),
             feature_level,
             reported,
         }

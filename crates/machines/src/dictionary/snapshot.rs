@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::dictionary::chains::well_formed;
 use crate::dictionary::groups::check_table;
 use crate::dictionary::{Counts, Dictionary, RemovedNode, ReportedLevels, check_supported};
+use crate::groups::Footprints;
 use crate::history::History;
 use keyval_acl::Users;
 use keyval_engine::commands::groups::{GroupTable, MAX_GROUPS};
@@ -63,6 +64,9 @@ pub(super) struct Snapshot {
     /// The key groups. Present once the table was changed, which needs feature level 9.
     #[serde(default, skip_serializing_if = "GroupTable::is_unused")]
     groups: Arc<GroupTable>,
+    /// Present while ranges are placed by size and traffic, which needs feature level 9.
+    #[serde(default, skip_serializing_if = "Footprints::is_unused")]
+    footprints: Arc<Footprints>,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -139,6 +143,7 @@ impl From<Dictionary> for Snapshot {
             peer_key: dictionary.peer_key,
             users: dictionary.users,
             groups: dictionary.groups,
+            footprints: dictionary.footprints,
             history: None,
             incarnations: incarnations.list,
             causes,
@@ -162,13 +167,14 @@ impl TryFrom<Snapshot> for Dictionary {
         let sharded = usize::from(snapshot.settings.ranges);
         let pinned = if feature_level >= FeatureLevel::TRANSACTIONS { Database::COUNT } else { 0 };
         let grouped = if feature_level >= FeatureLevel::KEY_GROUPS { MAX_GROUPS } else { 0 };
-        if grouped == 0 && !snapshot.groups.is_unused() {
+        if grouped == 0 && !(snapshot.groups.is_unused() && snapshot.footprints.is_unused()) {
             return Err("the key groups contradict the feature level".into());
         }
         check_table(&snapshot.groups, sharded, snapshot.settings.pin_zero)?;
         if !(sharded..=sharded + pinned + grouped).contains(&snapshot.chains.len()) {
             return Err(format!("{} chains for {} ranges", snapshot.chains.len(), snapshot.settings.ranges));
         }
+        snapshot.footprints.check(sharded..snapshot.chains.len())?;
         let mut chains: Vec<Arc<Chain>> =
             snapshot.chains.iter().map(|row| snapshot.chain(row).map(Arc::new)).collect::<Result<_, _>>()?;
         for (range, epoch) in &snapshot.begun {
@@ -194,6 +200,7 @@ impl TryFrom<Snapshot> for Dictionary {
             peer_key: snapshot.peer_key,
             users: snapshot.users,
             groups: snapshot.groups,
+            footprints: snapshot.footprints,
         })
     }
 }

@@ -5,6 +5,8 @@ use keyval_messages::ownership::{Command, Order};
 use keyval_wire::codec;
 use serde::{Deserialize, Serialize};
 
+use super::Footprints;
+
 /// A change to the table of key groups. The variants are numbered in the Raft log, so new ones go last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupChange {
@@ -43,6 +45,8 @@ pub enum GroupChange {
         /// The version of the table under which the sweep began.
         version: u64,
     },
+    /// Replaces the figures by which ranges are placed. The table and its version stay as they are.
+    Weigh(Footprints),
 }
 
 impl GroupChange {

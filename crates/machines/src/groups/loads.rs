@@ -81,7 +81,7 @@ struct Reported {
     sharded_per_second: Option<f64>,
 }
 
-/// The newest report of each node. A node reports nothing while it is idle and the mesh has only sharded ranges.
+/// The newest report of each node.
 #[derive(Debug, Default)]
 pub struct Loads {
     nodes: BTreeMap<NodeId, Reported>,
@@ -122,6 +122,13 @@ impl Loads {
     /// The commands per second in the sharded ranges that a node heads.
     pub fn sharded_per_second(&self, node: NodeId) -> Option<f64> {
         self.nodes.get(&node)?.sharded_per_second
+    }
+
+    /// The commands per second in all ranges that a node heads. A range that it has only just got counts as idle.
+    pub fn commands_per_second(&self, node: NodeId) -> Option<f64> {
+        let reported = self.nodes.get(&node)?;
+        let unsharded = reported.ranges.values().filter_map(|figures| figures.commands_per_second);
+        Some(reported.sharded_per_second? + unsharded.sum::<f64>())
     }
 
     /// The figures of a pinned or group range. After a change of head, the later report counts.

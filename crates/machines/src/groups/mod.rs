@@ -4,11 +4,13 @@
 //!
 //! Each coordinator collects [`Evidence`] of the key families that it uses together. Once a second, each node sends that to the commander
 //! with its [`NodeLoad`]. There the [`Learner`] proposes a group for sustained work if a [`SizeEstimate`] finds its keys small, and
-//! dissolves a group that exceeds the bounds of the [`Policy`].
+//! dissolves a group that exceeds the bounds of the [`Policy`]. The [`Weigher`] derives from the same loads the [`Footprints`] by which
+//! ranges are placed.
 
 mod change;
 mod evidence;
 mod family;
+mod footprints;
 mod learner;
 mod load;
 mod loads;
@@ -21,12 +23,15 @@ mod size;
 #[cfg(test)]
 mod tests;
 mod trends;
+mod weigher;
 
 pub use change::GroupChange;
 pub use evidence::Evidence;
+pub use footprints::{Footprint, Footprints};
 pub use learner::{Candidate, Learner};
 pub use load::RangeLoad;
 pub use loads::{Loads, NodeLoad, RangeFigures, ShardedLoad};
 pub use policy::{MAX_LEARNED, Policy, Situation, show_bytes};
-pub use report::{GroupReport, GroupsReport, MoveProgress, UngroupedWork};
+pub use report::{GroupReport, GroupsReport, MoveProgress, NodeShare, UngroupedWork};
 pub use size::SizeEstimate;
+pub use weigher::Weigher;

@@ -1,10 +1,12 @@
 //! Builds the report for operators from the table of groups and the commander's figures.
 
+use std::collections::BTreeMap;
+
 use keyval_engine::commands::groups::{Group, GroupOrigin, Pattern, RuleState};
-use keyval_types::RangeId;
+use keyval_types::{NodeId, RangeId};
 
 use super::policy::{Situation, has_state};
-use super::{GroupReport, GroupsReport, Learner, Loads, Policy};
+use super::{GroupReport, GroupsReport, Learner, Loads, NodeLoad, NodeShare, Policy};
 use crate::dictionary::Dictionary;
 
 impl GroupsReport {
@@ -16,6 +18,7 @@ impl GroupsReport {
             groups: table.groups().iter().map(|group| describe(group, dictionary)).collect(),
             forbidden: table.forbidden().iter().map(Pattern::to_string).collect(),
             ungrouped: Vec::new(),
+            nodes: BTreeMap::new(),
         }
     }
 
@@ -24,6 +27,7 @@ impl GroupsReport {
         let mut report = Self::of_table(dictionary, policy.auto);
         report.groups.iter_mut().for_each(|group| add_figures(group, learner.loads()));
         report.ungrouped = learner.ungrouped(Situation::new(dictionary, policy));
+        report.nodes = node_shares(learner.loads());
         report
     }
 
@@ -38,7 +42,7 @@ impl GroupsReport {
                 group.progress = known.progress.filter(|_| known.state == group.state);
             }
         }
-        Self { auto: commander.auto, ungrouped: commander.ungrouped.clone(), ..self }
+        Self { auto: commander.auto, ungrouped: commander.ungrouped.clone(), nodes: commander.nodes.clone(), ..self }
     }
 }
 
@@ -64,6 +68,21 @@ fn describe(group: &Group, dictionary: &Dictionary) -> GroupReport {
         head: head.map(|head| head.node.name.clone()),
         ..GroupReport::default()
     }
+}
+
+fn node_shares(loads: &Loads) -> BTreeMap<String, NodeShare> {
+    let all_bytes: f64 = loads.nodes().map(|(_, load)| load.memory_used as f64).sum();
+    let all_commands: f64 = loads.nodes().filter_map(|(node, _)| loads.commands_per_second(node)).sum();
+    let part = |own: f64, all: f64| if all > 0.0 { own / all } else { 0.0 };
+    let share = |(node, load): (NodeId, &NodeLoad)| {
+        let (bytes, commands_per_second) = (load.memory_used, loads.commands_per_second(node));
+        let load_share = commands_per_second.map(|own| part(own, all_commands));
+        (
+            node.to_string(),
+            NodeShare { bytes, bytes_share: part(bytes as f64, all_bytes), commands_per_second, load_share },
+        )
+    };
+    loads.nodes().map(share).collect()
 }
 
 fn add_figures(group: &mut GroupReport, loads: &Loads) {

@@ -1,5 +1,7 @@
 //! What operators see of key groups. `MESH GROUP LIST` and the console's API reply with a [`GroupsReport`] in JSON.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The key groups of a mesh.
@@ -13,6 +15,22 @@ pub struct GroupsReport {
     pub forbidden: Vec<String>,
     /// The cross-range work that no group serves, the most frequent first.
     pub ungrouped: Vec<UngroupedWork>,
+    /// The nodes that have reported to the commander, by id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub nodes: BTreeMap<String, NodeShare>,
+}
+
+/// A node's part of the data and the traffic of the nodes that report.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct NodeShare {
+    /// The memory of all its replicas.
+    pub bytes: u64,
+    /// Its part of all bytes, from 0 to 1.
+    pub bytes_share: f64,
+    /// The commands in the ranges that it heads. None for a second after their number has changed.
+    pub commands_per_second: Option<f64>,
+    /// Its part of all commands, from 0 to 1.
+    pub load_share: Option<f64>,
 }
 
 /// One key group.

@@ -50,7 +50,7 @@ mod settings;
 mod settled;
 mod steps;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod users;
 mod verify;
 

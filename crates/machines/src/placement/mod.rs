@@ -7,7 +7,10 @@
 //!
 //! [`plan`] is a pure function of the eligible drones and the current replicas. Planning again after each move converges on the same
 //! result, so a new commander needs no state from the old one. The `ownership` state machine decides when each move is safe.
+//!
+//! `by_load` builds on this for a mesh with large or busy key groups or pinned databases.
 
+mod by_load;
 mod heads;
 mod quotas;
 mod replicas;
@@ -17,7 +20,8 @@ mod tests;
 
 use keyval_types::NodeId;
 
-use quotas::{Quotas, Zones};
+pub(crate) use by_load::plan_by_load;
+use quotas::{Quotas, Weights, Zones};
 use ring::Ring;
 
 pub use crate::deprecated::placement::*;
@@ -55,16 +59,19 @@ pub struct PlacementInput {
 
 /// Returns the target replicas of each range, head first. The lists are empty if there are no drones.
 pub fn plan(input: &PlacementInput) -> Vec<Vec<NodeId>> {
-    let mut drones = input.drones.clone();
-    drones.sort_by_key(|drone| drone.node);
-    drones.dedup_by_key(|drone| drone.node);
+    let drones = sorted(&input.drones);
     if drones.is_empty() {
         return vec![Vec::new(); input.present.len()];
     }
-    let mut draft = Draft::new(input, drones);
-    draft.assign_heads();
-    draft.assign_replicas();
-    draft.finished()
+    let weights = Weights::of(&drones);
+    Draft::new(input, drones, &weights).complete()
+}
+
+fn sorted(drones: &[Drone]) -> Vec<Drone> {
+    let mut drones = drones.to_vec();
+    drones.sort_by_key(|drone| drone.node);
+    drones.dedup_by_key(|drone| drone.node);
+    drones
 }
 
 /// A plan under construction. Drones are identified by their index in `drones`.
@@ -98,7 +105,7 @@ struct Range {
 }
 
 impl Draft {
-    fn new(input: &PlacementInput, drones: Vec<Drone>) -> Self {
+    fn new(input: &PlacementInput, drones: Vec<Drone>, weights: &Weights) -> Self {
         let index_of = |node: &NodeId| drones.binary_search_by_key(node, |drone| drone.node).ok();
         let range = |present: &CurrentReplicas| {
             let holders: Vec<usize> = present.holders.iter().filter_map(index_of).collect();
@@ -115,12 +122,14 @@ impl Draft {
         let held = count(&|range| range.holders.clone());
         let factor = input.factor.clamp(1, drones.len());
         let zones = Zones::of(&drones, factor);
-        let quotas = Quotas::new(&drones, &zones, factor, ranges.len(), &held, &headed);
+        let quotas = Quotas::new(weights, &zones, factor, ranges.len(), &held, &headed);
         let ring = Ring::new(&drones);
         Self { drones, zones, quotas, ring, factor, ranges, headed, held }
     }
 
-    fn finished(&self) -> Vec<Vec<NodeId>> {
+    fn complete(mut self) -> Vec<Vec<NodeId>> {
+        self.assign_heads();
+        self.assign_replicas();
         let named = |range: &Range| {
             let head = range.head.into_iter();
             let others = range.holders.iter().copied().filter(|drone| Some(*drone) != range.head);

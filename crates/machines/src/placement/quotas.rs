@@ -22,6 +22,20 @@ pub(super) struct Quotas {
     pub headed: Vec<usize>,
 }
 
+/// Each drone's relative share of the replicas and of the heads. No weight is zero.
+pub(super) struct Weights {
+    pub held: Vec<u64>,
+    pub headed: Vec<u64>,
+}
+
+impl Weights {
+    /// The drones' own weights.
+    pub fn of(drones: &[Drone]) -> Self {
+        let held: Vec<u64> = drones.iter().map(|drone| drone.weight.max(1).into()).collect();
+        Self { headed: held.clone(), held }
+    }
+}
+
 impl Zones {
     pub fn of(drones: &[Drone], factor: usize) -> Self {
         let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
@@ -49,14 +63,14 @@ impl Quotas {
     /// Computes each drone's quotas from its weight. `held` and `headed` are the numbers of ranges that each drone holds and heads
     /// now. Fractional quotas are rounded towards them, to avoid moves.
     pub fn new(
-        drones: &[Drone],
+        weights: &Weights,
         zones: &Zones,
         factor: usize,
         ranges: usize,
         held: &[usize],
         headed: &[usize],
     ) -> Self {
-        let weight = |drone: &usize| u64::from(drones[*drone].weight.max(1));
+        let weight = |drone: &usize| weights.held[*drone];
         let zone_parts: Vec<Claim> = zones
             .members
             .iter()
@@ -66,7 +80,7 @@ impl Quotas {
                 present: zone.iter().map(|drone| held[*drone]).sum(),
             })
             .collect();
-        let mut held_quotas = vec![0; drones.len()];
+        let mut held_quotas = vec![0; held.len()];
         for (zone, share) in zones.members.iter().zip(apportion(factor * ranges, &zone_parts)) {
             let part = |drone: &usize| Claim { weight: weight(drone), max: ranges, present: held[*drone] };
             let parts: Vec<Claim> = zone.iter().map(part).collect();
@@ -74,8 +88,9 @@ impl Quotas {
                 held_quotas[*drone] = share;
             }
         }
-        let part = |drone: usize| Claim { weight: weight(&drone), max: held_quotas[drone], present: headed[drone] };
-        let parts: Vec<Claim> = (0..drones.len()).map(part).collect();
+        let part =
+            |drone: usize| Claim { weight: weights.headed[drone], max: held_quotas[drone], present: headed[drone] };
+        let parts: Vec<Claim> = (0..held.len()).map(part).collect();
         Self { headed: apportion(ranges, &parts), held: held_quotas }
     }
 }
@@ -146,7 +161,7 @@ mod tests {
         let two = [drone(1, "a"), drone(2, "b"), drone(3, "b"), drone(4, "b")];
         let zones = Zones::of(&two, 2);
         assert_eq!((zones.copies, &zones.of), (1, &vec![0, 1, 1, 1]));
-        let quotas = Quotas::new(&two, &zones, 2, 300, &[0; 4], &[0; 4]);
+        let quotas = Quotas::new(&Weights::of(&two), &zones, 2, 300, &[0; 4], &[0; 4]);
         assert_eq!(quotas.held, [300, 100, 100, 100]);
         assert_eq!(quotas.headed, [75, 75, 75, 75]);
         assert_eq!(Zones::of(&two, 3).copies, 2);

@@ -154,7 +154,7 @@ fn check(drones: &[Drone], factor: usize, plan: &[Vec<NodeId>]) -> Result<(), Te
         prop_assert_eq!(distinct.len(), copies);
     }
     let none = vec![0; drones.len()];
-    let quotas = Quotas::new(drones, &zones, copies, plan.len(), &none, &none);
+    let quotas = Quotas::new(&Weights::of(drones), &zones, copies, plan.len(), &none, &none);
     for (index, drone) in drones.iter().enumerate() {
         for (what, has, share) in [
             ("holds", held(plan, drone.node), quotas.held[index]),

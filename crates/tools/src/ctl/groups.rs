@@ -17,7 +17,7 @@ use super::{POLL_INTERVAL, Session, render, to_json};
 /// The setting that moves all of database 0.
 pub(super) const PIN_ZERO: &str = "databases.pin_zero";
 
-const LIST: [&str; 3] = ["MESH", "GROUP", "LIST"];
+pub(super) const LIST: [&str; 3] = ["MESH", "GROUP", "LIST"];
 
 /// The shortest time between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ mod archives;
 mod confirm;
 mod groups;
 mod hotkeys;
+mod nodes;
 mod placement;
 mod ready;
 mod recover;
@@ -22,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use keyval_client::{Client, ClientError, TlsArguments};
-use keyval_messages::status::{Explanation, Location, Nodes, OrderDone, Status, Verification, WatchReply};
+use keyval_messages::status::{Explanation, Location, OrderDone, Status, Verification, WatchReply};
 use keyval_os::output::{complain, say, say_to};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -87,7 +88,7 @@ enum Config {
 enum Verb {
     /// Show the mesh's health, its problems and what is being done about them. Exits with 1 if the mesh is unhealthy.
     Status,
-    /// List the nodes and how many ranges each holds.
+    /// List the nodes and how many ranges, bytes and commands each has.
     Nodes,
     /// Show which nodes hold which slots and key groups. Exits with 1 if any of them is not served.
     Map,
@@ -284,7 +285,12 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
     let mut asked = Session { client: &mut client, json, output };
     let is_healthy = match &arguments.verb {
         Verb::Status => asked.query(&["MESH", "STATUS"], render::status, |status: &Status| status.well),
-        Verb::Nodes => asked.query(&["MESH", "NODES"], render::nodes, |_: &Nodes| true),
+        Verb::Nodes => {
+            let (listed, report) = nodes::fetch(asked.client)?;
+            let roster = nodes::Roster::new(&listed, &report);
+            say_to(asked.output, if asked.json { to_json(&roster) } else { roster.render() });
+            Ok(true)
+        }
         Verb::Map => asked.query(&["MESH", "MAP"], placement::map, FullMap::is_served),
         Verb::Locate { key } => {
             asked.query(&["MESH", "LOCATE", key], placement::location, |found: &Grouped<Location>| found.reply.served)

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use keyval_messages::status::{
-    ComparisonResult, EventStatus, Explanation, FeatureLevelStatus, Location, Map, NodeStatus, Nodes, OrderDone,
-    Problem, RangeComparison, ReplicaComparison, ReplicaStatus, Run, Status, TlsStatus, Verification,
+    ComparisonResult, EventStatus, Explanation, FeatureLevelStatus, Location, Map, NodeStatus, OrderDone, Problem,
+    RangeComparison, ReplicaComparison, ReplicaStatus, Run, Status, TlsStatus, Verification,
 };
 use keyval_os::output::table;
 
@@ -112,15 +112,8 @@ pub(super) fn health(status: &Status) -> String {
     }
 }
 
-/// `keyval ctl nodes`.
-pub(super) fn nodes(nodes: &Nodes) -> String {
-    let head = ["name", "id", "role", "state", "vote", "heads", "holds", "weight", "zone", "client", "peer", "level"];
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    rows.extend(nodes.nodes.iter().map(|node| node_row(node, nodes.feature_level.as_ref())));
-    table(&rows)
-}
-
-fn node_row(node: &NodeStatus, level: Option<&FeatureLevelStatus>) -> Vec<String> {
+/// The columns of `keyval ctl nodes` that come from the roster.
+pub(super) fn node_row(node: &NodeStatus, level: Option<&FeatureLevelStatus>) -> Vec<String> {
     let role = if node.commander { "commander" } else { &node.role };
     let holds =
         if node.loading > 0 { format!("{} ({} loading)", node.holds, node.loading) } else { node.holds.to_string() };

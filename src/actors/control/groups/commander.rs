@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
-use keyval_machines::groups::{Candidate, GroupChange, GroupsReport, Situation};
+use keyval_machines::groups::{Candidate, GroupChange, GroupsReport, Situation, Weigher};
 use keyval_types::{Instant, NodeId};
 use tokio::sync::oneshot;
 
@@ -22,13 +22,15 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a report is reused while the table stays the same.
 const REPORT_AGE: Duration = Duration::from_millis(250);
 
-/// Handles the messages about groups and follows the table, on every node. On the commander it also reviews the learned groups.
+/// Handles the messages about groups and follows the table, on every node. On the commander it also reviews the learned groups and
+/// the footprints.
 pub async fn watch(node: Arc<Node>) {
     let mut reported = (Instant::default(), 0);
+    let mut weigher = Weigher::default();
     loop {
         let changed = node.changed();
         node.groups.take_messages().into_iter().for_each(|(from, json)| on_message(&node, from, &json));
-        review(&node, &mut reported);
+        review(&node, &mut reported, &mut weigher);
         tokio::select! {
             biased;
             () = changed => {}
@@ -59,17 +61,20 @@ async fn send_load(node: Arc<Node>, to: NodeId, id: u64) {
 }
 
 /// `reported` has the time and the table version of the last report.
-fn review(node: &Node, reported: &mut (Instant, u64)) {
+fn review(node: &Node, reported: &mut (Instant, u64), weigher: &mut Weigher) {
     let Some(published) = node.published() else { return };
     let (now, dictionary, mut learner) = (node.now().instant, &*published.dictionary, lock(&node.groups.learner));
     learner.observe(now, dictionary.groups());
     if !published.commanding {
         learner.step_down();
+        *weigher = Weigher::default();
         *lock(&node.groups.report) = None;
         return;
     }
-    for change in learner.review(now, Situation::new(dictionary, policy(node))) {
-        // The learner repeats a change that has no effect, so the answer is not needed.
+    let mut changes = learner.review(now, Situation::new(dictionary, policy(node)));
+    changes.extend(weigher.review(now, dictionary, learner.loads()));
+    for change in changes {
+        // A change that has no effect is repeated, so the answer is not needed.
         offer(&node.actors().orders, OrderRequest { order: change.to_order(), answer: oneshot::channel().0 });
     }
     let version = dictionary.groups().version();

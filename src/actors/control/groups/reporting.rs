@@ -14,7 +14,7 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::SampleGroups;
 use crate::actors::state::node::Node;
 
-/// Reports once a second, unless the node has no evidence and the mesh has only sharded ranges.
+/// Reports once a second.
 pub async fn run(node: Arc<Node>) {
     let mut due = Instant::now();
     loop {
@@ -23,9 +23,7 @@ pub async fn run(node: Arc<Node>) {
         let Some(published) = node.adopted() else { continue };
         let dictionary = &*published.dictionary;
         let (load, evidence) = measure(&node, dictionary, true).await;
-        let has_news = !evidence.is_empty() || dictionary.chains.len() > dictionary.sharded_ranges();
-        // The commander always reports to itself, so that its own memory limit bounds the first group.
-        if let Some(commander) = published.commander.filter(|commander| has_news || *commander == node.me.id) {
+        if let Some(commander) = published.commander {
             exchange::send(&node, dictionary, commander, &GroupsMessage::Status { load, evidence });
         }
     }

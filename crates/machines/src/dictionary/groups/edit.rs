@@ -45,6 +45,8 @@ impl Edit {
             GroupChange::Pin(true) => self.pin()?,
             GroupChange::Pin(false) => self.unpin(),
             GroupChange::Settle { name, version } => self.settle(name, *version),
+            // Footprints are no part of the table.
+            GroupChange::Weigh(_) => {}
         }
         Ok(self)
     }

@@ -14,7 +14,7 @@ use keyval_messages::events::{Event, EventKind};
 use keyval_types::{Database, FeatureLevel, RangeId};
 
 use crate::dictionary::{Dictionary, TAKE_OVER_JUMP};
-use crate::groups::GroupChange;
+use crate::groups::{Footprints, GroupChange, show_bytes};
 use edit::{Edit, is_leaving};
 pub(super) use limits::check_table;
 
@@ -29,6 +29,11 @@ impl Dictionary {
     #[inline]
     pub fn groups(&self) -> &Arc<GroupTable> {
         &self.groups
+    }
+
+    /// The figures by which ranges are placed.
+    pub(crate) fn footprints(&self) -> &Arc<Footprints> {
+        &self.footprints
     }
 
     /// Finds the ranges of a database's keys. Unlike [`Dictionary::key_map`], it knows the key groups.
@@ -86,7 +91,11 @@ impl Dictionary {
     /// The reason for the operator, if the change is refused.
     #[doc(hidden)]
     pub fn would_change_groups(&self, change: &GroupChange) -> Result<bool, String> {
-        Ok(!self.edit_groups(change)?.events.is_empty())
+        let edit = self.edit_groups(change)?;
+        Ok(match change {
+            GroupChange::Weigh(footprints) => *footprints != *self.footprints,
+            _ => !edit.events.is_empty(),
+        })
     }
 
     /// The reply to an operator whose change is in this dictionary.
@@ -117,6 +126,7 @@ impl Dictionary {
                 };
                 patterns.iter().map(line).collect()
             }
+            GroupChange::Weigh(footprints) => vec![describe_footprints(footprints)],
             GroupChange::Pin(pins) => vec![match (self.is_changing_pin(), *pins) {
                 (false, _) => format!("{PIN_ZERO} is {pins}"),
                 (true, true) => format!("database 0 is moving to its pinned range; {PIN_ZERO} becomes true at the end"),
@@ -127,6 +137,9 @@ impl Dictionary {
 
     pub(super) fn change_groups(&mut self, change: &GroupChange) -> Result<Vec<Event>, String> {
         let edit = self.edit_groups(change)?;
+        if let GroupChange::Weigh(footprints) = change {
+            return self.set_footprints(footprints);
+        }
         if edit.events.is_empty() {
             return Err("the key groups are like that already".into());
         }
@@ -138,6 +151,15 @@ impl Dictionary {
         Ok(edit.events.into_iter().map(event).collect())
     }
 
+    fn set_footprints(&mut self, footprints: &Footprints) -> Result<Vec<Event>, String> {
+        if *footprints == *self.footprints {
+            return Err("the footprints are like that already".into());
+        }
+        self.footprints = Arc::new(footprints.clone());
+        let ranges = footprints.ranges.keys().copied().collect();
+        Ok(vec![self.event(EventKind::SettingChanged, None, ranges, describe_footprints(footprints))])
+    }
+
     /// Raises the table's version above any that the lost nodes have used, even if this node never saw a group.
     pub(super) fn jump_groups_for_take_over(&mut self) {
         if self.feature_level >= FeatureLevel::KEY_GROUPS {
@@ -147,6 +169,9 @@ impl Dictionary {
 
     fn edit_groups(&self, change: &GroupChange) -> Result<Edit, String> {
         self.require_feature_level(FeatureLevel::KEY_GROUPS).map_err(|why| format!("a key group {why}"))?;
+        if let GroupChange::Weigh(footprints) = change {
+            footprints.check(self.sharded_ranges()..self.chains.len())?;
+        }
         Edit::new(&self.groups, self.sharded_ranges(), self.settings.pin_zero).apply(change)
     }
 }
@@ -163,6 +188,21 @@ fn describe(group: &Group) -> String {
     };
     let kept = if group.origin == GroupOrigin::Kept && !is_dissolved { "kept and " } else { "" };
     format!("group {} is {kept}{state}: {}", group.name, list(rules.map(|rule| &rule.pattern)))
+}
+
+fn describe_footprints(footprints: &Footprints) -> String {
+    if footprints.is_unused() {
+        return "ranges are placed by count, because no key group or pinned database is large or busy".into();
+    }
+    let bytes = footprints.ranges.values().map(|it| it.bytes).sum();
+    let commands: u64 = footprints.ranges.values().map(|it| it.commands).sum();
+    format!(
+        "ranges are placed by size and traffic: about {} and {commands} commands a second in key groups and pinned databases, \
+         {} and {} in the sharded ranges",
+        show_bytes(bytes),
+        show_bytes(footprints.sharded.bytes),
+        footprints.sharded.commands
+    )
 }
 
 fn list<'a>(patterns: impl IntoIterator<Item = &'a Pattern>) -> String {

@@ -4,14 +4,44 @@ use std::collections::BTreeSet;
 
 use keyval_engine::commands::groups::{GroupOrigin, Pattern, group_range};
 use keyval_messages::ownership::Order;
-use keyval_types::Database;
+use keyval_types::{Database, NodeId};
 
 use super::test_mesh::{RANGES, TestMesh};
-use crate::groups::GroupChange;
+use crate::groups::{Footprint, Footprints, GroupChange};
+use crate::preview;
 
 fn add(name: &str) -> Order {
     let patterns = vec![Pattern::Prefix(format!("{name}:").into())];
     GroupChange::Add { name: name.into(), patterns, origin: GroupOrigin::Operator, reason: String::new() }.to_order()
+}
+
+/// A settled mesh with two replicas of each range, and these groups.
+pub(crate) fn mesh_with_groups(nodes: u64, names: &[&str]) -> TestMesh {
+    let mut mesh = TestMesh::grown(nodes, 2);
+    for name in names {
+        mesh.order(2, add(name));
+        mesh.settle();
+    }
+    mesh
+}
+
+#[test]
+fn sharded_ranges_make_room_once_and_previews_and_a_new_commander_agree() {
+    let mut mesh = mesh_with_groups(4, &["a"]);
+    let range = group_range(RANGES.into(), 0);
+    let head = mesh.dictionary.head_of(range).expect("a head").node.id;
+    let (held, headed) = (mesh.held(head.0), mesh.headed(head.0));
+    let footprint = Footprint { bytes: 1 << 30, commands: 50_000 };
+    let footprints = Footprints { sharded: footprint, ranges: [(range, footprint)].into(), ..Footprints::default() };
+    mesh.order(2, GroupChange::Weigh(footprints).to_order());
+    mesh.settle();
+    assert_eq!(mesh.dictionary.head_of(range).expect("a head").node.id, head);
+    assert!(mesh.held(head.0) + 10 < held && mesh.headed(head.0) + 10 < headed);
+    assert_eq!(preview::weight(&mesh.dictionary, NodeId(1), None).unwrap(), ["nothing would move"]);
+    let chains = mesh.dictionary.chains.clone();
+    mesh.elect(3);
+    mesh.settle();
+    assert_eq!(mesh.dictionary.chains, chains);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 mod drain;
 mod failed_archives;
-mod groups;
+pub(crate) mod groups;
 mod homes;
 mod large;
 mod successor;

@@ -1,0 +1,69 @@
+//! Places ranges by size and traffic, once a pinned database or a key group is large or busy.
+//!
+//! The pinned and group ranges cannot be divided, so `unsharded` places them first. Then `room` lowers the weights of their drones, and the
+//! sharded ranges are placed by count with those weights. The first step does not depend on where the sharded ranges are, so the two
+//! cannot chase each other.
+
+mod room;
+#[cfg(test)]
+mod tests;
+mod unsharded;
+
+use keyval_types::{NodeId, RangeId};
+
+use super::{Draft, Drone, PlacementInput, sorted};
+use crate::groups::{Footprint, Footprints};
+use unsharded::Unsharded;
+
+/// The part of a memory limit that is planned, because a range may be half again as large as its footprint.
+const PLANNED_MEMORY: f64 = 2.0 / 3.0;
+
+/// Like [`super::plan`], for an input whose first `sharded` ranges are the sharded ones.
+pub(crate) fn plan_by_load(mut input: PlacementInput, sharded: usize, footprints: &Footprints) -> Vec<Vec<NodeId>> {
+    let drones = sorted(&input.drones);
+    if drones.is_empty() {
+        return vec![Vec::new(); input.present.len()];
+    }
+    let present = input.present.split_off(sharded);
+    let ranges: Vec<Footprint> =
+        (0..present.len()).map(|index| footprints.of(RangeId((sharded + index) as u16))).collect();
+    let capacity = Capacity::new(&drones, input.factor.clamp(1, drones.len()), footprints);
+    let mut unsharded = Unsharded::new(&capacity, &present, &ranges);
+    unsharded.balance();
+    let weights = room::weights(&capacity, unsharded.loads(), footprints.sharded, sharded);
+    let mut plan = Draft::new(&input, drones.clone(), &weights).complete();
+    plan.extend(unsharded.finished());
+    plan
+}
+
+/// What the drones offer, and what the mesh needs.
+struct Capacity<'a> {
+    /// Sorted by id.
+    drones: &'a [Drone],
+    /// At most the number of drones.
+    factor: usize,
+    /// The bytes that each drone may be planned to hold.
+    memory: Vec<u64>,
+    /// The bytes of all replicas, and the commands of all heads.
+    total: Footprint,
+}
+
+impl<'a> Capacity<'a> {
+    fn new(drones: &'a [Drone], factor: usize, footprints: &Footprints) -> Self {
+        let all = || footprints.ranges.values().chain([&footprints.sharded]);
+        let bytes = all().map(|it| it.bytes).sum::<u64>() * factor as u64;
+        let total = Footprint { bytes, commands: all().map(|it| it.commands).sum() };
+        let limit = |drone: &Drone| footprints.memory_limits.get(&drone.node).map_or(f64::INFINITY, |it| *it as f64);
+        // If the mesh is fuller than that, all drones exceed the planned part alike.
+        let part = PLANNED_MEMORY.max(bytes as f64 / drones.iter().map(limit).sum::<f64>());
+        Self { drones, factor, memory: drones.iter().map(|drone| (limit(drone) * part) as u64).collect(), total }
+    }
+
+    fn weight(&self, drone: usize) -> u64 {
+        self.drones[drone].weight.max(1).into()
+    }
+
+    fn total_weight(&self) -> u64 {
+        (0..self.drones.len()).map(|drone| self.weight(drone)).sum()
+    }
+}
