@@ -645,6 +645,9 @@ impl Node {
         let has_groups = self.known().is_some_and(|known| known.dictionary.groups().version() > 0);
         let max_write = if has_groups { MAX_MOVE_BYTES } else { MAX_WRITE_BYTES };
         let max_backlog = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + max_write;
+        let backlog = self.stores.iter().map(Store::largest_backlog).max().unwrap_or(0);
+        // Runs with groups take backups, for which each head keeps a full backlog. That has its own limit.
+        let max_store = MAX_STORE_BYTES + if has_groups { backlog * self.keyspaces().count() } else { 0 };
         vec![
             ("batches pending in stores", self.batches.len(), MAX_FRAMES),
             ("sessions", self.workers.iter().map(|worker| worker.sessions.len()).sum(), MAX_FRAMES),
@@ -655,12 +658,8 @@ impl Node {
             ),
             ("inputs queued for one machine", stalled, MAX_FRAMES),
             ("commands and answers waiting in stores", held, MAX_FRAMES),
-            (
-                "bytes of recent writes of a range",
-                self.stores.iter().map(Store::largest_backlog).max().unwrap_or(0),
-                max_backlog,
-            ),
-            ("bytes in its stores", self.stores.iter().map(Store::memory).sum(), MAX_STORE_BYTES),
+            ("bytes of recent writes of a range", backlog, max_backlog),
+            ("bytes in its stores", self.stores.iter().map(Store::memory).sum(), max_store),
             // The limit is checked per range, because a replica holds only what its head accepted. A node's total may exceed the
             // limit when it takes over the ranges of others.
             ("bytes of keys and values of a range", largest(false, without_elements), full),

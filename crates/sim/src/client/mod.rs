@@ -5,6 +5,7 @@
 //! other string commands on `objects`, and works on every data type (`collections`). It also expires, extends, deletes and
 //! recreates keys whose history is not recorded, which only the comparison of replicas checks.
 
+pub(crate) mod backup;
 mod collections;
 pub(crate) mod commands;
 pub mod lists;

@@ -26,6 +26,12 @@ pub const LEDGER: &str = "{bank}ledger";
 const LEDGER_SCRIPT: &str = "return(function(name)redis.call('PUBLISH','entries',name);redis.call('SET',name,1);\
                              return(redis.call('DEL',name))end)(KEYS[1]..redis.call('INCR',KEYS[1]))";
 
+/// From this round on, two rounds in three have keys without a hash tag, which can join key groups. Only runs with groups get there.
+pub(crate) const FIRST_UNTAGGED_ROUND: u64 = 1_000_000;
+
+/// The prefixes that take the place of [`Keys::TAGS`].
+const PREFIXES: [&str; 3] = ["bank:a:", "bank:b:", "bank:c:"];
+
 /// How a client makes a transfer between two accounts atomic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
@@ -96,12 +102,23 @@ impl Keys {
         [0, 1, 2].map(|number| self.key("mirror", number))
     }
 
-    /// A key of this kind, in the range that its number selects.
+    /// A key of this kind, with the hash tag or the prefix that its number selects.
     pub(crate) fn key(self, kind: &str, number: usize) -> String {
         match self {
             Self::Bank => format!("{{bank}}{number}"),
-            Self::Round(round) => format!("{}{kind}{number}:{round}", Self::TAGS[number % Self::TAGS.len()]),
+            Self::Round(round) => {
+                let family = number % Self::TAGS.len();
+                // A round has no, two or three families without a tag.
+                let has_tag = round < FIRST_UNTAGGED_ROUND || [true, family == 0, false][(round % 3) as usize];
+                format!("{}{kind}{number}:{round}", if has_tag { Self::TAGS[family] } else { PREFIXES[family] })
+            }
         }
+    }
+
+    /// The accounts and purses, whose total is zero.
+    pub(crate) fn money(self) -> impl Iterator<Item = String> {
+        let purses = (0..ACCOUNTS).filter(move |_| self != Self::Bank).map(move |number| self.purse(number));
+        (0..ACCOUNTS).map(move |number| self.account(number)).chain(purses)
     }
 
     /// The names of all account, list and mirror keys in this set, so that they can be deleted.

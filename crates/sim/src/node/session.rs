@@ -162,6 +162,11 @@ impl Session {
         replies
     }
 
+    /// The requests that end watches, or fetch keys that could not be watched.
+    pub fn take_releases(&mut self) -> Vec<Request> {
+        self.transaction.take_releases()
+    }
+
     fn reply(&mut self, reply: Reply) {
         self.pipeline.batch.reply(reply, self.client, &mut self.output, |_| {});
     }

@@ -22,6 +22,9 @@ use keyval_types::{Eviction, Instant, NodeId, Now, RangeId};
 use super::session::{Connection, Dispatch, Ran, Session};
 use super::{Delivery, MachineInput, Node, Out};
 
+/// The bit that is set in the ticket of a transaction's releases, so that no client takes their replies for its own.
+const RELEASE_TICKET: u64 = 1 << 62;
+
 /// An input for the sessions and bundles of one worker.
 #[derive(Debug)]
 pub(super) enum WorkerInput {
@@ -200,6 +203,7 @@ impl Node {
                 self.perform_step((worker, id), &mut session, step, now, out);
             }
             out.extend(session.take_replies().into_iter().map(|(position, reply)| Out::Answer(id, position, reply)));
+            self.send_releases(id, &mut session);
             if !session.pipeline.is_done() {
                 return drop(self.workers[worker].sessions.insert(id, session));
             }
@@ -211,6 +215,16 @@ impl Node {
             let parts = (&mut self.stores[worker], &mut self.workers[worker].pipelines);
             let ran = session.start(&mut Turn::new(now, ticket), parts, &dispatch);
             self.after_direct((worker, ticket), &ran, || Waiter::Session(id), out);
+        }
+    }
+
+    /// Submits a transaction's releases under another session id, so that they are not ordered with the client's commands.
+    fn send_releases(&mut self, id: u64, session: &mut Session) {
+        let requests = session.take_releases();
+        if !requests.is_empty() {
+            let ticket = RELEASE_TICKET | self.next_ticket();
+            let input = router::Input::Submit { ticket, session: !id, requests, passes_on: true, reads_here: false };
+            self.post(MachineInput::Door(input));
         }
     }
 

@@ -105,8 +105,14 @@ enum Event {
     Consumer(usize),
     /// The next background round of pipelines starts.
     NextRound,
+    /// One more round of pipelines starts.
+    ExtraRound,
     /// The round with this id sends a pipeline.
     Pipeline(u64, Box<Pipeline>),
+    /// The running backup performs its next action.
+    Backup,
+    /// A client lists the untouched keys.
+    ListKeys,
     /// A blocked client cancels the requests that still wait in its node's router. The last field is the client's id.
     Withdraw(Host, u64, u64),
     /// The checkers get a snapshot of all nodes.
@@ -342,7 +348,10 @@ impl World {
             Event::Client(client) => self.on_client(client),
             Event::Teller(teller) => self.on_teller(teller),
             Event::NextRound => self.on_next_round(),
+            Event::ExtraRound => self.on_extra_round(),
             Event::Pipeline(round, pipeline) => self.on_pipeline_due(round, *pipeline),
+            Event::Backup => self.on_backup(),
+            Event::ListKeys => self.on_list_keys(),
             Event::Producer => self.on_producer(),
             Event::Consumer(consumer) => self.on_consumer(consumer),
             Event::Withdraw(host, process, session) => {

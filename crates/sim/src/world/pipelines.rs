@@ -118,6 +118,20 @@ impl World {
         self.start_random_round();
     }
 
+    /// Schedules one more round for a move that has just been ordered, because background rounds rarely meet one.
+    pub(super) fn schedule_round_within(&mut self, span: Duration) {
+        if self.pipelines.works && self.groups.has_untagged_keys {
+            let delay = between(&mut self.random, (Duration::ZERO, span));
+            self.later(delay, Event::ExtraRound);
+        }
+    }
+
+    pub(super) fn on_extra_round(&mut self) {
+        if self.pipelines.works {
+            self.start_random_round();
+        }
+    }
+
     /// Starts a round of any kind at any node, once the mesh has enabled the commands that rounds use.
     pub(crate) fn start_random_round(&mut self) {
         let Some(home) = self.random_process(None).filter(|_| self.has_all_commands()) else { return };
@@ -126,7 +140,8 @@ impl World {
             4..7 => self.start_jobs(home, None),
             _ => {
                 let id = self.next_id();
-                let round = CrossedReads::draw(id, &mut self.random);
+                let mut round = CrossedReads::draw(id, &mut self.random);
+                self.untag_sometimes(&mut round, None);
                 self.start_round_at(home, id, Box::new(round));
             }
         }
@@ -135,7 +150,8 @@ impl World {
     /// Starts a round that checks exactly-once. With `target`, its writes go from `home` to the slot of that hash tag.
     pub(crate) fn start_owned_keys(&mut self, home: Host, target: Option<u32>) {
         let id = self.next_id();
-        let round = OwnedKeys::draw(id, target, &mut self.random);
+        let mut round = OwnedKeys::draw(id, target, &mut self.random);
+        self.untag_sometimes(&mut round, target);
         self.start_round_at(home, id, Box::new(round));
     }
 
@@ -144,8 +160,16 @@ impl World {
         let may_fill = self.places.iter().any(|place| place.spec.limits.memory != usize::MAX);
         let lags = self.hosts().filter_map(|host| self.dictionary(host)).any(|known| !has_all_commands(known));
         let id = self.next_id();
-        let round = Jobs::draw(id, target, may_fill || lags, &mut self.random);
+        let mut round = Jobs::draw(id, target, may_fill || lags, &mut self.random);
+        self.untag_sometimes(&mut round, target);
         self.start_round_at(home, id, Box::new(round));
+    }
+
+    /// Lets the keys of most rounds join groups, if the run has any. A round at which a fault is aimed needs its hash tag.
+    fn untag_sometimes(&mut self, round: &mut dyn Round, target: Option<u32>) {
+        if self.groups.has_untagged_keys && target.is_none() && self.random.gen_ratio(2, 3) {
+            round.untag(&mut self.random);
+        }
     }
 
     fn start_round_at(&mut self, home: Host, id: u64, mut round: Box<dyn Round>) {
@@ -236,8 +260,10 @@ impl World {
             return Ok(());
         }
         // A command on a moving key runs as a transaction, which may give up sooner. Only pinning moves keys with a hash tag.
-        let groups = self.pipelines.rounds[&sent.round].groups;
-        if self.groups.was_pinned() && (groups.is_none() || groups != self.groups.resting_version()) {
+        let Running { round, groups, .. } = &self.pipelines.rounds[&sent.round];
+        let has_moved = groups.is_none() || *groups != self.groups.resting_version();
+        let may_be_grouped = self.groups.are_used() && round.keys().iter().any(|key| !key.starts_with('{'));
+        if may_be_grouped || self.groups.was_pinned() && has_moved {
             return Ok(());
         }
         let generation = generation_in(newest, &self.pipelines.rounds[&sent.round].ranges);

@@ -218,6 +218,8 @@ impl World {
             Requester::Nobody => {
                 self.on_pipeline_outcome(first, &news, &outcome);
                 self.on_untouched_outcome(first, &outcome);
+                self.on_listing_outcome(first, &outcome);
+                self.on_backup_outcome(first, &news, &outcome);
             }
             Requester::Producer => self.on_producer_outcome(&outcome),
             Requester::Consumer(consumer) => self.on_consumer_outcome(consumer, first, outcome),

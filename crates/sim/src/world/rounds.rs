@@ -17,7 +17,7 @@ use crate::checker::Fact;
 use crate::client::lists::{LISTS, ListTask};
 use crate::client::mirrors::MirrorTask;
 use crate::client::relocations::Relocation;
-use crate::client::teller::{Keys, Method, Task};
+use crate::client::teller::{FIRST_UNTAGGED_ROUND, Keys, Method, Task};
 use crate::clock::Time;
 use crate::network::Host;
 
@@ -121,8 +121,22 @@ impl World {
     }
 
     fn end_round_after_loss(&mut self) {
-        if self.round.generation != self.generation_of(&Keys::TAGS) || self.groups.is_in_doubt() {
+        if self.intact_round().is_none() {
             self.start_round();
+        }
+    }
+
+    /// The number of the current round, unless a loss of data may have torn its transactions.
+    pub(super) fn intact_round(&self) -> Option<u64> {
+        let Round { number, generation, .. } = self.round;
+        (generation == self.round_generation(number) && !self.groups.is_in_doubt()).then_some(number)
+    }
+
+    /// The sum of the generations of the ranges that a round may use. A key without a hash tag may be in any.
+    fn round_generation(&self, round: u64) -> Generation {
+        match round < FIRST_UNTAGGED_ROUND {
+            true => self.generation_of(&Keys::TAGS),
+            false => Generation(self.key_map().ranges().map(|range| self.generation(range).0).sum()),
         }
     }
 
@@ -130,7 +144,7 @@ impl World {
     /// have failed.
     fn start_round(&mut self) {
         let Round { number: last, private_keys: [older, newer], .. } = std::mem::take(&mut self.round);
-        let (generation, private_keys) = (self.generation_of(&Keys::TAGS), [newer.clone(), Vec::new()]);
+        let (generation, private_keys) = (self.round_generation(last + 1), [newer.clone(), Vec::new()]);
         self.round = Round { number: last + 1, generation, private_keys, ..Round::default() };
         let keys = (last.saturating_sub(1)..=last).flat_map(|round| Keys::Round(round).all()).chain(older).chain(newer);
         let command = std::iter::once("DEL".to_owned()).chain(keys).map(Bytes::from).collect();

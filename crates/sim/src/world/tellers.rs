@@ -264,7 +264,19 @@ impl World {
         self.teller_receives(index, &reply);
     }
 
+    /// Ends watches, and fetches the keys that could not be watched because they move. Runs without groups leave that to the heads.
+    fn send_releases(&mut self, index: usize) {
+        if !self.groups.are_used() {
+            return;
+        }
+        for request in self.tellers[index].transaction.take_releases() {
+            let request = Request { session: self.next_id(), ..request };
+            self.submit(self.tellers[index].at, Payload::InSession(request), Requester::Nobody, SPANNING_TIMEOUT);
+        }
+    }
+
     fn teller_receives(&mut self, index: usize, reply: &Reply) {
+        self.send_releases(index);
         let (now, teller) = (self.now(), &mut self.tellers[index]);
         let work = teller.task.as_mut().expect("a task is running");
         if teller.spans && work.is_surprised_by(reply) {

@@ -8,7 +8,7 @@ use keyval_pipeline::Ordering;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
-use super::{Exchange, ORDERINGS, Pipeline, Round, Route, TAGS, classify, has_code, is_success, key_name};
+use super::{Exchange, ORDERINGS, Pipeline, Round, Route, TAGS, classify, has_code, is_success, key_name, untag_key};
 use crate::checker::CallOutcome;
 use crate::checker::ordering::{Fate, Level, OrderedWrite, check_crossed_reads, check_order};
 use crate::clock::Time;
@@ -137,6 +137,17 @@ impl Round for Jobs {
         self.keys.clone()
     }
 
+    fn untag(&mut self, random: &mut ChaCha8Rng) {
+        for (index, (key, write)) in self.keys.iter_mut().zip(&mut self.writes).enumerate() {
+            let tagged = key.clone();
+            if untag_key(key, random) {
+                write.command = write.command.replace(&tagged, key);
+                // No other write is known to share the key's slot.
+                write.tag = TAGS + index as u32;
+            }
+        }
+    }
+
     fn start(&mut self, _: &mut ChaCha8Rng) -> Vec<Pipeline> {
         let deleted = self.keys.iter().zip(&self.writes).filter(|(_, write)| deletes(write));
         let commands: Vec<String> = deleted.map(|(key, _)| format!("SET {key} 1")).collect();
@@ -185,6 +196,12 @@ impl Round for CrossedReads {
 
     fn keys(&self) -> Vec<String> {
         self.keys.to_vec()
+    }
+
+    fn untag(&mut self, random: &mut ChaCha8Rng) {
+        for key in &mut self.keys {
+            untag_key(key, random);
+        }
     }
 
     fn start(&mut self, _: &mut ChaCha8Rng) -> Vec<Pipeline> {

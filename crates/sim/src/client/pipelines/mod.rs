@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use keyval_messages::client::Reply;
 use keyval_pipeline::Ordering;
+use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
 pub(crate) use jobs::{CrossedReads, Jobs};
@@ -34,6 +35,9 @@ pub(crate) trait Round: fmt::Debug {
 
     /// The keys that may exist after the round.
     fn keys(&self) -> Vec<String>;
+
+    /// Removes the hash tag from most keys, so that they can join key groups. It must precede [`Round::start`].
+    fn untag(&mut self, _: &mut ChaCha8Rng) {}
 
     /// The first pipelines. They run concurrently.
     fn start(&mut self, random: &mut ChaCha8Rng) -> Vec<Pipeline>;
@@ -116,6 +120,14 @@ impl Round for Cleanup {
 /// The name of one of a round's keys.
 pub(crate) fn key_name(tag: u32, round: u64, number: usize) -> String {
     format!("{{{tag}}}pipe:{round}:{number}")
+}
+
+/// Replaces a key's hash tag with one of three prefixes, three times in four. Returns whether it has.
+fn untag_key(key: &mut String, random: &mut ChaCha8Rng) -> bool {
+    let Some(family) = ["a", "b", "c"].get(random.gen_range(0..4_usize)) else { return false };
+    let (_, name) = key.split_once("pipe:").expect("`key_name` has made the key");
+    *key = format!("pipe:{family}:{name}");
+    true
 }
 
 /// Like [`outcome_of`], but also knows the errors with which a transaction is refused.

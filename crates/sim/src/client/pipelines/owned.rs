@@ -9,7 +9,7 @@ use keyval_pipeline::Ordering;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
-use super::{Exchange, ORDERINGS, Pipeline, Round, Route, TAGS, classify, is_success, key_name};
+use super::{Exchange, ORDERINGS, Pipeline, Round, Route, TAGS, classify, is_success, key_name, untag_key};
 use crate::checker::CallOutcome;
 use crate::checker::exactly_once::{OwnedCommand, check_history};
 use crate::world::RequestOutcome;
@@ -182,6 +182,12 @@ impl Round for OwnedKeys {
 
     fn keys(&self) -> Vec<String> {
         self.keys.to_vec()
+    }
+
+    fn untag(&mut self, random: &mut ChaCha8Rng) {
+        for key in &mut self.keys {
+            self.is_one_slot &= !untag_key(key, random);
+        }
     }
 
     fn start(&mut self, random: &mut ChaCha8Rng) -> Vec<Pipeline> {

@@ -48,6 +48,11 @@ impl<'a> Census<'a> {
         Some(Self { locator: dictionary.locator(Database::ZERO), heads, is_agreed })
     }
 
+    /// A look into a backup's copies of the ranges, in which any key may be moving.
+    pub fn of_copies(locator: Locator<'a>, heads: Vec<(RangeId, &'a Keyspace)>) -> Self {
+        Self { locator, heads, is_agreed: false }
+    }
+
     /// Whether each key has one place, on which all nodes agree.
     pub fn is_settled(&self) -> bool {
         self.is_agreed && !self.locator.is_moving()

@@ -5,9 +5,12 @@
 //! - Any other loss may tear a move, or bring back a key that has left. Any key may then be in two ranges, so the clients' replies are
 //!   *in doubt*, and are not judged, until the keys are at rest again.
 //!
-//! `census` looks into all ranges at once, and `untouched` checks keys that only moves touch.
+//! `census` looks into all ranges at once, and `untouched` checks keys that only moves touch. `listing` and `backups` read those keys
+//! during moves.
 
+mod backups;
 mod census;
+mod listing;
 mod untouched;
 
 use std::collections::BTreeMap;
@@ -24,8 +27,10 @@ use rand::seq::{IteratorRandom, SliceRandom};
 
 use super::requests::Payload;
 use super::{Requester, World};
+use crate::client::teller::FIRST_UNTAGGED_ROUND;
 use crate::clock::Time;
 use crate::network::{Host, between};
+use backups::Backups;
 use census::Census;
 use untouched::Untouched;
 
@@ -34,11 +39,14 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_
 
 const ORDER_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The order to change the groups, and the move that follows, take about this many network delays.
+const MOVE_DELAYS: u32 = 40;
+
 /// The name of each group, and the patterns that it may get. A pattern that ends with `*` is a prefix.
 const GROUPS: [(&str, &[&str]); 3] = [
-    ("first", &["kept:a:*", "key:1*", "key:0", "counter:1*", "queue:a"]),
-    ("second", &["kept:b:*", "key:2*", "key:3", "object:*", "queue:b"]),
-    ("third", &["kept:c:*", "key:4", "key:5", "counter:0", "counter:2*", "other:*"]),
+    ("first", &["kept:a:*", "key:1*", "key:0", "counter:1*", "queue:a", "bank:a:*", "bank:b:*", "pipe:a:*"]),
+    ("second", &["kept:b:*", "key:2*", "key:3", "object:*", "queue:b", "bank:c:*", "pipe:b:*"]),
+    ("third", &["kept:c:*", "key:4", "key:5", "counter:0", "counter:2*", "other:*", "pipe:c:*"]),
 ];
 
 /// What a run knows about its key groups.
@@ -58,6 +66,11 @@ pub(super) struct Groups {
     /// Counts the losses that may concern a key of any slot. It is a part of every [`World::generation`].
     pub losses: u64,
     untouched: Untouched,
+    /// The id of the `KEYS` in flight. None after a loss of data, so that its reply is not judged.
+    listing: Option<u64>,
+    backups: Backups,
+    /// Whether some keys of transactions and pipelines have no hash tag, so that they can join groups.
+    pub has_untagged_keys: bool,
     /// For the run's report. All names begin with `group_`.
     counts: BTreeMap<&'static str, u64>,
 }
@@ -113,17 +126,21 @@ pub(crate) fn remove_group(name: &str) -> GroupChange {
 }
 
 impl World {
-    /// Changes the groups every few seconds from now on, and checks a set of untouched keys.
+    /// Changes the groups every few seconds from now on, takes backups, and checks a set of untouched keys.
     pub(crate) fn start_group_changes(&mut self, pins: bool) {
         self.groups.next_change = Some(self.now() + PAUSE.1);
         self.groups.pins = pins;
         self.groups.untouched.works = true;
+        self.groups.backups = Backups::starting_at(self.now() + PAUSE.1 * 2);
+        self.groups.has_untagged_keys = true;
+        self.round.number = self.round.number.max(FIRST_UNTAGGED_ROUND);
     }
 
-    /// Stops the operator, and the writing and scanning of untouched keys.
+    /// Stops the operator, the backups, and the writing and scanning of untouched keys. A backup's pause expires by itself.
     pub(crate) fn stop_group_changes(&mut self) {
         self.groups.next_change = None;
         self.groups.untouched.works = false;
+        self.groups.backups = Backups::default();
     }
 
     /// The range to which the commands for a key go, by the newest dictionary.
@@ -194,6 +211,13 @@ impl World {
         let Some(at) = self.any_running_host() else { return };
         self.log(at, || format!("is told to change the groups: {change:?}"));
         self.submit(at, Payload::Order(change.to_order()), Requester::Nobody, ORDER_TIMEOUT);
+        self.schedule_listing();
+        self.schedule_round_within(self.move_span());
+    }
+
+    /// Roughly how long after the order a move without faults ends.
+    fn move_span(&self) -> Duration {
+        self.network.weather.delay.1 * MOVE_DELAYS
     }
 
     /// A random host whose process runs.
@@ -207,6 +231,7 @@ impl World {
             self.check_placement();
         }
         self.step_untouched();
+        self.step_backups();
         if self.groups.next_change.is_some_and(|at| at <= self.now()) {
             self.groups.next_change = Some(self.now() + between(&mut self.random, PAUSE));
             if let Some(change) = self.draw_group_change() {
@@ -253,6 +278,8 @@ impl World {
             return;
         }
         groups.untouched.on_loss(keeps_archived);
+        groups.backups.on_loss();
+        groups.listing = None;
         if !groups.are_used() {
             return;
         }
@@ -285,11 +312,9 @@ mod tests {
         assert!(world.until(Duration::from_secs(60), |world| world.are_groups_settled()));
         world.checkers.finish(world.now());
         assert_eq!(world.checkers.violation(), None);
-        let names: Vec<_> = world.group_counts().into_keys().collect();
-        assert_eq!(
-            names,
-            ["group_placements_checked", "group_scans_checked", "group_table_changes", "group_untouched_sets"]
-        );
+        let names: Vec<_> = world.group_counts().into_keys().map(|name| &name["group_".len()..]).collect();
+        let checks = ["backups_checked", "listings_checked", "placements_checked", "scans_checked"];
+        assert_eq!(names, [&checks[..], &["table_changes", "untouched_sets"]].concat());
     }
 
     #[test]

@@ -116,11 +116,11 @@ impl Untouched {
         }
     }
 
-    fn is_safe(&self) -> bool {
+    pub fn is_safe(&self) -> bool {
         matches!(self.phase, Phase::Safe)
     }
 
-    fn keys(&self) -> impl Iterator<Item = String> + use<> {
+    pub fn keys(&self) -> impl Iterator<Item = String> + use<> {
         let set = self.set;
         (0..KEYS).map(move |index| key_name(set, index))
     }
