@@ -29,6 +29,7 @@ mod forwarding;
 mod founder;
 mod front_door;
 mod group_backups;
+mod groups;
 mod growth;
 mod import;
 mod ipv6;

@@ -67,6 +67,11 @@ impl Plan {
         self.with("KEYVAL__PLACEMENT__BUDGET", "32MiB")
     }
 
+    /// The mesh learns no key groups, so that work across ranges stays so however long it goes on.
+    pub fn without_learning(self) -> Self {
+        self.with("KEYVAL__GROUPS__AUTO", "false")
+    }
+
     /// One more setting for all nodes.
     pub fn with(mut self, key: &str, value: &str) -> Self {
         self.environment.push((key.to_owned(), value.to_owned()));

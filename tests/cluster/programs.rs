@@ -2,6 +2,7 @@
 
 mod client_errors;
 mod failover;
+mod learning;
 pub mod process;
 mod sentinel;
 mod sharded;

@@ -7,6 +7,7 @@ mod blocking;
 mod compare;
 mod config;
 mod generator;
+mod groups;
 mod mesh;
 mod pubsub;
 mod resp;

@@ -11,19 +11,23 @@ use crate::resp::Connection;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-const SETTINGS: [(&str, &str); 4] = [
+const SETTINGS: [(&str, &str); 5] = [
     // A failover on a busy machine would make replies differ.
     ("KEYVAL__FAILURE_TIMEOUT", "5s"),
     ("KEYVAL__CLIENT__PARK", "30s"),
     // Every round flushes, scans and verifies all ranges.
     ("KEYVAL__MESH__RANGES", "16"),
     ("KEYVAL__NODE__WORKERS", "2"),
+    // Keys stay on all nodes, unless a test groups them.
+    ("KEYVAL__GROUPS__AUTO", "false"),
 ];
 
 /// A running mesh, whose nodes are killed on drop.
 pub struct Mesh {
     nodes: Vec<Node>,
     folder: tempfile::TempDir,
+    /// How long `ctl verify` may fail.
+    verify_timeout: Duration,
 }
 
 struct Node {
@@ -35,7 +39,8 @@ struct Node {
 impl Mesh {
     /// Starts a mesh in which every node holds every range.
     pub fn start(size: usize) -> Self {
-        let mut mesh = Self { nodes: Vec::new(), folder: tempfile::tempdir().expect("a temporary folder") };
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let mut mesh = Self { nodes: Vec::new(), folder, verify_timeout: Duration::ZERO };
         (0..size).for_each(|_| mesh.add_node(size));
         let deadline = Instant::now() + START_TIMEOUT;
         while !(0..size).all(|node| mesh.is_ready(node)) {
@@ -43,6 +48,12 @@ impl Mesh {
             thread::sleep(Duration::from_millis(200)); // polling interval
         }
         mesh
+    }
+
+    /// Lets [`Mesh::verify`] wait for the ranges of new key groups, which cannot be verified until they are served.
+    pub fn with_changing_ranges(mut self) -> Self {
+        self.verify_timeout = Duration::from_secs(20);
+        self
     }
 
     fn add_node(&mut self, copies: usize) {
@@ -88,7 +99,12 @@ impl Mesh {
 
     /// Panics unless all replicas of every range are equal.
     pub fn verify(&self) {
-        let output = self.ctl(0, "verify");
+        let deadline = Instant::now() + self.verify_timeout;
+        let mut output = self.ctl(0, "verify");
+        while !output.status.success() && Instant::now() < deadline {
+            thread::sleep(Duration::from_millis(200)); // polling interval
+            output = self.ctl(0, "verify");
+        }
         assert!(output.status.success(), "ctl verify fails: {output:?}");
     }
 }

@@ -30,7 +30,11 @@ fn scripts_and_functions_reply_like_valkey_with_keys_on_all_nodes() {
 
 fn compare(prefix: &str) {
     let Some(mut valkey) = Valkey::start() else { return };
-    let (mesh, cases, mut differences) = (Mesh::start(NODES), cases(prefix), Vec::new());
+    compare_cases(&Mesh::start(NODES), &mut valkey, prefix);
+}
+
+pub fn compare_cases(mesh: &Mesh, valkey: &mut Valkey, prefix: &str) {
+    let (cases, mut differences) = (cases(prefix), Vec::new());
     for node in 0..NODES {
         let mut ours = mesh.connect(node);
         ours.reset(node == 1);

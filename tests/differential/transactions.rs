@@ -38,10 +38,15 @@ impl Subject for Wrapping {
 fn compare_inside_multi(prefix: &str) {
     let Some(mut valkey) = Valkey::start() else { return };
     let mesh = Mesh::start(NODES);
-    let mut subject = Wrapping { client: Client { connection: mesh.connect(0), mesh }, wrapped: 0 };
-    runner::run(&mut subject, &mut valkey, templates(prefix).path(), 8_000);
+    compare_wrapped(Client { connection: mesh.connect(0), mesh }, &mut valkey, prefix, 8_000);
+}
+
+pub fn compare_wrapped(client: Client, valkey: &mut Valkey, prefix: &str, commands: usize) -> Client {
+    let mut subject = Wrapping { client, wrapped: 0 };
+    runner::run(&mut subject, valkey, templates(prefix).path(), commands);
     assert!(subject.wrapped > 0);
     subject.client.mesh.verify();
+    subject.client
 }
 
 #[test]
@@ -109,6 +114,10 @@ const FAR_REACHING_LINES: &[(usize, &str)] = &[
     (1, "EVAL redis.call('select',0)return(redis.call('move',ARGV[1],2)) 0 $"),
 ];
 
+pub fn all_lines() -> Vec<(usize, &'static str)> {
+    [LINES, FAR_REACHING_LINES].concat()
+}
+
 fn random_command(lines: &[(usize, &str)], prefix: &str, random: &mut Random) -> Command {
     let lines: Vec<&str> = lines.iter().flat_map(|(weight, line)| std::iter::repeat_n(*line, *weight)).collect();
     let line = lines[random.below(lines.len())];
@@ -123,22 +132,61 @@ fn sequences_of_multi_exec_and_watch_reply_like_valkey() {
 
 #[test]
 fn sequences_over_all_ranges_and_several_databases_reply_like_valkey() {
-    compare_sequences(&[LINES, FAR_REACHING_LINES].concat(), ALL_RANGES);
+    compare_sequences(&all_lines(), ALL_RANGES);
 }
 
 fn compare_sequences(lines: &[(usize, &str)], prefix: &str) {
     let Some(mut valkey) = Valkey::start() else { return };
-    let (mesh, mut random) = (Mesh::start(NODES), Random(runner::setting("DIFFERENTIAL_SEED", 1) as u64));
-    for round in 0..30 {
-        let (mut ours, mut history) = (mesh.connect(round % NODES), Vec::new());
+    compare_rounds(&Mesh::start(NODES), &mut valkey, lines, prefix, 30, Watches::Exact);
+}
+
+/// Whether keyval may fail a `WATCH` of keys that nobody has changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Watches {
+    Exact,
+    MayFail,
+}
+
+/// Follows the watches of a connection, and returns whether this is an `EXEC` that one of them has failed.
+fn is_failed_watch(command: &Command, reply: &Value, is_watching: &mut bool) -> bool {
+    let has_failed = *is_watching && command[0] == b"EXEC" && matches!(reply, Value::Null(_));
+    let has_run = if reply.is_error() { reply.bytes().starts_with(b"EXECABORT") } else { reply.bytes() != b"QUEUED" };
+    if has_run {
+        match &command[0][..] {
+            b"WATCH" => *is_watching = true,
+            b"EXEC" | b"DISCARD" | b"UNWATCH" | b"RESET" => *is_watching = false,
+            _ => {}
+        }
+    }
+    has_failed
+}
+
+pub fn compare_rounds(
+    mesh: &Mesh,
+    valkey: &mut Valkey,
+    lines: &[(usize, &str)],
+    prefix: &str,
+    rounds: usize,
+    watches: Watches,
+) {
+    let mut random = Random(runner::setting("DIFFERENTIAL_SEED", 1) as u64);
+    for round in 0..rounds {
+        let (mut ours, mut history, mut is_watching) = (mesh.connect(round % NODES), Vec::new(), false);
         valkey.connection.call("RESET");
         valkey.connection.reset(round % 2 == 1);
         ours.reset(round % 2 == 1);
         for _ in 0..40 {
             let batch: Vec<Command> =
                 (0..=random.below(12)).map(|_| random_command(lines, prefix, &mut random)).collect();
-            let replies = ours.pipeline(&batch).into_iter().zip(valkey.connection.pipeline(&batch));
-            for (command, (ours, theirs)) in batch.iter().zip(replies) {
+            let (mut expected, mut forwarded) = (ours.pipeline(&batch), batch.clone());
+            for (sent, reply) in forwarded.iter_mut().zip(&mut expected) {
+                // Valkey must drop the transaction that keyval has dropped.
+                if watches == Watches::MayFail && is_failed_watch(sent, reply, &mut is_watching) {
+                    (*sent, *reply) = (command("DISCARD"), Value::Scalar(b'+', b"OK".to_vec()));
+                }
+            }
+            let replies = expected.into_iter().zip(valkey.connection.pipeline(&forwarded));
+            for (command, (ours, theirs)) in forwarded.iter().zip(replies) {
                 history.push(display(command));
                 assert_eq!(ours, theirs, "round {round}: {:#?}", &history[history.len().saturating_sub(20)..]);
             }

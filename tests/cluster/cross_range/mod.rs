@@ -5,7 +5,7 @@ mod blocking;
 mod copies;
 mod failures;
 mod limits;
-mod loads;
+pub mod loads;
 mod message_order;
 mod order;
 mod sessions;
@@ -24,13 +24,13 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Those of [`plan`].
 const RANGES: usize = 16;
 
-/// Nodes that do not suspect each other under the load of these tests.
-fn plan(nodes: usize, copies: u8) -> Plan {
+/// Nodes that do not suspect each other under the load of these tests, and do not group their keys.
+pub fn plan(nodes: usize, copies: u8) -> Plan {
     let patient = pinned::plan(nodes, copies).with("KEYVAL__FAILURE_TIMEOUT", "5s").with("KEYVAL__CLIENT__PARK", "30s");
-    patient.with("KEYVAL__NODE__WORKERS", "2")
+    patient.with("KEYVAL__NODE__WORKERS", "2").without_learning()
 }
 
-fn start(plan: Plan) -> Mesh {
+pub fn start(plan: Plan) -> Mesh {
     let mesh = pinned::start(plan);
     mesh.until_spread(0, PATIENCE);
     mesh
@@ -40,7 +40,7 @@ fn three_nodes() -> Mesh {
     start(plan(3, 2))
 }
 
-fn connect(mesh: &Mesh, node: usize) -> Client {
+pub fn connect(mesh: &Mesh, node: usize) -> Client {
     Client::connect(&mesh.nodes[node].client, PATIENCE).expect("the node runs")
 }
 
@@ -59,7 +59,7 @@ fn try_pipeline(client: &mut Client, lines: &str) -> io::Result<Vec<Reply>> {
 }
 
 /// The same in one line, with each error as its code.
-fn pipeline(client: &mut Client, lines: &str) -> String {
+pub fn pipeline(client: &mut Client, lines: &str) -> String {
     show(&try_pipeline(client, lines).expect("replies"))
 }
 
@@ -77,7 +77,7 @@ fn show(replies: &[Reply]) -> String {
 }
 
 #[track_caller]
-fn expect(client: &mut Client, exchanges: &[(&str, &str)]) {
+pub fn expect(client: &mut Client, exchanges: &[(&str, &str)]) {
     for (lines, expected) in exchanges {
         assert_eq!(pipeline(client, lines), *expected, "{lines}");
     }

@@ -75,6 +75,11 @@ impl Process {
         complete_lines(self.output.path())
     }
 
+    /// The standard error so far.
+    pub fn errors(&self) -> Vec<String> {
+        complete_lines(self.errors.path())
+    }
+
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("a child process")
     }

@@ -5,7 +5,7 @@ use super::{PATIENCE, run};
 use crate::pinned;
 
 fn assert_all_work(files: &[&str]) {
-    let mesh = pinned::start(pinned::plan(3, 2));
+    let mesh = pinned::start(pinned::plan(3, 2).without_learning());
     mesh.until_spread(0, PATIENCE);
     for (file, node) in files.iter().zip((0..3).cycle()) {
         let Some(program) = Program::find(file) else { continue };

@@ -93,7 +93,9 @@ impl Bench<'_> {
     }
 
     fn lay_out(&self, settings: &[(&str, &str)]) -> Result<Vec<Node>, String> {
-        Mesh::lay_out(&self.folder, 3, &[&[("node.workers", "1"), ("archive.mode", "behind")], settings].concat())
+        // A learned key group would put the keys of a load into one range.
+        let common = [("node.workers", "1"), ("archive.mode", "behind"), ("groups.auto", "false")];
+        Mesh::lay_out(&self.folder, 3, &[&common[..], settings].concat())
     }
 
     fn start(&self, nodes: Vec<Node>) -> Result<Peer, String> {

@@ -1,11 +1,11 @@
 //! Cross-range work at production size completes without an error, and leaves the clients of other keys alone.
 //!
 //! Each load takes a [`Size`]. The quick tests run several small loads on one mesh. The ignored ones run one load each, at full size
-//! and with default settings. With `--nocapture` they print how long it took, and the longest wait of the bystander.
+//! and with default settings, except that no key groups are learned. With `--nocapture` they print how long it took, and the longest wait of the bystander.
 
-mod bystander;
+pub mod bystander;
 mod contention;
-mod crowd;
+pub mod crowd;
 mod kills;
 mod large_values;
 mod many_keys;
@@ -37,7 +37,7 @@ impl Size {
     fn mesh(self) -> Mesh {
         // Failovers and the publication of counters take longer with a longer failure timeout.
         let quick = plan(3, 2).with("KEYVAL__FAILURE_TIMEOUT", "2s");
-        start(self.pick(quick, Plan::of(3, 2).hasty().with("KEYVAL__ARCHIVE__MODE", "behind")))
+        start(self.pick(quick, Plan::of(3, 2).hasty().without_learning().with("KEYVAL__ARCHIVE__MODE", "behind")))
     }
 
     /// How old a counter in `/metrics` can be. Workers publish theirs twice per failure timeout.
@@ -60,7 +60,7 @@ fn connect(mesh: &Mesh, node: usize) -> Client {
 }
 
 /// Sends the commands in pipelines. None of them may fail.
-fn write_all(client: &mut Client, lines: impl IntoIterator<Item = String>) {
+pub fn write_all(client: &mut Client, lines: impl IntoIterator<Item = String>) {
     const PIPELINE_BYTES: usize = 32 << 10;
     let (mut lines, mut batch) = (lines.into_iter().peekable(), String::new());
     while let Some(line) = lines.next() {
@@ -75,7 +75,7 @@ fn write_all(client: &mut Client, lines: impl IntoIterator<Item = String>) {
 }
 
 /// Builds a collection with `command`, such as `SADD key`, from the arguments that `element` gives for each number.
-fn fill(client: &mut Client, command: &str, count: usize, element: impl Fn(usize) -> String) {
+pub fn fill(client: &mut Client, command: &str, count: usize, element: impl Fn(usize) -> String) {
     const PER_COMMAND: usize = 500;
     let line = |first: usize| {
         let elements: Vec<String> = (first..count.min(first + PER_COMMAND)).map(&element).collect();
@@ -86,19 +86,24 @@ fn fill(client: &mut Client, command: &str, count: usize, element: impl Fn(usize
 
 /// The elements of an array reply.
 #[track_caller]
-fn texts(reply: &Reply) -> Vec<String> {
+pub fn texts(reply: &Reply) -> Vec<String> {
     let Reply::Array(elements) = reply else { panic!("not an array: {reply:?}") };
     elements.iter().map(|element| element.text().expect("a scalar")).collect()
 }
 
 /// A counter of `/metrics`, summed over its labels and over all nodes.
-fn counter(mesh: &Mesh, name: &str) -> f64 {
+pub fn counter(mesh: &Mesh, name: &str) -> f64 {
+    counter_where(mesh, name, |_| true)
+}
+
+/// The same for the samples whose lines are wanted.
+pub fn counter_where(mesh: &Mesh, name: &str, is_wanted: impl Fn(&str) -> bool) -> f64 {
     let mut values = Vec::new();
     for node in &mesh.nodes {
         let (mut stream, mut response) = (TcpStream::connect(&node.console).expect("the console"), String::new());
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("the console reads");
         stream.read_to_string(&mut response).expect("the console replies");
-        let samples = response.lines().filter(|line| line.split([' ', '{']).next() == Some(name));
+        let samples = response.lines().filter(|line| line.split([' ', '{']).next() == Some(name) && is_wanted(line));
         values.extend(samples.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()));
     }
     assert!(!values.is_empty(), "no node reports {name}");
