@@ -31,7 +31,7 @@ fn others() -> Vec<RangeId> {
 #[test]
 fn requests_and_replies_keep_their_bytes() {
     let requests = variants!(ParticipantRequest:
-        Run { id: ID, priority: 77, token: Some(TOKEN), steps: Vec::new(), plan: None },
+        Run { id: ID, priority: 77, token: Some(TOKEN), steps: Vec::new(), plan: None, groups: 0 },
         Renew(ID),
         Validate(ID, TOKEN),
         Prepare { id: ID, token: TOKEN, primary: RANGE },
@@ -49,10 +49,12 @@ fn requests_and_replies_keep_their_bytes() {
         ExportAll,
         Write { changes: all_changes(), messages: messages(), needs_memory: true },
         ExportPage { key: KEY, from: 256 },
-        Stage { key: KEY, is_first: true, elements: all_changes() },
+        Stage { key: KEY, is_first: true, elements: all_changes(), ignores_limit: false },
         Adopt { header: all_changes().remove(0), messages: messages() },
         Read(codec::decode(&codec::encode(&(KEY, [DATA], 3, 4))).expect("a key, a selection and two counts")),
         LargeKeys,
+        Cleared(vec![KEY]),
+        Inspect(KEY),
     );
     let replies = variants!(ParticipantReply:
         Ran { token: TOKEN, results: Vec::new(), writes: true, clock: 78, waited: Some(Duration::from_micros(1_500)), draft_bytes: None },
@@ -61,15 +63,20 @@ fn requests_and_replies_keep_their_bytes() {
         Pending,
         Paused,
         Refused(Reply::error("OOM full")),
+        Stale,
     );
     let page = Page { records: all_changes(), next: Some(256) };
     let results = variants!(StepResult: Reply(Reply::Bulk(DATA)), Records(all_changes()), Refused(Reply::error("OOM full")), Page(page));
     let mut golden = Golden::open("cross-range.txt").cbor(requests).cbor(steps).cbor(replies).cbor(results);
     let plan = Some(Plan { keep: 3, certain: 1, write_room: 1 << 20, reply_room: 1 << 21 });
-    let planned = ParticipantRequest::Run { id: ID, priority: 77, token: None, steps: Vec::new(), plan };
+    let planned = ParticipantRequest::Run { id: ID, priority: 77, token: None, steps: Vec::new(), plan, groups: 0 };
+    let grouped = ParticipantRequest::Run { id: ID, priority: 77, token: None, steps: Vec::new(), plan, groups: 5 };
     let (results, draft_bytes) = (Vec::new(), Some(640));
     let ran = ParticipantReply::Ran { token: TOKEN, results, writes: true, clock: 78, waited: None, draft_bytes };
-    golden = golden.cbor(case("Run-with-plan", planned)).cbor(case("Ran-with-plan", ran));
+    golden = golden
+        .cbor(case("Run-with-plan", planned))
+        .cbor(case("Ran-with-plan", ran))
+        .cbor(case("Run-with-groups", grouped));
     golden.bytes("request-name", REQUEST_NAME);
     golden.finish();
 }

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use keyval_engine::commands::groups::{
     GroupOrigin, GroupTable, Listing, PULL, Pattern, RuleState, relocated, stale, with_version,
 };
-use keyval_machines::groups::GroupChange;
+use keyval_machines::groups::{Footprint, Footprints, GroupChange};
 use keyval_messages::ownership::Command;
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::{FeatureLevel, NodeId, RangeId};
 
 use crate::golden::{Golden, case, wrap};
 use crate::raft::{apply, dictionary};
@@ -30,6 +30,7 @@ fn key_groups_keep_their_bytes() {
         Allow(patterns()),
         Pin(true),
         Settle { name: "jobs".into(), version: 7 },
+        Weigh(Footprints { sharded: Footprint::LARGE, ranges: [(RangeId(32), Footprint::LARGE)].into(), memory_limits: [(NodeId(1), 1 << 30)].into() }),
     );
     let mut grouped = dictionary();
     apply(&mut grouped, &Command::RaiseFeatureLevel(FeatureLevel::KEY_GROUPS));

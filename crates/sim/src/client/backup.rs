@@ -276,6 +276,6 @@ impl Backup {
 /// The `MESH FOLLOW` command for a range of a mesh that may have key groups.
 fn follow_range(range: RangeId, position: Option<&FollowPosition>, last: Option<Sequence>) -> Vec<Bytes> {
     let mut command = follow_command(Slot(0), position, last);
-    command[2] = format!("range:{range}").into();
+    command[2] = format!("any:{range}").into();
     command
 }

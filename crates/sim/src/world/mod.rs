@@ -678,6 +678,9 @@ impl Event {
             | Self::Client(_)
             | Self::Teller(_)
             | Self::NextRound
+            | Self::ExtraRound
+            | Self::Backup
+            | Self::ListKeys
             | Self::Pipeline(..)
             | Self::Producer
             | Self::Consumer(_)

@@ -221,7 +221,7 @@ impl<'a> Command<'a> {
     }
 
     /// A step that does a part of this command's work.
-    pub fn step(&self, arguments: Vec<bytes::Bytes>) -> Step {
+    pub fn step(&self, arguments: Vec<Bytes>) -> Step {
         Step::Command { arguments, needs_memory: self.needs_memory, is_scripted: self.is_scripted }
     }
 }
@@ -446,7 +446,7 @@ fn watch_checks(request: Args<'_>) -> Result<Vec<(RangeId, Step)>, Failure> {
     let (watched, _) = transaction::split_exec(request).ok_or_else(malformed)?;
     let check = |(range, (key, token)): (RangeId, (&[u8], Option<transaction::WatchToken>))| {
         let token = token.map(|token| LockToken { epoch: token.epoch, serial: token.serial }).ok_or_else(malformed)?;
-        Ok((range, Step::Unchanged(bytes::Bytes::copy_from_slice(key), token)))
+        Ok((range, Step::Unchanged(Bytes::copy_from_slice(key), token)))
     };
     reach::watched_ranges(request).zip(watched.iter()).map(check).collect()
 }

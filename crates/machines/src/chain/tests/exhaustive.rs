@@ -371,9 +371,9 @@ impl State {
             leases, clean_frozen_until, role, handover, applied, clean, whole, keyspace, queue, dirty, backlog, successor, predecessor, chain, gate,
             releases, is_from_archive, retained_in, followed_until, alarm,
             // These fields are ignored: they are derived, are counters, or serve the archive, and in this model no key expires, no
-            // script runs, no client blocks and no command is numbered.
+            // script runs, no client blocks, no command is numbered and there are no key groups.
             serving: _, sole: _, range: _, epoch: _, memory: _, archive: _, expiry_turn: _, ttl_key_count: _, sweep: _, loan: _,
-            waiters: _, purge: _, unannounced: _, locks: _, times: _, replies: _, head_since: _,
+            waiters: _, purge: _, unannounced: _, locks: _, times: _, replies: _, head_since: _, groups: _,
         } = replica;
         let (quiet, held_back) = (self.ahead(leases.wait_until()), self.ahead(*clean_frozen_until));
         let _ = write!(print, "{quiet:?}{held_back:?}{role:?}{handover:?}{applied:?}{clean:?}{whole}");

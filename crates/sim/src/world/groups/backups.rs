@@ -131,7 +131,8 @@ impl World {
             && let Some(change) = self.draw_group_change()
         {
             self.order_group_change(&change);
-            pause = between(&mut self.random, (Duration::ZERO, self.move_span()));
+            let span = self.move_span();
+            pause = between(&mut self.random, (Duration::ZERO, span));
         }
         self.later(pause, Event::Backup);
     }

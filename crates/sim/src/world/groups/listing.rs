@@ -15,7 +15,8 @@ impl World {
     /// Sometimes schedules a `KEYS` for the move that has just been ordered.
     pub(super) fn schedule_listing(&mut self) {
         if self.groups.untouched.works && self.random.gen_ratio(1, 3) {
-            let delay = between(&mut self.random, (Duration::ZERO, self.move_span()));
+            let span = self.move_span();
+            let delay = between(&mut self.random, (Duration::ZERO, span));
             self.later(delay, Event::ListKeys);
         }
     }
