@@ -33,7 +33,7 @@ fn ctl_adds_lists_locates_and_removes_a_group() {
     fill_kept(&mesh, KEPT);
     assert_prints(&mesh, "group list", &["no key groups", "learning is off"]);
 
-    assert_prints(&mesh, "group add invoices app:* --key lone", &["group invoices is settled"]);
+    assert_prints(&mesh, "group add invoices app:* --exact lone", &["group invoices is settled"]);
     assert_prints(&mesh, "group list", &["invoices", "operator", "settled", "app:*", "lone"]);
     assert_prints(&mesh, "locate app:kept:7", &["invoices"]);
     let group_of = |key: &str| mesh.ctl(0, &["locate", key]).expect("a location")["group"]["name"].clone();

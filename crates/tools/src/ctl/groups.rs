@@ -71,7 +71,7 @@ pub(super) struct Patterns {
     #[arg(value_name = "PREFIX", required_unless_present = "keys")]
     prefixes: Vec<String>,
     /// One exact key. May be repeated.
-    #[arg(long = "key", value_name = "KEY")]
+    #[arg(long = "exact", value_name = "KEY")]
     keys: Vec<String>,
 }
 
