@@ -15,8 +15,8 @@ fn ask_owner(mesh: &Mesh, key: &str, line: &str) -> String {
     let mut address = mesh.nodes[0].cluster.clone();
     for _ in 0..5 {
         let mut client = connect(&address, 0);
-        // Some commands name only a slot, and are answered by any node.
-        let located = ask(&mut client, &format!("EXISTS {key}"));
+        // Any node answers for a grouped key. A key of the same slot that is in no group leads to the slot's owner.
+        let located = ask(&mut client, &format!("EXISTS {{{key}}}absent"));
         let reply = if located.starts_with("-MOVED") { located } else { ask(&mut client, line) };
         let Some(redirection) = reply.strip_prefix("-MOVED ") else { return reply };
         let (slot, target) = redirection.split_once(' ').expect("a slot and an address");
