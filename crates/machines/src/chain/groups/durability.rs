@@ -72,11 +72,12 @@ impl RangeReplica {
         }
     }
 
-    /// Makes sure that the reply to the running request leaves only once the writes so far are durable. A range whose head has archived
-    /// them all needs no further write. Returns false if the request has to wait.
+    /// Makes sure that the reply to the running request leaves only once the writes so far are durable. The head does not know how far
+    /// the other archives are, and the range may restart from any of them (guard G27). Returns false if the request has to wait.
     pub(super) fn await_earlier_writes(&mut self, ctx: &mut Context) -> bool {
+        let is_durable = self.applied.sequence == Sequence(0) || self.successor.is_none() && self.is_archived();
         let is_needed = matches!(ctx.shared.limits.archiving, Archiving::Behind(_))
-            && !self.is_archived()
+            && !is_durable
             && self.groups.awaited.writes.back() != Some(&self.applied.sequence);
         if !is_needed {
             return true;
