@@ -33,7 +33,7 @@ use keyval_engine::commands::cross_range::{Confinement, ParticipantReply, Partic
 use keyval_engine::commands::errors;
 use keyval_engine::commands::scripting::{Clock, MAX_RUNNING_SCRIPTS, ScriptLimits};
 use keyval_messages::client::{Reply, Request};
-use keyval_types::{FeatureLevel, Instant, Now, RangeId};
+use keyval_types::{Database, FeatureLevel, Instant, Now, RangeId};
 
 use self::cleanup::Cleanup;
 use self::lines::{Lines, Turn};
@@ -102,6 +102,14 @@ struct Entry {
 struct Lane {
     running: usize,
     queued: VecDeque<u64>,
+}
+
+/// Whether a range of database 0 has begun a new generation while keys move (guard G23 in docs/protocol.md).
+fn has_restarted_source(old: &Dictionary, new: &Dictionary) -> bool {
+    new.groups().is_moving()
+        && old.chains.iter().zip(new.ranges()).any(|(before, (range, chain))| {
+            before.generation != chain.generation && new.database_of(range) == Database::ZERO
+        })
 }
 
 impl Machine for Coordinator {
@@ -186,6 +194,9 @@ impl Coordinator {
             Input::Adopt(adoption) => {
                 let dictionary = &adoption.published.dictionary;
                 let old = self.links.dictionary.replace(dictionary.clone());
+                if old.as_deref().is_some_and(|old| has_restarted_source(old, dictionary)) {
+                    self.sweeps.restart();
+                }
                 let layout = |known: &Dictionary| (known.settings.pin_zero, known.groups().version());
                 if old.is_some_and(|old| layout(&old) != layout(dictionary)) {
                     self.links.config.confinement.forget_escapes();

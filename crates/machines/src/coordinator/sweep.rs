@@ -9,6 +9,7 @@
 //!   valid for a group while that group's rules are unchanged.
 //! - Groups that begin to join at the same time share a pass. The passes of a node share its pace and its requests in flight.
 //! - Nothing is stored: a new head starts again.
+//! - A source that restarts from an older copy may get back keys that it had deleted, also behind a cursor. All passes then start again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -126,6 +127,11 @@ impl Sweeps {
             self.last_pass += 1;
             self.passes.insert(self.last_pass, Pass::new(table.version(), groups, sharded));
         }
+    }
+
+    /// Drops all passes, so that the next [`Sweeps::adopt`] begins them again.
+    pub fn restart(&mut self) {
+        self.passes.clear();
     }
 
     pub fn deadline(&self) -> Option<Instant> {

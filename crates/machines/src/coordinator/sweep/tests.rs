@@ -101,6 +101,18 @@ fn a_cursor_survives_a_change_of_another_group_but_not_of_its_own() {
 }
 
 #[test]
+fn a_restarted_sweep_lists_from_the_start_and_ignores_earlier_replies() {
+    let (mut sweeps, mut now) = (started(1, RuleState::Joining), NOW);
+    let (id, _) = next(&mut sweeps, &mut now);
+    sweeps.on_listed(now, id, page(7, &[]));
+    let (id, _) = next(&mut sweeps, &mut now);
+    sweeps.restart();
+    adopt(&mut sweeps, 1, vec![group(0, "a", RuleState::Joining)]);
+    sweeps.on_listed(now, id, page(0, &[]));
+    assert_eq!(next(&mut sweeps, &mut now).1.words, Listing::request(1, 0, PAGE_KEYS));
+}
+
+#[test]
 fn nothing_is_swept_during_a_pause_or_by_another_node() {
     for (is_paused, is_head) in [(true, true), (false, false)] {
         let mut sweeps = started(16, RuleState::Joining);
