@@ -8,13 +8,17 @@ use keyval_types::Instant;
 
 use super::family::overlap;
 use super::policy::{Situation, has_state, patterns_of, show_bytes};
-use super::{GroupChange, Loads, RangeFigures};
+use super::{GroupChange, Loads, MoveProgress, RangeFigures};
 
 /// A growing group is dissolved this many seconds before it would reach its bound.
 const FORESIGHT_SECONDS: f64 = 2.0;
 
 /// For this long after a move, a group's growth may be that of the move.
 const SETTLING_TIME: Duration = Duration::from_secs(3);
+
+/// A join whose sweep makes no progress for this long is reversed. Its destination may be out of memory, and a group that is half
+/// moved is slower than none.
+pub(super) const STALL_TIME: Duration = Duration::from_secs(60);
 
 /// About what one core runs.
 const MAX_COMMANDS_PER_SECOND: f64 = 100_000.0;
@@ -44,6 +48,8 @@ struct Watch {
     saving: Instant,
     within_load: Instant,
     ordered: Option<Instant>,
+    /// While the group joins: the last reported progress of its sweep, and since when that is unchanged.
+    sweep: Option<(MoveProgress, Instant)>,
 }
 
 /// Watches the learned groups on the commander.
@@ -62,12 +68,13 @@ impl Review {
         let excess = excess(&groups, situation, loads);
         let mut changes = Vec::new();
         for group in groups {
-            let fresh = Watch { moving: now, saving: now, within_load: now, ordered: None };
+            let fresh = Watch { moving: now, saving: now, within_load: now, ordered: None, sweep: None };
             let (watch, figures) = (self.watches.entry(group.name.clone()).or_insert(fresh), loads.range(group.range));
             watch.update(now, group, figures);
+            watch.follow_sweep(now, group, loads);
             let own = figures.and_then(|figures| watch.verdict(now, figures, situation, loads));
             let shared = excess.as_ref().filter(|(name, _)| *name == group.name).map(|(_, reason)| reason.clone());
-            if let Some(reason) = own.or(shared)
+            if let Some(reason) = own.or(shared).or_else(|| watch.stall(now))
                 && watch.ordered.is_none_or(|ordered| now.since(ordered) >= RETRY_TIME)
             {
                 watch.ordered = Some(now);
@@ -101,6 +108,21 @@ impl Watch {
         if rates.is_none_or(|(all, saved)| all <= MAX_COMMANDS_PER_SECOND || saved >= all * MIN_SAVED_SHARE) {
             self.within_load = now;
         }
+    }
+
+    /// A sweep that no head reports is not stalled: the next head begins a new one.
+    fn follow_sweep(&mut self, now: Instant, group: &Group, loads: &Loads) {
+        let progress = loads.progress(group.range).filter(|_| has_state(group, RuleState::Joining));
+        if progress != self.sweep.map(|(known, _)| known) {
+            self.sweep = progress.map(|progress| (progress, now));
+        }
+    }
+
+    /// Why the group's join must be reversed, if so.
+    fn stall(&self, now: Instant) -> Option<String> {
+        let ((_, since), seconds) = (self.sweep?, STALL_TIME.as_secs());
+        (now.since(since) >= STALL_TIME)
+            .then(|| format!("Its move has made no progress for {seconds} seconds. A node may be at memory.max."))
     }
 
     /// Why the group must be dissolved, if so.

@@ -7,12 +7,12 @@ use rand::{RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::{MIB, Mesh, Round, invoices, prefix, round};
-use crate::groups::Evidence;
 use crate::groups::evidence::{MAX_BYTES, MAX_USAGES, Usage};
 use crate::groups::family::{family_of, is_tagged};
 use crate::groups::policy::MAX_RULES;
-use crate::groups::review::{COOLDOWN, IDLE_TIME};
+use crate::groups::review::{COOLDOWN, IDLE_TIME, STALL_TIME};
 use crate::groups::trends::{MAX_TRENDS, Trends};
+use crate::groups::{Evidence, MoveProgress};
 
 fn mesh_with_a_group() -> Mesh {
     let mut mesh = Mesh::new();
@@ -77,6 +77,21 @@ fn the_size_bound_holds_while_learning_is_off() {
     (mesh.policy.auto, mesh.policy.max_bytes, mesh.group_bytes) = (false, 2 * MIB, 3 * MIB);
     mesh.idle(2);
     assert!(mesh.groups().is_empty());
+}
+
+#[test]
+fn a_slow_join_goes_on_and_a_stalled_one_is_reversed() {
+    let mut mesh = Mesh::new();
+    mesh.sweep = Some(MoveProgress::default());
+    mesh.run(20, 10, invoices);
+    for keys_moved in 1..=3 {
+        mesh.sweep = Some(MoveProgress { permille: 500, keys_moved });
+        mesh.run(STALL_TIME.as_secs() - 5, 2, invoices);
+    }
+    assert_eq!((mesh.groups().len(), mesh.removals().len()), (1, 0));
+    mesh.run(30, 2, invoices);
+    assert!(mesh.groups().is_empty());
+    mesh.assert_ungrouped("no progress for 60 seconds");
 }
 
 fn hostile_key(random: &mut ChaCha8Rng) -> Bytes {

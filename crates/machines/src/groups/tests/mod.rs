@@ -13,7 +13,7 @@ use keyval_engine::commands::groups::{
 use keyval_types::{Instant, NodeId};
 
 use super::policy::patterns_of;
-use super::{Evidence, GroupChange, Learner, NodeLoad, Policy, RangeLoad, Situation};
+use super::{Evidence, GroupChange, Learner, MoveProgress, NodeLoad, Policy, RangeLoad, Situation};
 
 const MIB: u64 = 1 << 20;
 
@@ -46,6 +46,8 @@ struct Mesh {
     /// The commands for one key that each group has run, and how many are added each second.
     plain: u64,
     plain_per_second: u64,
+    /// If set, no join ends, and each group's sweep reports this progress.
+    sweep: Option<MoveProgress>,
     changes: Vec<GroupChange>,
 }
 
@@ -65,6 +67,7 @@ impl Mesh {
             spanning: 0,
             plain: 0,
             plain_per_second: 0,
+            sweep: None,
             changes: Vec::new(),
         }
     }
@@ -126,6 +129,7 @@ impl Mesh {
             memory_used,
             workers: 2,
             ranges,
+            moves: self.table.groups().iter().filter_map(|group| Some((group.range, self.sweep?))).collect(),
             ..NodeLoad::default()
         }
     }
@@ -134,7 +138,9 @@ impl Mesh {
         let mut groups = self.table.groups().to_vec();
         for group in &mut groups {
             group.rules.retain(|rule| rule.state != RuleState::Leaving);
-            group.rules.iter_mut().for_each(|rule| rule.state = RuleState::Settled);
+            if self.sweep.is_none() {
+                group.rules.iter_mut().for_each(|rule| rule.state = RuleState::Settled);
+            }
         }
         self.table = self.table.with_groups(groups);
     }
