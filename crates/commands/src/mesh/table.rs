@@ -79,6 +79,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "mesh|group",
             arity: -3,
+            since: "0.3.0",
             summary: "Lists or changes the key groups, whose keys live in one range.",
             complexity: "O(N) in the number of groups; their keys move in the background",
             ..REVEALING
