@@ -92,7 +92,7 @@ pub struct Query {
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct SampleGroups {
-    /// Whether the coordinator hands over its evidence, and begins to collect anew.
+    /// Whether the coordinator hands over its evidence and clears it.
     pub takes_evidence: bool,
     pub answer: oneshot::Sender<GroupsSample>,
 }

@@ -111,7 +111,7 @@ struct Source {
 }
 
 impl Sweeps {
-    /// Starts and ends sweeps to match a dictionary. `heads` tells whether this node heads a range.
+    /// Starts and ends sweeps to match a dictionary. `heads` returns whether this node heads a range.
     pub fn adopt(&mut self, table: &Arc<GroupTable>, sharded: usize, is_paused: bool, heads: impl Fn(RangeId) -> bool) {
         (self.table, self.is_paused, self.is_due) = (Arc::clone(table), is_paused, true);
         self.passes.retain(|_, pass| {

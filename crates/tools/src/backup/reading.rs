@@ -80,12 +80,12 @@ fn fetch(connection: &mut Connection, range: RangeId, ranges: Ranges) -> Result<
     let mut first = None;
     loop {
         let question = ranges.follow(range, place.as_ref(), None);
-        let Some(told) = connection.read_all::<FollowReply>(&[question])?.pop().flatten() else { continue };
-        if told.anew {
+        let Some(reply) = connection.read_all::<FollowReply>(&[question])?.pop().flatten() else { continue };
+        if reply.anew {
             keyspace = Keyspace::new();
         }
-        told.changes.iter().for_each(|change| keyspace.apply(change));
-        if told.place.after.is_none() {
+        reply.changes.iter().for_each(|change| keyspace.apply(change));
+        if reply.place.after.is_none() {
             let intents = intents::names(&keyspace);
             let (awaited, since) = first.get_or_insert_with(|| (intents.clone(), Instant::now()));
             if awaited.is_disjoint(&intents) {
@@ -96,6 +96,6 @@ fn fetch(connection: &mut Connection, range: RangeId, ranges: Ranges) -> Result<
             }
             thread::sleep(INTENT_POLL); // polling interval
         }
-        place = Some(told.place);
+        place = Some(reply.place);
     }
 }
