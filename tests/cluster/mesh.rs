@@ -306,7 +306,10 @@ impl Mesh {
 
     /// SIGSTOP.
     pub fn pause(&self, node: usize) {
-        signal(self.nodes[node].pid, Signal::STOP);
+        let pid = self.nodes[node].pid;
+        signal(pid, Signal::STOP);
+        // The other threads run on until one of them has taken the signal.
+        until_every(Duration::from_millis(1), "all threads have stopped", PATIENCE * 10, || is_stopped(pid));
     }
 
     /// SIGCONT.
@@ -591,6 +594,13 @@ fn until_gone(node: &Node) {
     until("a killed process is gone", Duration::from_secs(5), || {
         !is_ours(node.pid) && TcpStream::connect(&node.client).is_err()
     });
+}
+
+/// Whether no thread of the process can run. It is also true where `/proc` does not list the process.
+fn is_stopped(pid: i32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let mut stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    stats.all(|stat| stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with(['T', 'Z', 'X'])))
 }
 
 fn signal(pid: i32, signal: Signal) {

@@ -1,3 +1,5 @@
+//! Tests of the sweep that moves the keys of a group.
+
 use keyval_engine::commands::errors;
 use keyval_engine::commands::groups::{GroupOrigin, Pattern, group_range};
 

@@ -483,17 +483,17 @@ impl TestMesh {
         applied
     }
 
-    /// Gives the first replica of each recreated range its data: the copy that it kept, or an empty one.
+    /// Gives the first replica of each recreated range its data: the copy that it kept, or an empty one. All replicas of a new range are empty.
     fn begin_generations(&mut self, before: &Dictionary) {
         for (range, chain) in self.dictionary.clone().ranges() {
-            let old = before.chain(range).generation;
-            if chain.generation == old {
+            let old = before.chains.get(usize::from(range.0)).map(|chain| chain.generation);
+            if Some(chain.generation) == old {
                 continue;
             }
             for (node, fake) in &mut self.nodes {
                 let kept = fake.data.remove(&range);
-                if *node == chain.holders[0].node {
-                    assert!(chain.revived.is_none() || kept == Some(old), "revived from a copy that is not there");
+                if *node == chain.holders[0].node || old.is_none() && chain.serving().any(|it| it.node == *node) {
+                    assert!(chain.revived.is_none() || kept == old, "revived from a copy that is not there");
                     fake.data.insert(range, chain.generation);
                 }
             }
