@@ -4,6 +4,7 @@
 //! [`Learner::review`] returns. The learner remembers no orders: each decision follows from the table as it is.
 //!
 //! - Combinations that share a family or a group are joined. If the whole is refused, each is tried alone.
+//! - Rare work is grouped only if it is periodic. It then must be small, and leaves half of the groups to frequent work.
 //! - A group begins with at most half the size at which it is dissolved.
 
 use std::cmp::Reverse;
@@ -18,7 +19,7 @@ use super::family::{covers, disjoint, overlap, widen};
 use super::plan::{Plan, Step, is_served, name_for, plan};
 use super::policy::{Situation, patterns_of, show_bytes};
 use super::review::{Cooldowns, MAKES_WAY, Review};
-use super::trends::{Counts, SUSTAINED_SECONDS, Trends};
+use super::trends::{Counts, SUSTAINED_SECONDS, Trend, Trends};
 use super::{Evidence, GroupChange, Loads, NodeLoad, UngroupedWork};
 
 /// The transactions a second that justify a new group, or dissolving one for a larger one.
@@ -32,6 +33,9 @@ const MAX_RATE: f64 = 30_000.0;
 
 /// A combination joins others only if it was used in this many seconds, so that a stray transaction links nothing.
 const MIN_SECONDS_TO_JOIN: usize = 3;
+
+/// The most that rare work may hold when it is grouped. It saves too little to justify a long move, or a large share of one node.
+const MAX_RARE_BYTES: u64 = 1 << 20;
 
 const MAX_CANDIDATES: usize = 8;
 const MAX_EXAMPLES: usize = 256;
@@ -49,14 +53,39 @@ pub struct Candidate {
     /// Keys that the transactions have used.
     pub examples: Vec<Bytes>,
     counts: Counts,
+    is_periodic: bool,
 }
 
 impl Candidate {
+    fn new(families: &[Pattern], trend: &Trend) -> Self {
+        let is_periodic = trend.is_periodic() && trend.counts.seconds_with(1) >= MIN_SECONDS_TO_JOIN;
+        Self {
+            families: families.to_vec(),
+            examples: trend.examples.keys().to_vec(),
+            counts: trend.counts,
+            is_periodic,
+        }
+    }
+
+    /// Whether the work is frequent enough for this step. If not, why.
+    fn check_rate(&self, step: &Step<'_>) -> Result<(), String> {
+        let needed = if matches!(step, Step::Extend(_)) { MIN_RATE_TO_EXTEND } else { MIN_RATE };
+        let seconds = self.counts.seconds_with(needed);
+        if seconds < SUSTAINED_SECONDS {
+            return Err(format!(
+                "The work is too rare or too new: it has reached {needed} a second for {seconds} of the \
+                 {SUSTAINED_SECONDS} seconds that a group needs."
+            ));
+        }
+        Ok(())
+    }
+
     fn absorb(&mut self, other: Self) {
         self.families = disjoint([std::mem::take(&mut self.families), other.families].concat());
         self.examples.extend(other.examples);
         self.examples.truncate(MAX_EXAMPLES);
         self.counts.add(&other.counts);
+        self.is_periodic &= other.is_periodic;
     }
 }
 
@@ -117,8 +146,7 @@ impl Learner {
                 && !is_served(families, situation)
                 && self.check(families, situation).is_ok()
             {
-                let examples = trend.examples.keys().to_vec();
-                singles.push(Candidate { families: families.clone(), examples, counts: trend.counts });
+                singles.push(Candidate::new(families, trend));
             }
         }
         singles.sort_by_key(|single| Reverse(single.counts.total()));
@@ -126,7 +154,7 @@ impl Learner {
         for candidate in join(&singles, situation).into_iter().chain(singles) {
             if chosen.len() < MAX_CANDIDATES
                 && !chosen.iter().any(|other| overlap(&other.families, &candidate.families))
-                && self.check_work(&candidate.families, &candidate.counts, situation).is_ok()
+                && self.check_work(&candidate, situation).is_ok()
             {
                 chosen.push(candidate);
             }
@@ -145,7 +173,7 @@ impl Learner {
         if is_served(&candidate.families, situation) {
             return None;
         }
-        let Plan { step, new, touched } = self.check_work(&candidate.families, &candidate.counts, situation).ok()?;
+        let Plan { step, new, touched } = self.check_work(candidate, situation).ok()?;
         // A group whose head has not reported yet may have any size.
         let sizes = touched.iter().map(|group| self.loads.range(group.range).map(|figures| figures.bytes));
         let grouped = sizes.collect::<Option<Vec<u64>>>()?.into_iter().fold(0, u64::saturating_add);
@@ -153,8 +181,15 @@ impl Learner {
             self.refuse(now, candidate, reason);
             return None;
         }
+        let is_rare = candidate.check_rate(&step).is_err();
+        if is_rare && bytes > MAX_RARE_BYTES {
+            let reason = format!("The work is too rare for keys of about {}.", show_bytes(bytes));
+            self.refuse(now, candidate, reason);
+            return None;
+        }
         let (rate, size) = (candidate.counts.per_second(), show_bytes(grouped.saturating_add(bytes)));
-        let (origin, evidence) = (GroupOrigin::Learned, format!("{rate:.0} transactions a second used"));
+        let work = if is_rare { "Periodic transactions".into() } else { format!("{rate:.0} transactions a second") };
+        let (origin, evidence) = (GroupOrigin::Learned, format!("{work} used"));
         let reason = format!("{evidence} its keys together across ranges. It held about {size} then.");
         Some(match step {
             Step::Create => GroupChange::Add { name: name_for(&new, situation), patterns: new, origin, reason },
@@ -182,18 +217,18 @@ impl Learner {
         let described = open.into_iter().take(MAX_UNGROUPED).map(|(combination, trend)| UngroupedWork {
             families: combination.families.iter().map(Pattern::to_string).collect(),
             per_second: trend.counts.per_second(),
-            reason: self.explain(combination, &trend.counts, situation),
+            reason: self.explain(combination, trend, situation),
         });
         described.collect()
     }
 
-    fn explain(&self, combination: &Combination, counts: &Counts, situation: Situation<'_>) -> String {
+    fn explain(&self, combination: &Combination, trend: &Trend, situation: Situation<'_>) -> String {
         match combination.shape {
             Shape::Tagged => "Keys with a hash tag are never grouped. Give them all the same tag, or none.".into(),
             Shape::Scattered => "The keys have no common family: their names share no prefix up to a delimiter.".into(),
             Shape::Uniform => "The keys are of one family and differ in a number or an id, as in a cache.".into(),
             Shape::Related => {
-                let obstacle = self.check_work(&combination.families, counts, situation).err();
+                let obstacle = self.check_work(&Candidate::new(&combination.families, trend), situation).err();
                 obstacle.unwrap_or_else(|| "The commander is estimating the size of the keys.".into())
             }
         }
@@ -213,21 +248,17 @@ impl Learner {
         }
     }
 
-    fn check_work<'a>(
-        &self,
-        families: &[Pattern],
-        counts: &Counts,
-        situation: Situation<'a>,
-    ) -> Result<Plan<'a>, String> {
-        let planned = self.check(families, situation)?;
-        let needed = if matches!(planned.step, Step::Extend(_)) { MIN_RATE_TO_EXTEND } else { MIN_RATE };
-        let (seconds, rate) = (counts.seconds_with(needed), counts.per_second());
-        if seconds < SUSTAINED_SECONDS {
-            return Err(format!(
-                "The work is too rare or too new: it has reached {needed} a second for {seconds} of the \
-                 {SUSTAINED_SECONDS} seconds that a group needs."
-            ));
+    fn check_work<'a>(&self, candidate: &Candidate, situation: Situation<'a>) -> Result<Plan<'a>, String> {
+        let planned = self.check(&candidate.families, situation)?;
+        let has_room = match planned.step {
+            Step::Create => situation.learned().count() < situation.policy.max_learned / 2,
+            Step::Extend(_) => true,
+            Step::Dissolve(_) => false,
+        };
+        if !(candidate.is_periodic && has_room) {
+            candidate.check_rate(&planned.step)?;
         }
+        let rate = candidate.counts.per_second();
         if rate > MAX_RATE {
             return Err(format!("{rate:.0} transactions a second are too many for the one core that runs a group."));
         }

@@ -48,6 +48,17 @@ impl Counts {
 pub(super) struct Trend {
     pub counts: Counts,
     pub examples: Examples,
+    /// The last second in which the work used a key that was not among the examples, and the last in which it ran.
+    new_key_at: u32,
+    used_at: u32,
+}
+
+impl Trend {
+    /// Whether the work keeps returning to the same keys, as a worker's heartbeat does.
+    pub fn is_periodic(&self) -> bool {
+        let same_keys_for = self.used_at.saturating_sub(self.new_key_at) as usize;
+        same_keys_for >= SUSTAINED_SECONDS && !self.examples.keys().is_empty()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -72,8 +83,15 @@ impl Trends {
         self.advance(now);
         let mut dropped = evidence.dropped;
         for usage in evidence.usages.into_iter().take(MAX_USAGES).filter(|usage| usage.combination.is_valid()) {
+            let second = self.second;
             let trend = self.count(usage.combination, usage.count);
-            usage.examples.keys().iter().for_each(|key| trend.examples.add(key));
+            trend.used_at = second;
+            for key in usage.examples.keys() {
+                if !trend.examples.keys().contains(key) {
+                    trend.new_key_at = second;
+                    trend.examples.add(key);
+                }
+            }
         }
         // One place is left for the combination that stands for all dropped ones.
         while self.by_combination.len() >= MAX_TRENDS {

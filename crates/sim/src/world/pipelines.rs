@@ -8,7 +8,7 @@ use keyval_commands::view::PortKind;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::exactly_once;
 use keyval_pipeline::Ordering;
-use keyval_types::{Eviction, FeatureLevel, Generation, NodeId, RangeId};
+use keyval_types::{Eviction, FeatureLevel, Generation, Incarnation, NodeId, RangeId};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
@@ -71,6 +71,7 @@ struct Sent {
 #[derive(Clone, Copy, Debug)]
 struct Numbering {
     node: NodeId,
+    incarnation: Incarnation,
     park: Duration,
     /// The sum of the generations of the round's ranges.
     generation: Generation,
@@ -253,10 +254,11 @@ impl World {
         }
     }
 
-    /// Checks that an `UNCERTAIN` has a cause. Replicas may forget the replies for a node that has left the roster.
+    /// Checks that an `UNCERTAIN` has a cause. Replicas may forget the replies for a node that has left the roster or was declared dead.
     fn check_cause(&self, sent: &Sent, outcome: &RequestOutcome) -> Result<(), String> {
         let (Some(numbering), Some(newest)) = (sent.numbering, self.newest_dictionary()) else { return Ok(()) };
-        if !has_code(outcome, &["UNCERTAIN"]) || !numbers_writes(newest, numbering.node) {
+        let is_gone = !numbers_writes(newest, numbering.node) || newest.is_dead(numbering.node, numbering.incarnation);
+        if !has_code(outcome, &["UNCERTAIN"]) || is_gone {
             return Ok(());
         }
         // A command on a moving key runs as a transaction, which may give up sooner. Only pinning moves keys with a hash tag.
@@ -272,8 +274,13 @@ impl World {
 
     fn numbering(&self, at: Host, ranges: &[RangeId]) -> Option<Numbering> {
         let process = self.places[at.0].node.as_ref()?;
-        let (node, park, known) = (process.me().0, process.setup.park, &process.known()?.dictionary);
-        numbers_writes(known, node).then(|| Numbering { node, park, generation: generation_in(known, ranges) })
+        let ((node, incarnation), park, known) = (process.me(), process.setup.park, &process.known()?.dictionary);
+        numbers_writes(known, node).then(|| Numbering {
+            node,
+            incarnation,
+            park,
+            generation: generation_in(known, ranges),
+        })
     }
 
     /// A number that rises whenever one of these ranges may have lost acknowledged writes.

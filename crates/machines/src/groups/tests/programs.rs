@@ -106,6 +106,17 @@ fn a_burst_and_a_trickle_group_nothing() {
 }
 
 #[test]
+fn a_heartbeat_on_the_same_keys_gets_a_group() {
+    let mut mesh = Mesh::new();
+    for beat in 0..3 {
+        assert!(mesh.changes.is_empty(), "after {beat} beats");
+        mesh.run(1, 1, |_| round(&["processes web-1:4711:0a1b2c3d4e5f web-1:4711:0a1b2c3d4e5f-signals"]));
+        mesh.idle(4);
+    }
+    assert_eq!(mesh.groups(), ["processes web-1:*"]);
+}
+
+#[test]
 fn tagged_keys_are_not_grouped() {
     let mut mesh = Mesh::new();
     mesh.run(30, 10, |number| round(&[&format!("app:{{{number}}}:a app:index")]));
