@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::worker::WorkerInput;
 use super::{BatchCommand, BatchSource, MachineInput, Node, Out, PendingBatch};
+use keyval_engine::commands::groups::is_relocated;
 use keyval_machines::{election, heartbeat, joining, ownership, router, store};
 use keyval_messages::client::{Outcome, RelayMessage, Request};
 use keyval_messages::cross_range::REQUEST_NAME;
@@ -286,7 +287,8 @@ impl Node {
             self.batches.remove(&ticket);
         }
         for (BatchCommand { index: place, range, write }, outcome) in commands.into_iter().zip(outcomes) {
-            if matches!(outcome, Outcome::Replied(_)) {
+            // A relocation says nothing about any key, so it needs no lease.
+            if matches!(&outcome, Outcome::Replied(reply) if !is_relocated(reply)) {
                 // Capture the chain now, because the store may adopt another before the checkers see the reply.
                 out.extend(self.reply_event(range, write));
             }
