@@ -249,7 +249,7 @@ impl GroupTable {
         Stored { version, departures, groups, ..self.stored.clone() }.into()
     }
 
-    /// The table with its counters raised by `jump`, after later versions of it may have been lost. Every rule begins anew, so that
+    /// The table with its counters raised by `jump`, after later versions of it may have been lost. Every rule starts again, so that
     /// no sweep under a lost version settles it.
     #[must_use]
     pub fn jumped(&self, jump: u64) -> Self {
