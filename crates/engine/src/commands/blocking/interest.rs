@@ -52,7 +52,7 @@ impl Waiting {
             _ if found.is_empty() => Self::Never,
             "xread" if arguments.iter().rev().take(found.len()).any(is_relative) => Self::Unresolved,
             name => Self::For(Interest {
-                demand: pop_count(call, found.len()).unwrap_or(1),
+                demand: call.demand(),
                 conditions: found.into_iter().map(|(key, it)| (Bytes::copy_from_slice(key), it)).collect(),
                 is_pop: !matches!(name, "xread" | "blmove" | "brpoplpush"),
                 consumer: None,
@@ -61,21 +61,29 @@ impl Waiting {
     }
 
     fn of_group_read(call: Call<'_>) -> Option<Interest> {
-        let (group, consumer, count) = read::new_entries_reader(call.args)?;
+        let (group, consumer, _) = read::new_entries_reader(call.args)?;
         let condition = Condition::Undelivered(Bytes::copy_from_slice(group));
         Some(Interest {
             conditions: call.keys().map(|key| (Bytes::copy_from_slice(key), condition.clone())).collect(),
-            demand: u32::try_from(count).unwrap_or(u32::MAX),
+            demand: call.demand(),
             is_pop: false,
             consumer: Some(Bytes::copy_from_slice(consumer)),
         })
     }
 }
 
-/// The `COUNT` option of a well-formed `BLMPOP` or `BZMPOP`.
-fn pop_count(call: Call<'_>, key_count: usize) -> Option<u32> {
-    let count = call.args.0.get(key_count + 5).filter(|_| matches!(call.command.name, "blmpop" | "bzmpop"))?;
-    Some(u32::try_from(resp::integer(count)?).unwrap_or(u32::MAX))
+impl Call<'_> {
+    /// The most elements that a blocking command takes from a key.
+    pub fn demand(self) -> u32 {
+        let count = match self.command.name {
+            "xreadgroup" => read::new_entries_reader(self.args).map(|(_, _, count)| u32::try_from(count)),
+            "blmpop" | "bzmpop" => {
+                self.args.0.get(self.keys().count() + 5).and_then(|count| resp::integer(count)).map(u32::try_from)
+            }
+            _ => None,
+        };
+        count.map_or(1, |count| count.unwrap_or(u32::MAX))
+    }
 }
 
 impl Condition {

@@ -4,7 +4,7 @@
 //! that has gone. A woken session makes another attempt, which is an ordinary write with a receipt (`receipts`).
 //!
 //! - An attempt either ends the command or puts its waiter in line, in one step, so no write in between is missed.
-//! - An attempt does not run while an earlier waiter is entitled to one of its keys.
+//! - An attempt does not run while earlier waiters are entitled to all that one of its keys holds.
 //! - Waking is a hint. Whatever loses a waiter, such as a change of head, makes it attempt again.
 
 mod receipts;
@@ -23,10 +23,11 @@ pub(super) use receipts::Purge;
 pub use receipts::RECEIPT_LIFETIME;
 #[cfg(test)]
 pub(super) use receipts::{MAX_RECEIPT_BYTES, MAX_RECEIPTS};
-#[cfg(test)]
-pub(super) use waiters::GRACE;
 pub(super) use waiters::Waiters;
+#[cfg(test)]
+pub(super) use waiters::{BACKLOG, GRACE};
 
+use self::waiters::Role;
 use crate::chain::execute::Handled;
 use crate::chain::request::BlockingStep;
 use crate::chain::{Context, Invocation, Operation, RangeReplica, ReplyTo, Status};
@@ -45,9 +46,7 @@ type Conditions<'a> = Vec<(&'a [u8], Condition)>;
 /// How a request changes its client's place in the wait queues. It is applied only if the request could be executed.
 enum Update<'a> {
     None,
-    Join(Conditions<'a>),
-    /// Like `Join`, for a coordinator.
-    JoinAsProxy(Conditions<'a>),
+    Join(Conditions<'a>, Role),
     Leave,
 }
 
@@ -160,12 +159,12 @@ impl RangeReplica {
                 Some(_) if ctx.shared.databases.is_unused(replica.range) => (errors::database_moved(), Update::Leave),
                 // The command will fail, so nobody is queued. An `AWAIT` then returns at once, and each client's try reports the error.
                 Some(conditions) if conditions.is_empty() => (Supply::Share(u32::MAX).reply(Vec::new()), Update::Leave),
-                Some(conditions) => match replica.enter_line(caller, conditions, ctx) {
-                    (blocked, Update::Join(conditions)) => {
+                Some(conditions) => match replica.enter_line((caller, Role::Proxy), conditions, ctx) {
+                    (blocked, Update::Join(conditions, role)) => {
                         let supply = replica.supply(caller, &conditions, ctx.now.wall_ms);
                         (
                             supply.map_or(blocked, |it| it.reply(resolved_ids(&conditions))),
-                            Update::JoinAsProxy(conditions),
+                            Update::Join(conditions, role),
                         )
                     }
                     refused => refused,
@@ -194,8 +193,7 @@ impl RangeReplica {
     fn update_waiters(&mut self, status: Status, caller: Caller, update: Update<'_>, ctx: &mut Context) -> Status {
         match update {
             _ if status == Status::Blocked => {}
-            Update::Join(conditions) => self.waiters.get_or_insert_default().join(caller, conditions, false, ctx),
-            Update::JoinAsProxy(conditions) => self.waiters.get_or_insert_default().join(caller, conditions, true, ctx),
+            Update::Join(conditions, role) => self.waiters.get_or_insert_default().join(caller, conditions, role, ctx),
             Update::Leave => self.leave(caller, ctx),
             Update::None => {}
         }
@@ -236,18 +234,23 @@ impl RangeReplica {
             ctx.shared.mesh.dictionary().is_some_and(|known| known.feature_level() >= FeatureLevel::LARGE_TRANSACTIONS);
         let is_offered = |waiters: &_| Waiters::is_offered_to_proxy(waiters, &conditions, &self.keyspace, now.wall_ms);
         let is_presumed = may_presume && self.waiters.as_deref().is_some_and(is_offered);
-        match self.enter_line(caller, conditions, ctx) {
-            (_, update @ Update::Join(_)) if is_presumed => (BlockingReply::Presumed.into(), update),
+        match self.enter_line((caller, Role::Client(call.demand())), conditions, ctx) {
+            (_, update @ Update::Join(..)) if is_presumed => (BlockingReply::Presumed.into(), update),
             entered => entered,
         }
     }
 
-    fn enter_line<'a>(&self, caller: Caller, conditions: Conditions<'a>, ctx: &Context) -> (Reply, Update<'a>) {
+    fn enter_line<'a>(
+        &self,
+        (caller, role): (Caller, Role),
+        conditions: Conditions<'a>,
+        ctx: &Context,
+    ) -> (Reply, Update<'a>) {
         let is_in_line = self.waiters.as_ref().is_some_and(|waiters| waiters.contains(caller));
         if !is_in_line && ctx.shared.waiter_bytes + waiters::footprint(&conditions) > MAX_WAITER_BYTES {
             return (Reply::error("ERR too many clients are blocked on the keys of this node"), Update::None);
         }
-        (BlockingReply::Blocked(resolved_ids(&conditions)).into(), Update::Join(conditions))
+        (BlockingReply::Blocked(resolved_ids(&conditions)).into(), Update::Join(conditions, role))
     }
 
     fn leave(&mut self, caller: Caller, ctx: &mut Context) {
@@ -255,7 +258,7 @@ impl RangeReplica {
         self.answer_listeners(listener, BlockingReply::Woken, ctx);
     }
 
-    /// Wakes the blocked clients that are first in line for a ready key, and handles those whose deadline has passed.
+    /// Wakes the blocked clients that are entitled to a ready key, and handles those whose deadline has passed.
     pub(super) fn wake_waiters(&mut self, ctx: &mut Context) {
         let Some(mut waiters) = self.waiters.take() else { return };
         let idle = waiters.expire(ctx);

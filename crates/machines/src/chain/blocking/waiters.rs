@@ -1,7 +1,7 @@
 //! The blocked clients (*waiters*) of one range, queued in one line for each key and wake-up condition.
 //!
-//! Only the first waiter of a line is woken, unless the condition is not exclusive. It stays first until its attempt succeeds, it leaves,
-//! or it times out. Every waiter has a deadline that its session must keep extending, so a client that vanishes blocks the line only briefly.
+//! The *entitled* waiters of a line are woken: the first one, or during a backlog as many as the key has elements for. Each keeps its place
+//! until its attempt succeeds, it leaves, or it times out. Every waiter has a deadline that its session must keep extending, so a client that vanishes blocks the line only briefly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,6 +23,13 @@ pub(in crate::chain) const GRACE: Duration = Duration::from_secs(1);
 const WAITER_BYTES: usize = 200;
 const KEY_BYTES: usize = 200;
 
+/// A key with more elements than this has a backlog. Waiters that take turns pop one element per round trip and would never work it off,
+/// so several attempt at once, and may get the elements in another order.
+pub(in crate::chain) const BACKLOG: usize = 8;
+
+/// The most waiters of one line that are entitled at once, which bounds the work per request.
+const MAX_ENTITLED: usize = 128;
+
 /// A sequence number that orders blocked clients by their arrival.
 type Arrival = u64;
 
@@ -41,12 +48,19 @@ pub(in crate::chain) struct Waiters {
 struct Waiter {
     caller: Caller,
     conditions: Vec<(Bytes, Condition)>,
-    /// Whether this is a coordinator, which may have no client for the element that it is woken for.
-    is_proxy: bool,
+    role: Role,
     is_woken: bool,
     /// Where to answer the client's pending `AWAIT`, the long-poll request with which it waits to be woken.
     listener: Option<ReplyTo>,
     deadline: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// A client that takes up to this many elements.
+    Client(u32),
+    /// A coordinator, which may have no client for the element that it is woken for.
+    Proxy,
 }
 
 /// The approximate memory of a client that is blocked on these keys.
@@ -100,7 +114,8 @@ impl Waiters {
     pub(super) fn is_offered_to_proxy(&self, conditions: &Conditions<'_>, keyspace: &Keyspace, wall_ms: u64) -> bool {
         conditions.iter().any(|(key, condition)| {
             let first = self.line(key, condition).and_then(BTreeSet::first);
-            first.is_some_and(|first| self.waiters[first].is_proxy) && condition.is_met(keyspace, key, wall_ms)
+            first.is_some_and(|first| self.waiters[first].role == Role::Proxy)
+                && condition.is_met(keyspace, key, wall_ms)
         })
     }
 
@@ -125,20 +140,44 @@ impl Waiters {
         wall_ms: u64,
     ) -> bool {
         conditions.iter().filter(|(_, condition)| condition.is_exclusive()).any(|(key, condition)| {
-            let first = self.line(key.as_ref(), condition).and_then(BTreeSet::first);
-            first.is_some_and(|first| *first < arrival) && condition.is_met(keyspace, key.as_ref(), wall_ms)
+            let mut ahead =
+                self.line(key.as_ref(), condition).into_iter().flat_map(|line| line.range(..arrival)).peekable();
+            ahead.peek().is_some() && {
+                let elements = condition.elements(keyspace, key.as_ref(), wall_ms);
+                elements > 0 && !self.deal(ahead, elements, |_| {})
+            }
+        })
+    }
+
+    /// Deals a key's elements out to the first waiters of its line, and visits those that get some. Returns whether a waiter behind all
+    /// of them would be entitled too.
+    fn deal<'a>(
+        &self,
+        line: impl Iterator<Item = &'a Arrival>,
+        elements: usize,
+        mut visit: impl FnMut(Arrival),
+    ) -> bool {
+        let (mut left, places) = (elements, if elements > BACKLOG { MAX_ENTITLED } else { 1 });
+        line.zip(1..).all(|(arrival, place)| {
+            visit(*arrival);
+            left = left.saturating_sub(match self.waiters[arrival].role {
+                Role::Client(demand) => demand as usize,
+                Role::Proxy => 1,
+            });
+            left > 0 && place < places
         })
     }
 
     /// Puts a blocked client at the end of the line of each of its keys. A client that is in line already keeps its place.
-    pub(super) fn join(&mut self, caller: Caller, conditions: Conditions<'_>, is_proxy: bool, ctx: &mut Context) {
+    pub(super) fn join(&mut self, caller: Caller, conditions: Conditions<'_>, role: Role, ctx: &mut Context) {
         let known = self.arrivals.get(&caller).copied();
         let arrival = known.unwrap_or_else(|| self.insert(caller, conditions, ctx));
         let waiter = self.waiters.get_mut(&arrival).expect("every arrival has its waiter");
-        (waiter.is_woken, waiter.is_proxy) = (false, is_proxy);
+        (waiter.is_woken, waiter.role) = (false, role);
         // A client that has to let another go first on one key may itself be first on another, so all its keys are checked again.
         // A reader lets nobody go first and has just found nothing, and a check for each would scan all the other readers.
-        let unchecked = waiter.conditions.iter().filter(|(_, condition)| is_proxy || condition.is_exclusive());
+        let unchecked =
+            waiter.conditions.iter().filter(|(_, condition)| role == Role::Proxy || condition.is_exclusive());
         self.changed.extend(unchecked.map(|(key, _)| key.clone()));
         if waiter.listener.is_none() {
             self.set_deadline(arrival, ctx.instant() + GRACE);
@@ -157,7 +196,7 @@ impl Waiters {
         self.arrivals.insert(caller, arrival);
         self.waiters.insert(
             arrival,
-            Waiter { caller, conditions, is_proxy: false, is_woken: false, listener: None, deadline: Instant(0) },
+            Waiter { caller, conditions, role: Role::Proxy, is_woken: false, listener: None, deadline: Instant(0) },
         );
         arrival
     }
@@ -221,7 +260,7 @@ impl Waiters {
         listeners
     }
 
-    /// Wakes the blocked clients that are first in line for a ready key. Returns their pending `AWAIT` requests.
+    /// Wakes the blocked clients that are entitled to a ready key. Returns their pending `AWAIT` requests.
     pub(super) fn wake(&mut self, keyspace: &Keyspace, now: Now) -> Vec<ReplyTo> {
         let (mut listeners, mut behind) = (Vec::new(), BTreeSet::new());
         for key in std::mem::take(&mut self.changed) {
@@ -244,13 +283,18 @@ impl Waiters {
         listeners
     }
 
-    /// The clients blocked on a key that are not woken yet, although their condition is met and no client is ahead of them on this key.
+    /// The clients that are entitled to this key, and not woken yet.
     fn candidates(&self, key: &[u8], keyspace: &Keyspace, wall_ms: u64) -> Vec<Arrival> {
-        let met =
-            self.lines.get(key).into_iter().flatten().filter(|(condition, _)| condition.is_met(keyspace, key, wall_ms));
-        let entitled =
-            met.flat_map(|(condition, line)| line.iter().take(if condition.is_exclusive() { 1 } else { line.len() }));
-        entitled.copied().filter(|arrival| !self.waiters[arrival].is_woken).collect()
+        let mut entitled = Vec::new();
+        for (condition, line) in self.lines.get(key).into_iter().flatten() {
+            match condition.elements(keyspace, key, wall_ms) {
+                0 => {}
+                elements if condition.is_exclusive() => _ = self.deal(line.iter(), elements, |it| entitled.push(it)),
+                _ => entitled.extend(line),
+            }
+        }
+        entitled.retain(|arrival| !self.waiters[arrival].is_woken);
+        entitled
     }
 
     fn set_deadline(&mut self, arrival: Arrival, deadline: Instant) {

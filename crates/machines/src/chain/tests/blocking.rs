@@ -7,7 +7,7 @@ use keyval_messages::client::CommandArgs;
 
 use super::*;
 use crate::chain::RECEIPT_LIFETIME;
-use crate::chain::blocking::{GRACE, MAX_RECEIPT_BYTES, MAX_RECEIPTS, MAX_WAITER_BYTES};
+use crate::chain::blocking::{BACKLOG, GRACE, MAX_RECEIPT_BYTES, MAX_RECEIPTS, MAX_WAITER_BYTES};
 
 const HOLD: Duration = Duration::from_millis(100);
 const BLOCKED: BlockingReply = BlockingReply::Blocked(Vec::new());
@@ -102,6 +102,21 @@ fn waiters_are_served_in_the_order_of_their_arrival() {
     assert!(mesh.is_woken(third));
     assert_eq!(mesh.attempt(A, 3, 1, "BLPOP k 0"), popped("k", "c"));
     assert_eq!(mesh.waiter_bytes(), 0);
+}
+
+#[test]
+fn a_backlog_wakes_as_many_waiters_as_it_has_elements_for() {
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let greedy = format!("BLMPOP 0 1 k LEFT COUNT {BACKLOG}");
+    let lines = ["BLPOP k 0", &greedy, "BLPOP k 0", "BLPOP k 0"];
+    let tickets: Vec<u64> = (1..).zip(lines).map(|(client, line)| mesh.block(client, line)).collect();
+    mesh.execute(A, &format!("RPUSH k{}", " a".repeat(BACKLOG + 2)));
+    let woken: Vec<bool> = tickets.iter().map(|ticket| mesh.is_woken(*ticket)).collect();
+    assert_eq!(woken, [true, true, true, false]);
+    assert_eq!(mesh.attempt(A, 5, 0, "BLPOP k 0"), BLOCKED, "every element is promised to an earlier client");
+    assert_eq!(mesh.attempt(A, 3, 1, "BLPOP k 0"), popped("k", "a"));
+    mesh.execute(A, "RPUSH k a a a");
+    assert_eq!(mesh.attempt(A, 6, 0, "BLPOP k 0"), popped("k", "a"), "one element is left over");
 }
 
 #[test]
