@@ -41,6 +41,9 @@ const PATIENCE_PARKS: u32 = 4;
 /// The pause before a transaction is tried again, unless it only lost a lock, in which case it restarts at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+/// The longest pause while this node and a head have different key groups.
+const MAX_STALE_PAUSE: Duration = Duration::from_millis(640);
+
 /// How long a script yields after it has used up its time slice.
 const SCRIPT_PAUSE: Duration = Duration::from_micros(100);
 
@@ -289,7 +292,11 @@ impl Transaction {
     }
 
     fn wait(&mut self, links: &Links) {
-        (self.wake_at, self.has_waited) = (Some(links.now.instant + RETRY_PAUSE), true);
+        self.wait_for(RETRY_PAUSE, links);
+    }
+
+    fn wait_for(&mut self, pause: Duration, links: &Links) {
+        (self.wake_at, self.has_waited) = (Some(links.now.instant + pause), true);
     }
 
     /// Ends the members of a session without effect, unless they may have committed.
@@ -533,14 +540,16 @@ impl Transaction {
     /// Restarts after a pause in which this node or the head adopts the newer key groups. That is no conflict, and it fails only if one
     /// of them stays cut off from the commander.
     fn restart_with_new_table(&mut self, links: &mut Links) {
-        self.members.iter_mut().for_each(|member| member.troubled += RETRY_PAUSE);
+        // The pause doubles, because every attempt leaves requests at a head that may be too busy to drop them.
+        let pause = self.members[0].troubled.clamp(RETRY_PAUSE, MAX_STALE_PAUSE);
+        self.members.iter_mut().for_each(|member| member.troubled += pause);
         if self.members[0].troubled >= PATIENCE_PARKS * links.park() {
             return self.fail_or_separate(errors::try_again(), links);
         }
         self.abort(links);
         self.drop_cancelled();
         if !self.is_over() {
-            self.wait(links);
+            self.wait_for(pause, links);
         }
     }
 
