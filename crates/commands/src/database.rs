@@ -5,6 +5,8 @@
 //!
 //! A command on all keys of database 0 carries the version of the key groups, so that a head can refuse a plan that misses a range.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use keyval_engine::commands::groups::{GroupTable, Locator, with_version};
 use keyval_engine::commands::{Args, Call, KeyMap, arg_list};
@@ -16,6 +18,8 @@ use keyval_types::{Database, FeatureLevel, RangeId};
 use super::action::{CommandOutcome, ran};
 use super::errors;
 use super::fan_out::Reach;
+use super::key_walk::KeyWalk;
+use super::own_slots::{OwnSlots, SlotWalk, Task};
 use super::plan::{Plan, one, plan, plan_by, scan};
 use super::spec::{Route, Spec, Work};
 use super::view::{ConnectionState, View};
@@ -118,10 +122,47 @@ impl<'a> Planner<'a> {
     /// # Errors
     /// The error reply, when the command cannot be run.
     pub fn plan(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>) -> Result<Plan, Reply> {
-        let version = self.version();
-        if version == 0 || !self.may_become_stale(spec) {
+        if self.version() == 0 || !self.may_become_stale(spec) {
             return self.route(spec, arguments, reach);
         }
+        let goes_by_slots = matches!(spec.name, "dbsize" | "keys" | "scan" | "flushdb" | "flushall");
+        match (reach, self.table.filter(|table| goes_by_slots && !table.groups().is_empty())) {
+            (Reach::Node(headed), Some(table)) => self.plan_own_slots(spec, arguments, headed, table),
+            _ => self.plan_versioned(spec, arguments, reach),
+        }
+    }
+
+    /// Plans a command on the cluster port for the keys of the slots that this node heads, including those in groups.
+    fn plan_own_slots(
+        self,
+        spec: &Spec,
+        arguments: CommandArgsVec,
+        headed: &[RangeId],
+        table: &GroupTable,
+    ) -> Result<Plan, Reply> {
+        let ungrouped: Vec<RangeId> = headed.iter().copied().filter(|range| table.of_range(*range).is_none()).collect();
+        let Some(slots) = OwnSlots::new(self.layout.sharded, headed) else {
+            return self.plan_versioned(spec, arguments, Reach::Node(&ungrouped));
+        };
+        let pattern = arguments.get(1).cloned();
+        let ranges = if spec.name == "scan" { slots.ranges_with(table) } else { ungrouped };
+        let (task, whole) = match (spec.name, self.plan_versioned(spec, arguments, Reach::Node(&ranges))?) {
+            ("scan", Plan::Many(requests, mut merge)) => {
+                merge.keep_slots(slots);
+                return Ok(Plan::Many(requests, merge));
+            }
+            ("keys", _) => (Task::List(pattern, BTreeSet::new()), None),
+            ("dbsize", _) if table.is_moving() => return Ok(Plan::One(slots.count_request())),
+            ("dbsize", Plan::Many(requests, merge)) => (Task::Count(0), Some((requests, merge))),
+            (_, Plan::Many(requests, merge)) => (Task::Delete, Some((requests, merge))),
+            _ => unreachable!("a command on all keys of a sharded database has a request for each range"),
+        };
+        Ok(Plan::Walk(Box::new(KeyWalk::by_slots(SlotWalk::new(task, slots, table, whole)))))
+    }
+
+    /// Plans a command that [may become stale](Self::may_become_stale), in a mesh that has had groups.
+    fn plan_versioned(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>) -> Result<Plan, Reply> {
+        let version = self.version();
         // This also checks the arguments for a transaction.
         let mut plan = self.route(spec, arguments.clone(), reach)?;
         if self.needs_transaction(spec, reach) {
@@ -140,14 +181,11 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
-    /// Whether a key that moves could be counted twice, be missed, or survive a flush. On the cluster port the client adds up the reads
-    /// of all nodes, so only a flush can be a transaction.
+    /// Whether a key that moves could be counted twice, be missed, or survive a flush, of the whole database.
     fn needs_transaction(self, spec: &Spec, reach: Reach<'_>) -> bool {
         self.table.is_some_and(GroupTable::is_moving)
-            && match reach {
-                Reach::Mesh => spec.writes() || matches!(spec.name, "dbsize" | "keys"),
-                Reach::Node(headed) => spec.writes() && !headed.is_empty(),
-            }
+            && matches!(reach, Reach::Mesh)
+            && (spec.writes() || matches!(spec.name, "dbsize" | "keys"))
     }
 
     pub(super) fn database_of(self, range: RangeId) -> Database {

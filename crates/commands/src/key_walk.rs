@@ -8,6 +8,7 @@ use keyval_types::{Database, RangeId};
 
 use super::fan_out::{Reach, is_moved, take_step};
 use super::glob;
+use super::own_slots::SlotWalk;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 pub use super::work::Goal;
 
@@ -54,7 +55,7 @@ pub enum Step {
     Reply(Reply),
 }
 
-/// A `KEYS` or `RANDOMKEY` in progress.
+/// A `KEYS` or `RANDOMKEY` in progress, or any command that searches the key groups for the keys of a node's slots.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyWalk {
     goal: Goal,
@@ -69,6 +70,8 @@ pub struct KeyWalk {
     /// The version of the key groups that has planned the walk.
     version: u64,
     recheck: Recheck,
+    /// If present, it takes all steps instead.
+    by_slots: Option<SlotWalk>,
 }
 
 /// A key that moves may evade the scans. So `RANDOMKEY` then leaves it to a transaction to say that there is none.
@@ -105,7 +108,29 @@ impl KeyWalk {
             random_state: 0,
             version: 0,
             recheck: if may_miss { Recheck::IfEmpty } else { Recheck::Needless },
+            by_slots: None,
         })
+    }
+
+    pub(super) fn by_slots(walk: SlotWalk) -> Self {
+        Self {
+            goal: Goal::Matching,
+            pattern: None,
+            skips_moved: true,
+            unvisited: Vec::new(),
+            open: Vec::new(),
+            found: Vec::new(),
+            random_state: 0,
+            version: 0,
+            recheck: Recheck::Needless,
+            by_slots: Some(walk),
+        }
+    }
+
+    /// Whether the keys in the replies to a step stay in memory after it.
+    #[doc(hidden)]
+    pub fn keeps_keys(&self) -> bool {
+        self.by_slots.as_ref().is_none_or(SlotWalk::keeps_keys)
     }
 
     pub(super) fn set_version(&mut self, version: u64) {
@@ -114,6 +139,9 @@ impl KeyWalk {
 
     /// The first step. `seed` decides what `RANDOMKEY` finds.
     pub fn start(&mut self, seed: u64) -> Step {
+        if let Some(walk) = &mut self.by_slots {
+            return walk.step(Vec::new());
+        }
         self.random_state = seed;
         // One range is usually enough to find a key.
         self.next_round(if self.goal == Goal::Random { 1 } else { RANGES_PER_ROUND })
@@ -121,6 +149,9 @@ impl KeyWalk {
 
     /// The next step, from the replies to the last one's requests, in their order.
     pub fn step(&mut self, replies: Vec<Reply>) -> Step {
+        if let Some(walk) = &mut self.by_slots {
+            return walk.step(replies);
+        }
         if self.recheck == Recheck::Sent {
             return Step::Reply(replies.into_iter().next().unwrap_or(Reply::Null));
         }

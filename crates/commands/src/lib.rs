@@ -32,6 +32,7 @@ pub mod keyspace_census;
 mod measurements;
 mod memory_doctor;
 pub mod mesh;
+mod own_slots;
 mod permissions;
 mod plan;
 pub mod pubsub;

@@ -17,6 +17,7 @@ use smallvec::smallvec;
 use super::errors;
 use super::fan_out::{Reach, is_moved, take_step};
 use super::key_walk::KeyWalk;
+use super::own_slots::OwnSlots;
 use super::spec::{Flags, Join, Route, Spec, Work, keys};
 use keyval_engine::commands::groups::{Locator, ScanOrder};
 use keyval_engine::commands::scan::{self, Scan};
@@ -80,6 +81,8 @@ enum Strategy {
         starts: Vec<u64>,
         next: u64,
         count: usize,
+        /// If present, the keys of other slots are left out.
+        slots: Option<OwnSlots>,
     },
 }
 
@@ -289,7 +292,7 @@ pub(super) fn scan(
     let requests = asked.iter().enumerate().map(request).collect();
     let starts = asked.iter().map(|index| order.cursor(*index, 0)).collect();
     let next = all.get(asked.len()).map_or(0, |index| order.cursor(*index, 0));
-    let strategy = Strategy::Scan { starts, next, count };
+    let strategy = Strategy::Scan { starts, next, count, slots: None };
     Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved: reach.skips_moved() }))
 }
 
@@ -297,6 +300,13 @@ impl Merge {
     /// For `SCRIPT KILL`, which succeeds if one range does.
     pub(super) fn any_success() -> Self {
         Self { strategy: Strategy::AnySuccess, writes: false, skips_moved: false }
+    }
+
+    /// Makes a step of `SCAN` return only the keys of these slots.
+    pub(super) fn keep_slots(&mut self, own: OwnSlots) {
+        if let Strategy::Scan { slots, .. } = &mut self.strategy {
+            *slots = Some(own);
+        }
     }
 
     /// The client's reply, from those of the requests in their order.
@@ -309,9 +319,9 @@ impl Merge {
             };
             return replies.into_iter().min_by_key(rank).unwrap_or_else(errors::joining);
         }
-        if let Strategy::Scan { starts, next, count } = self.strategy {
+        if let Strategy::Scan { starts, next, count, slots } = self.strategy {
             let steps = starts.into_iter().zip(replies).filter(|(_, reply)| !moved(reply)).collect();
-            return scanned(steps, next, count);
+            return scanned(steps, next, count, slots.as_ref());
         }
         if let Strategy::SlotStats(query, slots) = self.strategy {
             let slots: Vec<_> =
@@ -388,7 +398,7 @@ fn select_slots(query: &Query, slots: Vec<RangeInclusive<u16>>, replies: &[Reply
 
 /// The reply to `SCAN`: the next cursor, and the keys of as many ranges as it takes to reach `count`. Each step has the cursor of the
 /// start of its range.
-fn scanned(steps: Vec<(u64, Reply)>, next: u64, count: usize) -> Reply {
+fn scanned(steps: Vec<(u64, Reply)>, next: u64, count: usize, slots: Option<&OwnSlots>) -> Reply {
     let (mut found, mut cursor) = (Vec::new(), next);
     for (at, (start, reply)) in steps.into_iter().enumerate() {
         assert!(at == 0 || start != 0, "a scan does not go back to its start");
@@ -411,6 +421,9 @@ fn scanned(steps: Vec<(u64, Reply)>, next: u64, count: usize) -> Reply {
                 break;
             }
         }
+    }
+    if let Some(slots) = slots {
+        found.retain(|item| slots.has(item));
     }
     Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)])
 }

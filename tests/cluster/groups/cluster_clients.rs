@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use keyval_types::Slot;
 
-use super::{ADD, LIST_INTERVAL, PATIENCE, REMOVE, fill_kept, order, scan, three_nodes, until_state};
+use super::{ADD, LIST_INTERVAL, PATIENCE, REMOVE, fill_kept, order, scan, start_move, three_nodes, until_state};
+use crate::cross_range::loads::texts;
 use crate::mesh::{Mesh, until_every};
 use crate::pinned::{ask, connect};
 
@@ -66,5 +67,37 @@ fn cluster_clients_work_as_before_on_grouped_keys() {
         until_state(&mesh, 0, state);
         assert_keys_are_served(&mesh, &keys, state);
         assert_each_key_is_on_one_node(&mesh, &keys);
+    }
+}
+
+/// The keys that a node's cluster port reports. None if `KEYS`, `SCAN` and `DBSIZE` disagree, as when the node gets other slots meanwhile.
+fn keys_of(mesh: &Mesh, node: usize) -> Option<Vec<String>> {
+    let mut client = connect(&mesh.nodes[node].cluster, 0);
+    let mut listed = texts(&client.ask(&["KEYS", "*"]).expect("a reply"));
+    listed.sort();
+    let agree = scan(&mut client, "*").iter().eq(&listed) && ask(&mut client, "DBSIZE") == listed.len().to_string();
+    agree.then_some(listed)
+}
+
+#[test]
+fn a_flush_on_one_cluster_port_leaves_the_grouped_keys_of_other_nodes_also_during_a_move() {
+    let mesh = three_nodes();
+    for (moving, end) in [("joining", "settled"), ("leaving", "gone")] {
+        fill_kept(&mesh, 10 * KEPT);
+        start_move(&mesh, 0, moving);
+        assert_eq!(ask(&mut connect(&mesh.nodes[1].cluster, 0), "FLUSHDB"), "OK");
+        until_state(&mesh, 0, end);
+        let left = scan(&mut crate::cross_range::connect(&mesh, 0), "*");
+        // Whether a key is left depends only on the range of its slot, and so agrees between the keys of one slot.
+        let slots: BTreeSet<u16> = left.iter().map(|key| Slot::of_key(key.as_bytes()).0).collect();
+        let all = (0..10 * KEPT).map(|it| format!("app:kept:{it}"));
+        assert_eq!(all.filter(|key| slots.contains(&Slot::of_key(key.as_bytes()).0)).count(), left.len());
+        assert!((3 * KEPT..9 * KEPT).contains(&left.len()), "{} keys are left", left.len());
+        until_every(LIST_INTERVAL, "the nodes report each key that is left once", PATIENCE, || {
+            let found: Option<Vec<Vec<String>>> = (0..3).map(|node| keys_of(&mesh, node)).collect();
+            let mut found = found.unwrap_or_default().concat();
+            found.sort();
+            found.iter().eq(&left)
+        });
     }
 }

@@ -6,6 +6,7 @@ use keyval_engine::commands::groups::{
 use keyval_types::Database;
 
 use super::*;
+use crate::key_walk::Step;
 
 const NODE: Reach<'_> = Reach::Node(&[]);
 
@@ -68,9 +69,7 @@ fn the_cluster_port_keeps_its_slot_rules() {
 #[test]
 fn commands_on_all_keys_cover_the_groups_and_carry_the_version() {
     let headed = [RangeId(3), RangeId(RANGES as u16), queue()];
-    for text in ["DBSIZE", "FLUSHDB", "SCAN 0"] {
-        assert_eq!(targets(RuleState::Settled, text, Reach::Node(&headed)), [RangeId(3), queue()], "{text}");
-    }
+    assert_eq!(targets(RuleState::Settled, "SCAN 0", Reach::Node(&headed)), [RangeId(3), queue()]);
     assert_eq!(targets(RuleState::Settled, "DBSIZE", Reach::Mesh).len(), RANGES + 1);
     let flush = requests(RuleState::Settled, "FLUSHALL", Reach::Mesh);
     let unversioned = flush.iter().filter(|request| split_version(&request.words).0 == 0).count();
@@ -83,13 +82,63 @@ fn while_keys_move_what_must_see_each_once_is_a_transaction() {
         assert_eq!(targets(RuleState::Leaving, text, Reach::Mesh), [spanning()], "{text}");
     }
     assert_eq!(plan_with(RuleState::Leaving, "FLUSHDB SOON", Reach::Mesh), Err(errors::syntax()));
-    assert_eq!(targets(RuleState::Leaving, "DBSIZE", Reach::Node(&[RangeId(3)])), [RangeId(3)]);
+    assert_eq!(targets(RuleState::Leaving, "DBSIZE", Reach::Node(&[RangeId(3)])), [spanning()]);
 }
 
 #[test]
 fn a_scan_step_never_asks_the_source_and_the_destination_of_a_key_together() {
     assert_eq!(targets(RuleState::Leaving, "SCAN 0", Reach::Mesh), [queue()]);
     assert_eq!(targets(RuleState::Joining, "SCAN 0", Reach::Node(&[RangeId(3), queue()])), [RangeId(3)]);
+}
+
+/// Runs a command on the cluster port of a node that heads only the slots' range of `q:a`. Each scan finds `q:a` and a key of another
+/// node. Returns the requests as their ranges and names, with the keys of deletions, and then the reply.
+fn on_own_slots(state: RuleState, text: &str) -> (Vec<(RangeId, String)>, Reply) {
+    let own = range_of("q:a");
+    let foreign = (0..).map(|number: u32| format!("q:{number}")).find(|key| range_of(key) != own).expect("a key");
+    let page = Reply::Array(vec![Reply::text("0"), Reply::Array(vec![Reply::text("q:a"), Reply::text(foreign)])]);
+    let (mut sent, mut walk) = match plan_with(state, text, Reach::Node(&[own])) {
+        Ok(Plan::Walk(walk)) => (Vec::new(), walk),
+        Ok(Plan::Many(requests, merge)) => return (Vec::new(), merge.finish(vec![page; requests.len()])),
+        other => panic!("{text}: {other:?}"),
+    };
+    let mut step = walk.start(0);
+    loop {
+        let requests = match step {
+            Step::Send(requests) => requests,
+            Step::Reply(reply) => return (sent, reply),
+        };
+        let mut replies = Vec::new();
+        for request in requests {
+            let command = split_version(&request.words).1;
+            let is_scan = command[0] == "SCAN";
+            let shown = if is_scan { &command[..1] } else { command };
+            sent.push((
+                request.range,
+                shown.iter().map(|it| String::from_utf8_lossy(it)).collect::<Vec<_>>().join(" "),
+            ));
+            replies.push(if is_scan { page.clone() } else { Reply::Integer(5) });
+        }
+        step = walk.step(replies);
+    }
+}
+
+#[test]
+fn a_flush_on_the_cluster_port_deletes_the_keys_of_its_own_slots_at_their_sources_first() {
+    let in_group = [(queue(), "SCAN".to_owned()), (queue(), "UNLINK q:a".to_owned())];
+    for name in ["FLUSHDB", "FLUSHALL"] {
+        let flush = [(range_of("q:a"), name.to_owned())];
+        assert_eq!(on_own_slots(RuleState::Joining, name), ([&flush[..], &in_group[..]].concat(), Reply::ok()));
+        assert_eq!(on_own_slots(RuleState::Leaving, name).0, [&in_group[..], &flush[..], &in_group[..]].concat());
+    }
+}
+
+#[test]
+fn reads_on_the_cluster_port_find_the_grouped_keys_of_their_own_slots() {
+    let keys = |count| Reply::Array(vec![Reply::text("q:a"); count]);
+    assert_eq!(on_own_slots(RuleState::Leaving, "KEYS *").1, keys(1));
+    assert_eq!(on_own_slots(RuleState::Settled, "DBSIZE").1, Reply::Integer(6));
+    assert_eq!(on_own_slots(RuleState::Settled, "SCAN 0").1, Reply::Array(vec![Reply::text("0"), keys(2)]));
 }
 
 #[test]

@@ -542,7 +542,12 @@ impl Batch {
             self.slots[index].state = match then {
                 Continuation::Merge(merge) => State::Ready(merge.finish(replies)),
                 Continuation::Intercept(continuation) => State::Intercepted(continuation, Some(Reply::Array(replies))),
-                Continuation::Walk(mut walk) => self.follow(place, walk.step(replies), walk),
+                Continuation::Walk(mut walk) => {
+                    if !walk.keeps_keys() {
+                        self.held -= std::mem::take(&mut self.slots[index].held);
+                    }
+                    self.follow(place, walk.step(replies), walk)
+                }
             };
         }
     }

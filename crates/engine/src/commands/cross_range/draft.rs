@@ -12,7 +12,7 @@ use keyval_messages::chain::{Change, ChangeRef, DataRef};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{LockSet, LockToken};
 use keyval_messages::pubsub::Publication;
-use keyval_types::Now;
+use keyval_types::{Now, RangeId};
 
 use super::MAX_BYTES;
 use super::pages::{Page, large_keys};
@@ -127,7 +127,7 @@ pub fn locks_of(steps: &[Step]) -> LockSet {
             Step::Cleared(_) => {}
             Step::Read(read) => _ = keys.insert(read.key.clone()),
             Step::Adopt { header, .. } => keys.extend(ChangeRef::from(header).key().map(Bytes::copy_from_slice)),
-            Step::ExportAll | Step::LargeKeys => return LockSet::All,
+            Step::ExportAll | Step::LargeKeys | Step::CountSlots { .. } => return LockSet::All,
             Step::Write { changes, .. } if changes.contains(&Change::Clear) => return LockSet::All,
             Step::Write { changes, .. } => {
                 let of_keys = changes.iter().map(ChangeRef::from).filter(|change| !change.is_element());
@@ -425,6 +425,10 @@ pub(super) fn run_step(
         Step::Stage { .. } | Step::Adopt { .. } => return Err(Stop::Refused(nothing_staged())),
         Step::LargeKeys => {
             Reply::Array(large_keys(txn.keyspace(), environment.page_elements).map(Reply::Bulk).collect())
+        }
+        Step::CountSlots { sharded, ranges } => {
+            let is_counted = |key: &[u8]| ranges.contains(&RangeId::of_key(key, usize::from(*sharded)));
+            Reply::Integer(txn.keyspace().count(is_counted) as i64)
         }
         Step::ExportAll => {
             let keyspace = txn.keyspace();

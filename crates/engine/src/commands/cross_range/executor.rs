@@ -14,7 +14,7 @@ use super::parts::owned;
 use super::protocol::{Step, StepResult};
 use super::whereabouts::Whereabouts;
 use super::{Failure, Ranges, reach};
-use crate::commands::groups::{GroupTable, Locator, PULL, group_range};
+use crate::commands::groups::{COUNT_SLOTS, GroupTable, Locator, PULL, group_range};
 use crate::commands::scripting::{Clock, Retry, ScriptLimits, Scripting};
 use crate::commands::transaction::{self, MAX_TRANSACTION_BYTES};
 use crate::commands::txn::Remote;
@@ -95,8 +95,8 @@ pub struct Executed {
     pub unused: Vec<RangeId>,
 }
 
-/// Runs transactions one after the other, each a data command, an `EXEC` request or a `PULL` for a spanning range. The caller commits or aborts
-/// what they have done in the ranges.
+/// Runs transactions one after the other, each a data command, an `EXEC` request or an internal one for a spanning range. The caller commits or
+/// aborts what they have done in the ranges.
 ///
 /// # Errors
 /// When the attempt must be aborted.
@@ -272,6 +272,7 @@ impl Executor<'_> {
             (Some(commands), _) => self.exec(args, &commands, database),
             (None, Some(call)) => self.command(Command::of_client(call, database)),
             (None, None) if args.0.first() == Some(&PULL) => self.pull_listed(&args.0[1..]),
+            (None, None) if args.len() == 2 && args.0[0] == COUNT_SLOTS => self.count_slots(args.0[1]),
             (None, None) => Err(Failure::Refused(errors::syntax())),
         }
     }

@@ -4,6 +4,7 @@
 //! in which variants and fields are numbered, so new ones go last. `TXN` is in no command table, so a client cannot send it.
 //! docs/protocol.md lists the safety rules.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -161,6 +162,13 @@ pub enum Step {
     Cleared(Vec<Bytes>),
     /// Replies whether the range has a key, with its size and idle time. It does not count as a use of the key.
     Inspect(Bytes),
+    /// Locks the whole range, which is that of a key group, and replies with the number of its keys in some slots.
+    CountSlots {
+        /// The number of sharded ranges.
+        sharded: u16,
+        /// The sharded ranges whose slots count.
+        ranges: BTreeSet<RangeId>,
+    },
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -176,7 +184,7 @@ impl Step {
             }
             Self::Unchanged(..) | Self::Export { .. } | Self::Read(_) | Self::Inspect(_) => true,
             Self::ExportAll | Self::ExportPage { .. } | Self::Stage { .. } | Self::Adopt { .. } => !self.is_bulk(),
-            Self::LargeKeys | Self::Cleared(_) => false,
+            Self::LargeKeys | Self::Cleared(_) | Self::CountSlots { .. } => false,
             Self::Write { changes, .. } => !changes.contains(&Change::Clear),
         }
     }
@@ -201,6 +209,7 @@ impl Step {
             Self::Cleared(keys) => keys.iter().map(|key| key.len() + 8).sum(),
             Self::Read(read) => read.bytes(),
             Self::ExportAll | Self::LargeKeys => 0,
+            Self::CountSlots { ranges, .. } => 2 * ranges.len(),
             Self::Write { changes, .. } | Self::Stage { elements: changes, .. } => size_of_changes(changes),
             Self::Adopt { header, .. } => size_of_changes(std::slice::from_ref(header)),
         }

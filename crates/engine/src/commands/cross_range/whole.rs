@@ -1,16 +1,19 @@
 //! The commands on a whole sharded database inside a transaction or script. Each locks every range that it looks at.
 
+use std::collections::BTreeSet;
+
 use keyval_messages::client::Reply;
-use keyval_types::RangeId;
+use keyval_types::{Database, RangeId};
 use twox_hash::XxHash3_64;
 
 use super::Failure;
 use super::executor::{Command, Executor, malformed};
 use super::parts::owned;
+use super::protocol::Step;
 use super::split::join_replies;
 use crate::commands::groups::{GroupTable, Locator, ScanOrder};
 use crate::commands::scan::{Scan, parse_cursor};
-use crate::commands::{Route, errors};
+use crate::commands::{Join, Route, errors};
 
 /// The most ranges that one `SCAN` visits.
 const SCANNED_RANGES: usize = 64;
@@ -31,6 +34,19 @@ impl Executor<'_> {
             Route::Every(join) => join_replies(everywhere()?, join),
             _ => self.scan(command, map),
         }
+    }
+
+    /// `COUNTSLOTS ranges`, with two bytes for each sharded range.
+    pub(super) fn count_slots(&self, ranges: &[u8]) -> Result<Reply, Failure> {
+        let (sharded, map) = (self.layout.sharded, self.layout.locator(Database::ZERO));
+        let own: BTreeSet<RangeId> =
+            ranges.as_chunks::<2>().0.iter().map(|it| RangeId(u16::from_be_bytes(*it))).collect();
+        let step = |range: RangeId| match usize::from(range.0) < sharded {
+            true => Step::Command { arguments: vec!["DBSIZE".into()], needs_memory: false, is_scripted: false },
+            false => Step::CountSlots { sharded: sharded as u16, ranges: own.clone() },
+        };
+        let asked = map.ranges().filter(|range| usize::from(range.0) >= sharded || own.contains(range));
+        join_replies(self.replies(asked.map(|range| (range, step(range))).collect())?, Join::Sum)
     }
 
     /// One of the keys that the ranges have chosen.

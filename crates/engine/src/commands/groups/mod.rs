@@ -18,6 +18,9 @@ mod table;
 
 pub use fence::Fence;
 pub use locator::{Locator, Place};
-pub use requests::{LIST_MOVING, Listing, PULL, is_relocated, is_stale, relocated, split_version, stale, with_version};
+pub use requests::{
+    COUNT_SLOTS, LIST_MOVING, Listing, PULL, count_slots_request, is_relocated, is_stale, relocated, split_version,
+    stale, with_version,
+};
 pub use scan::ScanOrder;
 pub use table::{Group, GroupOrigin, GroupTable, MAX_GROUPS, PIN_GROUP, Pattern, Rule, RuleState, group_range};

@@ -4,10 +4,12 @@
 //! GROUPS version command ...        a command for all keys of a range, planned by this version of the table
 //! GROUPS version MOVING cursor n    lists keys that must leave the range, after a look at up to n keys
 //! PULL key ...                      for a coordinator: moves these keys to their destinations
+//! COUNTSLOTS ranges                 for a coordinator: counts the keys of these sharded ranges' slots
 //! ```
 
 use bytes::Bytes;
 use keyval_messages::client::{CommandArgs, Reply};
+use keyval_types::RangeId;
 
 const VERSIONED: &[u8] = b"GROUPS";
 
@@ -16,6 +18,15 @@ pub const LIST_MOVING: &[u8] = b"MOVING";
 
 /// The name of the transaction that moves keys and does nothing else. It replies with the number of keys that it has moved.
 pub const PULL: &[u8] = b"PULL";
+
+/// The name of the transaction that counts the keys of some slots, in groups or not.
+pub const COUNT_SLOTS: &[u8] = b"COUNTSLOTS";
+
+/// The [`COUNT_SLOTS`] request for the slots of these sharded ranges.
+pub fn count_slots_request(ranges: &[RangeId]) -> CommandArgs {
+    let ranges: Vec<u8> = ranges.iter().flat_map(|range| range.0.to_be_bytes()).collect();
+    [Bytes::from_static(COUNT_SLOTS), Bytes::from(ranges)].into_iter().collect()
+}
 
 const RELOCATED: &str = "TRYAGAIN the keys are moving to another range; nothing was applied";
 const STALE: &str = "TRYAGAIN the key groups have changed; nothing was applied in this range";

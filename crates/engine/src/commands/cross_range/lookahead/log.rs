@@ -65,6 +65,10 @@ impl Digest {
                 buffer.push(11);
                 put(buffer, key);
             }
+            Step::CountSlots { ranges, .. } => {
+                buffer.push(17);
+                buffer.extend(ranges.iter().flat_map(|range| range.0.to_le_bytes()));
+            }
             Step::Read(read) => {
                 buffer.push(16);
                 read.identify(|part| put(buffer, part));

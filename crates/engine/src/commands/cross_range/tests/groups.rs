@@ -1,7 +1,9 @@
 //! Transactions while keys join a group or leave it.
 
 use super::*;
-use crate::commands::groups::{Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range};
+use crate::commands::groups::{
+    Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, count_slots_request, group_range,
+};
 use crate::commands::transaction::WatchToken;
 
 /// A table whose one group has the keys that begin with `a`, `b` or `c`.
@@ -162,6 +164,18 @@ fn commands_on_the_whole_database_see_each_key_once() {
     let found = grouped.transact(RuleState::Joining, &[command("DBSIZE"), command("KEYS a*")], false);
     assert_eq!(found[0].reply, Reply::Integer(2));
     assert_eq!(found[1].reply, Reply::Array(vec![Reply::Bulk("a".into())]));
+}
+
+#[test]
+fn a_count_of_slots_has_their_keys_on_both_sides_of_a_move() {
+    let grouped = Grouped::default();
+    grouped.mesh.exec(&["MSET a 1 b 2 c 3 d 4"]);
+    grouped.write(RuleState::Joining, command("PULL a c"));
+    for range in (0..RANGES as u16).map(RangeId) {
+        let keys = ["a", "b", "c", "d"].iter().filter(|key| RangeId::of_key(key.as_bytes(), RANGES) == range).count();
+        let counted = grouped.transact(RuleState::Joining, &[count_slots_request(&[range])], false);
+        assert_eq!(counted[0].reply, Reply::Integer(keys as i64), "{range}");
+    }
 }
 
 #[test]
