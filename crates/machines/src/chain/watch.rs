@@ -22,11 +22,14 @@ use twox_hash::XxHash3_64;
 
 use crate::chain::{Context, RangeReplica};
 
-/// The limit on the watched keys of one store, about 15 MB. The oldest is dropped for a new one, which aborts its transactions.
+/// The limit on the watched keys of one store, about 20 MB with short keys. The oldest is dropped for a new one, which aborts its transactions.
 pub(super) const MAX_ENTRIES: usize = 100_000;
 
 /// An entry is dropped this long after the last `WATCH` of its key.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(600);
+
+/// The longest key of which an entry keeps a copy. Any change of the key groups aborts the watchers of a longer one.
+const MAX_COPIED_KEY_BYTES: usize = 256;
 
 /// A range and the hash of a key.
 type KeyId = (RangeId, u64);
@@ -43,8 +46,10 @@ pub(crate) struct Watches {
     next_serial: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Entry {
+    /// None if the key is too long, or shares its hash with another watched key.
+    key: Option<Box<[u8]>>,
     /// The key has not changed since the `WATCH` that got this token.
     created: WatchToken,
     renewed: Instant,
@@ -102,16 +107,25 @@ impl Watches {
         self.remove_in(range, |_| true);
     }
 
-    fn add(&mut self, id: KeyId, token: WatchToken, exists: bool, now: Instant) {
-        let entry = self.entries.entry(id).or_insert(Entry { created: token, renewed: now, watchers: 0, exists });
+    /// Forgets the watched keys of a range, except those that are known to stay in it (guard K3 in docs/protocol.md).
+    pub(super) fn forget_departed(&mut self, range: RangeId, stays: impl Fn(&[u8]) -> bool) {
+        self.remove_in(range, |entry| !entry.key.as_deref().is_some_and(&stays));
+    }
+
+    fn add(&mut self, (range, key): (RangeId, &[u8]), token: WatchToken, exists: bool, now: Instant) {
+        let id = key_id(range, key);
+        let entry = self.entries.entry(id).or_insert_with(|| {
+            let key = (key.len() <= MAX_COPIED_KEY_BYTES).then(|| Box::from(key));
+            Entry { key, created: token, renewed: now, watchers: 0, exists }
+        });
+        if entry.key.as_deref() != Some(key) {
+            entry.key = None;
+        }
         self.by_age.remove(&(entry.renewed, id));
         self.by_age.insert((now, id));
-        *entry = Entry {
-            renewed: now,
-            watchers: entry.watchers.saturating_add(1),
-            exists: entry.exists || exists,
-            ..*entry
-        };
+        entry.renewed = now;
+        entry.watchers = entry.watchers.saturating_add(1);
+        entry.exists |= exists;
     }
 
     fn release(&mut self, id: KeyId, token: WatchToken) {
@@ -160,7 +174,7 @@ impl RangeReplica {
         match WatchRequest::parse(args) {
             Some(WatchRequest::Watch(keys)) => {
                 for key in keys {
-                    watches.add(key_id(self.range, key), token, self.keyspace.peek(key).is_some(), now);
+                    watches.add((self.range, *key), token, self.keyspace.peek(key).is_some(), now);
                 }
                 watches.next_serial += 1;
                 watches.trim(now);

@@ -48,7 +48,9 @@ impl RangeReplica {
         if !planted::is(Bug::GroupsUnchecked) {
             self.locks.release_all();
         }
-        ctx.shared.watches.forget(self.range);
+        // No other range can write a key before this head has adopted a table that sends the key there.
+        let StoreContext { groups, watches, .. } = &mut *ctx.shared;
+        watches.forget_departed(self.range, |key| groups.range_of(key) == self.range);
         self.wake_all_waiters(ctx);
         true
     }

@@ -96,6 +96,11 @@ impl GroupView {
         self.relocates && self.version == 0 && self.holds_zero(range) && !self.zero.ids().contains(&range.0)
     }
 
+    /// The range to which the commands for a key of database 0 go.
+    pub fn range_of(&self, key: &[u8]) -> RangeId {
+        self.locator(self.zero).range_of(key)
+    }
+
     /// Whether a key is moving to this range.
     pub fn is_arriving(&self, key: &[u8], range: RangeId) -> bool {
         let place = self.locator(self.zero).place_of(key);

@@ -4,7 +4,7 @@ use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest,
 use keyval_engine::commands::groups::{
     Group, GroupOrigin, Listing, Pattern, Rule, RuleState, group_range, relocated, stale, with_version,
 };
-use keyval_engine::commands::transaction::exec_request;
+use keyval_engine::commands::transaction::{WatchToken, exec_request};
 use keyval_messages::cross_range::{AttemptId, LockToken, REQUEST_NAME};
 use keyval_wire::codec;
 
@@ -179,6 +179,22 @@ fn a_head_works_only_under_the_senders_version_of_the_table() {
         assert_eq!(ask(&mut mesh, &with_version(version, &["DBSIZE".into()]), false), stale());
     }
     assert_eq!(ask(&mut mesh, &with_version(1, &["DBSIZE".into()]), false), Reply::Integer(0));
+}
+
+#[test]
+fn a_change_of_the_table_fails_only_the_watches_of_keys_that_change_their_range() {
+    let (mut mesh, moving) = (mesh(), key("q:", 0));
+    run(&mut mesh, &format!("SET {moving} 1"));
+    let watches = [key("other", 0), key("other", 1), moving].map(|key| {
+        let Reply::Bulk(token) = run(&mut mesh, &format!("WATCH {key}")) else { panic!("no token") };
+        (Bytes::from(key), WatchToken::parse(&token).expect("a token"))
+    });
+    adopt_rule(&mut mesh, RuleState::Joining);
+    run(&mut mesh, &format!("SET {} 1", key("other", 1)));
+    // The key belongs here again, but another range may have written it meanwhile.
+    adopt_rule(&mut mesh, RuleState::Leaving);
+    let replies = watches.map(|watch| ask(&mut mesh, &exec_request(watch.0.clone(), vec![watch], Vec::new()), true));
+    assert_eq!(replies, [Reply::Array(Vec::new()), Reply::NullArray, Reply::NullArray]);
 }
 
 #[test]
