@@ -27,19 +27,21 @@ use crate::groups::{GroupChange, MoveProgress};
 #[cfg(test)]
 mod tests;
 
-/// How many keys a head looks at for one listing.
-const PAGE_KEYS: usize = 512;
+/// How many keys a head looks at for one listing. A listing waits for the intents of running pulls, so one page must feed all of them.
+const PAGE_KEYS: usize = 4096;
 /// The rest after each full page. It limits a node's sweeps to a million keys a second, and lets them pass empty ranges at once.
-const PAGE_REST: Duration = Duration::from_micros(500);
+const PAGE_REST: Duration = Duration::from_millis(4);
 const MAX_LISTINGS: usize = 16;
 
-const PULL_KEYS: usize = 128;
-/// The rest after each key of a pull. It limits a node's sweeps to 50,000 moves a second.
+/// A pull waits for several syncs of the archives (guard K5), whatever its size. So pulls double in size while their values are small.
+const FIRST_PULL_KEYS: usize = 128;
+const MAX_PULL_KEYS: usize = 1024;
+/// The time that each key of a pull takes from the pace, counted from the pull's start. It limits a node's sweeps to 50,000 moves a second.
 const KEY_REST: Duration = Duration::from_micros(20);
 const MAX_PULLS: usize = 4;
 
 /// A pass lists no further while this many keys wait to be pulled.
-const MAX_FOUND_KEYS: usize = 2048;
+const MAX_FOUND_KEYS: usize = 2 * MAX_PULLS * MAX_PULL_KEYS;
 
 /// The bounds of a pass's exponential backoff after an error.
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
@@ -98,6 +100,8 @@ struct Member {
     rules: Vec<Rule>,
     /// The keys that were listed, and are not being pulled yet.
     found: VecDeque<Bytes>,
+    /// The most keys of the next pull.
+    pull_keys: usize,
     keys_moved: u64,
 }
 
@@ -172,7 +176,10 @@ impl Sweeps {
             if pass.is_idle() {
                 pass.settle(now, &mut self.changes);
             }
-            pass.start_pulls(*number, max_pulls, &mut tasks);
+            let keys = pass.start_pulls(*number, max_pulls, &mut tasks);
+            if keys > 0 {
+                self.next_pull_at = self.next_pull_at.max(now) + KEY_REST * keys as u32;
+            }
             pass.start_listings(*number, max_listings, self.table.version(), &mut tasks);
         }
         let times = self.passes.values().flat_map(|pass| [pass.not_before, self.next_listing_at, self.next_pull_at]);
@@ -208,7 +215,6 @@ impl Sweeps {
         let Some(pass) = self.passes.get_mut(&number) else { return };
         self.is_due = true;
         let (range, keys) = pass.pulls.remove(&pull).expect("a pull is answered once");
-        self.next_pull_at = self.next_pull_at.max(now) + KEY_REST * keys.len() as u32;
         let Some(member) = pass.members.get_mut(&range) else { return };
         let Reply::Integer(moved) = *reply else {
             member.found.extend(keys);
@@ -216,9 +222,12 @@ impl Sweeps {
         };
         pass.backoff = Duration::ZERO;
         member.keys_moved += moved.unsigned_abs();
-        // A negative count says that the transaction has stopped early.
+        // A negative count says that the transaction has stopped early. Pulls of as many keys would lock most of them again and again.
         if moved < 0 {
+            member.pull_keys = (2 * moved.unsigned_abs() as usize).min(MAX_PULL_KEYS);
             member.found.extend(keys);
+        } else if keys.len() >= member.pull_keys {
+            member.pull_keys = (2 * member.pull_keys).min(MAX_PULL_KEYS);
         }
     }
 }
@@ -276,12 +285,15 @@ impl Pass {
         }
     }
 
-    fn start_pulls(&mut self, number: u64, limit: usize, tasks: &mut Vec<Task>) {
+    /// Returns the number of keys in the new pulls.
+    fn start_pulls(&mut self, number: u64, limit: usize, tasks: &mut Vec<Task>) -> usize {
+        let mut started = 0;
         while self.pulls.len() < limit {
-            let min_keys = if self.is_listing() && self.found_keys() < MAX_FOUND_KEYS { PULL_KEYS } else { 1 };
+            let min_keys = if self.is_listing() && self.found_keys() < MAX_FOUND_KEYS { FIRST_PULL_KEYS } else { 1 };
             let fullest = self.members.iter_mut().max_by_key(|(_, member)| member.found.len());
-            let Some((range, member)) = fullest.filter(|(_, member)| member.found.len() >= min_keys) else { return };
-            let count = member.found.len().min(PULL_KEYS);
+            let Some((range, member)) = fullest.filter(|(_, member)| member.found.len() >= min_keys) else { break };
+            let count = member.found.len().min(member.pull_keys);
+            started += count;
             let keys: Vec<Bytes> = member.found.drain(..count).collect();
             let words = std::iter::once(Bytes::from_static(PULL)).chain(keys.iter().cloned()).collect();
             self.last_pull += 1;
@@ -289,6 +301,7 @@ impl Pass {
             let request = Request { range: Database::ZERO.spanning_range(), words, write: true, session: 0 };
             tasks.push(Task::Pull((number, self.last_pull), request));
         }
+        started
     }
 
     /// Starts a backoff, twice as long as the last, unless one is running.
@@ -313,7 +326,13 @@ impl Pass {
 
 impl Member {
     fn new(group: &Group) -> Self {
-        Self { name: group.name.clone(), rules: group.rules.clone(), found: VecDeque::new(), keys_moved: 0 }
+        Self {
+            name: group.name.clone(),
+            rules: group.rules.clone(),
+            found: VecDeque::new(),
+            pull_keys: FIRST_PULL_KEYS,
+            keys_moved: 0,
+        }
     }
 
     fn is(&self, group: &Group) -> bool {

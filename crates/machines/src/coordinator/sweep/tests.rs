@@ -1,5 +1,7 @@
 //! Tests of the sweep that moves the keys of a group.
 
+use std::collections::BTreeSet;
+
 use keyval_engine::commands::errors;
 use keyval_engine::commands::groups::{GroupOrigin, Pattern, group_range};
 
@@ -122,4 +124,44 @@ fn nothing_is_swept_during_a_pause_or_by_another_node() {
         sweeps.adopt(&table, 16, is_paused, |_| is_head);
         assert!(sweeps.advance(NOW).is_empty() && sweeps.take_changes().is_empty() && sweeps.deadline().is_none());
     }
+}
+
+/// Sweeps a source with this many keys, of which one pull moves at most `fitting`. Returns the number of keys in each pull.
+fn pull_sizes(keys: usize, fitting: usize) -> Vec<usize> {
+    let (mut sweeps, mut now, mut sizes) = (started(1, RuleState::Joining), NOW, Vec::new());
+    let mut left: BTreeSet<Bytes> = (0..keys).map(|number| format!("a{number}").into()).collect();
+    while sweeps.take_changes().is_empty() {
+        let tasks = sweeps.advance(now);
+        if tasks.is_empty() {
+            now = sweeps.deadline().expect("the sweep goes on");
+            sweeps.on_timer(now);
+        }
+        for task in tasks {
+            match task {
+                Task::List(id, _) => {
+                    sweeps.on_listed(now, id, Listing { cursor: 0, keys: left.iter().cloned().collect() }.into_reply());
+                }
+                Task::Pull(id, request) => {
+                    let present: Vec<&Bytes> = request.words[1..].iter().filter(|key| left.contains(*key)).collect();
+                    let moved = present.iter().take(fitting).filter(|key| left.remove(**key)).count() as i64;
+                    sweeps.on_pulled(now, id, &Reply::Integer(if present.len() > fitting { -moved } else { moved }));
+                    sizes.push(request.words.len() - 1);
+                }
+            }
+        }
+    }
+    assert!(left.is_empty());
+    sizes
+}
+
+#[test]
+fn small_values_move_in_large_pulls() {
+    let sizes = pull_sizes(20_000, usize::MAX);
+    assert!(sizes.len() <= 32 && sizes.iter().all(|size| *size <= MAX_PULL_KEYS), "{sizes:?}");
+}
+
+#[test]
+fn a_key_with_a_large_value_is_locked_only_a_few_times() {
+    let locked: usize = pull_sizes(2_000, 2).into_iter().sum();
+    assert!(locked <= 10 * 2_000, "{locked}");
 }
