@@ -343,17 +343,21 @@ fn g23_a_higher_generation_drops_the_copy_and_waits() {
     assert_eq!(mesh.read(A, "k"), None);
 }
 
-#[test]
-fn g22_g23_the_copy_that_a_range_restarts_from_is_kept_across_skipped_epochs() {
-    let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
-    mesh.execute(A, "SET k v");
+/// In a chain of A and B, B is dropped, and then A, the last replica, is lost. The range restarts from B, which has the newest surviving copy.
+pub(super) fn restart_from_dropped_replica(mesh: &mut TestMesh) {
     mesh.break_link(A, B);
-    // B is dropped, and then A, the last replica, is lost. B has the newest surviving copy.
     mesh.serving(&[A]);
     mesh.adopt(A);
     mesh.restart(A);
     mesh.apply(&Command::Admit(candidate(A, Incarnation(2))));
     mesh.commit(&[(B, ReplicaState::Serving)], Cause::BegunAnew { from: Some(B), lost: vec![A] });
+}
+
+#[test]
+fn g22_g23_the_copy_that_a_range_restarts_from_is_kept_across_skipped_epochs() {
+    let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
+    mesh.execute(A, "SET k v");
+    restart_from_dropped_replica(&mut mesh);
     mesh.commit_join(C);
     mesh.adopt_all();
     assert_eq!((mesh.inspect(B).len, mesh.inspect(B).generation), (1, Generation(2)));

@@ -3,6 +3,7 @@
 use keyval_engine::commands::{Call, ReplyWriter};
 use keyval_types::Generation;
 
+use super::membership::restart_from_dropped_replica;
 use super::*;
 use crate::direct::{Client, DirectCall, Execution};
 use crate::exactly_once::{Attempt, Sender, WriteId};
@@ -176,12 +177,7 @@ fn a_command_in_doubt_does_not_run_in_a_new_generation() {
     let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
     assert_eq!(send(&mut mesh, A, 1, "INCR n"), integer(1));
     let generation = mesh.chain().generation;
-    mesh.break_link(A, B);
-    mesh.serving(&[A]);
-    mesh.adopt(A);
-    mesh.restart(A);
-    mesh.apply(&Command::Admit(candidate(A, Incarnation(2))));
-    mesh.commit(&[(B, ReplicaState::Serving)], Cause::BegunAnew { from: Some(B), lost: vec![A] });
+    restart_from_dropped_replica(&mut mesh);
     settle(&mut mesh);
     assert_eq!((mesh.chain().generation, log_bytes(&mesh, B)), (Generation(generation.0 + 1), 0));
     let lost = WriteId { attempt: Attempt::InDoubt(generation), ..first(&mesh, 1) };
