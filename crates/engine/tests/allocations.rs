@@ -1,4 +1,4 @@
-//! The common hash and set commands allocate only when the storage grows.
+//! The common hash, set and list commands allocate only when the storage grows.
 
 use bytes::BytesMut;
 use keyval_engine::commands::{Args, Call, ChangeLog, ReplyWriter, Txn};
@@ -47,5 +47,15 @@ fn common_hash_and_set_commands_rarely_allocate() {
             }
         }
         assert!(totals.iter().all(|(_, total)| *total < ROUNDS / 4), "with {size} elements: {totals:?}");
+    }
+}
+
+#[test]
+fn pushes_and_pops_on_a_large_list_rarely_allocate() {
+    const ROUNDS: u64 = 5_000;
+    let mut engine = Engine::default();
+    for line in ["LPUSH l value", "RPUSH l value", "RPOP l", "LPOP l"] {
+        let total: u64 = (0..ROUNDS).map(|_| engine.run(line)).sum();
+        assert!(total < ROUNDS / 10, "{line}: {total}");
     }
 }

@@ -24,13 +24,13 @@ impl Keyspace {
         self.large.get(id)?.get(subkey)
     }
 
-    /// Begins to prefetch an element. None unless the key holds a large collection.
+    /// Begins to prefetch an element. None unless the key holds a large collection other than a list.
     #[inline]
     pub fn prefetch_element<'a>(&'a self, hint: Hint, key: &[u8], subkey: &'a [u8]) -> Option<ElementPrefetch<'a>> {
         if self.large.is_empty() {
             return None;
         }
-        Some(self.large.get(self.peek_at(hint, key)?.collection_id()?)?.prefetch(subkey))
+        self.large.get(self.peek_at(hint, key)?.collection_id()?)?.prefetch(subkey)
     }
 
     /// The number of elements in large collections, including those that no key refers to (orphans) and the internal records of

@@ -63,7 +63,7 @@ impl Keyspace {
             if !changes.is_empty() && (size >= limit_bytes || element.value.slice().len() > limit_bytes) {
                 return Records { changes, is_last: false };
             }
-            let key = copy([&id.to_bytes(), element.subkey]);
+            let key = copy([&id.to_bytes(), &element.subkey]);
             let data = match element.value {
                 DataRef::Among(value) => copy([value, &[]]),
                 DataRef::Alone(value) => value.clone(),
@@ -81,7 +81,7 @@ impl Keyspace {
         for (id, element) in self.large.elements_after(None) {
             key.clear();
             key.extend_from_slice(&id.to_bytes());
-            key.extend_from_slice(element.subkey);
+            key.extend_from_slice(&element.subkey);
             visit(ChangeRef::PutElement(&key, element.value, element.expires_ms));
         }
     }

@@ -8,8 +8,8 @@ use keyval_messages::chain::{Change, Value};
 use serde::{Deserialize, Serialize};
 
 use super::placeholders::with_id;
-use crate::keyspace::collection::{CollectionId, Stored};
-use crate::keyspace::{Element, Entry, Keyspace, Kind};
+use crate::keyspace::collection::{CollectionId, KeyedElement, Stored};
+use crate::keyspace::{Entry, Keyspace, Kind};
 use crate::values::string::BLOCK_BYTES;
 
 /// The number of elements in the first page of a value, unless a head's limits say otherwise.
@@ -46,7 +46,7 @@ impl Page {
         };
         let id = CollectionId::placeholder(0, collection.kind());
         let (mut records, mut taken) = (Vec::new(), 0);
-        for element in collection.range(from..from.saturating_add(elements)) {
+        for element in collection.range(from..from.saturating_add(elements)).keyed() {
             records.push(put_element(id, element));
             taken += element.subkey.len() + element.value.slice().len();
             if taken >= bytes {
@@ -90,7 +90,7 @@ pub(super) fn large_keys(keyspace: &Keyspace, first_elements: usize) -> impl Ite
 }
 
 /// The change that puts an element into a collection.
-pub(super) fn put_element(id: CollectionId, element: Element<'_>) -> Change {
+pub(super) fn put_element(id: CollectionId, element: KeyedElement<'_>) -> Change {
     let value = Value { data: element.value.to_bytes(), expires_ms: element.expires_ms };
-    Change::PutElement(id.element_key(element.subkey).into(), value)
+    Change::PutElement(id.element_key(&element.subkey).into(), value)
 }

@@ -120,7 +120,7 @@ pub(super) fn copy_key(keyspace: &Keyspace, entry: Entry<'_>, id: Option<Collect
     let Some((id, collection)) = id.zip(keyspace.collection(entry)) else {
         return records.push(entry.as_change().to_change());
     };
-    records.extend(collection.iter().map(|element| put_element(id, element)));
+    records.extend(collection.iter().keyed().map(|element| put_element(id, element)));
     records.push(with_id(entry.as_change(), id));
 }
 

@@ -15,8 +15,8 @@ use super::Draft;
 use super::pages::put_element;
 use super::placeholders::{id_of, with_id};
 use crate::commands::ChangeLog;
-use crate::keyspace::collection::{CollectionId, Stored};
-use crate::keyspace::{Amount, Elements, Keyspace, Ledger};
+use crate::keyspace::collection::{CollectionId, KeyedElements, Stored};
+use crate::keyspace::{Amount, Keyspace, Ledger};
 
 /// The collections that one transaction has staged in a range, oldest first.
 #[derive(Clone, Debug, Default)]
@@ -71,8 +71,8 @@ impl Staged {
     }
 }
 
-fn elements(keyspace: &Keyspace, id: CollectionId) -> Elements<'_> {
-    keyspace.view(Stored::Header { id, meta: &[] }).iter()
+fn elements(keyspace: &Keyspace, id: CollectionId) -> KeyedElements<'_> {
+    keyspace.view(Stored::Header { id, meta: &[] }).iter().keyed()
 }
 
 /// The large collections that changes give to keys.

@@ -97,7 +97,7 @@ impl<'a> Txn<'a> {
         let Some(entry) = self.keyspace.peek(from) else { return };
         let Some(collection) = self.keyspace.collection(entry) else { return };
         let id = self.keyspace.unused_id(collection.kind());
-        collection.iter().for_each(|element| self.log.put_element(id, element));
+        collection.iter().keyed().for_each(|keyed| self.log.put_element(id, keyed.element()));
         let header = Stored::Header { id, meta: collection.meta() };
         self.log.put_collection(self.keyspace.hint(to), to, header, entry.expires_ms);
     }

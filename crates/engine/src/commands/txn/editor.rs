@@ -14,7 +14,7 @@ use super::{Txn, unless_expired};
 use crate::commands::CommandError;
 use crate::keyspace::collection::packed::{self, MAX_PACKED_ELEMENTS};
 use crate::keyspace::collection::{CollectionId, Stored};
-use crate::keyspace::{Collection, Element, Kind};
+use crate::keyspace::{Collection, Element, Elements, Kind};
 
 /// The least that a packed element takes beside its subkey and value.
 const PACKED_OVERHEAD: usize = 2;
@@ -138,7 +138,7 @@ impl<'t, 'a> Editor<'t, 'a> {
     pub fn put_expiring(&mut self, subkey: &[u8], value: &[u8], expires_ms: Option<u64>) -> bool {
         let element = Element { subkey, value: DataRef::Among(value), expires_ms };
         let (is_same, packed_at) = match self.state.id {
-            Some(_) => (self.view().get(subkey).map(|old| old == element), None),
+            Some(_) => (self.view().get(subkey).map(|old| Element { subkey, ..old } == element), None),
             None => packed::find(&self.state.packed, subkey).map(|(old, bytes)| (old == element, bytes)).unzip(),
         };
         if is_same != Some(true) {
@@ -187,8 +187,8 @@ impl<'t, 'a> Editor<'t, 'a> {
         let Txn { keyspace, log, .. } = &mut *self.txn;
         log.apply_early(keyspace);
         let (id, collection) = (keyspace.unused_id(self.state.kind), keyspace.view(self.state.stored()));
-        let kept = collection.range(0..dropped.start).chain(collection.range(dropped.end..usize::MAX));
-        kept.for_each(|element| log.put_element(id, element));
+        let kept = collection.range(0..dropped.start).keyed().chain(collection.range(dropped.end..usize::MAX).keyed());
+        kept.for_each(|kept| log.put_element(id, kept.element()));
         (self.state.id, self.is_changed) = (Some(id), true);
     }
 
@@ -211,25 +211,31 @@ impl<'t, 'a> Editor<'t, 'a> {
 
     /// Removes the elements with these ranks, as far as they exist. The cost is in the smaller of the removed and the remaining part.
     pub fn remove_range(&mut self, ranks: Range<usize>) {
-        let ranks = ranks.start..ranks.end.min(self.state.len);
-        if ranks.is_empty() {
-            return;
+        if ranks.start < ranks.end.min(self.state.len) {
+            self.take_range(ranks, |_| ());
         }
+    }
+
+    /// Like [`Editor::remove_range`], and first shows the elements to `visit`.
+    #[inline]
+    pub fn take_range<T>(&mut self, ranks: Range<usize>, visit: impl FnOnce(Elements<'_>) -> T) -> T {
+        let ranks = ranks.start.min(self.state.len)..ranks.end.min(self.state.len);
+        let keeps_less = ranks.len() > self.state.len / 2 && ranks.len() > self.txn.packed_bytes();
+        let Txn { keyspace, log, .. } = &mut *self.txn;
+        if self.state.id.is_some() {
+            log.apply_early(keyspace);
+        }
+        let removed = keyspace.view(self.state.stored()).range(ranks.clone());
+        let visited = visit(removed.clone());
         match self.state.id {
             None => drop(self.state.packed.drain(packed::span(&self.state.packed, ranks.clone()))),
             // The old id becomes an orphan, which the head sweeps at its own pace.
-            Some(_) if ranks.len() > self.state.len / 2 && ranks.len() > self.txn.packed_bytes() => {
-                self.move_to_new_id(ranks.clone())
-            }
-            Some(id) => {
-                let Txn { keyspace, log, .. } = &mut *self.txn;
-                log.apply_early(keyspace);
-                let removed = keyspace.view(self.state.stored()).range(ranks.clone());
-                removed.for_each(|element| log.delete_element(id, element.subkey));
-            }
+            Some(_) if keeps_less => self.move_to_new_id(ranks.clone()),
+            Some(id) => removed.keyed().for_each(|element| log.delete_element(id, &element.subkey)),
         }
         self.state.len -= ranks.len();
-        self.is_changed = true;
+        self.is_changed |= !ranks.is_empty();
+        visited
     }
 
     /// Replaces the metadata.

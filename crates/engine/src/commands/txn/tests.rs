@@ -7,6 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::keyspace::collection::KeyedElement;
 use crate::keyspace::{Amount, DiscardedKeyspace, Kind};
 
 type Fields = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
@@ -56,7 +57,8 @@ fn run(step: &Step, kind: Kind, txn: &mut Txn<'_>, model: &mut Model) {
             editor
                 .view()
                 .range(start..end)
-                .for_each(|element| drop(model.get_mut(&key).unwrap().remove(element.subkey)));
+                .keyed()
+                .for_each(|element| drop(model.get_mut(&key).unwrap().remove(&*element.subkey)));
             editor.remove_range(start..end);
             editor.save();
         }
@@ -79,12 +81,18 @@ fn assert_holds(txn: &mut Txn<'_>, kind: Kind, model: &Model) {
             assert!(!model.contains_key(&key));
             continue;
         };
-        let owned = |it: crate::keyspace::Element<'_>| (it.subkey.to_vec(), (it.value.slice().to_vec(), it.expires_ms));
-        let elements: Vec<_> = collection.iter().map(owned).collect();
+        let owned = |it: KeyedElement<'_>| (it.subkey.to_vec(), (it.value.slice().to_vec(), it.expires_ms));
+        let elements: Vec<_> = collection.iter().keyed().map(owned).collect();
         assert_eq!(collection.len(), model[&key].len());
         assert_eq!(elements.iter().cloned().collect::<Fields>(), model[&key]);
-        assert!(collection.iter().rev().map(owned).eq(elements.iter().rev().cloned()));
-        assert!(collection.iter().all(|element| collection.get(element.subkey) == Some(element)));
+        assert!(collection.iter().keyed().rev().map(owned).eq(elements.iter().rev().cloned()));
+        assert!(
+            collection
+                .iter()
+                .keyed()
+                .zip(collection.iter())
+                .all(|(keyed, it)| collection.get(&keyed.subkey) == Some(it))
+        );
         match kind {
             Kind::SortedSet => assert!(elements.is_sorted_by_key(|(member, (score, _))| (score, member))),
             Kind::List => assert!(elements.is_sorted()),

@@ -6,8 +6,9 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::DataRef;
 use twox_hash::XxHash3_64;
 
-use super::tree::{ElementPrefetch, NewRecord, Position, Record, Records, Tree};
-use super::{Element, Kind};
+use super::members::Members;
+use super::tree::{Chunk, ChunkRecord, ElementPrefetch, NewRecord, Position, Record, Tree, prefix};
+use super::{Element, Elements, KeyedElement, Kind, Source};
 
 /// A scan cursor is the upper 48 bits of a subkey's hash, so that it fits a JavaScript number.
 const CURSOR_SHIFT: u32 = 16;
@@ -15,11 +16,20 @@ const CURSOR_SHIFT: u32 = 16;
 #[derive(Clone, Debug)]
 pub(in crate::keyspace) struct Large {
     kind: Kind,
-    /// Lists, streams and strings keep their elements sorted by subkey. The other types sort them by the subkey's hash.
-    elements: Tree,
-    /// A secondary index: the members of a sorted set by score, or the expiring fields of a hash by expiry.
-    index: Option<Box<Tree>>,
+    storage: Storage,
     totals: Totals,
+}
+
+#[derive(Clone, Debug)]
+enum Storage {
+    /// Streams and strings sort their elements by subkey, and hashes and sets by the subkey's hash.
+    Records {
+        elements: Tree,
+        /// The expiring fields of a hash, if it has any.
+        by_expiry: Option<Box<Tree>>,
+    },
+    List(Box<Tree<Chunk>>),
+    SortedSet(Box<Members>),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,19 +68,51 @@ impl<'a> From<Record<'a>> for Element<'a> {
     }
 }
 
+impl<'a> From<ChunkRecord<'a>> for Element<'a> {
+    #[inline]
+    fn from(record: ChunkRecord<'a>) -> Self {
+        let (value, expires_ms) = record.value();
+        Self { subkey: &[], value, expires_ms }
+    }
+}
+
+impl<'a> From<ChunkRecord<'a>> for KeyedElement<'a> {
+    #[inline]
+    fn from(record: ChunkRecord<'a>) -> Self {
+        let (value, expires_ms) = record.value();
+        Self { subkey: record.key(), value, expires_ms }
+    }
+}
+
 impl Large {
     pub fn new(kind: Kind) -> Self {
-        Self { kind, elements: Tree::default(), index: None, totals: Totals::default() }
+        let storage = match kind {
+            Kind::List => Storage::List(Box::default()),
+            Kind::SortedSet => Storage::SortedSet(Box::default()),
+            _ => Storage::Records { elements: Tree::default(), by_expiry: None },
+        };
+        Self { kind, storage, totals: Totals::default() }
     }
 
     #[inline]
     pub fn len(&self) -> usize {
-        self.elements.len()
+        match &self.storage {
+            Storage::Records { elements, .. } => elements.len(),
+            Storage::List(list) => list.len(),
+            Storage::SortedSet(members) => members.by_hash.len(),
+        }
     }
 
     #[inline]
     pub fn memory(&self) -> usize {
-        size_of::<Self>() + self.elements.memory() + self.index.as_deref().map_or(0, Tree::memory)
+        let trees = match &self.storage {
+            Storage::Records { elements, by_expiry } => {
+                elements.memory() + by_expiry.as_deref().map_or(0, Tree::memory)
+            }
+            Storage::List(list) => list.memory(),
+            Storage::SortedSet(members) => members.by_hash.memory() + members.by_score.memory(),
+        };
+        size_of::<Self>() + trees
     }
 
     /// The length of all subkeys and values.
@@ -86,108 +128,123 @@ impl Large {
 
     #[inline]
     pub fn get(&self, subkey: &[u8]) -> Option<Element<'_>> {
-        self.elements.get(self.position(subkey)).map(Element::from)
+        match &self.storage {
+            Storage::Records { elements, .. } => elements.get(position(self.kind, subkey)).map(Element::from),
+            Storage::List(list) => list.get(position(Kind::List, subkey)).map(Element::from),
+            Storage::SortedSet(members) => members.get(subkey),
+        }
     }
 
+    /// None for a list, whose elements no command names by subkey.
     #[inline]
-    pub fn prefetch<'a>(&'a self, subkey: &'a [u8]) -> ElementPrefetch<'a> {
-        self.elements.prefetch(self.position(subkey))
+    pub fn prefetch<'a>(&'a self, subkey: &'a [u8]) -> Option<ElementPrefetch<'a>> {
+        match &self.storage {
+            Storage::Records { elements, .. } => Some(elements.prefetch(position(self.kind, subkey))),
+            Storage::List(_) => None,
+            Storage::SortedSet(members) => Some(members.prefetch(subkey)),
+        }
     }
 
     pub fn put(&mut self, element: Element<'_>) {
-        let (kind, mut old_order) = (self.kind, None);
-        let record =
-            NewRecord { position: self.position(element.subkey), value: element.value, expires_ms: element.expires_ms };
-        self.elements.put(record, |old| {
-            self.totals.subtract(old.into());
-            old_order = index_order(kind, old.into());
-        });
-        self.totals.add(element);
-        if old_order.is_none() || !planted::is(Bug::StaleIndex) {
-            self.reindex(element.subkey, old_order, index_order(kind, element));
+        let (Self { kind, storage, totals }, Element { subkey, value, expires_ms }) = (self, element);
+        let record = || NewRecord { position: position(*kind, subkey), value, expires_ms };
+        match storage {
+            Storage::Records { elements, by_expiry } => {
+                let mut old_expiry = None;
+                elements.put(record(), |old| {
+                    totals.subtract(old.into());
+                    old_expiry = old.expires_ms;
+                });
+                if *kind == Kind::Hash && (old_expiry.is_none() || !planted::is(Bug::StaleIndex)) {
+                    reindex(by_expiry, subkey, old_expiry, expires_ms);
+                }
+            }
+            Storage::List(list) => list.put(record(), |old| totals.subtract(Element { subkey, ..old.into() })),
+            Storage::SortedSet(members) => members.put(element, |old| totals.subtract(old)),
         }
+        totals.add(element);
     }
 
     pub fn remove(&mut self, subkey: &[u8]) {
-        let (kind, mut old_order) = (self.kind, None);
-        self.elements.remove(self.position(subkey), |old| {
-            self.totals.subtract(old.into());
-            old_order = index_order(kind, old.into());
-        });
-        self.reindex(subkey, old_order, None);
-    }
-
-    fn reindex(&mut self, key: &[u8], old: Option<u64>, new: Option<u64>) {
-        if old == new {
-            return;
+        let Self { kind, storage, totals } = self;
+        match storage {
+            Storage::Records { elements, by_expiry } => {
+                let mut old_expiry = None;
+                elements.remove(position(*kind, subkey), |old| {
+                    totals.subtract(old.into());
+                    old_expiry = old.expires_ms;
+                });
+                reindex(by_expiry, subkey, old_expiry, None);
+            }
+            Storage::List(list) => {
+                list.remove(position(Kind::List, subkey), |old| totals.subtract(Element { subkey, ..old.into() }))
+            }
+            Storage::SortedSet(members) => members.remove(subkey, |old| totals.subtract(old)),
         }
-        let index = self.index.get_or_insert_default();
-        if let Some((old, new)) = old.zip(new) {
-            ElementPrefetch::run(&mut [old, new].map(|order| index.prefetch(Position { order, key })));
-        }
-        if let Some(order) = old {
-            index.remove(Position { order, key }, |_| {});
-        }
-        if let Some(order) = new {
-            index.put(
-                NewRecord { position: Position { order, key }, value: DataRef::Among(&[]), expires_ms: None },
-                |_| {},
-            );
-        }
-        self.index.take_if(|index| index.len() == 0);
-    }
-
-    #[inline]
-    fn position<'a>(&self, subkey: &'a [u8]) -> Position<'a> {
-        let order = match self.kind {
-            Kind::Hash | Kind::Set | Kind::SortedSet => XxHash3_64::oneshot(subkey),
-            Kind::List | Kind::Stream | Kind::String => prefix(subkey),
-        };
-        Position { order, key: subkey }
-    }
-
-    #[inline]
-    fn by_score(&self) -> Option<&Tree> {
-        self.index.as_deref().filter(|_| self.kind == Kind::SortedSet)
     }
 
     #[inline]
     fn by_expiry(&self) -> Option<&Tree> {
-        self.index.as_deref().filter(|_| self.kind == Kind::Hash)
+        match &self.storage {
+            Storage::Records { by_expiry, .. } => by_expiry.as_deref(),
+            _ => None,
+        }
     }
 
     /// The elements with these ranks, in the order of [`super::Collection::range`].
     #[inline]
-    pub(super) fn range(&self, ranks: Range<usize>) -> LargeElements<'_> {
-        let by_score = self.by_score();
-        LargeElements { records: by_score.unwrap_or(&self.elements).range(ranks), is_by_score: by_score.is_some() }
+    pub(super) fn range(&self, ranks: Range<usize>) -> Elements<'_> {
+        Elements(match &self.storage {
+            Storage::Records { elements, .. } => Source::Records(elements.range(ranks)),
+            Storage::List(list) => Source::List(list.range(ranks)),
+            Storage::SortedSet(members) => Source::MembersByScore(members.by_score.range(ranks)),
+        })
     }
 
     pub fn partition_point(&self, is_before: impl Fn(&[u8], &[u8]) -> bool) -> usize {
-        match self.by_score() {
-            Some(index) => index.partition_point(|position| is_before(position.key, &position.order.to_be_bytes())),
-            None => self.elements.partition_point(|position| is_before(position.key, &[])),
+        match &self.storage {
+            Storage::Records { elements, .. } => elements.partition_point(|position| is_before(position.key, &[])),
+            Storage::List(list) => list.partition_point(|position| is_before(position.key, &[])),
+            Storage::SortedSet(members) => {
+                members.by_score.partition_point(|position| is_before(position.key, &position.order.to_be_bytes()))
+            }
         }
     }
 
     /// The elements after `subkey`, or all with None, in storage order, which depends only on the subkeys. `subkey` need not exist.
-    pub fn after(&self, subkey: Option<&[u8]>) -> impl DoubleEndedIterator<Item = Element<'_>> + use<'_> {
-        let last = subkey.map(|subkey| self.position(subkey));
-        let first = last.map_or(0, |last| self.elements.partition_point(|position| position <= last));
-        self.elements.range(first..usize::MAX).map(Element::from)
+    pub fn after(&self, subkey: Option<&[u8]>) -> Elements<'_> {
+        let ranks = subkey.map_or(0, |subkey| self.count_up_to(subkey))..usize::MAX;
+        match &self.storage {
+            Storage::SortedSet(members) => Elements(Source::MembersByHash(members.by_hash.range(ranks), members)),
+            _ => self.range(ranks),
+        }
+    }
+
+    fn count_up_to(&self, subkey: &[u8]) -> usize {
+        let last = position(self.kind, subkey);
+        match &self.storage {
+            Storage::Records { elements, .. } => elements.partition_point(|position| position <= last),
+            Storage::List(list) => list.partition_point(|position| position <= last),
+            Storage::SortedSet(members) => members.count_up_to(subkey),
+        }
     }
 
     /// One step of `HSCAN`, `SSCAN` or `ZSCAN`: the next cursor and about `count` elements. Elements whose hashes map to the same
     /// cursor are returned together.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<Element<'_>>) {
-        let first = self.elements.partition_point(|position| position.order >> CURSOR_SHIFT < cursor);
+        let (tree, members) = match &self.storage {
+            Storage::Records { elements, .. } => (elements, None),
+            Storage::List(_) => return (0, self.range(0..usize::MAX).collect()),
+            Storage::SortedSet(members) => (&members.by_hash, Some(members)),
+        };
+        let first = tree.partition_point(|position| position.order >> CURSOR_SHIFT < cursor);
         let (mut elements, mut last) = (Vec::new(), None);
-        for record in self.elements.range(first..usize::MAX) {
+        for record in tree.range(first..usize::MAX) {
             let here = record.position().order >> CURSOR_SHIFT;
             if elements.len() >= count.max(1) && last != Some(here) {
                 return (here, elements);
             }
-            elements.push(record.into());
+            elements.push(members.map_or(record.into(), |members| members.element(record)));
             last = Some(here);
         }
         (0, elements)
@@ -210,70 +267,51 @@ impl Large {
         records.take_while(move |record| record.position().order <= wall_ms).map(|record| record.key)
     }
 
-    /// The number of records in the element tree and in the secondary index together.
+    /// The number of records in all of the collection's trees.
     pub fn records(&self) -> usize {
-        self.elements.len() + self.index.as_deref().map_or(0, Tree::len)
+        match &self.storage {
+            Storage::SortedSet(members) => members.by_hash.len() + members.by_score.len(),
+            _ => self.len() + self.by_expiry().map_or(0, Tree::len),
+        }
     }
 
-    /// Frees a few records. Returns their number and their memory, or None if none is left. Only for a collection that is being
+    /// Frees one leaf. Returns the number of its records and its memory, or None if none is left. Only for a collection that is being
     /// discarded.
     pub fn free_some(&mut self) -> Option<(usize, usize)> {
-        self.index.as_deref_mut().and_then(Tree::free_leaf).or_else(|| self.elements.free_leaf())
-    }
-}
-
-/// An element's sort key in the secondary index: a sorted set member's score, or a hash field's expiry. None if it is not indexed.
-#[inline]
-fn index_order(kind: Kind, element: Element<'_>) -> Option<u64> {
-    match kind {
-        Kind::SortedSet => Some(prefix(element.value.slice())),
-        Kind::Hash => element.expires_ms,
-        _ => None,
-    }
-}
-
-/// The first eight bytes, padded with zeros, as a number that sorts like the bytes.
-#[inline]
-fn prefix(bytes: &[u8]) -> u64 {
-    match bytes.first_chunk() {
-        Some(first) => u64::from_be_bytes(*first),
-        None => bytes.iter().zip(0..).fold(0, |order, (byte, index)| order | u64::from(*byte) << (56 - 8 * index)),
-    }
-}
-
-/// An iterator over the elements of a large collection.
-#[derive(Clone, Debug)]
-pub(super) struct LargeElements<'a> {
-    records: Records<'a>,
-    is_by_score: bool,
-}
-
-impl<'a> LargeElements<'a> {
-    #[inline]
-    fn element(&self, record: Record<'a>) -> Element<'a> {
-        match self.is_by_score {
-            true => Element { subkey: record.key, value: DataRef::Among(record.order), expires_ms: None },
-            false => record.into(),
+        match &mut self.storage {
+            Storage::Records { elements, by_expiry } => {
+                by_expiry.as_deref_mut().and_then(Tree::free_leaf).or_else(|| elements.free_leaf())
+            }
+            Storage::List(list) => list.free_leaf(),
+            Storage::SortedSet(members) => members.by_score.free_leaf().or_else(|| members.by_hash.free_leaf()),
         }
     }
 }
 
-impl<'a> Iterator for LargeElements<'a> {
-    type Item = Element<'a>;
-
-    #[inline]
-    fn next(&mut self) -> Option<Element<'a>> {
-        self.records.next().map(|record| self.element(record))
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        self.records.size_hint()
-    }
+#[inline]
+fn position(kind: Kind, subkey: &[u8]) -> Position<'_> {
+    let order = match kind {
+        Kind::Hash | Kind::Set | Kind::SortedSet => XxHash3_64::oneshot(subkey),
+        Kind::List | Kind::Stream | Kind::String => prefix(subkey),
+    };
+    Position { order, key: subkey }
 }
 
-impl<'a> DoubleEndedIterator for LargeElements<'a> {
-    #[inline]
-    fn next_back(&mut self) -> Option<Element<'a>> {
-        self.records.next_back().map(|record| self.element(record))
+/// Moves a field in the index of expiries. None stands for no expiry.
+fn reindex(by_expiry: &mut Option<Box<Tree>>, key: &[u8], old: Option<u64>, new: Option<u64>) {
+    if old == new {
+        return;
     }
+    let index = by_expiry.get_or_insert_default();
+    if let Some((old, new)) = old.zip(new) {
+        ElementPrefetch::run(&mut [old, new].map(|order| index.prefetch(Position { order, key })));
+    }
+    if let Some(order) = old {
+        index.remove(Position { order, key }, |_| {});
+    }
+    if let Some(order) = new {
+        index
+            .put(NewRecord { position: Position { order, key }, value: DataRef::Among(&[]), expires_ms: None }, |_| {});
+    }
+    by_expiry.take_if(|index| index.len() == 0);
 }

@@ -15,23 +15,32 @@ use keyval_messages::chain::DataRef;
 use twox_hash::XxHash3_64;
 
 mod format;
+mod keyed;
 mod large;
+mod members;
 pub(crate) mod packed;
 mod table;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod varint;
 
 pub use format::Kind;
 pub(crate) use format::{CollectionId, Stored};
-use large::{Large, LargeElements};
+pub(crate) use keyed::{KeyedElement, KeyedElements};
+use large::Large;
+use members::Members;
 use packed::PackedElements;
 pub(super) use table::LargeTable;
 pub use tree::ElementPrefetch;
+use tree::{Chunk, Record, Records};
 
 /// One element of a collection.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Element<'a> {
     /// What identifies the element in its collection: a hash field, a set member, a position or a stream entry's id.
+    ///
+    /// Empty when the element is read from a large list, which does not store each position. `Elements::keyed` computes them.
     pub subkey: &'a [u8],
     /// The value. Empty in a set, and the encoded score in a sorted set.
     pub value: DataRef<'a>,
@@ -130,10 +139,10 @@ impl<'a> Collection<'a> {
     #[inline]
     pub fn range(self, ranks: Range<usize>) -> Elements<'a> {
         let ranks = ranks.start.min(self.len)..ranks.end.min(self.len);
-        Elements(match self.body {
-            Body::Packed(elements) => Source::Packed(PackedElements::new(elements, ranks)),
-            Body::Large(large) => Source::Large(large.range(ranks)),
-        })
+        match self.body {
+            Body::Packed(elements) => Elements(Source::Packed(PackedElements::new(elements, ranks))),
+            Body::Large(large) => large.range(ranks),
+        }
     }
 
     /// All elements, in the order of [`Collection::range`].
@@ -209,7 +218,16 @@ pub struct Elements<'a>(Source<'a>);
 #[derive(Clone, Debug)]
 enum Source<'a> {
     Packed(PackedElements<'a>),
-    Large(LargeElements<'a>),
+    Records(Records<'a>),
+    List(Records<'a, Chunk>),
+    MembersByScore(Records<'a>),
+    MembersByHash(Records<'a>, &'a Members),
+}
+
+/// The element of a record in a sorted set's tree by score.
+#[inline]
+fn scored(record: Record<'_>) -> Element<'_> {
+    Element { subkey: record.key, value: DataRef::Among(record.order), expires_ms: None }
 }
 
 impl<'a> Iterator for Elements<'a> {
@@ -219,14 +237,20 @@ impl<'a> Iterator for Elements<'a> {
     fn next(&mut self) -> Option<Element<'a>> {
         match &mut self.0 {
             Source::Packed(elements) => elements.next(),
-            Source::Large(elements) => elements.next(),
+            Source::Records(records) => records.next().map(Element::from),
+            Source::List(records) => records.next().map(Element::from),
+            Source::MembersByScore(records) => records.next().map(scored),
+            Source::MembersByHash(records, members) => records.next().map(|record| members.element(record)),
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         match &self.0 {
             Source::Packed(elements) => elements.size_hint(),
-            Source::Large(elements) => elements.size_hint(),
+            Source::Records(records) | Source::MembersByScore(records) | Source::MembersByHash(records, _) => {
+                records.size_hint()
+            }
+            Source::List(records) => records.size_hint(),
         }
     }
 }
@@ -236,7 +260,10 @@ impl<'a> DoubleEndedIterator for Elements<'a> {
     fn next_back(&mut self) -> Option<Element<'a>> {
         match &mut self.0 {
             Source::Packed(elements) => elements.next_back(),
-            Source::Large(elements) => elements.next_back(),
+            Source::Records(records) => records.next_back().map(Element::from),
+            Source::List(records) => records.next_back().map(Element::from),
+            Source::MembersByScore(records) => records.next_back().map(scored),
+            Source::MembersByHash(records, members) => records.next_back().map(|record| members.element(record)),
         }
     }
 }

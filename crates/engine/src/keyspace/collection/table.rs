@@ -13,7 +13,7 @@ use keyval_messages::chain::{Change, DataRef};
 use smallvec::SmallVec;
 
 use super::large::Large;
-use super::{CollectionId, Element, Kind};
+use super::{CollectionId, Element, KeyedElement, Kind};
 use crate::keyspace::Amount;
 
 #[derive(Clone, Debug, Default)]
@@ -196,12 +196,12 @@ impl LargeTable {
     pub fn elements_after<'a>(
         &'a self,
         element_key: Option<&[u8]>,
-    ) -> impl Iterator<Item = (CollectionId, Element<'a>)> {
+    ) -> impl Iterator<Item = (CollectionId, KeyedElement<'a>)> {
         let last = element_key.and_then(CollectionId::split);
         let first = last.map_or(Bound::Unbounded, |(id, _)| Bound::Included(id));
         self.collections.range((first, Bound::Unbounded)).flat_map(move |(id, owned)| {
             let subkey = last.filter(|(last, _)| last == id).map(|(_, subkey)| subkey);
-            owned.large.after(subkey).map(|element| (*id, element))
+            owned.large.after(subkey).keyed().map(|element| (*id, element))
         })
     }
 
@@ -209,11 +209,12 @@ impl LargeTable {
     pub fn sweep(&self, limit: Amount, is_spared: impl Fn(CollectionId) -> bool) -> Vec<Change> {
         let orphans = self.orphans.iter().filter(|id| !is_spared(**id)).map(|id| (*id, &self.collections[id].large));
         // Delete in reverse order, because removing the last element of a B-tree leaf does not shift the others.
-        let elements = orphans.flat_map(|(id, large)| large.after(None).rev().map(move |element| (id, element)));
+        let elements =
+            orphans.flat_map(|(id, large)| large.after(None).keyed().rev().map(move |element| (id, element)));
         let (mut changes, mut bytes) = (Vec::new(), 0);
         for (id, element) in elements.take(limit.keys.max(1)) {
-            changes.push(Change::DeleteElement(Bytes::from(id.element_key(element.subkey))));
-            bytes += element.data_bytes();
+            changes.push(Change::DeleteElement(Bytes::from(id.element_key(&element.subkey))));
+            bytes += element.element().data_bytes();
             if bytes >= limit.bytes {
                 break;
             }

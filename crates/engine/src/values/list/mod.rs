@@ -124,8 +124,10 @@ impl<'t, 'a> ListMut<'t, 'a> {
 
     /// Removes up to `limit` elements that equal `value`, starting at one end. Returns how many.
     pub fn remove_equal(&mut self, value: &[u8], from: End, limit: usize) -> usize {
-        let equal = from.walk(self.view().iter()).filter(|element| element.value.slice() == value).take(limit);
-        let subkeys: SmallVec<[Subkey; 2]> = equal.map(|element| Position::decode(element.subkey).encode()).collect();
+        let mut elements = self.view().iter().keyed();
+        let walk = std::iter::from_fn(move || if from == End::Front { elements.next() } else { elements.next_back() });
+        let equal = walk.filter(|element| element.value.slice() == value).take(limit);
+        let subkeys: SmallVec<[Subkey; 2]> = equal.map(|element| Position::decode(&element.subkey).encode()).collect();
         for subkey in &subkeys {
             self.editor.remove(subkey);
         }
@@ -151,7 +153,11 @@ impl<'t, 'a> ListMut<'t, 'a> {
     }
 
     fn position(&mut self, index: usize) -> Option<Position> {
-        self.view().nth(index).map(|element| Position::decode(element.subkey))
+        self.view()
+            .range(index..index.saturating_add(1))
+            .keyed()
+            .next()
+            .map(|element| Position::decode(&element.subkey))
     }
 
     /// Inserts at `index`, where no position is free after `crowded`.
@@ -200,15 +206,15 @@ pub fn pop<T>(
     count: usize,
     visit: impl FnOnce(Elements<'_>) -> T,
 ) -> Result<Option<T>, CommandError> {
-    let mut visited = None;
-    trim(txn, key, (count > 0).then(|| end.pop_event()), |list| {
-        let (len, count) = (list.len(), count.min(list.len()));
-        let (popped, kept) =
-            if end == End::Front { (0..count, count..len) } else { (len - count..len, 0..len - count) };
-        visited = Some(visit(list.range(popped)));
-        kept
-    })?;
-    Ok(visited)
+    let mut editor = txn.edit(key, Kind::List)?;
+    if !editor.existed() {
+        return Ok(None);
+    }
+    editor.notify_if(count > 0, end.pop_event());
+    let (len, count) = (editor.len(), count.min(editor.len()));
+    let visited = editor.take_range(if end == End::Front { 0..count } else { len - count..len }, visit);
+    editor.save();
+    Ok(Some(visited))
 }
 
 /// Keeps only a range of the list at `key`, if there is one. `choose` returns that range, within the list's bounds.

@@ -153,7 +153,7 @@ fn a_small_write_to_a_large_list_changes_one_element_and_the_header() {
     assert_eq!(store.edit(|list| list.set(7_000, b"v")), 2);
     assert_eq!(store.edit(|list| assert_eq!(list.remove_equal(b"v", End::Back, 1), 1)), 2);
     assert_eq!(store.trim(0..9_999), 2);
-    assert!(store.list().expect("a list").iter().all(|element| element.subkey.len() <= 4));
+    assert!(store.list().expect("a list").iter().keyed().all(|element| element.subkey.len() <= 4));
 }
 
 #[test]
@@ -177,5 +177,31 @@ fn insertions_at_one_place_change_few_elements_on_average() {
         let changes: usize =
             (0..INSERTIONS).map(|inserted| store.edit(|list| list.insert(place(inserted), b"v"))).sum();
         assert!(changes < 2 * INSERTIONS * INSERTIONS.ilog2() as usize, "{changes}");
+    }
+}
+
+#[test]
+fn setting_an_element_of_a_large_list_to_its_value_changes_nothing() {
+    assert_eq!(Store::with_elements(1_000).edit(|list| list.set(7, &7_u32.to_be_bytes())), 0);
+}
+
+#[test]
+fn interleaved_lists_take_about_two_bytes_beside_each_element_also_in_a_copy() {
+    const LEN: usize = 20_000;
+    let mut store = Store::default();
+    for _ in 0..LEN / 10 {
+        store.commit(|txn| {
+            for (key, end) in [(b"a", End::Front), (b"b", End::Back), (b"c", End::Front)] {
+                let mut list = ListMut::edit(txn, key).expect("a list");
+                (0..10).for_each(|_| list.push(end, &[7; 16]));
+                list.save();
+            }
+        });
+    }
+    let mut copy = Keyspace::new();
+    store.keyspace.for_each_record(|change| copy.apply(change));
+    assert_eq!(copy.digest(), store.keyspace.digest());
+    for bytes in [store.keyspace.element_bytes(), copy.element_bytes()] {
+        assert!(bytes < 3 * LEN * (16 + 2) * 108 / 100, "{bytes}");
     }
 }

@@ -2,41 +2,40 @@
 
 use bytes::Bytes;
 
-use super::Position;
-use super::leaf::Leaf;
+use super::{LeafNode, Position};
 
 const MAX_CHILDREN: usize = 64;
 
 #[derive(Clone, Debug)]
-pub(super) enum Node {
-    Leaf(Leaf),
-    Inner(Box<Inner>),
+pub(super) enum Node<L> {
+    Leaf(L),
+    Inner(Box<Inner<L>>),
 }
 
 /// An inner node of the B-tree. Separator `i` sorts after every record of child `i`, and at or before every record of child `i + 1`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Inner {
+pub(super) struct Inner<L> {
     /// Separator `i` is the pair of `orders[i]`, a 64-bit sort prefix, and `keys[i]`. They are stored apart because a search rarely
     /// needs the keys.
     pub orders: Vec<u64>,
     pub keys: Vec<Bytes>,
     /// The number of records below each child.
     pub counts: Vec<usize>,
-    pub children: Vec<Node>,
+    pub children: Vec<Node<L>>,
 }
 
 type Separator = (u64, Bytes);
 
-impl Default for Node {
+impl<L: LeafNode> Default for Node<L> {
     fn default() -> Self {
-        Self::Leaf(Leaf::default())
+        Self::Leaf(L::default())
     }
 }
 
-impl Node {
+impl<L: LeafNode> Node<L> {
     /// Calls `edit` on the leaf that covers `position`, and rebalances the nodes below this one. Returns the change in the number
     /// of records.
-    pub fn edit(&mut self, position: Position<'_>, memory: &mut usize, edit: impl FnOnce(&mut Leaf)) -> isize {
+    pub fn edit(&mut self, position: Position<'_>, memory: &mut usize, edit: impl FnOnce(&mut L)) -> isize {
         match self {
             Self::Leaf(leaf) => {
                 let (records, bytes) = (leaf.len(), leaf.memory());
@@ -106,7 +105,7 @@ impl Node {
                 let before = leaf.memory();
                 let right = leaf.split();
                 *memory = *memory + leaf.memory() + right.memory() - before;
-                ((right.record(0).position().order, right.first_key()), Self::Leaf(right))
+                (right.separator(), Self::Leaf(right))
             }
             Self::Inner(inner) => {
                 let at = inner.children.len() / 2;
@@ -143,9 +142,9 @@ impl Node {
     }
 }
 
-impl Inner {
+impl<L: LeafNode> Inner<L> {
     /// Splits an overfull root node, and returns a new root with the two halves as its children.
-    pub fn above(node: Node, memory: &mut usize) -> Self {
+    pub fn above(node: Node<L>, memory: &mut usize) -> Self {
         let mut root = Self { counts: vec![node.len()], children: vec![node], ..Self::default() };
         root.split_child(0, memory);
         root

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES};
 use keyval_types::prefetch;
 
-use super::{NewRecord, Position, Record};
+use super::{LeafNode, NewRecord, Position, Record};
 use crate::keyspace::collection::varint;
+use crate::keyspace::order::partition_point;
 use crate::keyspace::page::capacity;
 
 /// A leaf with more records or inline bytes is split.
@@ -19,7 +20,7 @@ const OVERHEAD_BYTES: usize = 128;
 const PREFETCHED_BYTES: usize = 48;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Leaf {
+pub(in crate::keyspace::collection) struct Leaf {
     slots: Vec<Slot>,
     /// The inline records, in order. Each is a varint of the key's length and an expiry bit, the expiry if any, the key and the value.
     bytes: Vec<u8>,
@@ -58,11 +59,7 @@ struct ExternalRecord {
 
 impl ExternalRecord {
     fn new(record: NewRecord<'_>) -> Self {
-        // A short value may be a slice of a large frame, which sharing it would keep alive.
-        let value = match record.value.slice() {
-            short if short.len() <= MAX_COPIED_BYTES => Bytes::copy_from_slice(short),
-            _ => record.value.to_bytes(),
-        };
+        let value = record.owned_value();
         Self { key: Bytes::copy_from_slice(record.position.key), value, expires_ms: record.expires_ms }
     }
 
@@ -77,35 +74,36 @@ impl External {
     }
 }
 
-impl Leaf {
+impl LeafNode for Leaf {
+    type Record<'a> = Record<'a>;
+
     #[inline]
-    pub fn len(&self) -> usize {
+    fn len(&self) -> usize {
         self.slots.len()
     }
 
     #[inline]
-    pub fn memory(&self) -> usize {
+    fn memory(&self) -> usize {
         let external = self.external.as_ref().map_or(0, |external| external.memory);
         OVERHEAD_BYTES + self.slots.capacity() * size_of::<Slot>() + self.bytes.capacity() + external
     }
 
     #[inline]
-    pub fn is_overfull(&self) -> bool {
+    fn is_overfull(&self) -> bool {
         self.len() > MAX_RECORDS || self.bytes.len() > MAX_BYTES
     }
 
     #[inline]
-    pub fn is_underfull(&self) -> bool {
+    fn is_underfull(&self) -> bool {
         self.len() < MAX_RECORDS / 6 && self.bytes.len() < MAX_BYTES / 4
     }
 
-    /// Whether merging this leaf with the next would leave enough room that the result is not split again soon.
-    pub fn can_merge(&self, next: &Self) -> bool {
+    fn can_merge(&self, next: &Self) -> bool {
         self.len() + next.len() <= MAX_RECORDS * 3 / 4 && self.bytes.len() + next.bytes.len() <= MAX_BYTES * 3 / 4
     }
 
     #[inline]
-    pub fn record(&self, slot: usize) -> Record<'_> {
+    fn record(&self, slot: usize) -> Record<'_> {
         let order = &self.slots[slot].order;
         let bytes = &self.bytes[self.start(slot)..usize::from(self.slots[slot].end)];
         let Some((header, rest)) = varint::read(bytes) else {
@@ -120,9 +118,8 @@ impl Leaf {
         Record { order, key, value: DataRef::Among(value), expires_ms }
     }
 
-    /// Binary search: `Ok` with the index of the record at `position`, or `Err` with the index at which it would be inserted.
     #[inline]
-    pub fn find(&self, position: Position<'_>) -> Result<usize, usize> {
+    fn find(&self, position: Position<'_>) -> Result<usize, usize> {
         // Try the first and last record before a binary search, because lists and streams are mostly written at their ends.
         if self.slots.first().is_none_or(|first| position.order < first.order()) {
             return Err(0);
@@ -133,6 +130,86 @@ impl Leaf {
             Ordering::Equal => Ok(last),
             Ordering::Greater => self.search(position),
         }
+    }
+
+    fn partition_point(&self, is_before: impl Fn(Position<'_>) -> bool) -> usize {
+        partition_point(0..self.len(), |slot| is_before(self.record(slot).position()))
+    }
+
+    fn insert(&mut self, slot: usize, record: NewRecord<'_>) {
+        let start = self.start(slot);
+        if self.slots.len() == self.slots.capacity() {
+            self.slots.reserve_exact(8);
+        }
+        self.slots.insert(slot, Slot { order: record.position.order.to_be_bytes(), end: start as u16 });
+        if let Some(external) = &mut self.external {
+            external.slots = external.slots & below(slot) | (external.slots & !below(slot)) << 1;
+        }
+        self.write(slot, record);
+    }
+
+    fn replace(&mut self, slot: usize, record: NewRecord<'_>) {
+        self.remove_external(slot);
+        self.write(slot, record);
+    }
+
+    fn remove(&mut self, slot: usize) {
+        self.remove_external(slot);
+        self.resize(slot, 0);
+        self.slots.remove(slot);
+        if let Some(external) = &mut self.external {
+            external.slots = external.slots & below(slot) | (external.slots >> 1) & !below(slot);
+        }
+        if self.slots.capacity() > 2 * self.slots.len() + 16 || self.bytes.capacity() > 2 * self.bytes.len() + 512 {
+            self.shrink();
+        }
+    }
+
+    fn split(&mut self) -> Self {
+        let at = match self.len() > MAX_RECORDS {
+            true => self.len() / 2,
+            false => self.slots.partition_point(|slot| usize::from(slot.end) <= self.bytes.len() / 2),
+        };
+        let at = at.clamp(1, self.len() - 1);
+        let start = self.start(at);
+        let mut right = Self { slots: self.slots.split_off(at), bytes: self.bytes.split_off(start), external: None };
+        right.slots.iter_mut().for_each(|slot| slot.end -= start as u16);
+        if let Some(external) = self.external.take() {
+            for (slot, record) in external_records(*external) {
+                match slot.checked_sub(at) {
+                    Some(slot) => right.insert_external(slot, record),
+                    None => self.insert_external(slot, record),
+                }
+            }
+        }
+        self.shrink();
+        right
+    }
+
+    fn append(&mut self, right: Self) {
+        let (first, start) = (self.len(), self.bytes.len() as u16);
+        self.slots.reserve_exact(right.len());
+        self.slots.extend(right.slots.iter().map(|slot| Slot { end: slot.end + start, ..*slot }));
+        self.bytes.reserve_exact(right.bytes.len());
+        self.bytes.extend_from_slice(&right.bytes);
+        for (slot, record) in right.external.into_iter().flat_map(|external| external_records(*external)) {
+            self.insert_external(first + slot, record);
+        }
+    }
+
+    fn separator(&self) -> (u64, Bytes) {
+        let key = match self.slots[0].end {
+            0 => self.external_record(0).key.clone(),
+            _ => Bytes::copy_from_slice(self.record(0).key),
+        };
+        (self.order(0), key)
+    }
+}
+
+impl Leaf {
+    #[inline]
+    pub fn order(&self, slot: usize) -> u64 {
+        self.slots[slot].order()
     }
 
     #[inline]
@@ -156,7 +233,7 @@ impl Leaf {
     }
 
     #[inline]
-    fn first_slot_from(&self, order: u64) -> usize {
+    pub fn first_slot_from(&self, order: u64) -> usize {
         self.slots.partition_point(|slot| slot.order() < order)
     }
 
@@ -169,76 +246,6 @@ impl Leaf {
     #[inline]
     pub fn prefetch_record(&self, order: u64) {
         prefetch::prefix(&self.bytes[self.start(self.first_slot_from(order))..], PREFETCHED_BYTES);
-    }
-
-    pub fn insert(&mut self, slot: usize, record: NewRecord<'_>) {
-        let start = self.start(slot);
-        if self.slots.len() == self.slots.capacity() {
-            self.slots.reserve_exact(8);
-        }
-        self.slots.insert(slot, Slot { order: record.position.order.to_be_bytes(), end: start as u16 });
-        if let Some(external) = &mut self.external {
-            external.slots = external.slots & below(slot) | (external.slots & !below(slot)) << 1;
-        }
-        self.write(slot, record);
-    }
-
-    pub fn replace(&mut self, slot: usize, record: NewRecord<'_>) {
-        self.remove_external(slot);
-        self.write(slot, record);
-    }
-
-    pub fn remove(&mut self, slot: usize) {
-        self.remove_external(slot);
-        self.resize(slot, 0);
-        self.slots.remove(slot);
-        if let Some(external) = &mut self.external {
-            external.slots = external.slots & below(slot) | (external.slots >> 1) & !below(slot);
-        }
-        if self.slots.capacity() > 2 * self.slots.len() + 16 || self.bytes.capacity() > 2 * self.bytes.len() + 512 {
-            self.shrink();
-        }
-    }
-
-    /// Moves the upper half of the records to a new leaf.
-    pub fn split(&mut self) -> Self {
-        let at = match self.len() > MAX_RECORDS {
-            true => self.len() / 2,
-            false => self.slots.partition_point(|slot| usize::from(slot.end) <= self.bytes.len() / 2),
-        };
-        let at = at.clamp(1, self.len() - 1);
-        let start = self.start(at);
-        let mut right = Self { slots: self.slots.split_off(at), bytes: self.bytes.split_off(start), external: None };
-        right.slots.iter_mut().for_each(|slot| slot.end -= start as u16);
-        if let Some(external) = self.external.take() {
-            for (slot, record) in external_records(*external) {
-                match slot.checked_sub(at) {
-                    Some(slot) => right.insert_external(slot, record),
-                    None => self.insert_external(slot, record),
-                }
-            }
-        }
-        self.shrink();
-        right
-    }
-
-    pub fn append(&mut self, right: Self) {
-        let (first, start) = (self.len(), self.bytes.len() as u16);
-        self.slots.reserve_exact(right.len());
-        self.slots.extend(right.slots.iter().map(|slot| Slot { end: slot.end + start, ..*slot }));
-        self.bytes.reserve_exact(right.bytes.len());
-        self.bytes.extend_from_slice(&right.bytes);
-        for (slot, record) in right.external.into_iter().flat_map(|external| external_records(*external)) {
-            self.insert_external(first + slot, record);
-        }
-    }
-
-    /// An owned copy of the first record's key, for the parent node to keep as a separator.
-    pub fn first_key(&self) -> Bytes {
-        match self.slots[0].end {
-            0 => self.external_record(0).key.clone(),
-            _ => Bytes::copy_from_slice(self.record(0).key),
-        }
     }
 
     fn write(&mut self, slot: usize, record: NewRecord<'_>) {
@@ -275,9 +282,12 @@ impl Leaf {
         &mut self.bytes[start..start + length]
     }
 
+    /// Copies the buffers, because mimalloc keeps the whole block when an allocation shrinks in place by up to half.
     fn shrink(&mut self) {
-        self.slots.shrink_to_fit();
-        self.bytes.shrink_to(capacity(self.bytes.len()));
+        self.slots = self.slots.to_vec();
+        let mut bytes = Vec::with_capacity(capacity(self.bytes.len()));
+        bytes.extend_from_slice(&self.bytes);
+        self.bytes = bytes;
     }
 
     #[inline]

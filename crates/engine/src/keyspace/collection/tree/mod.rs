@@ -3,19 +3,26 @@
 //!
 //! Records are sorted by a 64-bit *order* and then by their key. The user chooses the order: a hash, a score, an expiry, or the
 //! first bytes of the key. Most comparisons are decided by the order alone, without reading a key.
+//!
+//! There are two kinds of leaf: a [`Leaf`] stores any keys, and a [`Chunk`] stores the consecutive keys of a list in almost no space.
 
 use std::ops::Range;
 
-use keyval_messages::chain::DataRef;
+use bytes::Bytes;
+use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES};
 
 use crate::keyspace::order::partition_point;
 
+mod chunk;
+mod deque;
 mod inner;
 mod leaf;
 mod prefetch;
+mod runs;
 #[cfg(test)]
 mod tests;
 
+pub(super) use chunk::{Chunk, ChunkRecord};
 use inner::{Inner, Node};
 use leaf::Leaf;
 pub use prefetch::ElementPrefetch;
@@ -52,21 +59,108 @@ impl<'a> Record<'a> {
     }
 }
 
+impl NewRecord<'_> {
+    /// The value, for a leaf that stores it in an allocation of its own.
+    fn owned_value(&self) -> Bytes {
+        // A short value may be a slice of a large frame, which sharing it would keep alive.
+        match self.value.slice() {
+            short if short.len() <= MAX_COPIED_BYTES => Bytes::copy_from_slice(short),
+            _ => self.value.to_bytes(),
+        }
+    }
+}
+
+/// The first eight bytes, padded with zeros, as a number that sorts like the bytes.
+#[inline]
+pub(super) fn prefix(bytes: &[u8]) -> u64 {
+    match bytes.first_chunk() {
+        Some(first) => u64::from_be_bytes(*first),
+        None => bytes.iter().zip(0..).fold(0, |order, (byte, index)| order | u64::from(*byte) << (56 - 8 * index)),
+    }
+}
+
+/// The sorted records at the bottom of a tree. A *slot* is the index of a record in its leaf.
+pub(super) trait LeafNode: Default + 'static {
+    type Record<'a>;
+
+    fn len(&self) -> usize;
+
+    fn memory(&self) -> usize;
+
+    fn is_overfull(&self) -> bool;
+
+    fn is_underfull(&self) -> bool;
+
+    /// Whether merging this leaf with the next would leave enough room that the result is not split again soon.
+    fn can_merge(&self, next: &Self) -> bool;
+
+    fn record(&self, slot: usize) -> Self::Record<'_>;
+
+    /// `Ok` with the slot of the record at `position`, or `Err` with the slot at which it would be inserted.
+    fn find(&self, position: Position<'_>) -> Result<usize, usize>;
+
+    /// The number of leading records for which `is_before` holds.
+    fn partition_point(&self, is_before: impl Fn(Position<'_>) -> bool) -> usize;
+
+    fn insert(&mut self, slot: usize, record: NewRecord<'_>);
+
+    fn replace(&mut self, slot: usize, record: NewRecord<'_>);
+
+    fn remove(&mut self, slot: usize);
+
+    /// Moves some of the last records of an overfull leaf to a new one.
+    fn split(&mut self) -> Self;
+
+    fn append(&mut self, right: Self);
+
+    /// The order and key of the first record, for the parent node to keep.
+    fn separator(&self) -> (u64, Bytes);
+}
+
 #[derive(Clone, Debug)]
-pub(super) struct Tree {
-    root: Node,
+pub(super) struct Tree<L = Leaf> {
+    root: Node<L>,
     len: usize,
     memory: usize,
 }
 
-impl Default for Tree {
+impl<L: LeafNode> Default for Tree<L> {
     fn default() -> Self {
-        let root = Node::default();
+        let root = Node::<L>::default();
         Self { memory: root.memory(), root, len: 0 }
     }
 }
 
 impl Tree {
+    /// The records that have this order.
+    #[inline]
+    pub fn with_order(&self, order: u64) -> impl Iterator<Item = Record<'_>> {
+        let (mut node, mut next_leaf_order) = (&self.root, None);
+        let leaf = loop {
+            match node {
+                Node::Inner(inner) => {
+                    let child = inner.child_of(Position { order, key: &[] });
+                    next_leaf_order = inner.orders.get(child).copied().or(next_leaf_order);
+                    node = &inner.children[child];
+                }
+                Node::Leaf(leaf) => break leaf,
+            }
+        };
+        let (first, mut seen, mut later) = (leaf.first_slot_from(order), 0, None);
+        std::iter::from_fn(move || {
+            if first + seen < leaf.len() {
+                let slot = first + seen;
+                seen += 1;
+                return (leaf.order(slot) == order).then(|| leaf.record(slot));
+            }
+            next_leaf_order.filter(|next| *next == order)?;
+            let rest = || self.range(self.partition_point(|position| position.order < order) + seen..usize::MAX);
+            later.get_or_insert_with(rest).next().filter(|record| record.position().order == order)
+        })
+    }
+}
+
+impl<L: LeafNode> Tree<L> {
     #[inline]
     pub fn len(&self) -> usize {
         self.len
@@ -79,7 +173,7 @@ impl Tree {
     }
 
     #[inline]
-    pub fn get(&self, position: Position<'_>) -> Option<Record<'_>> {
+    pub fn get(&self, position: Position<'_>) -> Option<L::Record<'_>> {
         let mut node = &self.root;
         loop {
             match node {
@@ -90,7 +184,7 @@ impl Tree {
     }
 
     /// Inserts or replaces a record. If one is replaced, `replaced` is first called with the old record.
-    pub fn put(&mut self, record: NewRecord<'_>, replaced: impl FnOnce(Record<'_>)) {
+    pub fn put(&mut self, record: NewRecord<'_>, replaced: impl FnOnce(L::Record<'_>)) {
         self.edit(record.position, |leaf| match leaf.find(record.position) {
             Ok(slot) => {
                 replaced(leaf.record(slot));
@@ -101,7 +195,7 @@ impl Tree {
     }
 
     /// Removes a record if it exists, and first calls `removed` with it.
-    pub fn remove(&mut self, position: Position<'_>, removed: impl FnOnce(Record<'_>)) {
+    pub fn remove(&mut self, position: Position<'_>, removed: impl FnOnce(L::Record<'_>)) {
         self.edit(position, |leaf| {
             if let Ok(slot) = leaf.find(position) {
                 removed(leaf.record(slot));
@@ -122,16 +216,18 @@ impl Tree {
                     rank += inner.counts[..child].iter().sum::<usize>();
                     node = &inner.children[child];
                 }
-                Node::Leaf(leaf) => {
-                    return rank + partition_point(0..leaf.len(), |slot| is_before(leaf.record(slot).position()));
-                }
+                Node::Leaf(leaf) => return rank + leaf.partition_point(is_before),
             }
         }
     }
 
     /// The records at these zero-based ranks. Ranks past the end are ignored.
-    pub fn range(&self, ranks: Range<usize>) -> Records<'_> {
-        Records { tree: self, ranks: ranks.start..ranks.end.min(self.len), leaf: None }
+    #[inline]
+    pub fn range(&self, ranks: Range<usize>) -> Records<'_, L> {
+        let ranks = ranks.start..ranks.end.min(self.len);
+        // A single record is found at once, so that clones of the iterator share the descent.
+        let leaf = (ranks.len() == 1).then(|| self.leaf_of(ranks.start));
+        Records { tree: self, ranks, leaf }
     }
 
     /// Frees the last leaf, and returns its record count and memory. None if the tree is empty. Only for a tree that is being
@@ -143,7 +239,7 @@ impl Tree {
         Some((leaf.len(), leaf.memory()))
     }
 
-    fn edit(&mut self, position: Position<'_>, edit: impl FnOnce(&mut Leaf)) {
+    fn edit(&mut self, position: Position<'_>, edit: impl FnOnce(&mut L)) {
         let added = self.root.edit(position, &mut self.memory, edit);
         self.len = self.len.wrapping_add_signed(added);
         if self.root.is_overfull() {
@@ -157,7 +253,7 @@ impl Tree {
     }
 
     /// The leaf that holds the record at this zero-based rank, and the rank of that leaf's first record.
-    fn leaf_of(&self, rank: usize) -> (&Leaf, usize) {
+    fn leaf_of(&self, rank: usize) -> (&L, usize) {
         let (mut node, mut ranks) = (&self.root, 0..self.len);
         loop {
             match node {
@@ -191,7 +287,7 @@ fn child_by_rank(counts: &[usize], Range { mut start, mut end }: Range<usize>, r
     (child, end - counts[child]..end)
 }
 
-fn pop_leaf(node: &mut Node) -> Option<Leaf> {
+fn pop_leaf<L: LeafNode>(node: &mut Node<L>) -> Option<L> {
     let inner = match node {
         Node::Leaf(leaf) => return Some(std::mem::take(leaf)),
         Node::Inner(inner) => inner,
@@ -203,16 +299,16 @@ fn pop_leaf(node: &mut Node) -> Option<Leaf> {
 
 /// An iterator over consecutive records.
 #[derive(Clone, Debug)]
-pub(super) struct Records<'a> {
-    tree: &'a Tree,
+pub(super) struct Records<'a, L = Leaf> {
+    tree: &'a Tree<L>,
     ranks: Range<usize>,
     /// The leaf that was read last, and the rank of its first record.
-    leaf: Option<(&'a Leaf, usize)>,
+    leaf: Option<(&'a L, usize)>,
 }
 
-impl<'a> Records<'a> {
+impl<'a, L: LeafNode> Records<'a, L> {
     #[inline]
-    fn record(&mut self, rank: usize) -> Record<'a> {
+    fn record(&mut self, rank: usize) -> L::Record<'a> {
         let (leaf, first) = match self.leaf {
             Some((leaf, first)) if rank.wrapping_sub(first) < leaf.len() => (leaf, first),
             _ => *self.leaf.insert(self.tree.leaf_of(rank)),
@@ -221,11 +317,11 @@ impl<'a> Records<'a> {
     }
 }
 
-impl<'a> Iterator for Records<'a> {
-    type Item = Record<'a>;
+impl<'a, L: LeafNode> Iterator for Records<'a, L> {
+    type Item = L::Record<'a>;
 
     #[inline]
-    fn next(&mut self) -> Option<Record<'a>> {
+    fn next(&mut self) -> Option<L::Record<'a>> {
         self.ranks.next().map(|rank| self.record(rank))
     }
 
@@ -234,9 +330,9 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
-impl<'a> DoubleEndedIterator for Records<'a> {
+impl<'a, L: LeafNode> DoubleEndedIterator for Records<'a, L> {
     #[inline]
-    fn next_back(&mut self) -> Option<Record<'a>> {
+    fn next_back(&mut self) -> Option<L::Record<'a>> {
         self.ranks.next_back().map(|rank| self.record(rank))
     }
 }

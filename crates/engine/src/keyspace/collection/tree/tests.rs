@@ -25,7 +25,7 @@ fn assert_equal(tree: &Tree, model: &Model) {
     }
 }
 
-fn height(node: &Node) -> usize {
+fn height(node: &Node<Leaf>) -> usize {
     match node {
         Node::Leaf(_) => 1,
         Node::Inner(inner) => 1 + height(&inner.children[0]),
@@ -37,7 +37,7 @@ fn height(node: &Node) -> usize {
 #[test]
 fn the_tree_behaves_like_a_sorted_map() {
     for (seed, orders) in [(1, u64::MAX), (2, 3)] {
-        let (mut tree, mut model, mut draws) = (Tree::default(), Model::new(), 0_u64);
+        let (mut tree, mut model, mut draws) = (Tree::<Leaf>::default(), Model::new(), 0_u64);
         let mut random = |bound: u64| {
             draws += 1;
             XxHash3_64::oneshot_with_seed(seed, &draws.to_le_bytes()) % bound
@@ -73,7 +73,7 @@ fn the_tree_behaves_like_a_sorted_map() {
 }
 
 fn sequence(length: u64) -> Tree {
-    let mut tree = Tree::default();
+    let mut tree = Tree::<Leaf>::default();
     for order in 0..length {
         let position = Position { order, key: b"" };
         tree.put(NewRecord { position, value: DataRef::Among(b"value"), expires_ms: None }, |_| {});
