@@ -112,7 +112,7 @@ enum Part {
     Replicated,
     /// The cost of persistence, against Redis with appendfsync always.
     Archive,
-    /// Memory per key, and stalls while the keyspace grows.
+    /// Memory per key and per element of a large collection, and stalls while the keyspace grows.
     Memory,
     /// How fast a joining drone receives data, against Redis Cluster and a plain copy.
     Moves,
@@ -225,6 +225,7 @@ impl Results {
             cases: Vec::new(),
             idle: Vec::new(),
             memory: Vec::new(),
+            collections: Vec::new(),
             stalls: Vec::new(),
             moves: Vec::new(),
             failovers: Vec::new(),

@@ -1,15 +1,20 @@
-//! Memory per key, and the longest stall while the keyspace grows.
+//! Memory per key and per element of a large collection, and the longest stall while the keyspace grows.
 //!
 //! Memory is the resident set size, so it includes what the allocator retains.
 
 use std::thread;
 use std::time::Duration;
 
-use super::load::protocol::{Codec, KEY, Verb};
+use rand::SeedableRng;
+use rand::seq::SliceRandom;
+use rand_chacha::ChaCha8Rng;
+
+use super::load::protocol::{Codec, KEY, Op, Verb};
 use super::load::sequence::Sequence;
+use super::load::template::Template;
 use super::load::{Load, Probe, Target};
 use super::machine::Cores;
-use super::results::{Memory, Results, Stall};
+use super::results::{CollectionMemory, Memory, Results, Stall};
 use super::servers::{self, Cpu, Folder, Peer};
 use super::stage::Stage;
 
@@ -18,6 +23,19 @@ const OVERWRITE_BYTES: usize = 40;
 
 /// The value size of each case, and whether its keys have an expiry.
 const KINDS: [(usize, bool); 4] = [(16, false), (64, false), (16, true), (64, true)];
+
+const ELEMENTS: u32 = 1_000_000;
+
+/// A description, the command that adds an element, and whether the elements are shuffled. `<n>` becomes twelve digits.
+type Shape = (&'static str, &'static str, bool);
+
+const COLLECTIONS: [Shape; 5] = [
+    ("list, 8-byte elements", "RPUSH key job:1234", false),
+    ("list, 64-byte elements", "LPUSH key job:<n>:<n>:<n>:<n>:12345678", false),
+    ("sorted set, 19-byte members, ascending scores", "ZADD key <n> member:<n>", false),
+    ("sorted set, 19-byte members, random scores", "ZADD key <n> member:<n>", true),
+    ("sorted set, 36-byte members, random scores", "ZADD key <n> <n><n><n>", true),
+];
 
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let counts: &[u32] = if stage.quick { &[300_000] } else { &[1_000_000, 5_000_000, 10_000_000] };
@@ -29,6 +47,15 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
                 let mut filling = Filling { stage, peer, cores: results.cores.clone(), value, expiry, empty: 0 };
                 filling.empty()?;
                 filling.fill(counts, &mut results.memory)
+            })?;
+        }
+    }
+    for shape in COLLECTIONS {
+        if stage.wants(&format!("memory collection {}", shape.0)) {
+            each_peer(results, |peer, results| {
+                let memory = collection(stage, peer, shape, &results.cores)?;
+                results.collections.push(memory);
+                Ok(())
             })?;
         }
     }
@@ -125,6 +152,28 @@ impl Filling<'_> {
         let (peer, moment, keys) = (peer.name.clone(), moment.to_owned(), u64::from(keys));
         Ok(Memory { peer, moment, keys, value, expiry: *expiry, overhead, bytes })
     }
+}
+
+/// Measures the growth of a server while it adds [`ELEMENTS`] elements to one key.
+fn collection(stage: &Stage, peer: &Peer, shape: Shape, cores: &Cores) -> Result<CollectionMemory, String> {
+    let (what, command, is_shuffled) = shape;
+    stage.progress(format_args!("{}: filling a {what}", peer.name))?;
+    let add = |count| {
+        let mut adds: Vec<Op> = (0..count).map(|key| Op { verb: Verb::Set, key }).collect();
+        if is_shuffled {
+            adds.shuffle(&mut ChaCha8Rng::seed_from_u64(1));
+        }
+        let codec = Codec::Template(Template::new(&[(command, ":")], ELEMENTS));
+        Load::at(peer, Sequence::Listed(adds), codec, 64, 1).run_through(&peer.cpu, cores)
+    };
+    add(1_000)?;
+    servers::ask(&peer.addresses[0], &["DEL", "key"])?;
+    let empty = settled(&peer.cpu)?;
+    add(ELEMENTS)?;
+    let bytes = settled(&peer.cpu)?.saturating_sub(empty);
+    let each = bytes as f64 / f64::from(ELEMENTS);
+    stage.say(format_args!("{}: {what}: {each:.1} bytes for each of {ELEMENTS} elements", peer.name));
+    Ok(CollectionMemory { peer: peer.name.clone(), what: what.to_owned(), elements: ELEMENTS, bytes })
 }
 
 /// Measures GET latency while two connections write `keys` keys at pipeline 16. `before` is this server's previous round.

@@ -28,6 +28,8 @@ pub(super) struct Results {
     pub(super) cases: Vec<Case>,
     pub(super) idle: Vec<Idle>,
     pub(super) memory: Vec<Memory>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) collections: Vec<CollectionMemory>,
     pub(super) stalls: Vec<Stall>,
     pub(super) moves: Vec<Move>,
     pub(super) failovers: Vec<Failover>,
@@ -163,6 +165,17 @@ pub(super) struct Memory {
     pub(super) expiry: bool,
     /// Resident memory beyond that of the empty server, less keys and values, for each key.
     pub(super) overhead: f64,
+    /// Resident memory beyond that of the empty server.
+    pub(super) bytes: u64,
+}
+
+/// The memory of one large collection.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct CollectionMemory {
+    pub(super) peer: String,
+    /// The collection, such as "list, 16-byte elements".
+    pub(super) what: String,
+    pub(super) elements: u32,
     /// Resident memory beyond that of the empty server.
     pub(super) bytes: u64,
 }

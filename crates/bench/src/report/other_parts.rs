@@ -17,6 +17,7 @@ pub(super) fn sections(runs: &[Results]) -> String {
     let mut text = String::new();
     let mut add = |heading: &str, table: Option<String>| text.extend(table.map(|it| format!("## {heading}\n\n{it}")));
     add("Memory", newest(runs, |run| !run.memory.is_empty()).map(memory));
+    add("Memory of a large collection", newest(runs, |run| !run.collections.is_empty()).map(collections));
     add("Latency while the keyspace grows", newest(runs, |run| !run.stalls.is_empty()).map(stalls));
     add("Idle connections", newest(runs, |run| !run.idle.is_empty()).map(idle));
     add("A drone joins", newest(runs, |run| !run.moves.is_empty()).map(moves));
@@ -52,7 +53,7 @@ pub(super) fn hardware(runs: &[Results]) -> String {
 
 fn parts(run: &Results) -> String {
     let others = [
-        ("memory", run.memory.is_empty()),
+        ("memory", run.memory.is_empty() && run.collections.is_empty()),
         ("growth latency", run.stalls.is_empty()),
         ("moves", run.moves.is_empty()),
         ("failover", run.failovers.is_empty()),
@@ -92,6 +93,20 @@ fn memory(run: &Results) -> String {
     let mut head = vec!["Overhead, bytes per key".to_owned()];
     head.extend(servers.iter().map(|server| label(server, run)));
     table(&head, distinct(run.memory.iter().map(stage)).into_iter().filter_map(row))
+}
+
+fn collections(run: &Results) -> String {
+    let servers = distinct(run.collections.iter().map(|it| it.peer.as_str()));
+    let row = |(what, elements): (&str, u32)| {
+        let find = |server: &str| run.collections.iter().find(|it| it.peer == server && it.what == what);
+        let cell = |server: &str| find(server).map(|it| short(it.bytes as f64 / f64::from(elements)));
+        let mut row = vec![format!("{}: {elements} elements", plain(what))];
+        row.extend(servers.iter().map(|server| cell(server).unwrap_or_default()));
+        row
+    };
+    let mut head = vec!["Resident bytes per element".to_owned()];
+    head.extend(servers.iter().map(|server| label(server, run)));
+    table(&head, distinct(run.collections.iter().map(|it| (it.what.as_str(), it.elements))).into_iter().map(row))
 }
 
 fn stalls(run: &Results) -> String {
