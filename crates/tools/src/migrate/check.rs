@@ -19,10 +19,10 @@ use crate::backup::scalars::Blob;
 /// takes in keyval than in Valkey (docs/performance.md).
 const TYPES: [(&str, &str, u64); 6] = [
     ("string", "STRLEN", 0),
-    ("list", "LLEN", 40),
+    ("list", "LLEN", 4),
     ("set", "SCARD", 0),
     ("hash", "HLEN", 0),
-    ("zset", "ZCARD", 20),
+    ("zset", "ZCARD", 4),
     ("stream", "XLEN", 40),
 ];
 
