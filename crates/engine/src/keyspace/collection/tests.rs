@@ -161,7 +161,6 @@ fn pushes_at_either_end_leave_full_chunks() {
 }
 
 #[test]
-#[ignore = "production size"]
 fn a_list_of_a_million_elements_takes_about_two_bytes_beside_each() {
     for size in [8, 64] {
         assert_within(103, &list_of(size, (0..1_000_000).rev()), size);
