@@ -188,11 +188,12 @@ fn a_data_directory_of_feature_level_8_completes_its_committed_transaction() {
     assert_transaction_is_complete(&open_state("state-8"));
 }
 
-fn assert_keeps_all_its_state(fixture: &str) {
+fn assert_keeps_all_its_state(fixture: &str) -> Mesh {
     let mesh = open_state(fixture);
     assert_has_users(&mesh);
     assert_has_event_history(&mesh);
     assert_transaction_is_complete(&mesh);
+    mesh
 }
 
 #[test]
@@ -202,5 +203,9 @@ fn a_data_directory_of_0_2_0_keeps_all_its_state() {
 
 #[test]
 fn a_data_directory_of_feature_level_9_keeps_all_its_state() {
-    assert_keeps_all_its_state("state-9");
+    let mesh = assert_keeps_all_its_state("state-9");
+    let info = pinned::ask(&mut connect(&mesh.nodes[0].client, 0), "INFO memory");
+    for rule in ["db3:policy=noeviction,limit=67108864", "group_mail:policy=volatile-ttl,limit=0"] {
+        assert!(info.contains(&format!("memory_rule_{rule}")), "{info}");
+    }
 }

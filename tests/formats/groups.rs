@@ -1,12 +1,13 @@
-//! The changes of the key groups in the Raft log, their table in a snapshot, and the requests and replies of a move.
+//! The changes of the key groups and memory rules in the Raft log, their table in a snapshot, and the requests and replies of a move.
 
 use bytes::Bytes;
 use keyval_engine::commands::groups::{
     GroupOrigin, GroupTable, Listing, PULL, Pattern, RuleState, relocated, stale, with_version,
 };
 use keyval_machines::groups::{Footprint, Footprints, GroupChange};
+use keyval_machines::memory_rules::{MemoryRule, RuleEdit, Scope, Target, Update};
 use keyval_messages::ownership::Command;
-use keyval_types::{FeatureLevel, NodeId, RangeId};
+use keyval_types::{Database, Eviction, FeatureLevel, NodeId, RangeId};
 
 use crate::golden::{Golden, case, wrap};
 use crate::raft::{apply, dictionary};
@@ -31,6 +32,7 @@ fn key_groups_keep_their_bytes() {
         Pin(true),
         Settle { name: "jobs".into(), version: 7 },
         Weigh(Footprints { sharded: Footprint::LARGE, ranges: [(RangeId(32), Footprint::LARGE)].into(), memory_limits: [(NodeId(1), 1 << 30)].into() }),
+        Memory(RuleEdit { target: Target::Group("jobs".into()), policy: Update::Set(Eviction::Idlest), limit: Update::Clear }),
     );
     let mut grouped = dictionary();
     apply(&mut grouped, &Command::RaiseFeatureLevel(FeatureLevel::KEY_GROUPS));
@@ -45,6 +47,9 @@ fn key_groups_keep_their_bytes() {
     }
     assert_eq!(grouped.groups().named("mail").map(|group| group.range), Some(RangeId(33)));
     let table: GroupTable = grouped.groups().as_ref().clone();
+    let database = Database::new(3).expect("a database");
+    let rule = MemoryRule { policy: Some(Eviction::Rarest), limit: Some(1 << 20) };
+    let ruled = grouped.clone().with_memory_rules([(Scope::Database(database), rule)].into_iter().collect());
     let mut golden = Golden::open("groups.txt")
         .cbor(wrap(changes, |change| change.to_command()))
         .cbor(variants!(Pattern: Prefix(KEY), Key(KEY), All))
@@ -52,6 +57,10 @@ fn key_groups_keep_their_bytes() {
         .cbor(variants!(GroupOrigin: Operator, Learned, Kept))
         .cbor(case("GroupTable", table))
         .cbor(case("Dictionary/groups", grouped))
+        .cbor(case("Dictionary/memory-rules", ruled))
+        .cbor(variants!(Scope: Database(database), Group(RANGE)))
+        .cbor(variants!(Target: Scope(Scope::Group(RANGE)), Group("jobs".into())))
+        .cbor(case("Update", vec![Update::Keep, Update::Clear, Update::Set(7_u64)]))
         .cbor(case("versioned", with_version(7, &[Bytes::from("DBSIZE")]).to_vec()))
         .cbor(case("Listing/request", Listing::request(7, 256, 100).to_vec()))
         .cbor(case("Listing/reply", Listing { cursor: 512, keys: vec![KEY] }.into_reply()))

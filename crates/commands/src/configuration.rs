@@ -1,7 +1,7 @@
 //! `CONFIG`: reads keyval's settings and Valkey's parameters, and changes some of the latter for the whole mesh.
 
 mod parameters;
-mod values;
+pub(crate) mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,8 +9,10 @@ use super::measurements::CommandStats;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::PauseMode;
 use super::view::{ConnectionState, KEYVAL_VERSION, NodeStats, PortKind, REDIS_VERSION, View};
+use keyval_machines::memory_rules::Scope;
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
+use keyval_types::Database;
 
 const FLAGS: Flags = Flags::LOADING.and(Flags::STALE);
 
@@ -38,7 +40,15 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
 ];
 
-type Section = fn(&View, &NodeStats, &mut String);
+/// What the sections are written from.
+struct Input<'a> {
+    view: &'a View,
+    facts: &'a NodeStats,
+    /// The database that the client has selected.
+    database: Database,
+}
+
+type Section = fn(&Input<'_>, &mut String);
 
 /// Each section's name, whether it is among the default ones, and its writer.
 const SECTIONS: [(&str, bool, Section); 14] = [
@@ -49,7 +59,7 @@ const SECTIONS: [(&str, bool, Section); 14] = [
     ("Stats", true, stats),
     ("Replication", true, replication),
     ("CPU", true, cpu),
-    ("Modules", true, |_, _, _| {}),
+    ("Modules", true, |_, _| {}),
     ("Commandstats", false, command_stats),
     ("Errorstats", true, error_stats),
     ("Latencystats", false, latency_stats),
@@ -69,9 +79,9 @@ pub fn reports_keyspace(spec: &Spec, arguments: &[Bytes]) -> bool {
     spec.name == "info" && selects(arguments, "keyspace", true)
 }
 
-fn info(_: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> CommandOutcome {
+fn info(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> CommandOutcome {
     let none = NodeStats::default();
-    let facts = view.facts.as_deref().unwrap_or(&none);
+    let input = Input { view, facts: view.facts.as_deref().unwrap_or(&none), database: state.database };
     let mut text = String::new();
     for (name, is_default, write) in SECTIONS {
         if selects(arguments, name, is_default) {
@@ -79,7 +89,7 @@ fn info(_: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> CommandOut
                 text += "\r\n";
             }
             text += &format!("# {name}\r\n");
-            write(view, facts, &mut text);
+            write(&input, &mut text);
         }
     }
     Reply::Verbatim(text).into()
@@ -98,7 +108,7 @@ macro_rules! lines {
     };
 }
 
-fn server(view: &View, facts: &NodeStats, text: &mut String) {
+fn server(&Input { view, facts, .. }: &Input<'_>, text: &mut String) {
     let mode = if view.door == PortKind::Plain { "standalone" } else { "cluster" };
     lines!(text,
         "redis_version": REDIS_VERSION,
@@ -126,7 +136,7 @@ pub(super) fn port(view: &View) -> u16 {
     super::cluster::host_and_port(address).map_or(0, |(_, port)| port)
 }
 
-fn clients(_: &View, facts: &NodeStats, text: &mut String) {
+fn clients(&Input { facts, .. }: &Input<'_>, text: &mut String) {
     lines!(text,
         "connected_clients": facts.clients,
         "cluster_connections": 0,
@@ -140,7 +150,7 @@ fn clients(_: &View, facts: &NodeStats, text: &mut String) {
     );
 }
 
-fn memory(view: &View, facts: &NodeStats, text: &mut String) {
+fn memory(&Input { view, facts, database }: &Input<'_>, text: &mut String) {
     let scripts = view.published.as_ref().map(|published| published.dictionary.scripts.clone()).unwrap_or_default();
     let peak = facts.peak_bytes.max(facts.used_bytes);
     let percent = |part: u64, whole: u64| format!("{:.2}%", part as f64 * 100.0 / whole.max(1) as f64);
@@ -162,7 +172,8 @@ fn memory(view: &View, facts: &NodeStats, text: &mut String) {
         "number_of_libraries": scripts.libraries.len(),
         "maxmemory": view.max_memory(),
         "maxmemory_human": human(view.max_memory()),
-        "maxmemory_policy": view.eviction().name(),
+        // Job queues read this to warn if their keys may be evicted.
+        "maxmemory_policy": view.eviction_in(database).name(),
         // The replication backlog, and memory that is being freed.
         "mem_not_counted_for_evict": facts.used_bytes.saturating_sub(facts.held_bytes),
         "mem_clients_normal": facts.client_bytes,
@@ -170,6 +181,25 @@ fn memory(view: &View, facts: &NodeStats, text: &mut String) {
         "mem_fragmentation_bytes": facts.rss_bytes.saturating_sub(facts.used_bytes),
         "mem_allocator": "mimalloc",
     );
+    memory_rules(view, text);
+}
+
+/// Writes nothing in a mesh without memory rules.
+fn memory_rules(view: &View, text: &mut String) {
+    let (Some(published), Some(rules)) = (&view.published, view.memory_rules()) else { return };
+    lines!(text, "memory_default_policy": view.eviction().name(), "memory_evicts": u8::from(view.evicts()));
+    for (scope, rule) in rules.iter() {
+        let name = match scope {
+            Scope::Database(database) => format!("db{database}"),
+            Scope::Group(range) => {
+                let name = published.dictionary.groups().of_range(range).map_or("", |group| group.name.as_str());
+                // Clients split a line at these characters.
+                format!("group_{}", name.replace([':', ',', '=', '#'], "_"))
+            }
+        };
+        let (policy, limit) = (rules.policy_of(scope, view.eviction()).name(), rule.limit.unwrap_or(0));
+        *text += &format!("memory_rule_{name}:policy={policy},limit={limit}\r\n");
+    }
 }
 
 pub(super) fn human(bytes: u64) -> String {
@@ -180,7 +210,7 @@ pub(super) fn human(bytes: u64) -> String {
     }
 }
 
-fn persistence(view: &View, facts: &NodeStats, text: &mut String) {
+fn persistence(&Input { view, facts, .. }: &Input<'_>, text: &mut String) {
     let status = if facts.archive_failing { "err" } else { "ok" };
     // Some clients wait while `loading` is 1, so it is set only while the node can serve nothing.
     lines!(text,
@@ -197,7 +227,7 @@ fn persistence(view: &View, facts: &NodeStats, text: &mut String) {
     );
 }
 
-fn stats(_: &View, facts: &NodeStats, text: &mut String) {
+fn stats(&Input { facts, .. }: &Input<'_>, text: &mut String) {
     let denials = |reason| facts.acl_denials.get(reason).copied().unwrap_or(0);
     lines!(text,
         "total_connections_received": facts.connections,
@@ -229,7 +259,7 @@ fn stats(_: &View, facts: &NodeStats, text: &mut String) {
     );
 }
 
-fn replication(view: &View, facts: &NodeStats, text: &mut String) {
+fn replication(&Input { view, facts, .. }: &Input<'_>, text: &mut String) {
     // To a Redis client, every node is a primary without replicas.
     lines!(text,
         "role": "master",
@@ -250,14 +280,14 @@ fn replication(view: &View, facts: &NodeStats, text: &mut String) {
     );
 }
 
-fn cpu(_: &View, facts: &NodeStats, text: &mut String) {
+fn cpu(&Input { facts, .. }: &Input<'_>, text: &mut String) {
     lines!(text,
         "used_cpu_sys": format_args!("{:.6}", facts.cpu_system_s),
         "used_cpu_user": format_args!("{:.6}", facts.cpu_user_s),
     );
 }
 
-fn command_stats(_: &View, facts: &NodeStats, text: &mut String) {
+fn command_stats(&Input { facts, .. }: &Input<'_>, text: &mut String) {
     for (name, CommandStats { calls, total_ns, rejected, failed, .. }) in &facts.command_stats {
         let (micros, each) = (total_ns / 1000, *total_ns as f64 / 1000.0 / (*calls).max(1) as f64);
         *text += &format!(
@@ -266,7 +296,7 @@ fn command_stats(_: &View, facts: &NodeStats, text: &mut String) {
     }
 }
 
-fn latency_stats(_: &View, facts: &NodeStats, text: &mut String) {
+fn latency_stats(&Input { facts, .. }: &Input<'_>, text: &mut String) {
     let percentiles = &facts.statistics.percentiles.0;
     for (name, stats) in facts.timed_commands().filter(|_| !percentiles.is_empty()) {
         let field = |percent: &f64| format!("p{percent}={}.000", stats.histogram.percentile_us(*percent));
@@ -277,17 +307,17 @@ fn latency_stats(_: &View, facts: &NodeStats, text: &mut String) {
     }
 }
 
-fn error_stats(_: &View, facts: &NodeStats, text: &mut String) {
+fn error_stats(&Input { facts, .. }: &Input<'_>, text: &mut String) {
     for (code, count) in &facts.errors {
         *text += &format!("errorstat_{code}:count={count}\r\n");
     }
 }
 
-fn cluster(view: &View, _: &NodeStats, text: &mut String) {
+fn cluster(&Input { view, .. }: &Input<'_>, text: &mut String) {
     lines!(text, "cluster_enabled": u8::from(view.door == PortKind::Cluster));
 }
 
-fn keyspace(_: &View, facts: &NodeStats, text: &mut String) {
+fn keyspace(&Input { facts, .. }: &Input<'_>, text: &mut String) {
     let mut counts = facts.by_database;
     // The counters are not read at one instant.
     counts[0] = counts[1..].iter().fold((facts.keys, facts.expiring), |(keys, expiring), other| {
@@ -298,7 +328,7 @@ fn keyspace(_: &View, facts: &NodeStats, text: &mut String) {
     }
 }
 
-fn mesh(view: &View, _: &NodeStats, text: &mut String) {
+fn mesh(&Input { view, .. }: &Input<'_>, text: &mut String) {
     let published = view.published.as_deref();
     lines!(text,
         "node_id": view.me.node,

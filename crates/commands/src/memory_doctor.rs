@@ -20,7 +20,11 @@ pub(super) fn doctor(view: &View, facts: &NodeStats) -> Reply {
 
 fn limit(view: &View, facts: &NodeStats) -> Option<String> {
     let max = view.max_memory();
-    let effect = match view.eviction().evicts() {
+    let effect = match view.evicts() {
+        true if view.memory_rules().is_some() => format!(
+            "Keys are evicted where a policy allows it ({} so far; see MESH MEMORY LIST). Once none is left, writes fail with OOM.",
+            facts.evicted
+        ),
         true => format!("Keys are evicted to make room ({} so far).", facts.evicted),
         false => "At the limit, writes fail with OOM.".into(),
     };

@@ -5,6 +5,7 @@
 
 mod groups;
 mod layers;
+mod memory_rules;
 mod scans;
 
 use std::collections::BTreeSet;

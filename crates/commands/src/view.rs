@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use keyval_engine::resp::Protocol;
 use keyval_machines::election::Published;
+use keyval_machines::memory_rules::{MemoryRules, Scope};
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Addresses, Member, MemberState, Role};
 use keyval_messages::statistics::Config;
@@ -310,7 +311,24 @@ impl View {
         self.config().and_then(|config| config.max_memory).unwrap_or(self.me.max_memory)
     }
 
-    /// The eviction policy in effect.
+    /// The eviction policy in effect for a database.
+    pub(crate) fn eviction_in(&self, database: Database) -> Eviction {
+        let default = self.eviction();
+        self.memory_rules().map_or(default, |rules| rules.policy_of(Scope::Database(database), default))
+    }
+
+    /// Whether the policy of any database or key group evicts.
+    pub(crate) fn evicts(&self) -> bool {
+        let default = self.eviction();
+        self.memory_rules().map_or(default.evicts(), |rules| rules.evicts(default))
+    }
+
+    /// The memory rules, if there are any.
+    pub(crate) fn memory_rules(&self) -> Option<&MemoryRules> {
+        Some(self.published.as_ref()?.dictionary.memory_rules()).filter(|rules| !rules.is_empty())
+    }
+
+    /// The eviction policy in effect where no memory rule sets one.
     pub fn eviction(&self) -> Eviction {
         self.config().and_then(|config| config.eviction).unwrap_or(self.me.eviction)
     }

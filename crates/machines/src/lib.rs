@@ -25,6 +25,8 @@ pub mod large_transfers;
 pub mod links;
 #[cfg(feature = "actix")]
 mod mailbox;
+#[doc(hidden)]
+pub mod memory_rules;
 pub mod ownership;
 pub mod placement;
 pub mod preview;

@@ -37,6 +37,10 @@ pub fn mesh(node: &Arc<Node>, arguments: &[Bytes]) -> Answer {
         let node = node.clone();
         return Answer::Later(Box::pin(async move { mesh::groups_reply(groups::report(&node).await) }));
     }
+    if mesh::lists_memory(arguments) {
+        let node = node.clone();
+        return Answer::Later(Box::pin(async move { mesh::memory_reply(groups::memory_report(&node).await) }));
+    }
     match with_view(node, |view| mesh::answer(view, arguments)) {
         mesh::Answer::Reply(reply) => Answer::Now(reply),
         mesh::Answer::Order(order) => Answer::Later(Box::pin(send_order(node.clone(), order))),
@@ -64,7 +68,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
         ailing: &node.health.problems.get(),
         progress: node.health.progress.get(),
         full: &node.health.full.get(),
-        evicts: node.effective_settings().memory.policy.evicts(),
+        evicts: node.evicts(),
         asking,
         idle_meshes: &node.health.idle_meshes.get(),
         security_problems: &node_problems,

@@ -1,5 +1,6 @@
-//! What a node does before and after it sends an operator's change of the key groups to the commander.
+//! What a node does before and after it sends an operator's change of the key groups or memory rules to the commander.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
@@ -7,8 +8,11 @@ use keyval_engine::commands::groups::{Pattern, RuleState};
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::groups::GroupChange;
 use keyval_messages::ownership::Order;
+use keyval_messages::tasks::Task;
 
+use super::server_actions::serving_peers;
 use crate::actors::control::groups::check_fit;
+use crate::actors::control::tasks;
 use crate::actors::state::node::Node;
 
 /// How long a reply waits for the change to show on this node. It is enough to pin or unpin a small database.
@@ -46,7 +50,7 @@ pub(super) async fn check(node: &Node, change: &GroupChange) -> Result<(), Strin
 
 /// Waits briefly until this node has adopted a committed change, so that the client's next command sees it, and until database 0
 /// has moved. Returns the lines of the reply, which are the commander's unless that move has ended.
-pub(super) async fn finish(node: &Node, change: &GroupChange, lines: Vec<String>) -> Vec<String> {
+pub(super) async fn finish(node: &Arc<Node>, change: &GroupChange, lines: Vec<String>) -> Vec<String> {
     let is_pin = matches!(change, GroupChange::Pin(_));
     let is_done = |dictionary: &Dictionary| match change {
         GroupChange::Remove { name, .. } if dictionary.groups().named(name).is_none() => true,
@@ -62,6 +66,12 @@ pub(super) async fn finish(node: &Node, change: &GroupChange, lines: Vec<String>
     };
     match timeout(MAX_WAIT, done).await {
         Ok(published) if is_pin => published.dictionary.describe_group_change(change),
+        Ok(published) if matches!(change, GroupChange::Memory(_)) => {
+            // Any node may evict by the old rule until it has the new one. A node that does not answer adopts it when it catches up.
+            let nodes = serving_peers(node).into_iter().chain([node.me.id]).collect();
+            let _ = tasks::run_on(node, nodes, Task::Adopt(published.dictionary.version)).await;
+            lines
+        }
         _ => lines,
     }
 }

@@ -64,7 +64,7 @@ async fn configure(node: Arc<Node>, changes: Vec<ConfigChange>) -> Result<(), Re
     Ok(())
 }
 
-fn serving_peers(node: &Node) -> Vec<NodeId> {
+pub(super) fn serving_peers(node: &Node) -> Vec<NodeId> {
     let observed = node.observed();
     let members = observed.iter().flat_map(|observed| observed.dictionary.roster.values());
     members.filter(|member| member.serves()).map(|member| member.node.id).filter(|id| *id != node.me.id).collect()

@@ -46,6 +46,7 @@ pub const ALL: &[Asset] = assets![
     "views/key-labels.js",
     "views/key-value.js",
     "views/keys.js",
+    "views/memory.js",
     "views/overview.js",
     "views/range-styles.js",
     "views/ranges.js",

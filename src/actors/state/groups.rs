@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use keyval_machines::groups::{GroupsReport, Learner};
+use keyval_machines::memory_rules::{Scope, ScopeUsage};
 use keyval_types::NodeId;
 use tokio::sync::Notify;
 
@@ -20,6 +21,8 @@ pub struct NodeGroups {
     pub learner: Mutex<Learner>,
     /// The latest report, while this node is the commander.
     pub report: Mutex<Option<Arc<GroupsReport>>>,
+    /// What each scope took on each of this node's stores at the last measurement.
+    pub scope_usage: Mutex<Vec<(Scope, ScopeUsage)>>,
     /// Notified when the inbox has a message.
     pub arrived: Notify,
     inbox: Mutex<Inbox>,

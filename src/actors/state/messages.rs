@@ -7,6 +7,7 @@ use actix::Message;
 use keyval_commands::blocking::Interruption;
 use keyval_machines::election::Published;
 use keyval_machines::groups::{Evidence, MoveProgress, RangeLoad};
+use keyval_machines::memory_rules::{Scope, ScopeUsage};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::monitoring::ReportRequest;
@@ -104,6 +105,8 @@ pub struct GroupsSample {
     /// The ranges that the worker heads.
     pub loads: Vec<RangeLoad>,
     pub moves: Vec<(RangeId, MoveProgress)>,
+    /// The memory of all its replicas, by scope.
+    pub scopes: Vec<(Scope, ScopeUsage)>,
 }
 
 /// Asks a gateway to stop accepting clients and to close its sessions.

@@ -18,7 +18,7 @@ pub(super) fn within(number: i128, allowed: RangeInclusive<i64>) -> Result<i64, 
 }
 
 /// A whole number with an optional unit: `k` is 1,000 and `kb` is 1,024.
-pub(super) fn memory(text: &[u8]) -> Result<u64, String> {
+pub(crate) fn memory(text: &[u8]) -> Result<u64, String> {
     const UNITS: [(&str, u64); 8] = [
         ("", 1),
         ("b", 1),
@@ -41,7 +41,7 @@ pub(super) fn boolean(text: &[u8]) -> Result<bool, String> {
     if is(b"yes") || is(b"no") { Ok(is(b"yes")) } else { Err("argument must be 'yes' or 'no'".into()) }
 }
 
-pub(super) fn eviction(text: &[u8]) -> Result<Eviction, String> {
+pub(crate) fn eviction(text: &[u8]) -> Result<Eviction, String> {
     let found = Eviction::ALL.into_iter().find(|(name, _)| text.eq_ignore_ascii_case(name.as_bytes()));
     found.map(|(_, policy)| policy).ok_or_else(|| {
         "argument(s) must be one of the following: volatile-lru, volatile-lfu, volatile-random, volatile-ttl, \

@@ -8,6 +8,7 @@
 mod describe;
 mod explain;
 mod groups;
+mod memory;
 mod problems;
 mod reports;
 mod table;
@@ -34,6 +35,8 @@ pub use describe::{locate, map, nodes};
 pub use explain::explain;
 #[doc(hidden)]
 pub use groups::{groups_reply, lists_groups};
+#[doc(hidden)]
+pub use memory::{lists_memory, memory_reply};
 pub use reports::{MAX_REPORT_ENTRIES, reports_reply};
 pub(super) use table::COMMANDS;
 pub use watch::{has_new_events, watch_reply};
@@ -60,7 +63,7 @@ pub struct View<'a> {
     pub progress: Option<Progress>,
     /// The nodes that have reported reaching their memory limit, and their usage in thousandths.
     pub full: &'a FullNodes,
-    /// Whether the eviction policy evicts keys at the memory limit.
+    /// Whether the eviction policy of any database or key group evicts keys at the memory limit.
     pub evicts: bool,
     /// The peer addresses through which this node is trying to join, while it has no mesh.
     pub asking: &'a [String],
@@ -145,6 +148,10 @@ const HELP: &[&str] = &[
     "    Keep the commander from changing or dissolving a learned group.",
     "GROUP <FORBID|ALLOW> <PREFIX <prefix>|KEY <key>> [...]",
     "    Dissolve the learned groups of these keys and learn no others, or withdraw that.",
+    "MEMORY SET <DATABASE <number>|GROUP <name>> [POLICY <policy|default>] [LIMIT <bytes|none>]",
+    "    Set the eviction policy of a database or key group, or the most that it may take on each node.",
+    "MEMORY LIST",
+    "    Return those rules, the policies in effect, the memory on the fullest node and the evicted keys.",
     "PAUSE [<milliseconds>]",
     "    Pause client writes in the whole mesh, optionally with a timeout. Reads continue.",
     "RESUME [BRIEF]",
@@ -203,6 +210,7 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
             Err(why) => refusal(&why),
         },
         (b"GROUP", [action, rest @ ..]) => groups::answer(action, rest),
+        (b"MEMORY", [action, rest @ ..]) => memory::answer(view, action, rest),
         (b"CONFIGURE", [key, value]) => match (text(key), text(value)) {
             (Ok(GroupChange::KEY), _) => refusal("REFUSED that is no setting; MESH GROUP changes the key groups"),
             (Ok(key), Ok(value)) => Answer::Order(Order::Configure { key: key.into(), value: value.into() }),

@@ -85,6 +85,14 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
             ..REVEALING
         },
         Spec {
+            name: "mesh|memory",
+            arity: -3,
+            since: "0.3.0",
+            summary: "Lists or changes the eviction policies and memory limits of databases and key groups.",
+            complexity: "O(N) in the number of nodes",
+            ..ORDER
+        },
+        Spec {
             name: "mesh|follow",
             arity: -3,
             summary: "Returns the next piece of a slot's range and the writes since a position.",

@@ -15,6 +15,7 @@ mod config;
 mod databases;
 mod feature_level;
 mod groups;
+mod memory_rules;
 mod peer_key;
 mod roster;
 pub mod scripts;
@@ -51,6 +52,7 @@ use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId,
 
 pub use crate::deprecated::dictionary::*;
 use crate::groups::Footprints;
+use crate::memory_rules::MemoryRules;
 
 /// The mesh's replicated metadata. It is identical on all nodes at the same version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +87,8 @@ pub struct Dictionary {
     groups: Arc<GroupTable>,
     /// The coarse sizes and traffic by which ranges are placed.
     footprints: Arc<Footprints>,
+    /// The policies and limits of single databases and key groups.
+    memory_rules: Arc<MemoryRules>,
     /// Derived from `chains` and updated with each change, so that queries need no scan.
     counts: Counts,
     /// The committed feature level. It never falls.
@@ -189,6 +193,7 @@ impl Dictionary {
             expired: BTreeSet::new(),
             groups: Arc::default(),
             footprints: Arc::default(),
+            memory_rules: Arc::default(),
             feature_level,
             reported: ReportedLevels::default(),
         }
@@ -222,6 +227,7 @@ impl Dictionary {
             expired,
             groups: Arc::default(),
             footprints: Arc::default(),
+            memory_rules: Arc::default(),
             feature_level,
             reported,
         }

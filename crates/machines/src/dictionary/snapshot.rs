@@ -10,9 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::dictionary::chains::well_formed;
 use crate::dictionary::groups::check_table;
+use crate::dictionary::memory_rules::check_rules;
 use crate::dictionary::{Counts, Dictionary, RemovedNode, ReportedLevels, check_supported};
 use crate::groups::Footprints;
 use crate::history::History;
+use crate::memory_rules::{MemoryRule, MemoryRules, Scope};
 use keyval_acl::Users;
 use keyval_engine::commands::groups::{GroupTable, MAX_GROUPS};
 use keyval_messages::config::RuntimeConfig;
@@ -67,6 +69,9 @@ pub(super) struct Snapshot {
     /// Present while ranges are placed by size and traffic, which needs feature level 9.
     #[serde(default, skip_serializing_if = "Footprints::is_unused")]
     footprints: Arc<Footprints>,
+    /// Present while a database or key group has a memory rule, which needs feature level 9.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    memory_rules: Vec<(Scope, MemoryRule)>,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -144,6 +149,7 @@ impl From<Dictionary> for Snapshot {
             users: dictionary.users,
             groups: dictionary.groups,
             footprints: dictionary.footprints,
+            memory_rules: dictionary.memory_rules.iter().collect(),
             history: None,
             incarnations: incarnations.list,
             causes,
@@ -171,6 +177,11 @@ impl TryFrom<Snapshot> for Dictionary {
             return Err("the key groups contradict the feature level".into());
         }
         check_table(&snapshot.groups, sharded, snapshot.settings.pin_zero)?;
+        let memory_rules: MemoryRules = snapshot.memory_rules.iter().copied().collect();
+        if feature_level < FeatureLevel::KEY_GROUPS && !memory_rules.is_empty() {
+            return Err("the memory rules contradict the feature level".into());
+        }
+        check_rules(&memory_rules, &snapshot.groups)?;
         if !(sharded..=sharded + pinned + grouped).contains(&snapshot.chains.len()) {
             return Err(format!("{} chains for {} ranges", snapshot.chains.len(), snapshot.settings.ranges));
         }
@@ -201,6 +212,7 @@ impl TryFrom<Snapshot> for Dictionary {
             users: snapshot.users,
             groups: snapshot.groups,
             footprints: snapshot.footprints,
+            memory_rules: Arc::new(memory_rules),
         })
     }
 }

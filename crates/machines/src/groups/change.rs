@@ -6,6 +6,7 @@ use keyval_wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::Footprints;
+use crate::memory_rules::RuleEdit;
 
 /// A change to the table of key groups. The variants are numbered in the Raft log, so new ones go last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +48,8 @@ pub enum GroupChange {
     },
     /// Replaces the figures by which ranges are placed. The table and its version stay as they are.
     Weigh(Footprints),
+    /// Changes the memory rule of a database or group. A learned group that gets one is kept. The table's version stays as it is.
+    Memory(RuleEdit),
 }
 
 impl GroupChange {

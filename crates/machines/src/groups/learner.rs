@@ -266,13 +266,13 @@ impl Learner {
     }
 
     fn check_size(&self, situation: Situation<'_>, grouped: u64, new: u64) -> Result<(), String> {
-        let (bytes, most) = (grouped.saturating_add(new), situation.policy.max_group_bytes(&self.loads, grouped) / 2);
+        let (bytes, most) = (grouped.saturating_add(new), situation.max_group_bytes(&self.loads, grouped) / 2);
         if bytes > most {
             let (bytes, most) = (show_bytes(bytes), show_bytes(most));
             return Err(format!("The keys are too large: about {bytes}, and a learned group may begin with {most}."));
         }
         let sizes = situation.learned().filter_map(|group| self.loads.range(group.range)).map(|figures| figures.bytes);
-        let (total, most) = (sizes.fold(new, u64::saturating_add), situation.policy.max_total_bytes(&self.loads) / 2);
+        let (total, most) = (sizes.fold(new, u64::saturating_add), situation.max_total_bytes(&self.loads) / 2);
         if total > most {
             let (total, most) = (show_bytes(total), show_bytes(most));
             return Err(format!("The learned groups would hold {total} together, and none is added above {most}."));

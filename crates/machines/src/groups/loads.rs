@@ -7,6 +7,7 @@ use keyval_types::{Instant, NodeId, RangeId};
 use serde::{Deserialize, Serialize};
 
 use super::{MoveProgress, RangeLoad};
+use crate::memory_rules::{Scope, ScopeUsage};
 
 /// Older figures are forgotten. Nodes report once a second.
 const MAX_AGE: Duration = Duration::from_secs(5);
@@ -21,8 +22,8 @@ pub struct NodeLoad {
     pub memory_limit: u64,
     /// The bytes that count toward that limit, those of all replicas included.
     pub memory_used: u64,
-    /// The number of its worker threads.
-    pub workers: u64,
+    /// What each scope takes of those bytes. A scope is listed once for each store that has it.
+    pub scopes: Vec<(Scope, ScopeUsage)>,
     /// The sum over the sharded ranges.
     pub sharded: ShardedLoad,
     /// The pinned and group ranges.

@@ -1,10 +1,11 @@
 //! The bounds on learned groups, and the state of the mesh to which they apply.
 
 use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, PIN_GROUP, Pattern, RuleState};
-use keyval_types::FeatureLevel;
+use keyval_types::{Database, FeatureLevel};
 
 use super::Loads;
 use crate::dictionary::Dictionary;
+use crate::memory_rules::Scope;
 
 /// The most learned groups, whatever `groups.max_learned` is. The other ranges are left to operators.
 pub const MAX_LEARNED: usize = 48;
@@ -35,12 +36,12 @@ pub struct Policy {
 impl Policy {
     /// The size at which a learned group is dissolved, given the bytes that it has in its range already. A drone that is nearly full
     /// lowers the bound, to a quarter at most, because an evicting cache is always full.
-    pub(super) fn max_group_bytes(&self, loads: &Loads, own_bytes: u64) -> u64 {
+    fn max_group_bytes(&self, loads: &Loads, own_bytes: u64) -> u64 {
         self.bound(loads, |share, free| (free.saturating_add(own_bytes) / 2).clamp(share / 4, share))
     }
 
     /// The bound on all learned groups together.
-    pub(super) fn max_total_bytes(&self, loads: &Loads) -> u64 {
+    fn max_total_bytes(&self, loads: &Loads) -> u64 {
         let unlimited = Self { max_bytes: u64::MAX, ..*self };
         unlimited.bound(loads, |share, _| share).saturating_mul(TOTAL_FACTOR)
     }
@@ -48,9 +49,7 @@ impl Policy {
     /// `allowed` maps a drone's share for one group, and its free memory, to what that drone allows.
     fn bound(&self, loads: &Loads, allowed: impl Fn(u64, u64) -> u64) -> u64 {
         let by_drones = loads.nodes().filter(|(_, load)| load.memory_limit > 0).map(|(_, load)| {
-            // The limit is split between the workers, and a range lives on one of them.
-            let share = load.memory_limit / MEMORY_SHARE.max(load.workers.saturating_mul(2));
-            allowed(share, load.memory_limit.saturating_sub(load.memory_used))
+            allowed(load.memory_limit / MEMORY_SHARE, load.memory_limit.saturating_sub(load.memory_used))
         });
         by_drones.chain((self.max_bytes > 0).then_some(self.max_bytes)).min().unwrap_or(DEFAULT_MAX_BYTES)
     }
@@ -65,6 +64,8 @@ pub struct Situation<'a> {
     pub table: &'a GroupTable,
     /// Why the table cannot change now, if so.
     pub frozen: Option<&'static str>,
+    /// The memory limit of database 0 on each node, toward which learned groups count.
+    pub database_limit: Option<u64>,
 }
 
 impl<'a> Situation<'a> {
@@ -78,7 +79,23 @@ impl<'a> Situation<'a> {
         } else {
             dictionary.paused.is_some().then_some("Writes are paused.")
         };
-        Self { policy, table, frozen }
+        let database_limit = dictionary.memory_rules().get(Scope::Database(Database::ZERO)).and_then(|rule| rule.limit);
+        Self { policy, table, frozen, database_limit }
+    }
+
+    /// The size at which a learned group is dissolved, given the bytes that it has in its range already.
+    pub(super) fn max_group_bytes(&self, loads: &Loads, own_bytes: u64) -> u64 {
+        self.policy.max_group_bytes(loads, own_bytes).min(self.database_share())
+    }
+
+    /// The bound on all learned groups together.
+    pub(super) fn max_total_bytes(&self, loads: &Loads) -> u64 {
+        self.policy.max_total_bytes(loads).min(self.database_share().saturating_mul(TOTAL_FACTOR))
+    }
+
+    /// A group gathers its keys on a few nodes, where they must not fill database 0's limit.
+    fn database_share(&self) -> u64 {
+        self.database_limit.map_or(u64::MAX, |limit| limit / MEMORY_SHARE)
     }
 
     /// Why no group is learned now, if so.

@@ -89,7 +89,7 @@ impl Review {
 fn excess(groups: &[&Group], situation: Situation<'_>, loads: &Loads) -> Option<(String, String)> {
     let bytes = |group: &Group| loads.range(group.range).map_or(0, |figures| figures.bytes);
     let total = groups.iter().map(|group| bytes(group)).fold(0, u64::saturating_add);
-    let bound = situation.policy.max_total_bytes(loads);
+    let bound = situation.max_total_bytes(loads);
     let largest = groups.iter().max_by_key(|group| bytes(group)).filter(|_| total > bound)?;
     let (total, bound) = (show_bytes(total), show_bytes(bound));
     let reason = format!("It is the largest of the learned groups, which hold {total} together and may hold {bound}.");
@@ -127,7 +127,7 @@ impl Watch {
 
     /// Why the group must be dissolved, if so.
     fn verdict(&self, now: Instant, figures: RangeFigures, situation: Situation<'_>, loads: &Loads) -> Option<String> {
-        let (bytes, bound) = (figures.bytes, situation.policy.max_group_bytes(loads, figures.bytes));
+        let (bytes, bound) = (figures.bytes, situation.max_group_bytes(loads, figures.bytes));
         let growth = figures.growth_per_second.filter(|_| now.since(self.moving) >= SETTLING_TIME).unwrap_or(0.0);
         let (size, limit) = (show_bytes(bytes), show_bytes(bound));
         if bytes > bound {

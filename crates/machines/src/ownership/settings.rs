@@ -1,4 +1,4 @@
-//! Commits operators' changes to mesh-wide settings, and all changes of the key groups, one at a time, and answers each once it is applied.
+//! Commits operators' changes to mesh-wide settings, and all changes of the key groups and memory rules, one at a time, and answers each once it is applied.
 
 use std::collections::VecDeque;
 
@@ -53,7 +53,7 @@ impl SettingOrders {
         if is_first {
             self.0.push_back(change);
         } else if self.0.iter().all(|waiting| waiting.requester != requester) {
-            let subject = if change.key == GroupChange::KEY { "the table of key groups" } else { &change.key };
+            let subject = if change.key == GroupChange::KEY { "a key group or memory rule" } else { &change.key };
             let overruled = || Err(format!("{subject} was changed again since"));
             return Some((requester, change.outcome(dictionary).unwrap_or_else(overruled)));
         }

@@ -7,6 +7,7 @@ mod archives;
 mod confirm;
 mod groups;
 mod hotkeys;
+mod memory;
 mod nodes;
 mod placement;
 mod ready;
@@ -38,6 +39,7 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The timeout for a change that moves keys. The node first estimates their size, and afterwards waits briefly for a small move.
+/// A change of a memory rule takes as long if a node is slow to adopt it.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause between two polls.
@@ -172,6 +174,9 @@ enum Verb {
     /// List or change the key groups: keys of database 0 that work together, and so live in one range.
     #[command(subcommand)]
     Group(groups::Action),
+    /// List or change the eviction policies and memory limits of single databases and key groups.
+    #[command(subcommand)]
+    Memory(memory::Action),
     /// Retry postponed moves now, and list the ranges that have yet to move. The mesh balances itself, so this starts no
     /// additional moves.
     Rebalance {
@@ -277,7 +282,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
     let (at, password, json) = (endpoint.address.as_str(), endpoint.password.as_deref(), arguments.json);
     let patience = match &arguments.verb {
         Verb::Verify { .. } => VERIFY_TIMEOUT,
-        Verb::Group(_) => MOVE_TIMEOUT,
+        Verb::Group(_) | Verb::Memory(_) => MOVE_TIMEOUT,
         Verb::Config(Config::Set { key, .. }) if key == groups::PIN_ZERO => MOVE_TIMEOUT,
         _ => ORDER_TIMEOUT,
     };
@@ -324,6 +329,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Weight { node, weight } => asked.order(&["WEIGHT", node, weight], false),
         Verb::Zone { node, zone } => asked.order(&["ZONE", node, zone], false),
         Verb::Group(action) => groups::run(&mut asked, action),
+        Verb::Memory(action) => memory::run(&mut asked, action),
         Verb::Config(Config::Set { key, value, wait }) if key == groups::PIN_ZERO => {
             groups::pin(&mut asked, &keyval_settings::normalize(key, value), wait)
         }

@@ -53,7 +53,11 @@ impl Target {
         if !info.is_keyval() {
             return Err(Error::Input(format!("--at: {address} is not a keyval node")));
         }
-        if info.text("maxmemory_policy") != "noeviction" {
+        if info.text("memory_evicts") == "1" {
+            complain(
+                "warning: a policy in `keyval ctl memory list` evicts, so a mesh or limit that is too small silently drops keys",
+            );
+        } else if info.text("maxmemory_policy") != "noeviction" {
             complain("warning: memory.policy is not noeviction, so a mesh that is too small silently drops keys");
         }
         let time = strings(client.call(&["TIME"]).map_err(Error::mesh)?);

@@ -54,6 +54,10 @@ pub async fn groups(caller: Caller) -> ApiResult<HttpResponse> {
     json_response(caller.inspect(command!["MESH", "GROUP", "LIST"]).await?)
 }
 
+pub async fn memory(caller: Caller) -> ApiResult<HttpResponse> {
+    json_response(caller.inspect(command!["MESH", "MEMORY", "LIST"]).await?)
+}
+
 pub async fn events(caller: Caller, query: Query<Events>) -> ApiResult<HttpResponse> {
     json_response(caller.inspect(command!["MESH", "WATCH", query.after.to_string()]).await?)
 }

@@ -57,6 +57,7 @@ pub fn configure(config: &mut ServiceConfig) {
         .service(readable("/nodes", mesh::nodes))
         .service(readable("/map", mesh::map))
         .service(readable("/groups", mesh::groups))
+        .service(readable("/memory", mesh::memory))
         .service(readable("/events", mesh::events))
         .service(readable("/explain", mesh::explain))
         .service(readable("/activity", mesh::activity))

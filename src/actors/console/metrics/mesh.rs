@@ -26,7 +26,7 @@ fn data(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Result {
     out.gauge("keyspace_bytes", "Estimated size of the keys and values on this node.", facts.dataset_bytes)?;
     out.gauge("memory_used_bytes", "Estimated memory used by keys, values and recent writes.", facts.used_bytes)?;
     out.gauge("memory_max_bytes", "Memory limit for keys and values; 0 means no limit.", memory.max)?;
-    out.flag("memory_evicts", "1 if memory.policy evicts keys at the limit.", memory.policy.evicts())?;
+    out.flag("memory_evicts", "1 if memory.policy or a memory rule evicts keys at the limit.", node.evicts())?;
     out.counter("keys_expired", "Expired keys deleted by this node.", facts.expired)?;
     out.counter("keys_evicted", "Keys evicted by this node.", facts.evicted)
 }

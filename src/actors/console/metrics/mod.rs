@@ -7,6 +7,7 @@ mod groups;
 mod mesh;
 mod output;
 mod process;
+mod scopes;
 mod transactions;
 
 use std::fmt;
@@ -37,6 +38,7 @@ impl Collector for NodeCollector {
         commands::encode(out, node, &facts)?;
         transactions::encode(out, node)?;
         groups::encode(out, node)?;
+        scopes::encode(out, node)?;
         mesh::encode(out, node, &facts)
     }
 }

@@ -13,6 +13,7 @@ import { timeline } from "./views/events.js";
 import { groups } from "./views/groups.js";
 import { hotspots } from "./views/hotspots.js";
 import { keys } from "./views/keys.js";
+import { memory } from "./views/memory.js";
 import { overview } from "./views/overview.js";
 import { ranges } from "./views/ranges.js";
 
@@ -20,6 +21,7 @@ const VIEWS = {
   overview: { title: "Overview", describe: overview },
   ranges: { title: "Ranges", describe: ranges },
   groups: { title: "Groups", describe: groups },
+  memory: { title: "Memory", describe: memory },
   events: { title: "Events", describe: timeline },
   hotspots: { title: "Hot spots", describe: hotspots },
   keys: { title: "Keys", describe: keys },

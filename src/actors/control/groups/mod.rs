@@ -1,9 +1,10 @@
-//! Drives the learner of key groups (`machines::groups`), and answers operators' questions about groups.
+//! Drives the learner of key groups (`machines::groups`), and answers operators' questions about groups and memory rules.
 //!
 //! Its tasks run on the main thread, so that neither heartbeats nor clients wait for them. Any of their messages may be lost.
 
 mod commander;
 mod exchange;
+mod memory;
 mod reporting;
 mod size;
 
@@ -15,6 +16,7 @@ use keyval_machines::groups::{GroupsReport, Policy};
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 use exchange::Question;
+pub use memory::{memory_report, own_memory_report};
 pub use size::check_fit;
 
 /// How often a node reports, and the commander looks for new groups.

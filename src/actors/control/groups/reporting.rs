@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use super::INTERVAL;
 use super::exchange::{self, GroupsMessage};
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::SampleGroups;
 use crate::actors::state::node::Node;
 
@@ -36,7 +37,6 @@ pub async fn measure(node: &Node, dictionary: &Dictionary, takes_evidence: bool)
         at: node.now().instant,
         memory_limit: if node.me.role == Role::Drone { limit } else { 0 },
         memory_used: node.sum(|stats| &stats.held),
-        workers: node.workers as u64,
         ..NodeLoad::default()
     };
     let (mut evidence, mut samples) = (Evidence::default(), Vec::new());
@@ -50,7 +50,9 @@ pub async fn measure(node: &Node, dictionary: &Dictionary, takes_evidence: bool)
         let Ok(sample) = sample.await else { continue };
         sample.loads.into_iter().for_each(|range| load.add(range, dictionary.sharded_ranges()));
         load.moves.extend(sample.moves);
+        load.scopes.extend(sample.scopes);
         evidence.merge(sample.evidence);
     }
+    lock(&node.groups.scope_usage).clone_from(&load.scopes);
     (load, evidence)
 }

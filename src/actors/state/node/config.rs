@@ -14,6 +14,13 @@ impl Node {
         self.observed().map_or_else(|| self.settings.clone(), |it| self.settings_with(&it.dictionary.config))
     }
 
+    /// Whether the policy of any database or key group evicts keys.
+    pub fn evicts(&self) -> bool {
+        let own = self.settings.memory.policy;
+        let Some(published) = self.observed() else { return own.evicts() };
+        published.dictionary.memory_rules().evicts(published.dictionary.config.eviction.unwrap_or(own))
+    }
+
     /// This node's own limits for scripts, without the values of `CONFIG SET`.
     pub fn script_limits(&self) -> ScriptLimits {
         let ScriptSettings { time_limit: time, memory_limit: memory } = self.settings.scripts;

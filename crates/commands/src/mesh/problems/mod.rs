@@ -323,6 +323,10 @@ fn full(view: &View<'_>, found: &mut Vec<Problem>) {
             workers => format!("one of {workers} workers of {name} uses {percent}% of its equal share of memory.max"),
         };
         let doing = match view.evicts {
+            true if !published.dictionary.memory_rules().is_empty() => {
+                "keys are evicted where a policy allows it (keyval ctl memory list), and once none is left, writes that need more \
+                 memory are refused; add memory or a drone"
+            }
             true => "keys are evicted to make room (memory.policy); add memory or a drone to keep more of them",
             false => {
                 "writes to its ranges that need more memory are refused; delete keys, raise memory.max, or add a drone"

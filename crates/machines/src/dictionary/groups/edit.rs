@@ -1,4 +1,4 @@
-//! Computes what a [`GroupChange`] does, on a copy of the table.
+//! Computes what a [`GroupChange`] does, on a copy of the table and of the memory rules.
 //!
 //! Every change is idempotent: applied to its own result, it does nothing. The commander relies on that to tell when an order is done.
 
@@ -9,7 +9,9 @@ use keyval_types::{Database, RangeId};
 
 use super::limits::{MAX_FORBIDDEN, MAX_REASON_CHARS, MAX_RULES, check_name, check_patterns};
 use super::list;
+use crate::dictionary::Dictionary;
 use crate::groups::GroupChange;
+use crate::memory_rules::{MemoryRule, MemoryRules, RuleEdit, Scope, Target};
 
 /// The state of the key groups while a change is applied.
 pub(super) struct Edit {
@@ -19,14 +21,24 @@ pub(super) struct Edit {
     wants_pin: bool,
     /// The value of `databases.pin_zero`.
     pub is_pinned: bool,
+    /// A group that has one of these is never `Learned`.
+    pub memory_rules: MemoryRules,
     /// The text of each event, with the range that it concerns. Empty if nothing has changed.
     pub events: Vec<(Option<RangeId>, String)>,
 }
 
 impl Edit {
-    pub fn new(table: &GroupTable, sharded: usize, is_pinned: bool) -> Self {
-        let (groups, forbidden) = (table.groups().to_vec(), table.forbidden().to_vec());
-        Self { sharded, groups, forbidden, wants_pin: table.wants_pin(), is_pinned, events: Vec::new() }
+    pub fn new(dictionary: &Dictionary) -> Self {
+        let table = dictionary.groups();
+        Self {
+            sharded: dictionary.sharded_ranges(),
+            groups: table.groups().to_vec(),
+            forbidden: table.forbidden().to_vec(),
+            wants_pin: table.wants_pin(),
+            is_pinned: dictionary.settings.pin_zero,
+            memory_rules: dictionary.memory_rules().clone(),
+            events: Vec::new(),
+        }
     }
 
     /// The table that follows `old`.
@@ -45,6 +57,7 @@ impl Edit {
             GroupChange::Pin(true) => self.pin()?,
             GroupChange::Pin(false) => self.unpin(),
             GroupChange::Settle { name, version } => self.settle(name, *version),
+            GroupChange::Memory(change) => self.change_memory_rule(change)?,
             // Footprints are no part of the table.
             GroupChange::Weigh(_) => {}
         }
@@ -138,6 +151,47 @@ impl Edit {
         if self.groups[index].origin == GroupOrigin::Learned {
             self.groups[index].origin = GroupOrigin::Kept;
             self.note(index, "is kept: an operator has chosen that the commander no longer changes it");
+        }
+    }
+
+    fn change_memory_rule(&mut self, change: &RuleEdit) -> Result<(), String> {
+        let (scope, group) = self.resolve(&change.target)?;
+        let rule = change.applied_to(self.memory_rules.get(scope).unwrap_or_default());
+        if rule.limit == Some(0) {
+            return Err("a memory limit must not be zero".into());
+        }
+        if let Some(index) = group.filter(|_| rule != MemoryRule::default()) {
+            // The learner would otherwise move keys into the scope or out of it, and so change whether they may be evicted.
+            let name = self.groups[index].name.clone();
+            self.keep(&name)?;
+        }
+        self.set_memory_rule(scope, group, rule);
+        Ok(())
+    }
+
+    /// The scope that a change names, and the index of its group if it is one.
+    fn resolve(&self, target: &Target) -> Result<(Scope, Option<usize>), String> {
+        let index = match target {
+            Target::Scope(scope @ Scope::Database(_)) => return Ok((*scope, None)),
+            Target::Scope(Scope::Group(range)) => {
+                let found = self.groups.iter().position(|group| group.range == *range && group.name != PIN_GROUP);
+                found.ok_or_else(|| format!("no group has range {range}"))?
+            }
+            Target::Group(name) => self.existing(name)?,
+        };
+        Ok((Scope::Group(self.groups[index].range), Some(index)))
+    }
+
+    /// `group` is the index of the scope's group, if it is one.
+    fn set_memory_rule(&mut self, scope: Scope, group: Option<usize>, rule: MemoryRule) {
+        if self.memory_rules.get(scope).unwrap_or_default() == rule {
+            return;
+        }
+        self.memory_rules.set(scope, rule);
+        if let Scope::Database(database) = scope {
+            self.events.push((None, format!("database {database} has {rule} now")));
+        } else if let Some(index) = group {
+            self.note(index, &format!("has {rule} now"));
         }
     }
 
@@ -254,6 +308,8 @@ impl Edit {
             self.note(index, &format!("has all keys of {} now: {}", list(&joined), self.groups[index].reason));
         }
         if is_empty {
+            // The next group may get this range.
+            self.set_memory_rule(Scope::Group(self.groups[index].range), Some(index), MemoryRule::default());
             self.note(index, &format!("is gone, and its keys are in their slots: {}", self.groups[index].reason));
             self.groups.remove(index);
         } else if !left.is_empty() {

@@ -15,6 +15,7 @@ use keyval_types::{Database, FeatureLevel, RangeId};
 
 use crate::dictionary::{Dictionary, TAKE_OVER_JUMP};
 use crate::groups::{Footprints, GroupChange, show_bytes};
+use crate::memory_rules::Scope;
 use edit::{Edit, is_leaving};
 pub(super) use limits::check_table;
 
@@ -110,7 +111,11 @@ impl Dictionary {
                 let was_learned = group.is_some_and(|group| group.origin != GroupOrigin::Operator);
                 let advice = "its keys are forbidden to learned groups now; `keyval ctl group allow` withdraws that";
                 let advice = (was_learned && *origin != GroupOrigin::Learned).then(|| advice.to_owned());
-                group.map(describe).into_iter().chain(advice).collect()
+                let rule = group.and_then(|group| self.memory_rules.get(Scope::Group(group.range)));
+                let warning = rule.map(|_| {
+                    "its memory rule ends with it: its keys get the policy and limit of database 0".to_owned()
+                });
+                group.map(describe).into_iter().chain(advice).chain(warning).collect()
             }
             GroupChange::Forbid(patterns) => {
                 let overlapping = self.groups.groups().iter().filter(|group| {
@@ -127,6 +132,7 @@ impl Dictionary {
                 patterns.iter().map(line).collect()
             }
             GroupChange::Weigh(footprints) => vec![describe_footprints(footprints)],
+            GroupChange::Memory(change) => self.describe_memory_rule(&change.target),
             GroupChange::Pin(pins) => vec![match (self.is_changing_pin(), *pins) {
                 (false, _) => format!("{PIN_ZERO} is {pins}"),
                 (true, true) => format!("database 0 is moving to its pinned range; {PIN_ZERO} becomes true at the end"),
@@ -141,9 +147,14 @@ impl Dictionary {
             return self.set_footprints(footprints);
         }
         if edit.events.is_empty() {
-            return Err("the key groups are like that already".into());
+            let subject = if matches!(change, GroupChange::Memory(_)) { "memory rules" } else { "key groups" };
+            return Err(format!("the {subject} are like that already"));
         }
-        self.groups = Arc::new(edit.table(&self.groups));
+        let table = edit.table(&self.groups);
+        if table != *self.groups {
+            self.groups = Arc::new(table);
+        }
+        self.memory_rules = Arc::new(edit.memory_rules);
         self.settings.pin_zero = edit.is_pinned;
         let event = |(range, text): (Option<RangeId>, String)| {
             self.event(EventKind::SettingChanged, None, range.into_iter().collect(), text)
@@ -168,11 +179,12 @@ impl Dictionary {
     }
 
     fn edit_groups(&self, change: &GroupChange) -> Result<Edit, String> {
-        self.require_feature_level(FeatureLevel::KEY_GROUPS).map_err(|why| format!("a key group {why}"))?;
+        let subject = if matches!(change, GroupChange::Memory(_)) { "a memory rule" } else { "a key group" };
+        self.require_feature_level(FeatureLevel::KEY_GROUPS).map_err(|why| format!("{subject} {why}"))?;
         if let GroupChange::Weigh(footprints) = change {
             footprints.check(self.sharded_ranges()..self.chains.len())?;
         }
-        Edit::new(&self.groups, self.sharded_ranges(), self.settings.pin_zero).apply(change)
+        Edit::new(self).apply(change)
     }
 }
 

@@ -80,6 +80,14 @@ fn the_size_bound_holds_while_learning_is_off() {
 }
 
 #[test]
+fn a_learned_group_may_take_an_eighth_of_the_limit_of_database_zero() {
+    let mut mesh = mesh_with_a_group();
+    (mesh.database_limit, mesh.group_bytes) = (Some(16 * MIB), 3 * MIB);
+    mesh.idle(2);
+    assert_eq!(mesh.removals(), ["It has grown to 3.0 MiB, and a learned group may hold 2.0 MiB."]);
+}
+
+#[test]
 fn a_slow_join_goes_on_and_a_stalled_one_is_reversed() {
     let mut mesh = Mesh::new();
     mesh.sweep = Some(MoveProgress::default());

@@ -33,6 +33,7 @@ struct Mesh {
     table: GroupTable,
     policy: Policy,
     frozen: Option<&'static str>,
+    database_limit: Option<u64>,
     now: Instant,
     memory_limit: u64,
     /// The size of each group.
@@ -58,6 +59,7 @@ impl Mesh {
             table: GroupTable::default(),
             policy: Policy { auto: true, max_learned: 32, max_bytes: 0 },
             frozen: None,
+            database_limit: None,
             now: Instant(0),
             memory_limit: 0,
             group_bytes: MIB,
@@ -106,11 +108,12 @@ impl Mesh {
         self.learner.record(self.now, NodeId(1), self.load(), evidence);
         self.learner.observe(self.now, &self.table);
         self.finish_moves();
-        let situation = Situation { policy: self.policy, table: &self.table, frozen: self.frozen };
+        let database_limit = self.database_limit;
+        let situation = Situation { policy: self.policy, table: &self.table, frozen: self.frozen, database_limit };
         let (removals, candidates) = (self.learner.review(self.now, situation), self.learner.candidates(situation));
         removals.into_iter().for_each(|change| self.apply(change));
         for candidate in candidates {
-            let situation = Situation { policy: self.policy, table: &self.table, frozen: self.frozen };
+            let situation = Situation { policy: self.policy, table: &self.table, frozen: self.frozen, database_limit };
             let bytes = (self.estimate)(&candidate.families);
             if let Some(change) = self.learner.decide(self.now, situation, &candidate, bytes) {
                 self.apply(change);
@@ -127,7 +130,6 @@ impl Mesh {
             at: self.now,
             memory_limit: self.memory_limit,
             memory_used,
-            workers: 2,
             ranges,
             moves: self.table.groups().iter().filter_map(|group| Some((group.range, self.sweep?))).collect(),
             ..NodeLoad::default()
@@ -191,7 +193,13 @@ impl Mesh {
     /// Asserts that the most frequent ungrouped work has a reason with this text.
     #[track_caller]
     fn assert_ungrouped(&self, text: &str) {
-        let work = self.learner.ungrouped(Situation { policy: self.policy, table: &self.table, frozen: self.frozen });
+        let database_limit = self.database_limit;
+        let work = self.learner.ungrouped(Situation {
+            policy: self.policy,
+            table: &self.table,
+            frozen: self.frozen,
+            database_limit,
+        });
         assert!(work.first().is_some_and(|work| work.reason.contains(text)), "{work:?}");
     }
 

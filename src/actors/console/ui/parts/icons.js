@@ -8,6 +8,7 @@ const PATHS = {
   overview: "M3 12h4l3-8 4 16 3-8h4",
   ranges: "M4 4h6v6H4zM14 4h6v6h-6zM4 14h6v6H4zM14 14h6v6h-6z",
   groups: "M12 3 3 8l9 5 9-5zM3 12l9 5 9-5M3 16l9 5 9-5",
+  memory: "M3 7h18v9H3zM7 16v3M12 16v3M17 16v3M8 10v3M12 10v3M16 10v3",
   events: `${CIRCLE}M12 7v5l3 2`,
   hotspots: "M13 3 5 14h6l-1 7 8-11h-6z",
   keys: "M8 11a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9zM11.3 12.3 20 4M16 8l3 3",
