@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use clap::Args;
 use keyval_os::output::say;
-use keyval_os::parent;
-use keyval_settings::{AllSettings, LogFormat, Sources};
+use keyval_os::{cgroup, parent};
+use keyval_settings::{AllSettings, Container, LogFormat, MemoryWarning, Sources};
 
 use super::log::{self, StartupLog};
 use crate::actors;
@@ -58,6 +58,12 @@ pub(super) struct Arguments {
     /// Exit when this process exits.
     #[arg(long, value_name = "PID", hide = true)]
     parent: Option<i32>,
+    /// The number of nodes that share the memory limit of this node's cgroup.
+    #[arg(long, value_name = "COUNT", default_value_t = 1, hide = true)]
+    nodes_in_cgroup: usize,
+    /// The directory that holds proc and sys, where the cgroup's memory limit is read.
+    #[arg(long, value_name = "DIR", env = "KEYVAL_CGROUP_ROOT", default_value = "/", hide = true)]
+    cgroup_root: PathBuf,
     /// Plant this bug in the node; `keyval sim plants` lists the bugs. Nodes started by `keyval local` or `keyval chaos`
     /// inherit it from the environment.
     #[cfg(feature = "planted")]
@@ -67,7 +73,8 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let mut warnings = Vec::new();
-    let (settings, format) = keyval_settings::load_with_log_format(&arguments.sources(), &mut warnings);
+    let (settings, format) =
+        keyval_settings::load_with_log_format(&arguments.sources(), arguments.container(), &mut warnings);
     let startup_log = StartupLog { is_json: format == Some(LogFormat::Json) && !arguments.check };
     warnings.iter().for_each(|warning| startup_log.warn(warning));
     match settings.map_err(|error| error.to_string()).and_then(|settings| start(arguments, settings)) {
@@ -85,6 +92,7 @@ fn start(arguments: &Arguments, settings: AllSettings) -> Result<ExitCode, Strin
     }
     let filter = log::filter(&settings.log)?;
     log::install(settings.log.format, filter);
+    log_memory_limits(&settings);
     if arguments.check {
         actors::check(settings.released.clone())?;
         settings.entries().iter().for_each(|(key, value)| say(format_args!("{key} = {value:?}")));
@@ -95,7 +103,20 @@ fn start(arguments: &Arguments, settings: AllSettings) -> Result<ExitCode, Strin
     Ok(actors::run_with_all(settings))
 }
 
+fn log_memory_limits(settings: &AllSettings) {
+    if let Some(derived) = settings.derived_limits() {
+        tracing::info!("{derived}");
+    }
+    if let Some(MemoryWarning { what, advice }) = settings.memory_warning() {
+        tracing::warn!("{what}; {advice}");
+    }
+}
+
 impl Arguments {
+    fn container(&self) -> Option<Container> {
+        cgroup::memory_limit(&self.cgroup_root).map(|limit| Container::new(limit, self.nodes_in_cgroup))
+    }
+
     fn sources(&self) -> Sources {
         let join = (!self.join.is_empty()).then(|| self.join.join(","));
         let found = self.found.then(|| "true".to_owned());

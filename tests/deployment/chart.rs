@@ -44,7 +44,9 @@ fn assert_settings(helm: &Helm, values: &Value, expected: &[(&str, &str)]) {
     for name in ["KEYVAL__NODE__DATA_DIR", "KEYVAL__NODE__DRAINED_FILE"] {
         environment.get_mut(name).expect("a path").insert_str(0, root);
     }
-    let settings = run(Command::new(BINARY).args(["node", "--check"]).env_clear().envs(environment)).replace(root, "");
+    let settings =
+        run(Command::new(BINARY).args(["node", "--check", "--cgroup-root", root]).env_clear().envs(environment))
+            .replace(root, "");
     for line in expected.iter().map(|(key, value)| format!("{key} = {value:?}")) {
         assert!(settings.lines().any(|setting| setting == line), "no {line} in\n{settings}");
     }

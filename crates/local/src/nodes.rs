@@ -42,7 +42,7 @@ impl fmt::Display for Ended {
 pub fn start(nodes: &[Node], copies: Option<u8>) -> Result<Running, String> {
     let mut running = Running { children: Vec::new() };
     for node in nodes {
-        match spawn(node, copies) {
+        match spawn(node, copies, nodes.len()) {
             Ok(child) => running.children.push((node.clone(), child)),
             Err(error) => {
                 running.kill();
@@ -53,10 +53,12 @@ pub fn start(nodes: &[Node], copies: Option<u8>) -> Result<Running, String> {
     Ok(running)
 }
 
-fn spawn(node: &Node, copies: Option<u8>) -> std::io::Result<Child> {
+/// Starts one of `count` nodes, which share the memory limit of this process's cgroup.
+fn spawn(node: &Node, copies: Option<u8>, count: usize) -> std::io::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).open(&node.log)?;
     Command::new(std::env::current_exe()?)
         .args(arguments(node, copies))
+        .arg(format!("--nodes-in-cgroup={count}"))
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)
@@ -98,7 +100,8 @@ impl Running {
             // A restarted founder must rejoin the others instead of founding a new mesh.
             let others = all.iter().filter(|other| other.name != node.name).map(|other| other.announced.clone());
             let again = Node { join: others.collect(), ..(*node).clone() };
-            let child = spawn(&again, copies).map_err(|error| format!("{} cannot be started: {error}", node.name))?;
+            let child = spawn(&again, copies, all.len())
+                .map_err(|error| format!("{} cannot be started: {error}", node.name))?;
             self.children.push((again, child));
         }
         Ok(ended.iter().map(|node| node.name.clone()).collect())

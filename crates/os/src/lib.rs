@@ -1,6 +1,7 @@
 //! Process-level helpers that the node and the command-line tools share. Nothing here knows about a mesh.
 
 pub mod allocator;
+pub mod cgroup;
 pub mod clock;
 mod deprecated;
 pub mod files;

@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use crate::{Key, Settings, keys};
+use crate::{Container, Key, Settings, keys};
 
 /// The released [`Settings`], whose shape is fixed, and all later ones. It dereferences to the former, so that code reads any setting
 /// as `settings.section.key`. The `keyval` crate does not export this type.
@@ -22,6 +22,8 @@ pub struct AllSettings {
     pub groups: GroupSettings,
     /// `[scripts]`.
     pub scripts: ScriptSettings,
+    /// The memory limit that the settings were fitted into, if there is one. It is no setting.
+    pub container: Option<Container>,
 }
 
 impl AllSettings {

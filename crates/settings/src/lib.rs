@@ -5,7 +5,7 @@
 //!
 //! [`AllSettings`] holds every setting, and says how to add one. `sections` has the released types. `load` merges what `file` and
 //! `environment` read, `keys` is the table of keys, `text` parses and formats values, `check` validates combinations, and `address`
-//! finds the address that a node announces.
+//! finds the address that a node announces. `memory` sizes the buffers, and `container` fits the limits into a cgroup's.
 //!
 //! Some settings are mesh-wide. The founding node's values are stored in the dictionary ([`Settings::mesh_settings`]), and those of a
 //! joining node are ignored.
@@ -13,6 +13,7 @@
 mod address;
 mod all;
 mod check;
+mod container;
 pub mod deprecated;
 mod environment;
 mod error;
@@ -20,6 +21,7 @@ mod file;
 mod keys;
 mod load;
 mod log_level;
+mod memory;
 mod redis_conf;
 mod secret_files;
 mod sections;
@@ -36,10 +38,12 @@ use keyval_types::{Incarnation, NodeId, Timing, Version};
 
 pub use all::{AllSettings, GroupSettings, MultiKey, Ordering, ScriptSettings};
 pub use check::MIN_MEMORY;
+pub use container::{Container, MemoryWarning};
 pub use error::SettingsError;
 pub use keys::{Key, Scope, keys};
 pub use keys::{check_value, normalize};
 pub use load::{Sources, load_with_log_format, load_with_warnings};
+pub use memory::Buffers;
 pub use sections::{
     AclSettings, ArchiveMode, ArchiveSettings, ChaosSettings, ClientSettings, DatabaseSettings, ElectionSettings,
     LogFormat, LogSettings, MembershipSettings, MemorySettings, NodeSettings, OnTerm, PlacementSettings, PortSettings,

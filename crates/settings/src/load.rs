@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use config::{Config, ConfigError, Map, Source, Value, ValueKind};
 
-use crate::{AllSettings, LogFormat, SettingsError, check, environment, file, keys, secret_files, text};
+use crate::container::DERIVED_KEYS;
+use crate::{AllSettings, Container, LogFormat, SettingsError, check, environment, file, keys, secret_files, text};
 
 /// The sources to load settings from.
 #[derive(Clone, Debug, Default)]
@@ -19,12 +20,14 @@ pub struct Sources {
 
 /// Reads all sources and validates the result. Also reports input that is valid but probably not what the user meant.
 pub fn load_with_warnings(sources: &Sources, warnings: &mut Vec<String>) -> Result<AllSettings, SettingsError> {
-    from_written(collect(sources, warnings)?, warnings)
+    from_written(collect(sources, warnings)?, None, warnings)
 }
 
-/// Like [`load_with_warnings`]. It also returns the log format if other settings are wrong, so that the error can be logged in it.
+/// Like [`load_with_warnings`], for a node that may run in a container. It also returns the log format if other settings are wrong, so
+/// that the error can be logged in it.
 pub fn load_with_log_format(
     sources: &Sources,
+    container: Option<Container>,
     warnings: &mut Vec<String>,
 ) -> (Result<AllSettings, SettingsError>, Option<LogFormat>) {
     let written = collect(sources, warnings);
@@ -35,10 +38,14 @@ pub fn load_with_log_format(
             collect(&without_file, &mut Vec::new()).ok().and_then(|written| log_format(&written))
         }
     };
-    (written.and_then(|written| from_written(written, warnings)), format)
+    (written.and_then(|written| from_written(written, container, warnings)), format)
 }
 
-fn from_written(written: Vec<(String, Written)>, warnings: &mut Vec<String>) -> Result<AllSettings, SettingsError> {
+fn from_written(
+    written: Vec<(String, Written)>,
+    container: Option<Container>,
+    warnings: &mut Vec<String>,
+) -> Result<AllSettings, SettingsError> {
     let mut settings = AllSettings::default();
     let mut said = Vec::new();
     for (name, text) in written {
@@ -54,6 +61,9 @@ fn from_written(written: Vec<(String, Written)>, warnings: &mut Vec<String>) -> 
         if text.is_list && !key.list {
             return Err(bad("expected one value, not a list".into()));
         }
+        if DERIVED_KEYS.contains(&key.name) && text::clean(&text.written).eq_ignore_ascii_case("auto") {
+            continue;
+        }
         // Unlike a password, a URL cannot begin or end with white space.
         let written = if key.name == "archive.url" { text::clean(&text.written) } else { &text.written };
         if key.secret && written.ends_with(['\r', '\n']) {
@@ -64,6 +74,9 @@ fn from_written(written: Vec<(String, Written)>, warnings: &mut Vec<String>) -> 
     }
     secret_files::read(&mut settings)?;
     check::check(&settings, &said)?;
+    if let Some(container) = container {
+        container.fit(&mut settings, &said);
+    }
     Ok(settings)
 }
 

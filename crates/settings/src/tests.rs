@@ -7,6 +7,7 @@ use keyval_messages::ownership::GiveUp;
 
 use super::*;
 
+mod container;
 mod spellings;
 
 const DEFAULTS: &str = include_str!("../../../config/default.toml");

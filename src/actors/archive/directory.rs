@@ -12,7 +12,7 @@ use std::sync::Arc;
 use keyval_messages::ownership::Role;
 use keyval_os::clock;
 use keyval_os::files;
-use keyval_settings::{ArchiveMode, Settings};
+use keyval_settings::{ArchiveMode, Buffers, Settings};
 use keyval_storage::archive::{Archive, Embedded, Postgres};
 use keyval_storage::journal::Journal;
 use keyval_types::NodeId;
@@ -84,7 +84,7 @@ pub fn open(settings: &Settings, journal: &Journal) -> Result<Option<Arc<dyn Arc
     }
     let location = database.as_ref().map(Postgres::place);
     let owner_line = location.map_or(node.to_string(), |location| format!("{node}{ELSEWHERE}, {location}"));
-    let archive = open_backend(&directory, database, matches!(owner, Owner::ThisNode(_)))?;
+    let archive = open_backend(settings, &directory, database, matches!(owner, Owner::ThisNode(_)))?;
     let owner = directory.join(OWNER_FILE);
     if fs::read_to_string(&owner).ok().is_none_or(|recorded| recorded != owner_line) {
         files::replace(&owner, owner_line.as_bytes(), files::USUAL).map_err(describe)?;
@@ -94,9 +94,16 @@ pub fn open(settings: &Settings, journal: &Journal) -> Result<Option<Arc<dyn Arc
 
 /// Opens the database if one is configured, or else the embedded archive. Unless the archive `exists` already, rows that this
 /// node left in the database earlier are stale, so they are disowned first.
-fn open_backend(directory: &Path, database: Option<Postgres>, exists: bool) -> Result<Arc<dyn Archive>, String> {
+fn open_backend(
+    settings: &Settings,
+    directory: &Path,
+    database: Option<Postgres>,
+    exists: bool,
+) -> Result<Arc<dyn Archive>, String> {
     let Some(database) = database else {
-        let opened = if exists { Embedded::reopen(directory) } else { Embedded::open(directory) };
+        let memory = Buffers::of(settings).compaction;
+        let opened =
+            if exists { Embedded::reopen_within(directory, memory) } else { Embedded::open_within(directory, memory) };
         return Ok(Arc::new(opened.map_err(|error| error.to_string())?));
     };
     fs::create_dir_all(directory).map_err(|error| format!("{}: {error}", directory.display()))?;

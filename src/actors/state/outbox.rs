@@ -187,13 +187,18 @@ impl State {
 impl Outbox {
     /// An empty send queue with the size limits for this kind of connection (control, data or bulk).
     pub fn for_lane(lane: Lane, link: LinkState) -> Arc<Self> {
+        Self::within(usize::MAX, lane, link)
+    }
+
+    /// Like [`Outbox::for_lane`], for a node that can spare at most `max_bytes` for the queue.
+    pub fn within(max_bytes: usize, lane: Lane, link: LinkState) -> Arc<Self> {
         let limits = match lane {
             Lane::Control => Limits { frames: 4096, bytes: 32 << 20 },
             // Generous limits, because a burst of writes can outpace the network for a while, and an overflow closes the connection.
             Lane::Data => Limits { frames: 262_144, bytes: 512 << 20 },
             Lane::Bulk => Limits { frames: 1024, bytes: 64 << 20 },
         };
-        Arc::new(Self::new(limits, link))
+        Arc::new(Self::new(Limits { bytes: limits.bytes.min(max_bytes), ..limits }, link))
     }
 
     fn new(limits: Limits, link: LinkState) -> Self {
@@ -363,6 +368,13 @@ mod tests {
         outbox.take_now(&mut FrameBuffer::default());
         assert!((0..12).all(|_| push(&outbox, 1, FrameKind::Control) == Ok(())));
         assert_eq!(push(&outbox, 1, FrameKind::Control), Err(SendError::Full));
+    }
+
+    #[test]
+    fn a_node_with_little_memory_queues_less_for_a_peer() {
+        let outbox = Outbox::within(400, Lane::Data, LinkState::Up);
+        assert!((0..4).all(|_| push(&outbox, 100, FrameKind::Forward(1)) == Ok(())));
+        assert_eq!(push(&outbox, 1, FrameKind::Forward(2)), Err(SendError::Full));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actix::{Actor, Addr, AsyncContext, Message, Recipient};
 use keyval_machines::{election, store};
 use keyval_messages::election::Recovered;
-use keyval_settings::ArchiveMode;
+use keyval_settings::{ArchiveMode, Buffers};
 use keyval_storage::archive::Archive;
 use keyval_storage::journal::Journal;
 
@@ -168,7 +168,7 @@ fn store_limits(node: &Node, has_archive: bool) -> store::Limits {
         },
         shared: settings.archive.is_shared(),
         memory: if settings.memory.max > 0 { settings.memory.max / workers } else { usize::MAX },
-        unarchived_bytes: defaults.unarchived_bytes / workers,
+        unarchived_bytes: Buffers::of(settings).unarchived / workers,
         eviction: settings.memory.policy,
         ..defaults
     }

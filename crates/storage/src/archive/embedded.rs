@@ -52,8 +52,12 @@ use overlay::Overlay;
 use side_file::SideFile;
 use store::{Fault, Files, Opener, Readers, Snapshot};
 
-/// The size of redb's page cache, which compaction fills. It only needs hot and dirty pages; the OS page cache holds the rest.
+/// The default and largest size of redb's page cache, which compaction fills. It only needs hot and dirty pages; the OS page cache
+/// holds the rest.
 const CACHE_BYTES: usize = 8 << 20;
+
+/// The default of [`Sizes::compaction`].
+const COMPACTION_BYTES: usize = 64 << 20;
 
 /// Size limits and thresholds of the archive. All are in bytes, except `sweep`, which is a count.
 #[derive(Clone, Copy, Debug)]
@@ -86,7 +90,7 @@ const DEFAULT_SIZES: Sizes = Sizes {
     segment: (16 << 10) - 64,
     piece: (64 << 10) - 64,
     tail: 16 << 20,
-    compaction: 64 << 20,
+    compaction: COMPACTION_BYTES as u64,
     log: 64 << 20,
     step: 4 << 20,
     sweep: 1024,
@@ -137,15 +141,22 @@ impl Embedded {
     /// # Errors
     /// When the directory cannot be used, or the archive is corrupt.
     pub fn open(directory: &Path) -> Result<Self, ArchiveError> {
+        Self::open_within(directory, COMPACTION_BYTES)
+    }
+
+    /// Like [`Embedded::open`]. A compaction merges `memory` bytes at once, unless its range is larger, and the page cache takes an
+    /// eighth of that.
+    #[doc(hidden)]
+    pub fn open_within(directory: &Path, memory: usize) -> Result<Self, ArchiveError> {
         let (path, place) = (directory.join(Self::FILE), directory.display().to_string());
         create_files(directory)
             .map_err(|error| ArchiveError::Unavailable { place: place.clone(), cause: store::io_cause(&error) })?;
-        match Self::in_directory(directory).probe(|archive| archive.with(|_| Ok(()))) {
+        match Self::in_directory(directory, memory).probe(|archive| archive.with(|_| Ok(()))) {
             // The process crashed while creating the archive, so it holds no data yet.
             Err(ArchiveError::Ruined { .. }) if corruption::is_unfinished(&path) => {
                 fs::remove_file(&path)
                     .map_err(|error| ArchiveError::Unavailable { place, cause: store::io_cause(&error) })?;
-                Self::open(directory)
+                Self::open_within(directory, memory)
             }
             opened => opened,
         }
@@ -157,10 +168,16 @@ impl Embedded {
     /// # Errors
     /// As [`Embedded::open`], and when the redb file is missing or empty.
     pub fn reopen(directory: &Path) -> Result<Self, ArchiveError> {
+        Self::reopen_within(directory, COMPACTION_BYTES)
+    }
+
+    /// Like [`Embedded::reopen`], with `memory` as for [`Embedded::open_within`].
+    #[doc(hidden)]
+    pub fn reopen_within(directory: &Path, memory: usize) -> Result<Self, ArchiveError> {
         Self::require_store(directory)?;
         // An older format lacks some of the files. If they cannot be created, opening them reports the error.
         let _ = create_files(directory);
-        Self::in_directory(directory).probe(|archive| archive.readable(|_| Ok(())))
+        Self::in_directory(directory, memory).probe(|archive| archive.readable(|_| Ok(())))
     }
 
     /// Checks that [`Embedded::reopen`] would succeed, without writing. The files of an archive that is in use change all the
@@ -192,10 +209,10 @@ impl Embedded {
         directory.join(Self::FILE).exists()
     }
 
-    fn in_directory(directory: &Path) -> Self {
+    fn in_directory(directory: &Path, memory: usize) -> Self {
         let (writable, read_only) = (directory.to_owned(), directory.to_owned());
-        let archive =
-            Self::new(directory.display().to_string(), DEFAULT_SIZES, Box::new(move || open_files(&writable)));
+        let (sizes, cache) = (Sizes { compaction: memory as u64, ..DEFAULT_SIZES }, CACHE_BYTES.min(memory / 8));
+        let archive = Self::new(directory.display().to_string(), sizes, Box::new(move || open_files(&writable, cache)));
         Self { open_overlay: Some(Box::new(move || open_overlays(&read_only))), ..archive }
     }
 
@@ -318,8 +335,8 @@ fn create_files(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-fn open_files(directory: &Path) -> Result<Files, DatabaseError> {
-    let store = Database::builder().set_cache_size(CACHE_BYTES).create(directory.join(Embedded::FILE))?;
+fn open_files(directory: &Path, cache_bytes: usize) -> Result<Files, DatabaseError> {
+    let store = Database::builder().set_cache_size(cache_bytes).create(directory.join(Embedded::FILE))?;
     let wal = SideFile::open_direct(&directory.join(Embedded::WAL))?;
     let annex = SideFile::open(&directory.join(Embedded::ANNEX))?;
     Ok(Files { store, wal: Some(Box::new(wal)), annex: Arc::new(annex) })
