@@ -1,7 +1,7 @@
 //! The simulator's event queue, ordered by true time. Simultaneous events run in a seeded random order, because a fixed order would
 //! hide the bugs that need another one.
 
-use std::cmp::Reverse;
+use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
 use rand::RngCore;
@@ -13,12 +13,40 @@ use super::clock::Time;
 #[derive(Debug)]
 pub struct Queue<E> {
     now: Time,
-    count: u64,
-    /// Each event's time, random tie-breaker, insertion number and index in `events`.
-    heap: BinaryHeap<Reverse<(Time, u32, u64, usize)>>,
+    count: u32,
+    heap: BinaryHeap<Scheduled>,
     /// The events are large, so they are stored outside the heap. `free` lists the empty slots.
     events: Vec<Option<E>>,
     free: Vec<usize>,
+}
+
+/// An event's place in the heap. The earliest is the greatest.
+#[derive(Debug, PartialEq, Eq)]
+struct Scheduled {
+    /// The event's time, random tie-breaker and insertion number, in one integer so that a comparison needs no branch.
+    order: u128,
+    /// The event's index in [`Queue::events`].
+    place: usize,
+}
+
+impl Scheduled {
+    fn at(&self) -> Time {
+        Time((self.order >> 64) as u64)
+    }
+}
+
+impl Ord for Scheduled {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        other.order.cmp(&self.order)
+    }
+}
+
+impl PartialOrd for Scheduled {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl<E> Default for Queue<E> {
@@ -45,26 +73,27 @@ impl<E> Queue<E> {
 
     /// Schedules an event for `at`, or for now if `at` has passed.
     pub fn push(&mut self, at: Time, random: &mut ChaCha8Rng, event: E) {
-        self.count += 1;
+        self.count = self.count.wrapping_add(1);
         let place = self.free.pop().unwrap_or_else(|| {
             self.events.push(None);
             self.events.len() - 1
         });
         self.events[place] = Some(event);
-        self.heap.push(Reverse((at.max(self.now), random.next_u32(), self.count, place)));
+        let tie_breaker = (u64::from(random.next_u32()) << 32) | u64::from(self.count);
+        self.heap.push(Scheduled { order: (u128::from(at.max(self.now).0) << 64) | u128::from(tie_breaker), place });
     }
 
     /// When the next event happens.
     pub fn next_at(&self) -> Option<Time> {
-        self.heap.peek().map(|Reverse((at, ..))| *at)
+        self.heap.peek().map(Scheduled::at)
     }
 
     /// Takes the next event and advances the time to it.
     pub fn pop(&mut self) -> Option<E> {
-        let Reverse((at, _, _, place)) = self.heap.pop()?;
-        self.now = at;
-        self.free.push(place);
-        self.events[place].take()
+        let next = self.heap.pop()?;
+        self.now = next.at();
+        self.free.push(next.place);
+        self.events[next.place].take()
     }
 
     /// Advances the time to `at`. Panics if an event is scheduled before then.

@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use twox_hash::XxHash3_64;
+
 use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_machines::dictionary::TAKE_OVER_JUMP;
+use keyval_machines::event_log::RecordedEvent;
 use keyval_machines::history::History;
 use keyval_types::NodeId;
+use keyval_wire::codec;
 
 /// How many versions of the event history the checker remembers. A node that lags further behind is not compared with the others.
 const MAX_STATES: usize = 256;
@@ -16,7 +20,25 @@ const MAX_STATES: usize = 256;
 /// number of takeovers are compared.
 #[derive(Debug, Default)]
 pub struct SameHistory {
-    first: BTreeMap<(u64, u64), (NodeId, Arc<History>)>,
+    /// The first node that had each version of the history, and the digest of its events.
+    first: BTreeMap<(u64, u64), (NodeId, u64)>,
+    /// The events of each node's latest history, with their digests. The next history shares nearly all of them.
+    digests: BTreeMap<NodeId, Vec<(Arc<RecordedEvent>, u64)>>,
+}
+
+impl SameHistory {
+    /// The digest of all events of a history. Only those that the node's previous history lacks are read.
+    fn digest(&mut self, node: NodeId, history: &History) -> u64 {
+        let digests = self.digests.entry(node).or_default();
+        let mut previous =
+            std::mem::replace(digests, Vec::with_capacity(history.events().len())).into_iter().peekable();
+        for event in history.events() {
+            while previous.next_if(|(old, _)| !Arc::ptr_eq(old, event) && old.number <= event.number).is_some() {}
+            let known = previous.next_if(|(old, _)| Arc::ptr_eq(old, event));
+            digests.push(known.unwrap_or_else(|| (Arc::clone(event), XxHash3_64::oneshot(&codec::encode(&**event)))));
+        }
+        digests.iter().fold(0, |sum: u64, (_, digest)| sum.rotate_left(1).wrapping_add(*digest))
+    }
 }
 
 impl Checker for SameHistory {
@@ -27,8 +49,9 @@ impl Checker for SameHistory {
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
         let Fact::History { node, version, history } = fact else { return Ok(()) };
         let state = (version.0 / TAKE_OVER_JUMP, history.last());
-        let (first, known) = self.first.entry(state).or_insert_with(|| (*node, Arc::clone(history)));
-        if known.events() != history.events() {
+        let digest = self.digest(*node, history);
+        let (first, known) = *self.first.entry(state).or_insert((*node, digest));
+        if known != digest {
             return Err(format!("{first:?} and {node:?} have different events up to number {}", history.last()));
         }
         if self.first.len() > MAX_STATES {
