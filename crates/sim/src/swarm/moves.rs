@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use keyval_engine::commands::groups::{PIN_GROUP, RuleState};
 use keyval_machines::groups::GroupChange;
+use keyval_machines::store::Archiving;
 use keyval_messages::client::Reply;
 use rand::Rng;
 use rand::seq::{IteratorRandom, SliceRandom};
@@ -16,8 +17,12 @@ use crate::network::{Host, between};
 use crate::node::MachineId;
 use crate::world::{RequestOutcome, Watch, WatchAction, World, add_group, remove_group};
 
-pub(super) const MOVE_FAULTS: [AimedFault; 5] = [
+/// Repeated entries are more likely.
+pub(super) const MOVE_FAULTS: [AimedFault; 8] = [
     (Fault::Stall, "move with a lagging node", Nemesis::lag_behind_move),
+    (Fault::Stall, "move with a lagging node", Nemesis::lag_behind_move),
+    (Fault::KillAll, "move outruns an archive", Nemesis::crash_before_archiving),
+    (Fault::KillAll, "move outruns an archive", Nemesis::crash_before_archiving),
     (Fault::Kill, "move loses a head", Nemesis::kill_participant),
     (Fault::Kill, "move loses its sweeper", Nemesis::kill_sweeper),
     (Fault::KillAll, "move loses all nodes", Nemesis::crash_during_move),
@@ -42,10 +47,12 @@ impl Nemesis {
         let others = world.hosts().filter(|host| *host != commander && world.places[host.0].runs());
         let host = others.choose(&mut self.random)?;
         let span = world.settings.timing.failure_timeout.mul_f64(self.random.gen_range(0.3..3.0));
+        let change = world.draw_group_change()?;
         world.stall(host, MachineId::Election, span);
-        self.begin_move(world)?;
+        world.order_group_change(&change);
         for _ in 0..BURSTS {
             world.wake_clients();
+            world.probe_untouched(host);
             self.wait_during(world, span / BURSTS);
         }
         Some(())
@@ -73,6 +80,43 @@ impl Nemesis {
         let running: Vec<Host> = world.hosts().filter(|host| world.places[host.0].runs()).collect();
         running.into_iter().for_each(|host| self.kill(world, host, false));
         Some(())
+    }
+
+    /// Restarts all nodes once a source's archive could have the deletion of keys that their destination's archives lack (guard K5).
+    /// That takes a stall of those archives, because a destination is written first and so is normally archived first.
+    fn crash_before_archiving(&mut self, world: &mut World) -> Option<()> {
+        let Archiving::Behind(window) = world.places[0].spec.limits.archiving else {
+            return None;
+        };
+        let change = world.draw_group_change()?;
+        world.order_group_change(&change);
+        // The stall must begin before the first key moves.
+        world.until_event(STEP_WITHIN, |world| !world.are_groups_settled()).then_some(())?;
+        let span = window + STEP_WITHIN * 2;
+        for host in self.find_destinations(world)? {
+            world.log(host, || format!("stalls its archive for {span:?}"));
+            world.places[host.0].archive_stalled_until = world.now() + span;
+        }
+        self.wait_until(world, STEP_WITHIN, World::are_groups_settled);
+        self.wait_during(world, window * 2);
+        let running: Vec<Host> = world.hosts().filter(|host| world.places[host.0].runs()).collect();
+        running.iter().for_each(|host| self.kill(world, *host, false));
+        // A range that gives up waiting for its replicas restarts empty, which would excuse any loss.
+        running.iter().for_each(|host| self.start(world, *host));
+        Some(())
+    }
+
+    /// The hosts to which keys move now: those of the group's range, or if keys leave it, all hosts but one of those.
+    fn find_destinations(&mut self, world: &World) -> Option<Vec<Host>> {
+        let (range, state) = world.group_table()?.groups().iter().find_map(|group| {
+            Some((group.range, group.rules.iter().find(|rule| rule.state != RuleState::Settled)?.state))
+        })?;
+        let replicas: Vec<Host> = world.newest_chain(range)?.serving().filter_map(|it| host_of(world, it)).collect();
+        if state == RuleState::Joining {
+            return Some(replicas);
+        }
+        let source = *replicas.choose(&mut self.random)?;
+        Some(world.hosts().filter(|host| *host != source).collect())
     }
 
     fn reverse_move(&mut self, world: &mut World) -> Option<()> {
@@ -139,4 +183,54 @@ pub(super) fn check_size_during_a_move(world: &mut World) {
     await_settled(world);
     // The next samples check where the keys are.
     world.advance(STEP_WITHIN);
+}
+
+#[cfg(test)]
+mod tests {
+    use keyval_faults::planted::{Bug, plant_in_thread};
+    use keyval_machines::store::Limits;
+    use keyval_messages::ownership::MeshSettings;
+    use rand::SeedableRng;
+    use rand_chacha::ChaCha8Rng;
+
+    use super::*;
+    use crate::world::NodeSpec;
+
+    type Inject = fn(&mut Nemesis, &mut World) -> Option<()>;
+
+    /// Injects a fault up to `times` times, and returns the checker that has found a violation.
+    fn find_violation(bug: Option<Bug>, inject: Inject, times: usize) -> Option<&'static str> {
+        plant_in_thread(bug);
+        let mut world = World::new(7, MeshSettings { ranges: 16, factor: 2, ..MeshSettings::default() });
+        let limits = Limits { archiving: Archiving::Behind(Duration::from_millis(200)), ..Limits::default() };
+        for index in 0..3 {
+            let join = if index == 0 { vec![] } else { vec!["n1:16234".to_string()] };
+            let host = world.add_host(NodeSpec { join, limits, ..NodeSpec::default() });
+            world.start(host);
+        }
+        world.start_group_changes(false);
+        let mut nemesis = Nemesis::new(ChaCha8Rng::seed_from_u64(1), false, None);
+        world.advance(Duration::from_secs(6));
+        for _ in 0..times {
+            if world.checkers.violation().is_none() {
+                inject(&mut nemesis, &mut world);
+                world.advance(Duration::from_secs(5));
+            }
+        }
+        plant_in_thread(None);
+        world.checkers.violation().map(|violation| violation.checker)
+    }
+
+    #[test]
+    fn a_lagging_node_exposes_heads_that_ignore_the_version_of_the_groups() {
+        assert_eq!(find_violation(None, Nemesis::lag_behind_move, 3), None);
+        assert_eq!(find_violation(Some(Bug::GroupsUnchecked), Nemesis::lag_behind_move, 20), Some("untouched_keys"));
+    }
+
+    #[test]
+    fn a_stalled_archive_exposes_moves_that_are_not_durable() {
+        assert_eq!(find_violation(None, Nemesis::crash_before_archiving, 3), None);
+        let found = find_violation(Some(Bug::MoveNotDurable), Nemesis::crash_before_archiving, 20);
+        assert_eq!(found, Some("untouched_keys"));
+    }
 }

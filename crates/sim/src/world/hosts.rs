@@ -105,6 +105,8 @@ pub struct HostState {
     paused: bool,
     /// The end of the latest pause of the process, or of the latest stall of one of its state machines.
     pub(super) blocked_until: Time,
+    /// No sync of the archive completes before this time, while those of the Raft journal do.
+    pub(crate) archive_stalled_until: Time,
     /// The events that fell due while the process was paused.
     stashed: VecDeque<Event>,
     /// The most recent operator events, oldest first.
@@ -145,6 +147,11 @@ impl HostState {
         format!("{}:16234", self.name)
     }
 
+    /// Whether writes to the archive have to wait, and are lost in a crash.
+    fn is_archive_stuck(&self, now: Time) -> bool {
+        self.disk.health.refusal().is_some() || now < self.archive_stalled_until
+    }
+
     pub(super) fn stash(&mut self, event: Event) {
         self.stashed.push_back(event);
     }
@@ -178,6 +185,7 @@ impl World {
             feature_level: FeatureLevel::HIGHEST,
             paused: false,
             blocked_until: Time(0),
+            archive_stalled_until: Time(0),
             stashed: VecDeque::new(),
             events: VecDeque::new(),
             nodes: 0,
@@ -320,8 +328,10 @@ impl World {
         let place = &mut self.places[host.0];
         place.disk.crash(&mut self.random);
         if place.archive.pending() > 0 {
-            place.archive.crash(place.disk.health.refusal().is_some(), &mut self.random);
+            let is_stuck = place.is_archive_stuck(self.queue.now());
+            place.archive.crash(is_stuck, &mut self.random);
         }
+        place.archive_stalled_until = Time(0);
         place.process = process;
         place.linked = None;
         place.wake = None;
@@ -474,7 +484,7 @@ impl World {
         if place.process != process || place.node.is_none() {
             return;
         }
-        if place.disk.health.refusal().is_some() {
+        if place.is_archive_stuck(self.queue.now()) {
             return self.later(DISK_RETRY_INTERVAL, Event::Archived(host, process));
         }
         for (worker, number) in place.archive.sync() {

@@ -219,6 +219,7 @@ impl World {
                 self.on_pipeline_outcome(first, &news, &outcome);
                 self.on_untouched_outcome(first, &outcome);
                 self.on_listing_outcome(first, &outcome);
+                self.on_probe_outcome(first, &outcome);
                 self.on_backup_outcome(first, &news, &outcome);
             }
             Requester::Producer => self.on_producer_outcome(&outcome),

@@ -1,17 +1,44 @@
-//! Sends `KEYS` just as the groups change. It must return each untouched key exactly once.
+//! Sends `KEYS` and `EXISTS` just as the groups change. They must find each untouched key exactly once.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use keyval_messages::client::Reply;
 use rand::Rng;
 
-use crate::network::between;
+use crate::network::{Host, between};
 use crate::world::{Event, RequestOutcome, Requester, World};
 
 /// Long enough for the coordinator of a cross-range transaction to give up first.
 const TIMEOUT: Duration = Duration::from_secs(12);
 
+/// How many untouched keys an `EXISTS` names. These are two of each group, and few enough for nodes with narrow limits.
+const PROBED_KEYS: usize = 8;
+
 impl World {
+    /// Asks a node whether untouched keys exist, unless such a request is in flight. If the node has not learned of a move, its
+    /// coordinator looks for them where they were (guard K3 in docs/protocol.md).
+    pub(crate) fn probe_untouched(&mut self, at: Host) {
+        let groups = &self.groups;
+        if !groups.untouched.is_safe() || groups.is_in_doubt || groups.probe.is_some() {
+            return;
+        }
+        let keys = groups.untouched.keys().take(PROBED_KEYS).map(Bytes::from);
+        let command = std::iter::once(Bytes::from_static(b"EXISTS")).chain(keys).collect();
+        self.groups.probe = Some(self.send_command(at, command, Requester::Nobody, TIMEOUT));
+    }
+
+    /// Handles the outcome of a request, if it is that of the `EXISTS` in flight.
+    pub(in crate::world) fn on_probe_outcome(&mut self, id: u64, outcome: &RequestOutcome) {
+        if self.groups.probe.take_if(|request| *request == id).is_some()
+            && let RequestOutcome::Reply(Reply::Integer(found)) = outcome
+            && *found != PROBED_KEYS as i64
+        {
+            let what = format!("EXISTS has found {found} of {PROBED_KEYS} untouched keys");
+            self.checkers.violate(self.queue.now(), "untouched_keys", what);
+        }
+    }
+
     /// Sometimes schedules a `KEYS` for the move that has just been ordered.
     pub(super) fn schedule_listing(&mut self) {
         if self.groups.untouched.works && self.random.gen_ratio(1, 3) {

@@ -68,6 +68,8 @@ pub(super) struct Groups {
     untouched: Untouched,
     /// The id of the `KEYS` in flight. None after a loss of data, so that its reply is not judged.
     listing: Option<u64>,
+    /// Likewise the id of the `EXISTS` in flight.
+    probe: Option<u64>,
     backups: Backups,
     /// Whether some keys of transactions and pipelines have no hash tag, so that they can join groups.
     pub has_untagged_keys: bool,
@@ -279,7 +281,7 @@ impl World {
         }
         groups.untouched.on_loss(keeps_archived);
         groups.backups.on_loss();
-        groups.listing = None;
+        (groups.listing, groups.probe) = (None, None);
         if !groups.are_used() {
             return;
         }
