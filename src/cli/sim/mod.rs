@@ -19,7 +19,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use keyval_os::output::{self, hexadecimal};
 use keyval_sim::script;
-use keyval_sim::swarm::{Fault, Options, Outcome};
+use keyval_sim::swarm::{Fault, Options, Outcome, run_seed, run_seed_under_memory_pressure};
 use keyval_sim::trace::TraceLevel;
 
 /// Run a mesh in the deterministic simulator
@@ -96,18 +96,37 @@ pub struct MeshArgs {
     /// Do not force rare but valid code paths to run more often
     #[arg(long)]
     no_sites: bool,
+    /// Overfill every mesh with caches, under all eviction policies and changing memory rules; by default one seed in 16 does
+    #[arg(long)]
+    memory_pressure: bool,
     /// Plant this bug in the state machines; `keyval sim plants` lists the bugs
     #[cfg(feature = "planted")]
     #[arg(long, value_name = "NAME")]
     plant: Option<keyval_faults::planted::Bug>,
 }
 
+/// Everything besides its seed that determines a run.
+#[derive(Clone, Debug)]
+struct RunOptions {
+    options: Options,
+    memory_pressure: bool,
+}
+
+impl RunOptions {
+    fn run(&self, seed: u64) -> Outcome {
+        match self.memory_pressure {
+            true => run_seed_under_memory_pressure(seed, &self.options),
+            false => run_seed(seed, &self.options),
+        }
+    }
+}
+
 impl MeshArgs {
     /// The simulator's options. As a side effect, this activates the planted bug, if one was requested.
-    fn options(&self, keep: TraceLevel) -> Options {
+    fn options(&self, keep: TraceLevel) -> RunOptions {
         #[cfg(feature = "planted")]
         keyval_faults::planted::plant(self.plant);
-        Options {
+        let options = Options {
             harm: Duration::from_secs_f64(self.minutes * 60.0),
             nodes: self.nodes,
             copies: self.copies,
@@ -115,7 +134,8 @@ impl MeshArgs {
             faults: self.faults.clone(),
             sites: !self.no_sites,
             keep,
-        }
+        };
+        RunOptions { options, memory_pressure: self.memory_pressure }
     }
 
     /// The command-line arguments that reproduce these options.
@@ -130,6 +150,7 @@ impl MeshArgs {
             args.extend(["--faults".into(), names.join(",")]);
         }
         args.extend(self.no_sites.then(|| "--no-sites".into()));
+        args.extend(self.memory_pressure.then(|| "--memory-pressure".into()));
         #[cfg(feature = "planted")]
         args.extend(self.plant.iter().flat_map(|bug| ["--plant".into(), bug.name().into()]));
         args
@@ -201,7 +222,6 @@ fn summary(outcome: &Outcome) -> String {
 mod tests {
     use clap::{Command, FromArgMatches};
     use keyval_faults::planted::{Bug, plant_in_thread};
-    use keyval_sim::swarm::run_seed;
 
     use super::*;
 
@@ -212,7 +232,8 @@ mod tests {
 
     #[test]
     fn printed_arguments_parse_to_the_same_options() {
-        let given = "--minutes 0.25 --clients 1 --nodes 9 --copies 2 --faults kill,power-off --no-sites";
+        let given =
+            "--minutes 0.25 --clients 1 --nodes 9 --copies 2 --faults kill,power-off --no-sites --memory-pressure";
         let given: Vec<String> = given.split(' ').map(str::to_owned).collect();
         assert_eq!(read(&given).to_args(), given);
         let defaults = read(&[]);
@@ -245,5 +266,18 @@ mod tests {
             !is_found
         };
         assert_eq!(found.into_iter().filter(is_missed).collect::<Vec<_>>(), []);
+    }
+
+    #[test]
+    fn planted_bugs_of_eviction_break_rules_under_memory_pressure() {
+        let faults = Some(vec![Fault::Peace]);
+        let options = Options { harm: Duration::from_secs(15), nodes: Some(3), faults, ..Options::default() };
+        for (bug, checker) in [(Bug::EvictsProtected, "protected_keys"), (Bug::ScopeUnlimited, "scope_limits")] {
+            plant_in_thread(Some(bug));
+            let mut violations = (1..=12).filter_map(|seed| run_seed_under_memory_pressure(seed, &options).violation);
+            let is_found = violations.any(|violation| violation.checker == checker);
+            plant_in_thread(None);
+            assert!(is_found, "{bug:?}");
+        }
     }
 }

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use keyval_faults::planted::{Bug, plant};
-use keyval_sim::swarm::{Options, run_seed};
+use keyval_sim::swarm::Options;
 
+use super::RunOptions;
 use super::run::{run_seeds, seeds};
 
 /// Arguments of `keyval sim teeth`.
@@ -73,10 +74,11 @@ fn table(bugs: &[Bug], args: &TeethArgs, out: &mut impl Write) -> std::io::Resul
 /// checker, or the reason why the bug does not count as found.
 fn find_bug(bug: Bug, args: &TeethArgs) -> Result<String, String> {
     let options = Options { harm: Duration::from_secs_f64(args.minutes * 60.0), ..Options::default() };
+    let options = RunOptions { options, memory_pressure: matches!(bug, Bug::EvictsProtected | Bug::ScopeUnlimited) };
     plant(Some(bug));
     let total = run_seeds(args.seeds, args.threads, &options);
     let broken = total.broken.ok_or_else(|| format!("not found in {} seeds", total.counts.seeds))?;
-    let replay = run_seed(broken.seed, &options);
+    let replay = options.run(broken.seed);
     let violation = broken.violation.ok_or("a seed breaks no rule")?;
     eprintln!("{}: seed {} breaks a rule: {violation}", bug.name(), broken.seed);
     if replay.violation.as_ref() != Some(&violation) || replay.digest != broken.digest {

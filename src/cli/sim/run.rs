@@ -17,13 +17,13 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use keyval_os::output;
 use keyval_os::output::hexadecimal;
-use keyval_sim::swarm::{Options, Outcome, run_seed};
+use keyval_sim::swarm::Outcome;
 use keyval_sim::trace::TraceLevel;
 use sha2::{Digest, Sha256};
 
-use super::MeshArgs;
 use super::shrink::shrink_and_print;
 use super::tally::{Counts, Tally};
+use super::{MeshArgs, RunOptions};
 
 /// Arguments of `keyval sim run`.
 #[derive(Debug, Args)]
@@ -75,7 +75,7 @@ pub(super) fn run(args: &RunArgs) -> ExitCode {
 }
 
 /// Runs seeds until one breaks a rule. Uses one thread per core unless `threads` is set.
-pub(super) fn run_seeds((first, end): (u64, u64), threads: Option<usize>, options: &Options) -> Total {
+pub(super) fn run_seeds((first, end): (u64, u64), threads: Option<usize>, options: &RunOptions) -> Total {
     let threads = threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let (sender, receiver) = channel();
     let next = AtomicU64::new(first);
@@ -91,22 +91,22 @@ pub(super) fn run_seeds((first, end): (u64, u64), threads: Option<usize>, option
 }
 
 /// Runs one seed. In a build that aborts on panic, a failed assertion is reported with the seed.
-pub(super) fn run_single_seed(seed: u64, options: &Options, mesh: &MeshArgs) -> Outcome {
+pub(super) fn run_single_seed(seed: u64, options: &RunOptions, mesh: &MeshArgs) -> Outcome {
     report_seed_on_panic(mesh, false);
     CURRENT_SEED.set(Some(seed));
-    let outcome = run_seed(seed, options);
+    let outcome = options.run(seed);
     CURRENT_SEED.set(None);
     outcome
 }
 
-fn run_worker(next: &AtomicU64, stop: &AtomicU64, options: &Options, sender: &Sender<Outcome>) {
+fn run_worker(next: &AtomicU64, stop: &AtomicU64, options: &RunOptions, sender: &Sender<Outcome>) {
     loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= stop.load(Ordering::Relaxed) {
             return;
         }
         CURRENT_SEED.set(Some(seed));
-        let outcome = run_seed(seed, options);
+        let outcome = options.run(seed);
         CURRENT_SEED.set(None);
         if sender.send(outcome).is_err() {
             return;
@@ -211,15 +211,16 @@ pub(super) fn print_counts(counts: &Counts, out: &mut impl Write) -> std::io::Re
     if counts.unfinished > 0 {
         writeln!(out, "{} key histories had too many concurrent operations to check", counts.unfinished)?;
     }
-    let (mut pipelines, mut groups, mut faults) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut pipelines, mut groups, mut memory, mut faults) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for (kind, count) in &counts.faults {
         match kind.split_once('_') {
             Some(("pipeline", kind)) => pipelines.push(format!("{} {count}", kind.replace('_', " "))),
             Some(("group", kind)) => groups.push(format!("{} {count}", kind.replace('_', " "))),
+            Some(("memory", kind)) => memory.push(format!("{} {count}", kind.replace('_', " "))),
             _ => faults.push(format!("{kind} {count}")),
         }
     }
-    for (title, counts) in [("pipelines", pipelines), ("groups", groups)] {
+    for (title, counts) in [("pipelines", pipelines), ("groups", groups), ("memory", memory)] {
         if !counts.is_empty() {
             writeln!(out, "{title}: {}", counts.join(", "))?;
         }

@@ -13,7 +13,6 @@ use keyval_messages::heartbeat::HeartbeatMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_os::output;
 use keyval_sim::script::InteractiveScenario;
-use keyval_sim::swarm::run_seed;
 use keyval_sim::trace::{TraceEntry, TraceEvent, TraceLevel, variant_name};
 
 use super::{MeshArgs, report_file_error};
@@ -59,7 +58,7 @@ enum Language {
 
 pub(super) fn draw(args: &TraceArgs) -> ExitCode {
     let happenings = match args.what.parse::<u64>() {
-        Ok(seed) => run_seed(seed, &args.mesh.options(TraceLevel::All)).happenings,
+        Ok(seed) => args.mesh.options(TraceLevel::All).run(seed).happenings,
         Err(_) => {
             let path = Path::new(&args.what);
             let result = std::fs::read_to_string(path).and_then(|text| {

@@ -14,6 +14,7 @@ mod lost_replies;
 mod moves;
 mod nemesis;
 mod operators;
+mod pressure;
 mod recovery;
 mod targeted;
 mod transactions;
@@ -34,7 +35,7 @@ use super::world::{NodeSpec, World};
 use keyval_machines::store::{Archiving, Limits};
 use keyval_messages::ownership::ReplicationMode::{Command, Value};
 use keyval_messages::ownership::{GiveUp, MeshSettings, Role};
-use keyval_types::{Database, Timing, Version};
+use keyval_types::{Database, Eviction, Timing, Version};
 use nemesis::Nemesis;
 pub use nemesis::{Fault, all_faults};
 
@@ -67,6 +68,10 @@ const MIN_FAULT_TIME_FOR_PIPELINES: Duration = Duration::from_secs(10);
 
 /// Runs with a shorter fault phase have no key groups, so that the seeds in `tests/regress` still reproduce their runs.
 const MIN_FAULT_TIME_FOR_GROUPS: Duration = Duration::from_secs(10);
+
+/// Runs with a shorter fault phase have no memory pressure unless it is asked for, so that the seeds in `tests/regress` still reproduce
+/// their runs.
+const MIN_FAULT_TIME_FOR_PRESSURE: Duration = Duration::from_secs(10);
 
 /// The initial mesh sizes to draw from. Repeated entries are more likely.
 const NODES: [usize; 15] = [3, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 6, 7, 8, 9];
@@ -119,7 +124,7 @@ pub struct Outcome {
     /// The number of events in the digest.
     pub events: u64,
     /// How often each kind of fault occurred. The names that begin with `pipeline_` count checked pipelines and their commands,
-    /// and those that begin with `group_` the changes and checks of key groups.
+    /// those that begin with `group_` the changes and checks of key groups, and those with `memory_` the effects of memory pressure.
     pub faults: BTreeMap<&'static str, u64>,
     /// The numbers of client operations that succeeded and that did not.
     pub operations: (u64, u64),
@@ -138,8 +143,21 @@ pub fn max_initial_nodes() -> usize {
 
 /// Runs one seed. A panic counts as a violation, unless the build aborts on panic.
 pub fn run_seed(seed: u64, options: &Options) -> Outcome {
+    run_and_report(seed, options, draws_pressure(seed, options))
+}
+
+/// Like [`run_seed`], but the mesh is always overfilled with caches, under eviction policies and memory rules that keep changing.
+#[doc(hidden)]
+pub fn run_seed_under_memory_pressure(seed: u64, options: &Options) -> Outcome {
+    run_and_report(seed, options, true)
+}
+
+fn run_and_report(seed: u64, options: &Options, has_pressure: bool) -> Outcome {
     let (mut world, mut nemesis) = random_mesh(seed, options);
-    let run = AssertUnwindSafe(|| run(seed, &mut world, &mut nemesis, options));
+    if has_pressure {
+        add_pressure(seed, &mut world);
+    }
+    let run = AssertUnwindSafe(|| run(seed, &mut world, &mut nemesis, options, has_pressure));
     if let Err(panic) = catch_unwind(run) {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_string()));
@@ -219,24 +237,46 @@ fn random_mesh(seed: u64, options: &Options) -> (World, Nemesis) {
     (world, nemesis)
 }
 
-fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
+/// Gives a mesh that has not started a policy, several workers on each node, and less memory than its caches need. A separate generator
+/// keeps the run's other draws unchanged.
+fn add_pressure(seed: u64, world: &mut World) {
+    let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0xE71C);
+    let (_, eviction) = *pick(&mut random, &Eviction::ALL);
+    let node_bytes: usize = *pick(&mut random, &[24 << 10, 32 << 10, 48 << 10]);
+    // Often leave database 0 to a cache, so that a scope which evicts spans all nodes and workers.
+    if world.database == Database::ZERO && random.gen_ratio(1, 2) {
+        world.database = Database::new(1).expect("one of the databases");
+    }
+    for NodeSpec { workers, limits, .. } in world.places.iter_mut().map(|place| &mut place.spec) {
+        *workers = (*workers).max(2);
+        (limits.memory, limits.eviction) = (node_bytes / *workers, eviction);
+        // The deadline for rebalancing assumes that copying a node's data takes a fraction of a second.
+        limits.moving = limits.moving.map(|rate| rate.max(256 << 10));
+    }
+    world.add_caches();
+}
+
+fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options, has_pressure: bool) {
     for host in world.hosts().collect::<Vec<_>>() {
         world.start(host);
     }
+    if has_pressure {
+        pressure::start(world);
+    }
     let mut habits = Workload { collections: collections(seed), ..nemesis.draw_workload() };
-    let has_groups = has_groups(seed, options);
+    let has_groups = has_groups(seed, options) && !has_pressure;
     if has_groups {
         // Keys with a hash tag join no group, so only pinning moves them.
         let pins = one_in(2, seed ^ 0x914);
         habits.crowd *= u32::from(pins);
         world.start_group_changes(pins);
-        nemesis.aim_at_moves(options.faults.as_deref());
+        nemesis.aim_at_moves(options.faults.as_deref(), matches!(archiving(seed), Archiving::Behind(_)));
     }
     for index in 0..options.clients {
         let at = Host(index % world.places.len());
         world.add_client(habits, at);
     }
-    let spans = spans_ranges(seed) && options.harm >= MIN_FAULT_TIME_FOR_SPANNING;
+    let spans = spans_ranges(seed, world.database) && options.harm >= MIN_FAULT_TIME_FOR_SPANNING;
     if spans {
         (0..options.clients * 2).for_each(|_| world.add_spanning_teller(Method::SPANNING));
         world.job_queue.spans = one_in(3, seed ^ 0x5B0B);
@@ -263,6 +303,7 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
         nemesis.act(world);
     }
     world.stop_group_changes();
+    world.stop_pressure();
     if world.checkers.violation().is_none() {
         recovery::heal(world, nemesis);
     }
@@ -271,6 +312,9 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     }
     if world.checkers.violation().is_none() && world.job_queue.is_used() {
         recovery::drain_job_queue(world);
+    }
+    if world.checkers.violation().is_none() && has_pressure {
+        pressure::check_relief(world);
     }
     if world.checkers.violation().is_none() {
         recovery::run_quiet_phase(world, nemesis);
@@ -335,6 +379,11 @@ fn memory(seed: u64) -> usize {
     if random.gen_ratio(1, 4) { *pick(&mut random, &[4 << 10, 6 << 10, 10 << 10]) } else { usize::MAX }
 }
 
+/// A quarter of the meshes that fill up also hold caches, which evict.
+fn draws_pressure(seed: u64, options: &Options) -> bool {
+    memory(seed) != usize::MAX && seed % 4 == 1 && options.clients > 0 && options.harm >= MIN_FAULT_TIME_FOR_PRESSURE
+}
+
 /// The percentage of operations on collections, which is zero for a quarter of the seeds.
 fn collections(seed: u64) -> u32 {
     *pick(&mut ChaCha8Rng::seed_from_u64(seed ^ 0xC011), &[0, 30, 50, 80])
@@ -377,8 +426,8 @@ fn announces(seed: u64) -> bool {
 }
 
 /// Half of the meshes whose clients use the sharded database have cross-range transactions.
-fn spans_ranges(seed: u64) -> bool {
-    database(seed) == Database::ZERO && one_in(2, seed ^ 0x2FC)
+fn spans_ranges(seed: u64, database: Database) -> bool {
+    database == Database::ZERO && one_in(2, seed ^ 0x2FC)
 }
 
 /// Whether the run has the workloads that check exactly-once and the order within pipelines, as two in three do.

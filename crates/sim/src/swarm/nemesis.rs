@@ -14,7 +14,7 @@ use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 
 use super::lost_replies::{AIMED_FAULTS, AimedFault};
-use super::moves::MOVE_FAULTS;
+use super::moves::{ARCHIVE_FAULTS, MOVE_FAULTS};
 use crate::client::Workload;
 use crate::clock::Time;
 use crate::disk::{Disk, Health};
@@ -280,9 +280,9 @@ impl Nemesis {
     }
 
     /// Aims some faults at the moves of key groups, as far as `only` allows their kinds.
-    pub(super) fn aim_at_moves(&mut self, only: Option<&[Fault]>) {
-        self.move_faults =
-            MOVE_FAULTS.into_iter().filter(|(kind, ..)| only.is_none_or(|it| it.contains(kind))).collect();
+    pub(super) fn aim_at_moves(&mut self, only: Option<&[Fault]>, archives_lag: bool) {
+        let all = MOVE_FAULTS.into_iter().chain(ARCHIVE_FAULTS.into_iter().filter(|_| archives_lag));
+        self.move_faults = all.filter(|(kind, ..)| only.is_none_or(|it| it.contains(kind))).collect();
     }
 
     /// Draws the clients' workload. Few keys cause contention, keys in few slots make replica transfers take many chunks, and long
@@ -302,6 +302,7 @@ impl Nemesis {
         counts.extend(world.fired());
         counts.extend(world.pipeline_counts());
         counts.extend(world.group_counts());
+        counts.extend(world.pressure_counts());
         counts
     }
 

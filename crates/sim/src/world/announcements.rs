@@ -21,6 +21,7 @@ impl World {
         let dictionary = self.newest_dictionary().filter(|it| it.feature_level() >= FeatureLevel::TRANSACTIONS);
         // A move that was taken for a write would notify `del`.
         let events = if self.has_untouched_keys() { EVENTS.and(KeyspaceEvents::GENERIC) } else { EVENTS };
+        let events = if self.pressure.is_used() { events.and(KeyspaceEvents::EVICTED) } else { events };
         if dictionary.is_some_and(|dictionary| dictionary.config.keyspace_events != events)
             && let Some(host) = self.commander().map(|commander| commander.host)
         {
@@ -32,6 +33,7 @@ impl World {
         for announcement in announcements {
             let Announcement::Published(Publication { channel, message, .. }) = announcement else { continue };
             self.check_notification(channel, message);
+            self.check_eviction(range, channel, message);
             // The checker follows the counter within one range, and pinning moves it to another.
             if self.groups.was_pinned() {
                 continue;

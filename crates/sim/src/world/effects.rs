@@ -112,6 +112,7 @@ impl World {
             )
         });
         self.checkers.observe(self.queue.now(), &Fact::Published { node, life, published: &published });
+        self.record_memory_rules(&published.dictionary);
         // At the same version and term, prefer the commander's state: voters can change without a new version, and it learns of
         // that first.
         let is_newer = |old: &Arc<Published>| {

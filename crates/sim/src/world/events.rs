@@ -71,6 +71,8 @@ pub(super) enum Event {
     Backup,
     /// A client lists the untouched keys.
     ListKeys,
+    /// The client of the caches sends its next command, and their operator may change a memory rule.
+    Pressure,
     /// A blocked client cancels the requests that still wait in its node's router. The last field is the client's id.
     Withdraw(Host, u64, u64),
     /// The checkers get a snapshot of all nodes.
@@ -107,6 +109,7 @@ impl Event {
             | Self::ExtraRound
             | Self::Backup
             | Self::ListKeys
+            | Self::Pressure
             | Self::Pipeline(..)
             | Self::Producer
             | Self::Consumer(_)
@@ -204,6 +207,7 @@ impl World {
             Event::Pipeline(round, pipeline) => self.on_pipeline_due(round, *pipeline),
             Event::Backup => self.on_backup(),
             Event::ListKeys => self.on_list_keys(),
+            Event::Pressure => self.on_pressure(),
             Event::Producer => self.on_producer(),
             Event::Consumer(consumer) => self.on_consumer(consumer),
             Event::Withdraw(host, process, session) => {
@@ -241,6 +245,7 @@ impl World {
         if self.samples.is_multiple_of(QUEUE_SAMPLE_PERIOD) {
             (0..self.places.len()).for_each(|place| self.show_archive(Host(place)));
             self.sample_groups();
+            self.check_scope_growth();
         }
     }
 

@@ -14,6 +14,7 @@ mod inspect;
 mod job_queue;
 mod peers;
 mod pipelines;
+mod pressure;
 mod requests;
 mod rounds;
 mod tellers;
@@ -94,6 +95,8 @@ pub struct World {
     pipelines: pipelines::Pipelines,
     /// The operator of key groups, and the checks of their moves.
     groups: groups::Groups,
+    /// The caches that put the mesh under memory pressure, and the checks of eviction.
+    pressure: pressure::Pressure,
     /// The string and collection keys that the clients currently use. They rotate, so that each history stays short.
     eras: KeyRotation,
     /// The scheduled events, and the current simulation time.
@@ -152,6 +155,7 @@ impl World {
             round: rounds::Round::default(),
             pipelines: pipelines::Pipelines::default(),
             groups: groups::Groups::default(),
+            pressure: pressure::Pressure::default(),
             eras: KeyRotation::default(),
             queue: Queue::default(),
             names: BTreeMap::new(),

@@ -17,7 +17,7 @@ use keyval_messages::client::{Reply, Request};
 use keyval_messages::ownership::Order;
 use keyval_messages::status::Verification;
 use keyval_pipeline::Ordering;
-use keyval_types::RangeId;
+use keyval_types::{Database, RangeId};
 
 /// The outcome of a request.
 #[derive(Clone, Debug, PartialEq)]
@@ -58,6 +58,8 @@ pub(super) enum Payload {
     Commands(Vec<Vec<Bytes>>, PortKind),
     /// The same on the client port, in this order.
     Pipeline(Vec<Vec<Bytes>>, Ordering),
+    /// One command on the client port, in another database than [`World::database`].
+    InDatabase(Database, Vec<Bytes>),
     /// Commands that the sender has already turned into per-range requests for the router. The replies to several become one array.
     Requests(Vec<Request>),
     /// One ready-made request of a blocking command, submitted to the router under the session id that the request carries.
@@ -144,6 +146,10 @@ impl World {
                 let ordering = if port == PortKind::Plain { Ordering::Causal } else { Ordering::Slot };
                 self.accept(host, process, Connection { id, commands, port, ordering, database });
             }
+            Payload::InDatabase(database, command) => {
+                let (commands, port, ordering) = (vec![command], PortKind::Plain, Ordering::Causal);
+                self.accept(host, process, Connection { id, commands, port, ordering, database });
+            }
             Payload::Pipeline(commands, ordering) => {
                 self.accept(host, process, Connection { id, commands, port: PortKind::Plain, ordering, database });
             }
@@ -220,6 +226,7 @@ impl World {
                 self.on_untouched_outcome(first, &outcome);
                 self.on_listing_outcome(first, &outcome);
                 self.on_probe_outcome(first, &outcome);
+                self.on_cache_outcome(first, &outcome);
                 self.on_backup_outcome(first, &news, &outcome);
             }
             Requester::Producer => self.on_producer_outcome(&outcome),
