@@ -22,6 +22,7 @@ mod cut_link;
 mod database;
 mod disks;
 mod events;
+mod eviction;
 mod exactly_once;
 mod failover;
 mod fixture;
