@@ -33,11 +33,12 @@ background_stages() {
   renice -n 19 -p "$BASHPID" >/dev/null
   mapfile -t others < <(other_tests)
   stage "unit tests and scenarios" "$cargo" test --locked --no-fail-fast --lib --bins "${others[@]}" -- --quiet
-  stage simulation "${CARGO_TARGET_DIR:-target}/debug/keyval" sim run --seeds 1..37 --minutes 2
   stage "doc tests" "$cargo" test --locked --doc --quiet
   for target in "$@"; do
     stage "make $target" make --no-print-directory "$target"
   done
+  # Last, because its seeds keep every core busy after the process tests have ended, which the linters do not.
+  stage simulation "${CARGO_TARGET_DIR:-target}/debug/keyval" sim run --seeds 1..37 --minutes 2
 }
 
 # A shell ignores Ctrl-C in its background jobs, so the job gets a process group that the trap can end.
