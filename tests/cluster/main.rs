@@ -17,6 +17,7 @@ mod client;
 mod client_control;
 mod collections;
 mod console;
+mod container;
 mod cross_range;
 mod cut_link;
 mod database;

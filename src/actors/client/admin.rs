@@ -60,6 +60,13 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
     if let Some(own) = node.mesh() {
         node_problems.extend(node.health.other_meshes.problems(own));
     }
+    let settings = node.effective_settings();
+    node_problems.extend(settings.memory_warning().map(|warning| keyval_messages::status::Problem {
+        code: "memory-overcommitted".into(),
+        grave: false,
+        what: warning.what,
+        doing: warning.advice,
+    }));
     read(&mesh::View {
         now: node.now(),
         me: &node.me,

@@ -34,9 +34,10 @@ impl LinkManager {
     fn start_links(&mut self, peer: NodeId, index: u16, address: &str) {
         tracing::debug!(%peer, at = address, "starting links");
         let shared_address = Arc::new(PeerAddress::new(address.to_string()));
+        let queue_bytes = keyval_settings::Buffers::of(&self.node.settings).peer_queue;
         let lanes = Lanes {
             control: Outbox::for_lane(Lane::Control, LinkState::Down),
-            data: Outbox::for_lane(Lane::Data, LinkState::Down),
+            data: Outbox::within(queue_bytes, Lane::Data, LinkState::Down),
             bulk: Outbox::for_lane(Lane::Bulk, LinkState::Down),
         };
         let peer_seen = Arc::new(Notify::new());

@@ -45,7 +45,13 @@ impl Node {
     pub(super) fn apply_config(&self, config: &RuntimeConfig) {
         self.server.apply_client_limits(&self.settings, config);
         self.activity.logs.configure(keyval_settings::statistics(&self.settings).with(config));
-        let entries = self.settings.entries().into_iter().zip(self.settings_with(config).entries());
+        let changed = self.settings_with(config);
+        if changed.memory_warning() != self.settings.memory_warning()
+            && let Some(warning) = changed.memory_warning()
+        {
+            tracing::warn!("after CONFIG SET, {}; {}", warning.what, warning.advice);
+        }
+        let entries = self.settings.entries().into_iter().zip(changed.entries());
         for ((key, own), (_, effective)) in entries.filter(|(own, effective)| own != effective) {
             tracing::info!("{key} = {own} has no effect: CONFIG SET has made it {effective}");
         }
