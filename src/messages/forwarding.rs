@@ -17,6 +17,24 @@ pub enum BatchMessage {
     Commands(CommandBatch),
     /// The head's replies, sent on the connection that brought the commands.
     Replies(BatchReplies),
+    /// Coordinates eviction between the stores of two nodes. Needs `FeatureLevel::KEY_GROUPS`, and may be lost.
+    Memory(MemoryMessage),
+}
+
+/// A message about memory limits from one store to others, of the same node or of another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemoryMessage {
+    /// The worker whose store it is for. None for all workers.
+    pub worker: Option<usize>,
+    /// The encoded content, which only stores read.
+    pub payload: Bytes,
+}
+
+impl MemoryMessage {
+    /// The workers that get the message on a node that has this many.
+    pub fn recipients(&self, workers: usize) -> std::ops::Range<usize> {
+        self.worker.map_or(0..workers, |worker| worker..worker.saturating_add(1).min(workers))
+    }
 }
 
 /// Commands of one client, to be run in order.

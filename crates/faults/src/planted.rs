@@ -95,6 +95,8 @@ bugs! {
     SettledEarly "settled-early" "K4: a rule is settled although one source was not swept",
     MoveNotDurable "move-not-durable" "K5: a moved key is deleted at its source before the destination's archive has it",
     ScanNotRestarted "scan-not-restarted" "K6: a SCAN goes on although keys have moved behind its cursor",
+    EvictsProtected "evicts-protected" "memory rules: the noeviction policy of a database or group is ignored",
+    ScopeUnlimited "scope-unlimited" "memory rules: the limit of a database or group is ignored",
 }
 
 impl std::str::FromStr for Bug {

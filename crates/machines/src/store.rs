@@ -68,11 +68,11 @@ pub struct Store {
     shared: StoreContext,
     /// The node's own limits, without overrides by `CONFIG SET`.
     limits: Limits,
-    /// Chooses the ranges to evict from.
+    /// This store's part in keeping nodes within their memory limits.
     evictor: Evictor,
     /// The ranges that the current input has affected. Each gets one call of `settle` at the end of the step.
     touched: Vec<RangeId>,
-    /// The ranges that new leases may unblock. A bit set, because every replicated write adds its range and removes it again.
+    /// The ranges that new leases or freed memory may unblock. A bit set, because every replicated write adds its range and removes it again.
     stalled: FixedBitSet,
     /// The ranges' timers, earliest first.
     alarms: BTreeSet<(Instant, RangeId)>,
@@ -115,7 +115,7 @@ impl Machine for Store {
                 }
             }),
             Input::Full(full) => self.shared.memory.on_full(full, self.config.me),
-            Input::PinnedBytes { worker, bytes } => self.shared.memory.set_pinned_bytes(worker, bytes),
+            Input::PinnedBytes { .. } => {}
             Input::LargeTransfers(transfers) => self.shared.large_transfers = transfers,
             Input::Vouch { id, ranges } => self.confirm_serving(id, &ranges, effects),
             Input::Archived(number) => self.on_archived(number),
@@ -135,13 +135,10 @@ impl Machine for Store {
         self.read_archive(effects);
         self.fire_timers(now);
         self.drop_obsolete_copies(now, effects);
-        self.evict_if_needed(now, effects);
-        self.settle(now, effects);
+        self.settle_within_limits(now, effects);
         if self.shared.replies.is_sweep_due() {
             self.shared.replies.sweep(&mut self.replicas);
         }
-        self.report_memory_use(now, effects);
-        self.report_pinned_bytes(effects);
         self.flush_archive(now, effects);
         self.shared.garbage.free_some(now.instant, self.limits.freed_a_step);
         #[cfg(feature = "planted")]
@@ -174,7 +171,7 @@ impl Store {
             ranges: None,
             shared: StoreContext::new(&config, limits),
             limits,
-            evictor: Evictor::default(),
+            evictor: Evictor::new(&config),
             touched: Vec::new(),
             stalled: FixedBitSet::new(),
             alarms: BTreeSet::new(),
@@ -435,6 +432,7 @@ impl Store {
         self.replicas.resize_with(ranges.max(self.replicas.len()), || None);
         let groups_before = self.shared.groups.version();
         self.shared.adopt(now.instant, &dictionary);
+        self.adopt_memory_rules(now, &dictionary);
         for range in owned.map(|range| RangeId(range as u16)) {
             let chain = dictionary.chain(range);
             let known = before.as_ref().and_then(|before| chain_of(before, range));
@@ -492,7 +490,7 @@ impl Store {
         self.touch_stalled();
     }
 
-    /// Schedules `settle` for the ranges that wait for leases, because the leases or settings may have changed.
+    /// Schedules `settle` for the ranges in which something waits, because the leases, the settings or the free memory have changed.
     fn touch_stalled(&mut self) {
         self.touched.extend(self.stalled.ones().map(|range| RangeId(range as u16)));
     }

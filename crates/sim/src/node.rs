@@ -4,6 +4,7 @@
 //! an [`Out`] that leaves the process. Inputs are delivered in order and take no simulated time. A state machine can be stalled,
 //! and its inputs then queue up as they do for an actor on a busy thread.
 
+mod inspection;
 mod routes;
 mod session;
 mod worker;
@@ -13,12 +14,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::network::MAX_FRAMES;
 use keyval_engine::commands::cross_range::Confinement;
-use keyval_engine::keyspace::Keyspace;
 use keyval_faults::sites::{self, SiteState};
 use keyval_machines::coordinator::{self, Coordinator};
-use keyval_machines::direct::MAX_REPLY_LOG_BYTES;
 use keyval_machines::election::{Election, Published};
 use keyval_machines::heartbeat::{Adoption, Heartbeat};
 use keyval_machines::history::History;
@@ -27,7 +25,6 @@ use keyval_machines::ownership::Ownership;
 use keyval_machines::store::{Limits, Store};
 use keyval_machines::{Machine, election, heartbeat, joining, ownership, router, store};
 use keyval_messages::archive::Record;
-use keyval_messages::chain::Change;
 use keyval_messages::client::{RelayMessage, Reply, Request};
 use keyval_messages::cross_range::Overdue as Leftover;
 use keyval_messages::election::{JournalWrite, Recovered};
@@ -46,15 +43,6 @@ pub(crate) use session::Connection;
 use worker::{Worker, WorkerInput};
 
 pub use crate::deprecated::node::*;
-
-/// The most bytes that a simulated client writes at once. The checks of memory limits allow an overshoot of one such write.
-const MAX_WRITE_BYTES: usize = 3 << 10;
-
-/// The most bytes that one write of a move carries under simulated load. It can hold many keys.
-const MAX_MOVE_BYTES: usize = 256 << 10;
-
-/// An upper bound on the memory of a node's stores under simulated load, including overhead and data not yet freed.
-const MAX_STORE_BYTES: usize = 4 << 20;
 
 /// An input for one of the state machines of a simulated process.
 #[derive(Clone, Debug)]
@@ -556,6 +544,10 @@ impl Node {
                 self.post_to_worker(sender_of(replies.id, self.workers.len()), WorkerInput::Replies(peer, replies));
                 return self.deliver(now, out);
             }
+            PeerMessage::Batch(BatchMessage::Memory(message)) => {
+                self.post_memory_message(peer, &message);
+                return self.deliver(now, out);
+            }
             PeerMessage::PubSub(_) => unreachable!("simulated nodes have no broker"),
             PeerMessage::Relay(RelayMessage::Carry { id, requests }) => {
                 self.submit_to_stores(BatchSource::Peer { node: peer, connection, id }, requests, out);
@@ -604,80 +596,6 @@ impl Node {
         self.mail.extend(self.stalled.remove(&machine_id).unwrap_or_default());
         self.stale_deadlines |= 1 << machine_id.index();
         self.deliver(now, out);
-    }
-
-    /// Describes the dictionary changes that this node is working on, and its stalled state machines, for failure reports.
-    pub fn describe_activity(&self) -> String {
-        let stalled: Vec<&MachineId> = self.stalled.keys().collect();
-        format!("{:?}, stalled {stalled:?}", self.ownership.activity())
-    }
-
-    /// The store of each worker, so that checkers can inspect the replicas.
-    pub fn stores(&self) -> &[Store] {
-        &self.stores
-    }
-
-    /// Corrupts a replica by applying a change outside replication.
-    pub fn tamper(&mut self, range: RangeId, change: &Change) {
-        let worker = self.worker(range);
-        self.stores[worker].tamper(range, change);
-    }
-
-    /// The store that owns a range.
-    pub fn store_of(&self, range: RangeId) -> &Store {
-        &self.stores[self.worker(range)]
-    }
-
-    /// The name, size and limit of everything that must stay bounded. `max_workers` is the most that any node of the mesh has.
-    pub fn queues(&self, max_workers: usize) -> Vec<(&'static str, usize, usize)> {
-        let stalled = self.stalled.values().map(VecDeque::len).max().unwrap_or(0);
-        let held = self.stores.iter().map(Store::waiting).sum();
-        let sharded_ranges = self.published.as_ref().map_or(usize::MAX, |it| it.dictionary.sharded_ranges());
-        let largest = |is_pinned: bool, bytes: fn(&Keyspace) -> usize| {
-            let of_kind = self.keyspaces().filter(|(range, _)| (usize::from(range.0) >= sharded_ranges) == is_pinned);
-            of_kind.map(|(_, keyspace)| bytes(keyspace)).max().unwrap_or(0)
-        };
-        let without_elements = |it: &Keyspace| it.bytes() - it.element_bytes();
-        let full = self.setup.limits.memory.saturating_add(MAX_WRITE_BYTES);
-        // A pinned range, which holds a whole database, may use the memory of all workers of its head.
-        let pinned_full = self.setup.limits.memory.saturating_mul(max_workers).saturating_add(MAX_WRITE_BYTES);
-        let Limits { backlog_bytes, dirty_bytes, streaming_bytes, chunk_bytes, .. } = self.setup.limits;
-        let has_groups = self.known().is_some_and(|known| known.dictionary.groups().version() > 0);
-        let max_write = if has_groups { MAX_MOVE_BYTES } else { MAX_WRITE_BYTES };
-        let max_backlog = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + max_write;
-        let backlog = self.stores.iter().map(Store::largest_backlog).max().unwrap_or(0);
-        // Runs with groups take backups, for which each head keeps a full backlog. That has its own limit.
-        let max_store = MAX_STORE_BYTES + if has_groups { backlog * self.keyspaces().count() } else { 0 };
-        vec![
-            ("batches pending in stores", self.batches.len(), MAX_FRAMES),
-            ("sessions", self.workers.iter().map(|worker| worker.sessions.len()).sum(), MAX_FRAMES),
-            (
-                "bytes of a store's reply logs",
-                self.stores.iter().map(Store::reply_log_bytes).max().unwrap_or(0),
-                MAX_REPLY_LOG_BYTES,
-            ),
-            ("inputs queued for one machine", stalled, MAX_FRAMES),
-            ("commands and answers waiting in stores", held, MAX_FRAMES),
-            ("bytes of recent writes of a range", backlog, max_backlog),
-            ("bytes in its stores", self.stores.iter().map(Store::memory).sum(), max_store),
-            // The limit is checked per range, because a replica holds only what its head accepted. A node's total may exceed the
-            // limit when it takes over the ranges of others.
-            ("bytes of keys and values of a range", largest(false, without_elements), full),
-            ("bytes of keys and values of a pinned range", largest(true, without_elements), pinned_full),
-            // Allow twice the limit: one COPY can double a range's elements, and a node at its limit still accepts HEXPIRE, which
-            // grows an index.
-            ("bytes of a range with its elements", largest(false, Keyspace::bytes), full.saturating_mul(2)),
-            (
-                "bytes of a pinned range with its elements",
-                largest(true, Keyspace::bytes),
-                pinned_full.saturating_mul(2),
-            ),
-        ]
-    }
-
-    /// The data of each range of which this node has a replica.
-    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = (RangeId, &Keyspace)> {
-        self.stores.iter().flat_map(|store| store.ranges().filter_map(|range| Some((range, store.keyspace(range)?))))
     }
 
     fn worker(&self, range: RangeId) -> usize {
@@ -742,6 +660,7 @@ impl Node {
                 self.stores[worker].step(now, input, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_store(worker, effect, out));
                 self.buffers.store = effects;
+                self.route_memory_messages(worker, out);
                 self.check_bundles(worker, now, out);
             }
             MachineInput::Door(input) => self.step_routers(input, now, out),

@@ -11,7 +11,7 @@ use actix_rt::time::sleep;
 use keyval_machines::{router, store};
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::client::{NotApplied, Outcome, RelayMessage};
-use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch};
+use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MemoryMessage};
 use keyval_messages::peer::PeerMessage;
 use keyval_pipeline::{PeerBundles, divide, sender_of};
 use keyval_types::{Instant, NodeId};
@@ -20,7 +20,7 @@ use crate::actors::peer::connection::Remote;
 use crate::actors::runtime::mailbox::{Mailbox, deliver};
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::Outbox;
-use crate::actors::store::actor::PeerFrames;
+use crate::actors::store::actor::{MemoryMail, PeerFrames};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::split;
 use crate::actors::store::bundle::{Execute, Origin, send_replies};
@@ -87,6 +87,7 @@ impl Dispatcher {
             PeerMessage::Relay(message) => self.on_relay(from, message, replies).await,
             PeerMessage::Batch(BatchMessage::Commands(batch)) => self.on_commands(&batch, replies).await,
             PeerMessage::Batch(BatchMessage::Replies(replies)) => self.on_replies(from.node, replies).await,
+            PeerMessage::Batch(BatchMessage::Memory(message)) => self.on_memory(from.node, message).await,
             PeerMessage::PubSub(message) => {
                 self.node.pubsub.on_peer(self.now(), (from.node, from.incarnation), message, replies);
                 true
@@ -150,6 +151,20 @@ impl Dispatcher {
             return true;
         }
         send_or_wait(&self.node, &self.stores[sender], event).await
+    }
+
+    async fn on_memory(&self, from: NodeId, message: MemoryMessage) -> bool {
+        for store in message.recipients(self.node.workers) {
+            if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
+                worker.store().receive_memory_message(from, &message);
+                worker.process([store::Input::Timer]);
+                continue;
+            }
+            if !send_or_wait(&self.node, &self.stores[store], MemoryMail { from, message: message.clone() }).await {
+                return false;
+            }
+        }
+        true
     }
 
     async fn on_relay(&self, from: Remote, message: RelayMessage, replies: &Arc<Outbox>) -> bool {

@@ -10,6 +10,7 @@ use actix::{AsyncContext, Context, Handler, Message};
 use keyval_machines::store::{self, Effect, Input};
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::client::Request;
+use keyval_messages::forwarding::MemoryMessage;
 use keyval_pipeline::CHECK_INTERVAL;
 use keyval_types::{Incarnation, NodeId};
 
@@ -52,6 +53,15 @@ pub struct PeerFrames {
     pub incarnation: Incarnation,
     /// The frames, in the order received.
     pub frames: Vec<ChainFrame>,
+}
+
+/// A message about memory limits from another store.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub(crate) struct MemoryMail {
+    /// The node of that store, which may be this one.
+    pub from: NodeId,
+    pub message: MemoryMessage,
 }
 
 /// The actor around one worker's store state machine, which holds that worker's range replicas.
@@ -141,6 +151,16 @@ impl Handler<PeerFrames> for Store {
     fn handle(&mut self, PeerFrames { from, incarnation, frames }: PeerFrames, context: &mut Context<Self>) {
         let input = |frame| Input::Peer { from, incarnation, frame };
         self.step_all(frames.into_iter().map(input), context);
+        self.yield_if_busy(context);
+    }
+}
+
+impl Handler<MemoryMail> for Store {
+    type Result = ();
+
+    fn handle(&mut self, MemoryMail { from, message }: MemoryMail, context: &mut Context<Self>) {
+        self.shared.store().receive_memory_message(from, &message);
+        self.step(Input::Timer, context);
         self.yield_if_busy(context);
     }
 }

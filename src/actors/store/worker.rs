@@ -16,6 +16,7 @@ use bytes::BytesMut;
 use keyval_machines::store::{Config, Effect, Input, KeyLocation, PREFETCH_GROUP, Store};
 use keyval_machines::{Machine, heartbeat, ownership, router};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
+use keyval_messages::forwarding::BatchMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_pipeline::{Forwarded, WorkerState};
 use keyval_types::{Database, Incarnation, Instant, NodeId, Now};
@@ -28,7 +29,7 @@ use crate::actors::state::archive::WriterMessage;
 use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::node::Node;
 use crate::actors::state::scripts::script_clock;
-use crate::actors::store::actor::{Batch, Settle};
+use crate::actors::store::actor::{Batch, MemoryMail, Settle};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::bundle::SessionAddress;
 use crate::actors::store::counters::Counted;
@@ -279,7 +280,23 @@ impl Worker {
         effects.into_iter().for_each(|effect| self.perform_one(effect));
         // Send errors need no handling: they mean that the connection is down or about to close, which the state machine is told.
         self.node.connections.send_frames(&mut self.unsent_frames.borrow_mut());
+        self.send_memory_messages();
         self.start_script_jobs();
+    }
+
+    fn send_memory_messages(&self) {
+        let from = self.node.me.id;
+        loop {
+            let Some((to, message)) = self.store.borrow_mut().take_memory_message() else { return };
+            if to == from {
+                for worker in message.recipients(self.node.workers) {
+                    deliver(&self.stores[worker], MemoryMail { from, message: message.clone() });
+                }
+            } else {
+                // The stores repeat what is lost.
+                let _ = self.node.connections.send(to, PeerMessage::Batch(BatchMessage::Memory(message)));
+            }
+        }
     }
 
     fn perform_one(&self, effect: Effect) {
@@ -300,11 +317,7 @@ impl Worker {
                 let (worker, workers) = (self.number, self.node.workers);
                 deliver(&self.node.actors().heartbeat, heartbeat::Input::Filled { worker, workers, level });
             }
-            Effect::PinnedBytes(bytes) => {
-                for other in (0..self.node.workers).filter(|other| *other != self.number) {
-                    deliver(&self.stores[other], Input::PinnedBytes { worker: self.number, bytes });
-                }
-            }
+            Effect::PinnedBytes(_) => {}
             Effect::Parked { range, epoch } => {
                 deliver(&self.node.actors().ownership, ownership::Input::Parked { range, epoch });
             }

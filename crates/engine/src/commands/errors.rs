@@ -175,6 +175,14 @@ pub fn out_of_memory(node: &str) -> Reply {
     ))
 }
 
+/// The reply to a command that may need memory while its database or key group is at its own limit on a node.
+pub fn scope_out_of_memory(scope: &str, node: &str) -> Reply {
+    Reply::error(format!(
+        "OOM command not allowed when used memory > 'maxmemory'. {scope} is at its memory limit on {node}: delete keys, or \
+         change its limit or policy (keyval ctl memory set)"
+    ))
+}
+
 /// The reply when the wait for an outcome is abandoned.
 pub fn given_up(writes: bool) -> Reply {
     if writes { uncertain() } else { try_again() }

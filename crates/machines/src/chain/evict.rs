@@ -1,80 +1,113 @@
-//! A head's part in eviction: how much it can evict, and which of its keys the policy prefers.
+//! A head's part in eviction: which of its keys may be evicted, and in which order. `store::eviction` decides how many.
 //!
-//! `memory` decides how much must be evicted, and `store::eviction` chooses among the ranges.
-
-use std::cmp::Reverse;
+//! An eviction is an ordinary write of the head, like an expiry (guard G9 in docs/protocol.md), so all replicas stay identical.
 
 use bytes::Bytes;
+use twox_hash::XxHash3_64;
 
-use crate::chain::{Context, FULL_LEVEL, RangeReplica, StoreContext, memory};
-use keyval_engine::keyspace::{CURSOR_BITS, Sample};
-use keyval_types::{Eviction, KeyspaceEvents};
+use crate::chain::memory::{Pool, candidate_count};
+use crate::chain::{Context, FULL_LEVEL, RangeReplica, StoreContext};
+use keyval_engine::keyspace::{Amount, Entry, Sample};
+use keyval_types::{Eviction, KeyspaceEvents, Sequence};
 
-/// The memory use (in thousandths of the limit) from which a head evicts even without new writes. A smaller excess is tolerated.
+/// Below feature level 9, the memory use (in thousandths of the limit) from which a head evicts even without new writes.
 const MIN_EXCESS_LEVEL: u16 = FULL_LEVEL + FULL_LEVEL / 100;
-/// Under a `volatile-*` policy, another full node counts as at least this many thousandths over its limit. Heads that have keys
-/// with a TTL then keep evicting until that node has room. A head without such keys depends on that: it cannot evict, and refuses
-/// writes meanwhile.
+/// Below feature level 9 and under a `volatile-*` policy, another full node counts as at least this many thousandths over its limit.
+/// Heads that have keys with a TTL then keep evicting until that node has room, which heads without such keys depend on.
 const MIN_VOLATILE_EXCESS: u16 = FULL_LEVEL / 100;
 
+/// The lowest bits of a rank are a hash of the key, so that a cutoff can divide the keys that the policy ranks equally.
+const TIE_BITS: u32 = 16;
+/// Idle times are below this many seconds.
+const MAX_IDLE: u64 = (1 << 24) - 1;
+
+/// A key that may be evicted.
+pub(crate) struct Candidate<'a> {
+    /// The lowest is evicted first. Ranks under one policy are comparable across nodes.
+    pub rank: u64,
+    /// The memory of the key and its value, including the elements of a large collection.
+    pub bytes: usize,
+    pub entry: Entry<'a>,
+}
+
 impl RangeReplica {
-    /// The bytes that this head could evict, and those that it must evict even without new writes. None if it need not or cannot evict.
-    pub fn evictable_bytes(&self, shared: &StoreContext) -> Option<(usize, usize)> {
-        if !self.is_head() || !self.handover.accepts_writes() || self.keyspace.is_empty() {
-            return None;
+    /// About how much of a pool this head has. Nothing at another replica.
+    pub fn evictable(&self, pool: Pool, shared: &StoreContext) -> Amount {
+        let keys = candidate_count(pool.policy, &self.keyspace);
+        if keys == 0 || !self.is_head() || !shared.memory.policies().overlaps(pool, self.range) {
+            return Amount::default();
         }
-        let (level, node) = memory::fullest((self.range, &self.chain), shared);
-        let all = self.keyspace.bytes();
-        let (may, least) = match shared.limits.eviction.is_volatile() {
-            true => (
-                all * self.keyspace.expiring() / self.keyspace.len(),
-                if node == shared.me { 0 } else { MIN_VOLATILE_EXCESS },
-            ),
-            false => (all, 0),
-        };
-        let excess = usize::from(if level >= MIN_EXCESS_LEVEL { level - FULL_LEVEL } else { least });
-        // The excess is capped at what is evictable here. Other heads must evict the rest.
-        (level >= FULL_LEVEL && may > 0).then(|| (may, (all * excess / usize::from(level)).min(may)))
+        Amount { keys, bytes: self.keyspace.bytes() / self.keyspace.len() * keys }
     }
 
-    /// Samples up to `count` eviction candidates, starting at a position given by `random`. Empty if this head cannot write now.
-    pub fn sample(&mut self, random: u64, count: usize, ctx: &Context) -> Vec<(EvictionRank, Sample<'_>)> {
-        if !self.is_head() || self.keyspace.is_empty() || !self.accepts_writes(ctx) {
-            return Vec::new();
-        }
+    /// Whether this replica can evict keys now.
+    pub fn may_evict(&mut self, ctx: &Context) -> bool {
+        self.is_head() && self.accepts_writes(ctx)
+    }
+
+    /// Those of `count` neighbouring keys from `cursor` on that belong to a pool and are not locked. `salt` orders equal ranks.
+    pub fn candidates(
+        &mut self,
+        pool: Pool,
+        (cursor, count): (u64, usize),
+        salt: u64,
+        ctx: &Context,
+    ) -> Vec<Candidate<'_>> {
         self.keyspace.tick(ctx.instant().seconds());
-        let (policy, place) = (ctx.shared.limits.eviction, random >> (u64::BITS - CURSOR_BITS));
-        let sample = match policy.is_volatile() {
-            true => self.keyspace.sample_expiring(place, count),
-            false => self.keyspace.sample(place, count),
+        let (replica, policies) = (&*self, ctx.shared.memory.policies());
+        let sample = match pool.policy.is_volatile() {
+            true => replica.keyspace.sample_expiring(cursor, count),
+            false => replica.keyspace.sample(cursor, count),
         };
-        sample
-            .into_iter()
-            .filter(|key| !self.is_locked(key.entry.key()))
-            .map(|key| (eviction_rank(policy, &key), key))
+        let has_locks = replica.has_transactions();
+        let is_allowed =
+            |key: &[u8]| policies.contains(pool, replica.range, key) && !(has_locks && replica.is_locked(key));
+        let allowed = sample.into_iter().filter(|key| is_allowed(key.entry.key()));
+        allowed
+            .map(|key| Candidate { rank: rank(pool.policy, &key, salt), bytes: key.bytes, entry: key.entry })
             .collect()
     }
 
-    /// About how many keys of this range must be evicted to free the bytes that the store has to evict.
-    pub fn keys_to_evict(&self, shared: &StoreContext) -> usize {
-        shared.memory.debt().div_ceil((self.keyspace.bytes() / self.keyspace.len().max(1)).max(1))
+    /// Deletes keys that were just sampled, as one write of this head. Returns its sequence number.
+    pub fn evict(&mut self, keys: Vec<Bytes>, ctx: &mut Context) -> Sequence {
+        keys.iter().for_each(|key| ctx.shared.memory.count_evicted(self.range, key));
+        self.delete_keys(keys, (KeyspaceEvents::EVICTED, "evicted"), ctx);
+        self.applied.sequence
     }
 
-    /// Deletes keys that were just sampled, as a write of this head.
-    pub fn evict(&mut self, keys: Vec<Bytes>, ctx: &mut Context) {
-        ctx.shared.memory.count_evicted(keys.len() as u64);
-        self.delete_keys(keys, (KeyspaceEvents::EVICTED, "evicted"), ctx);
+    /// Whether this head waits for a write to reach all replicas.
+    pub fn is_replicating(&self, sequence: Sequence) -> bool {
+        self.is_head() && self.clean < sequence
+    }
+
+    /// Whether heartbeats say that a serving replica is full.
+    pub fn has_full_replica(&self, shared: &StoreContext) -> bool {
+        shared.memory.fullest(self.range, &self.chain, shared.me).0 >= FULL_LEVEL
+    }
+
+    /// Below feature level 9: this head's share of the bytes by which its fullest replica is over the limit.
+    pub fn excess_bytes(&self, pool: Pool, shared: &StoreContext) -> usize {
+        let (level, node) = shared.memory.fullest(self.range, &self.chain, shared.me);
+        let excess = match level {
+            MIN_EXCESS_LEVEL.. => level - FULL_LEVEL,
+            FULL_LEVEL.. if pool.policy.is_volatile() && node != shared.me => MIN_VOLATILE_EXCESS,
+            _ => return 0,
+        };
+        (self.keyspace.bytes() * usize::from(excess) / usize::from(level)).min(self.evictable(pool, shared).bytes)
     }
 }
 
-/// The eviction order of a key. The lowest is evicted first.
-pub(crate) type EvictionRank = (u64, Reverse<u32>, u8);
-
-fn eviction_rank(policy: Eviction, key: &Sample<'_>) -> EvictionRank {
-    match policy {
-        Eviction::No | Eviction::Random | Eviction::EndingRandom => (0, Reverse(0), 0),
-        Eviction::Idlest | Eviction::EndingIdlest => (0, Reverse(key.idle), key.frequency),
-        Eviction::Rarest | Eviction::EndingRarest => (key.frequency.into(), Reverse(key.idle), 0),
-        Eviction::EndingFirst => (key.entry.expires_ms.unwrap_or(u64::MAX), Reverse(key.idle), 0),
-    }
+fn rank(policy: Eviction, key: &Sample<'_>, salt: u64) -> u64 {
+    let (idle, frequency) = (u64::from(key.idle).min(MAX_IDLE), u64::from(key.frequency));
+    let order = match policy {
+        Eviction::No | Eviction::Random | Eviction::EndingRandom => 0,
+        // Idle time counts the ticks of a node's own clock, so a key that is idle for a second may have just been used. Among the
+        // youngest keys, the frequency therefore comes first.
+        Eviction::Idlest | Eviction::EndingIdlest => {
+            ((MAX_IDLE - idle.max(1)) << 9) | (frequency << 1) | u64::from(idle == 0)
+        }
+        Eviction::Rarest | Eviction::EndingRarest => (frequency << 24) | (MAX_IDLE - idle),
+        Eviction::EndingFirst => key.entry.expires_ms.unwrap_or(u64::MAX).min(u64::MAX >> TIE_BITS),
+    };
+    (order << TIE_BITS) | (XxHash3_64::oneshot_with_seed(salt, key.entry.key()) >> (u64::BITS - TIE_BITS))
 }

@@ -24,7 +24,7 @@ use keyval_types::{FeatureLevel, Instant};
 
 use crate::chain::queue::{PendingRequest, ReplyKind, Session};
 use crate::chain::replies::Verdict;
-use crate::chain::{Context, RangeReplica, memory};
+use crate::chain::{Context, RangeReplica};
 use crate::exactly_once::{Attempt, WriteId};
 
 /// Identifies the command that a reply belongs to, for a reply that is sent later.
@@ -124,6 +124,12 @@ impl<'a> Invocation<'a> {
     /// Whether the command is a script or an `EXEC`.
     pub fn is_compound(&self) -> bool {
         matches!(self.operation, Operation::Data(call, _) if call.command.work.is_compound)
+    }
+
+    /// Whether the command may need memory.
+    fn may_grow(&self) -> bool {
+        self.is_compound()
+            || matches!(self.operation, Operation::Data(call, _) if call.command.flags.has(Flags::DENYOOM))
     }
 
     /// The data command, if it accesses only the keys among its arguments.
@@ -264,7 +270,7 @@ impl RangeReplica {
         })
     }
 
-    /// Checks role, leases, pauses and back pressure. None if the command has to wait, or belongs to the head.
+    /// Checks role, leases, pauses, back pressure and memory. None if the command has to wait, or belongs to the head.
     #[inline(always)]
     fn admit(&mut self, invocation: &Invocation<'_>, ctx: &mut Context) -> Option<Admission> {
         if !self.is_head() {
@@ -278,12 +284,8 @@ impl RangeReplica {
         // The leases are checked for the instant of this step, which is also the instant at which the value is read (guard G11).
         let may_reply = self.may_reply(ctx);
         if invocation.is_direct() {
-            // A command on the fast path must not overtake queued commands, and cannot trigger eviction, which only the store's
-            // `step` does.
-            if !may_reply
-                || self.queue.held() > 0
-                || invocation.writes && !memory::allows_direct_write((self.range, &self.chain), ctx.shared)
-            {
+            // A command on the fast path must not overtake queued commands.
+            if !may_reply || self.queue.held() > 0 {
                 return None;
             }
         } else if may_reply || self.may_execute_early(ctx) {
@@ -293,6 +295,13 @@ impl RangeReplica {
             return self.will_relocate(invocation, ctx).then_some(admission);
         }
         if invocation.writes && self.writes_wait(ctx) {
+            return None;
+        }
+        // A script that has finished on its own thread was admitted when it began.
+        if invocation.writes
+            && self.waits_for_memory(invocation.is_direct(), || invocation.may_grow(), ctx)
+            && !ctx.shared.scripts.has_finished()
+        {
             return None;
         }
         Some(Admission { may_reply, is_unreplicated: may_reply && self.is_unreplicated(ctx) })
@@ -342,7 +351,7 @@ impl RangeReplica {
         {
             return done(reply, aborted);
         }
-        let (now, evicts, options) = (ctx.now, ctx.shared.limits.eviction.evicts(), ctx.shared.options(self.range));
+        let (now, evicts, options) = (ctx.now, ctx.shared.memory.evicts(), ctx.shared.options(self.range));
         let nest = || (self.refuse_growth(ctx), ctx.shared.scripting(invocation.is_direct()));
         let nesting = call.command.work.is_compound.then(nest);
         let log = ctx.shared.change_log.as_deref_mut().expect("no commit is under way");
@@ -382,12 +391,6 @@ impl RangeReplica {
             return Some(refusal);
         }
         if call.command.flags.has(Flags::DENYOOM) { self.refuse_growth(ctx) } else { None }
-    }
-
-    /// The error for a command that may need memory, if a replica of the range has none to spare.
-    #[inline]
-    pub(super) fn refuse_growth(&self, ctx: &Context) -> Option<Reply> {
-        memory::refuse_growth((self.range, &self.chain), ctx.shared)
     }
 
     /// Finishes a command that changed nothing. If it read a key whose last write is not on all replicas yet, its reply waits for that.

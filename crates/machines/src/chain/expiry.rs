@@ -142,7 +142,7 @@ impl RangeReplica {
             return Some(now + ctx.shared.mesh.timing().heartbeat_interval());
         }
         // When memory is full, expired keys are deleted at the highest rate.
-        let is_full = !ctx.shared.memory.has_room(&ctx.shared.limits);
+        let is_full = ctx.shared.memory.is_scarce();
         let late = if is_full { Duration::MAX } else { Duration::from_millis(ctx.now.wall_ms - end) };
         if self.expiry_turn.is_none() {
             self.expiry_turn = Some(ctx.shared.expiry.turn(now, late));

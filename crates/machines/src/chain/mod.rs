@@ -40,7 +40,6 @@ mod handover;
 mod key_count;
 mod lease;
 mod memory;
-mod pinned_memory;
 mod prefetch;
 mod queue;
 mod reconcile;
@@ -79,13 +78,12 @@ pub use context::{Limits, TransferCounters};
 pub(super) use cross_range::DECISION_LIFETIME;
 use cross_range::{Locks, RangeTimes};
 pub(super) use cross_range::{aged_request, split_aged_reply};
-pub(super) use evict::EvictionRank;
 pub(super) use execute::{Invocation, Operation, ReplyTo, Status};
 use groups::GroupState;
 use handover::{Handover, Releases};
 pub use key_count::key_count_request;
 use lease::LeaseState;
-use memory::MemoryCharge;
+pub(crate) use memory::{Allowance, Debt, Limit, Memory, Policies, Pool, Pressure, Quota, Usage};
 pub use memory::{FULL_LEVEL, RemovedKeys};
 pub(super) use prefetch::AccessKind;
 pub(super) use queue::PendingRequest;
@@ -125,7 +123,7 @@ pub(super) struct RangeReplica {
     /// The range that this is a replica of.
     range: RangeId,
     /// This replica's part in the store's memory use.
-    memory: MemoryCharge,
+    memory: Usage,
     /// The commit point stands still until this instant, because a removed replica may serve reads until then (guard G26).
     clean_frozen_until: Instant,
     /// Present while a long script has borrowed the keyspace to run on its own thread.
@@ -261,7 +259,7 @@ impl RangeReplica {
             locks: Locks::default(),
             unannounced: None,
             keyspace: Keyspace::new(),
-            memory: MemoryCharge::default(),
+            memory: Usage::default(),
             whole: false,
             applied: Stamp::default(),
             clean: Sequence(0),
@@ -590,17 +588,6 @@ impl RangeReplica {
         self.chain.holders.get(place?)
     }
 
-    /// Updates the store's memory accounting with this replica's current size. A copy loaded from the archive that is not in its
-    /// chain counts as empty: it will soon be dropped or used, and no key should be evicted for it.
-    fn update_memory_use(&mut self, shared: &mut StoreContext) {
-        if self.is_lent() {
-            return;
-        }
-        let bytes = if self.is_from_archive && self.role.is_none() { 0 } else { self.keyspace.bytes() };
-        let is_head = self.is_head();
-        self.memory.update(bytes, is_head, (self.range, &self.chain), shared);
-    }
-
     /// Discards this replica's data.
     fn drop_copy(&mut self, ctx: &mut Context) {
         self.empty_keyspace(ctx);
@@ -640,7 +627,7 @@ impl RangeReplica {
             self.range,
             self.describe()
         );
-        self.memory.release(self.range, ctx.shared);
+        self.release_memory(ctx.shared);
         self.clear_replies(&mut ctx.shared.replies);
         ctx.shared.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
         self.forget_archived(ctx);

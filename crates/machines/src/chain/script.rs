@@ -62,6 +62,12 @@ pub struct ScriptState {
 }
 
 impl ScriptState {
+    /// Whether the current request's script has just finished on its own thread.
+    #[inline]
+    pub(super) fn has_finished(&self) -> bool {
+        self.finished.is_some()
+    }
+
     /// The next long script to start, unless too many are running.
     #[inline]
     pub(crate) fn take_job(&mut self) -> Option<ScriptJob> {
@@ -179,7 +185,7 @@ impl RangeReplica {
             arguments: pending.request.words.clone(),
             now: ctx.now,
             options: ctx.shared.options(self.range),
-            counts_reads: ctx.shared.limits.eviction.evicts(),
+            counts_reads: ctx.shared.memory.evicts(),
             is_no_touch: pending.is_no_touch(),
             groups: ctx.shared.groups.clone(),
             cleared: ctx.shared.cleared.of(self.range).cloned(),

@@ -1,4 +1,4 @@
-//! What a store does for pinned (single-range) databases and key groups: it maps keys to ranges, and shares the node's memory with the other workers.
+//! What a store does for pinned (single-range) databases and key groups: it maps keys to ranges, and divides the backlog memory.
 
 use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::groups::Locator;
@@ -69,13 +69,6 @@ impl Store {
         for range in (dictionary.chains.len()..before.chains.len()).map(|range| RangeId(range as u16)) {
             self.with(now, range, effects, RangeReplica::abandon);
             self.free(now, range, effects);
-        }
-    }
-
-    /// Reports the memory of this worker's pinned (single-range) databases to the other workers, if it has changed noticeably.
-    pub(super) fn report_pinned_bytes(&mut self, effects: &mut Vec<Effect>) {
-        if self.config.workers > 1 {
-            effects.extend(self.shared.memory.take_pinned_report(&self.shared.limits).map(Effect::PinnedBytes));
         }
     }
 }

@@ -127,7 +127,7 @@ pub enum Input {
     },
     /// Which nodes are busy moving a large value. Commands that wait for them do not time out.
     LargeTransfers(Arc<LargeTransfers>),
-    /// The memory of another worker's pinned (single-range) databases, from its [`Effect::PinnedBytes`].
+    /// Ignored. It exists only for compatibility.
     PinnedBytes {
         /// The index of the worker that reports.
         worker: usize,
@@ -172,7 +172,7 @@ pub enum Effect {
         /// The size of the range on this node.
         bytes: u64,
     },
-    /// This store's memory use in thousandths of its limit, which heartbeats carry to the other nodes.
+    /// The node's memory use in thousandths of its limit, as this store knows it, which heartbeats carry to the other nodes.
     Filled(u16),
     /// Tells the commander that the head has stopped accepting writes and all are replicated, so the range can be handed over
     /// (guard G20).
@@ -218,7 +218,7 @@ pub enum Effect {
         /// The digest, with the last write that it reflects.
         counted: ReplicaDigest,
     },
-    /// Tells the node's other stores how many bytes this store's pinned (single-range) databases take.
+    /// Never emitted. It exists only for compatibility.
     PinnedBytes(usize),
     /// Hands the broker a range's pub/sub messages and cache invalidations, whose writes are now on all replicas.
     Announce(RangeId, Vec<Announcement>),

@@ -12,6 +12,7 @@ use keyval_machines::{election, heartbeat, joining, ownership, router, store};
 use keyval_messages::client::{Outcome, RelayMessage, Request};
 use keyval_messages::cross_range::REQUEST_NAME;
 use keyval_messages::events::Event;
+use keyval_messages::forwarding::{BatchMessage, MemoryMessage};
 use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;
@@ -163,12 +164,7 @@ impl Node {
                 let workers = self.stores.len();
                 self.post(MachineInput::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
             }
-            store::Effect::PinnedBytes(bytes) => {
-                let others = (0..self.stores.len()).filter(|other| *other != worker);
-                others.for_each(|other| {
-                    self.post(MachineInput::Store(other, store::Input::PinnedBytes { worker, bytes }))
-                });
-            }
+            store::Effect::PinnedBytes(_) => {}
             store::Effect::Parked { range, epoch } => {
                 self.post(MachineInput::Ownership(ownership::Input::Parked { range, epoch }));
             }
@@ -189,6 +185,22 @@ impl Node {
             store::Effect::Counted { asker, id, counted } => {
                 self.post(MachineInput::Ownership(ownership::Input::Counted { asker, id, counted }));
             }
+        }
+    }
+
+    pub(super) fn route_memory_messages(&mut self, worker: usize, out: &mut Vec<Out>) {
+        while let Some((to, message)) = self.stores[worker].take_memory_message() {
+            if to == self.me().0 {
+                self.post_memory_message(to, &message);
+            } else {
+                out.push(Out::Send(to, PeerMessage::Batch(BatchMessage::Memory(message))));
+            }
+        }
+    }
+
+    pub(super) fn post_memory_message(&mut self, from: NodeId, message: &MemoryMessage) {
+        for worker in message.recipients(self.stores.len()) {
+            self.post_to_worker(worker, WorkerInput::Memory(from, message.clone()));
         }
     }
 

@@ -10,7 +10,7 @@ use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::{DirectCall, Execution};
 use keyval_machines::{heartbeat, router, store};
 use keyval_messages::client::{Outcome, Reply};
-use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch};
+use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MemoryMessage};
 use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::peer::PeerMessage;
 use keyval_pipeline::{
@@ -39,6 +39,8 @@ pub(super) enum WorkerInput {
     Replies(NodeId, BatchReplies),
     NotSent(u64),
     LinkDown(NodeId),
+    /// A message for the worker's store from another store, of this node or of another.
+    Memory(NodeId, MemoryMessage),
 }
 
 /// Where a bundle returns to: a session of this node, or the connection from a peer, each by its id.
@@ -151,6 +153,10 @@ impl Node {
             WorkerInput::NotSent(id) => {
                 let returned = forwarded.on_not_sent(id);
                 self.return_bundles(returned);
+            }
+            WorkerInput::Memory(from, message) => {
+                self.stores[worker].receive_memory_message(from, &message);
+                self.step(MachineInput::Store(worker, store::Input::Timer), now, out);
             }
             WorkerInput::LinkDown(peer) => {
                 let returned = forwarded.on_link_down(peer);

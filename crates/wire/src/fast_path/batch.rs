@@ -28,12 +28,12 @@ pub(super) fn read(frame: &Bytes) -> Option<BatchMessage> {
     reader.is_at_end().then_some(message)
 }
 
-/// Appends the encoding of a message. Returns false, without writing, if it has replies that are not already RESP bytes.
+/// Appends the encoding of a message. Returns false, without writing, if it must be left to the generic codec.
 pub(super) fn write(message: &BatchMessage, buffer: &mut BytesMut) -> bool {
     match message {
         BatchMessage::Commands(batch) => put_command_batch(buffer, batch),
         BatchMessage::Replies(replies) if replies.values.is_empty() => put_batch_replies(buffer, replies),
-        BatchMessage::Replies(_) => return false,
+        BatchMessage::Replies(_) | BatchMessage::Memory(_) => return false,
     }
     true
 }

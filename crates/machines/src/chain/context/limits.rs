@@ -38,7 +38,8 @@ pub struct Limits {
     pub keys_a_step: usize,
     /// A collection is packed into its key's record while its elements take at most this many bytes.
     pub packed_bytes: usize,
-    /// Bytes that keys and values may take, with the pages that hold them.
+    /// One worker's share of the bytes that keys and values may take, with the pages that hold them. The workers of a node pool
+    /// their shares.
     pub memory: usize,
     /// The eviction policy, which applies when this node or another replica of a range reaches its memory limit.
     pub eviction: Eviction,

@@ -146,7 +146,7 @@ impl StoreContext {
             budget: Budget::default(),
             expiry: ExpiryScheduler::default(),
             load: Load::default(),
-            memory: Memory::of_worker(config.worker, config.workers),
+            memory: Memory::default(),
             pinned_backlog_bytes: limits.backlog_bytes,
             transfers: TransferCounters::default(),
             sent: Pool::new(SEND_BUFFER_BYTES),

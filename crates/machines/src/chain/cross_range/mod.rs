@@ -122,6 +122,9 @@ impl RangeReplica {
         if steps.iter().any(Step::is_replicated) && !(self.accepts_writes(ctx) && self.queue.has_room(ctx)) {
             return None;
         }
+        if self.waits_for_memory(false, || steps.iter().any(may_grow), ctx) {
+            return None;
+        }
         let wanted = locks_of(steps);
         if let Some(refusal) = self.refuse_keys(&wanted, ctx) {
             return Some(refusal);
@@ -192,7 +195,7 @@ impl RangeReplica {
         let environment = Environment {
             now: Now { wall_ms: holder.wall_ms, ..ctx.now },
             options,
-            counts_reads: shared.limits.eviction.evicts(),
+            counts_reads: shared.memory.evicts(),
             audience: shared.listeners.audience.as_deref(),
             out_of_memory: out_of_memory.as_ref(),
             is_unchanged: &is_unchanged,
@@ -276,4 +279,13 @@ impl RangeReplica {
         log.delete_ledger(Ledger::Intents, &name);
         ParticipantReply::Done
     }
+}
+
+fn may_grow(step: &Step) -> bool {
+    matches!(
+        step,
+        Step::Command { needs_memory: true, .. }
+            | Step::Write { needs_memory: true, .. }
+            | Step::Stage { ignores_limit: false, .. }
+    )
 }

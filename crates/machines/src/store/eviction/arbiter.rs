@@ -1,0 +1,237 @@
+//! A node's arbiter adds up the memory of the workers, and decides for each limit whether to evict, to delay writes or to refuse them.
+//!
+//! Eviction starts at the limit. Writes go on meanwhile, and wait only if it falls behind. They are refused only while nothing may be
+//! evicted. Each worker may grow by a part of the headroom before it needs a new allowance, so the writes of this node's own heads
+//! exceed a limit by little, however late the arbiter is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyval_types::{Instant, NodeId, Timing};
+
+use super::campaign::{Campaign, Neighbours, Surroundings};
+use super::protocol::{ARBITER, Mail, Message};
+use super::random::Random;
+use crate::chain::{Allowance, Limit, Memory, Pressure, Quota, Usage};
+use crate::dictionary::Dictionary;
+
+/// Writes wait while a quota exceeds its limit by one part in this many.
+const SLACK_DIVISOR: usize = 64;
+/// Eviction aims below the limit by one part in this many, so that it works in batches.
+const MARGIN_DIVISOR: usize = 256;
+const MAX_MARGIN: usize = 1 << 20;
+/// Near a limit, all workers together may grow by one part in this many without a new allowance.
+const STEP_DIVISOR: usize = 32;
+/// Near a limit, the changes that all workers together have not reported are at most one part in this many.
+const PRECISION_DIVISOR: usize = 256;
+const MAX_UNREPORTED: usize = 256 << 10;
+/// All workers get new allowances whenever the total has changed by one part in this many.
+const ANNOUNCE_DIVISOR: usize = 100;
+/// The status is sent from one part in this many below a limit on. That covers all levels at which heartbeats call the node full.
+const NEAR_DIVISOR: usize = 20;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Arbiter {
+    budgets: Vec<Budget>,
+    /// The latest reports, by quota and worker. A worker may adopt a limit before the arbiter does.
+    usage: BTreeMap<Quota, BTreeMap<usize, Usage>>,
+    /// The workers that wait for an allowance.
+    reporters: BTreeSet<usize>,
+    has_new_limits: bool,
+    neighbours: Neighbours,
+    /// The status that was last sent. It is repeated at `next_status`, and until `status_until`.
+    status: Vec<(Quota, Pressure)>,
+    next_status: Instant,
+    status_until: Instant,
+}
+
+/// The state of one limit.
+#[derive(Clone, Debug)]
+struct Budget {
+    limit: Limit,
+    total: usize,
+    /// The total when all workers last got an allowance.
+    announced: usize,
+    pressure: Pressure,
+    /// The total at which the pressure would no longer be `Open`.
+    stop: usize,
+    waiting_since: Option<Instant>,
+    /// Stands in for the limit while a large excess is worked off, as after the limit was lowered. It only falls, with the total.
+    /// So writes go on as long as eviction keeps up with them.
+    interim_limit: Option<usize>,
+    campaign: Campaign,
+}
+
+impl Arbiter {
+    pub fn adopt(&mut self, limits: &[Limit], dictionary: &Dictionary, me: NodeId) {
+        if !self.budgets.iter().map(|budget| &budget.limit).eq(limits) {
+            self.budgets = limits.iter().copied().map(Budget::new).collect();
+            self.has_new_limits = true;
+        }
+        // Without limits, the former neighbours are still told that the status has ended.
+        if limits.is_empty() {
+            return;
+        }
+        let mut neighbours = Neighbours::default();
+        for chain in dictionary.chains.iter().filter(|chain| chain.serving().any(|holder| holder.node == me)) {
+            neighbours.heads.extend(chain.head().map(|head| head.node));
+            neighbours.replicas = neighbours.replicas.max(chain.serving().count());
+        }
+        if neighbours != self.neighbours {
+            self.budgets.iter_mut().for_each(|budget| budget.campaign.on_neighbours(&neighbours));
+            (self.neighbours, self.next_status) = (neighbours, Instant(0));
+        }
+    }
+
+    pub fn on_usage(&mut self, worker: usize, usage: Vec<(Quota, Usage)>) {
+        for (quota, usage) in usage {
+            self.usage.entry(quota).or_default().insert(worker, usage);
+        }
+        self.reporters.insert(worker);
+    }
+
+    pub fn campaign(&mut self, quota: Quota) -> Option<&mut Campaign> {
+        self.budgets.iter_mut().find(|budget| budget.limit.quota == quota).map(|budget| &mut budget.campaign)
+    }
+
+    /// Acts on the latest reports. `memory` is that of the arbiter's own worker. Returns when it must be called again.
+    pub fn run(
+        &mut self,
+        (now, timing): (Instant, Timing),
+        memory: &mut Memory,
+        mail: &mut Mail,
+        random: &mut Random,
+    ) -> Option<Instant> {
+        self.on_usage(ARBITER, memory.report());
+        let (mut has_news, mut due) = (std::mem::take(&mut self.has_new_limits), None);
+        let mut around = Surroundings { now, timing, neighbours: &self.neighbours, mail: &mut *mail, random };
+        for budget in &mut self.budgets {
+            let (usage, before) = (sum(self.usage.get(&budget.limit.quota)), budget.pressure);
+            due = due.into_iter().chain(budget.update(usage, memory.is_coordinated(), &mut around)).min();
+            has_news |= budget.pressure != before
+                || budget.total.abs_diff(budget.announced) > budget.limit.bytes / ANNOUNCE_DIVISOR;
+        }
+        if has_news {
+            self.reporters.extend(0..mail.workers);
+            self.budgets.iter_mut().for_each(|budget| budget.announced = budget.total);
+        }
+        for worker in std::mem::take(&mut self.reporters) {
+            let allowances = self.allowances(worker, mail.workers);
+            if worker == ARBITER {
+                memory.allow(&allowances);
+            } else {
+                mail.send((mail.me, worker), Message::Allowances(allowances));
+            }
+        }
+        let status_due = if memory.is_coordinated() { self.send_status(now, &timing, mail) } else { None };
+        due.into_iter().chain(status_due).min()
+    }
+
+    /// Forgets the figures of a quota whose limit has ended, because workers no longer update them.
+    pub fn forget_ended(&mut self, before: &[Limit], after: &[Limit]) {
+        for ended in before.iter().filter(|old| after.iter().all(|new| new.quota != old.quota)) {
+            self.usage.remove(&ended.quota);
+        }
+    }
+
+    fn allowances(&self, worker: usize, workers: usize) -> Vec<(Quota, Allowance)> {
+        let allowance = |budget: &Budget| {
+            let own = self.usage.get(&budget.limit.quota).and_then(|all| all.get(&worker));
+            (budget.limit.quota, budget.allowance(own.map_or(0, |own| own.bytes), workers))
+        };
+        self.budgets.iter().map(allowance).collect()
+    }
+
+    /// Tells the heads on other nodes which quotas may not grow. Returns when that is to be repeated.
+    fn send_status(&mut self, now: Instant, timing: &Timing, mail: &mut Mail) -> Option<Instant> {
+        let closed = self.budgets.iter().filter(|budget| budget.pressure != Pressure::Open);
+        let status: Vec<_> = closed.map(|budget| (budget.limit.quota, budget.pressure)).collect();
+        if self.budgets.iter().any(Budget::is_near) || status != self.status {
+            self.status_until = now + timing.failure_timeout;
+        }
+        let me = mail.me;
+        let mut others = self.neighbours.heads.iter().filter(|node| **node != me).peekable();
+        let is_repeated = now < self.status_until && others.peek().is_some();
+        if status != self.status || is_repeated && now >= self.next_status {
+            let message = Message::Status(status.clone());
+            others.for_each(|node| mail.broadcast(*node, &message));
+            (self.status, self.next_status) = (status, now + timing.heartbeat_interval());
+        }
+        is_repeated.then_some(self.next_status)
+    }
+}
+
+fn sum(workers: Option<&BTreeMap<usize, Usage>>) -> Usage {
+    workers.into_iter().flat_map(BTreeMap::values).fold(Usage::default(), |all, one| Usage {
+        bytes: all.bytes + one.bytes,
+        has_candidates: all.has_candidates || one.has_candidates,
+    })
+}
+
+impl Budget {
+    fn new(limit: Limit) -> Self {
+        Self {
+            limit,
+            total: 0,
+            announced: 0,
+            pressure: Pressure::Open,
+            stop: limit.bytes,
+            waiting_since: None,
+            interim_limit: None,
+            campaign: Campaign::default(),
+        }
+    }
+
+    fn is_near(&self) -> bool {
+        self.total >= self.limit.bytes - self.limit.bytes / NEAR_DIVISOR
+    }
+
+    /// Takes the node's memory use, and orders evictions. Returns when it must be called again.
+    fn update(&mut self, usage: Usage, is_coordinated: bool, around: &mut Surroundings<'_>) -> Option<Instant> {
+        let (Limit { quota, bytes: limit, .. }, total) = (self.limit, usage.bytes);
+        let due = if total >= limit && usage.has_candidates && is_coordinated {
+            let margin = (limit / MARGIN_DIVISOR).clamp(1, MAX_MARGIN);
+            Some(self.campaign.run(quota, (total - limit, margin), around))
+        } else {
+            self.campaign.rest();
+            None
+        };
+        let has_waited =
+            self.waiting_since.is_some_and(|since| around.now >= since + around.timing.heartbeat_interval());
+        let interim = self.interim_limit.or(has_waited.then_some(total));
+        self.interim_limit = interim.map(|interim| interim.min(total)).filter(|interim| *interim >= limit);
+        let can_evict = usage.has_candidates && !self.campaign.is_stuck();
+        self.total = total;
+        self.stop = match (can_evict, is_coordinated) {
+            (false, _) => limit,
+            (true, true) => self.interim_limit.unwrap_or(limit).saturating_add(limit.div_ceil(SLACK_DIVISOR)),
+            // Each head delays its own writes if it is behind with eviction.
+            (true, false) => usize::MAX,
+        };
+        self.pressure = match (total < self.stop, can_evict) {
+            (true, _) => Pressure::Open,
+            (false, true) => Pressure::Wait,
+            (false, false) => Pressure::Refuse,
+        };
+        self.waiting_since = (self.pressure == Pressure::Wait).then_some(self.waiting_since.unwrap_or(around.now));
+        due
+    }
+
+    /// The allowance of a worker that has reported `own` bytes.
+    fn allowance(&self, own: usize, workers: usize) -> Allowance {
+        let (limit, pressure) = (self.limit.bytes, self.pressure);
+        let headroom = limit.saturating_sub(self.total);
+        let growth = (headroom.max(limit / STEP_DIVISOR) / workers).min(self.stop.saturating_sub(self.total)).max(1);
+        let precision = (limit / PRECISION_DIVISOR / workers).min(MAX_UNREPORTED).max(headroom / 4 / workers);
+        // While writes are stopped, every change may be the one that lets them go on.
+        let precision = if pressure == Pressure::Open { precision } else { 0 };
+        let rise = precision.min(growth).min(if headroom > 0 { headroom } else { usize::MAX }).max(1);
+        Allowance {
+            limit,
+            others: self.total - own,
+            pressure,
+            low: own.saturating_sub(precision),
+            high: own.saturating_add(rise),
+            ceiling: own.saturating_add(growth),
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! What checkers and reports see of a process, and the bounds that its queues and memory must keep.
+
+use std::collections::VecDeque;
+
+use keyval_engine::keyspace::Keyspace;
+use keyval_machines::direct::MAX_REPLY_LOG_BYTES;
+use keyval_machines::store::{Limits, Store};
+use keyval_messages::chain::Change;
+use keyval_types::RangeId;
+
+use super::{MachineId, Node};
+use crate::network::MAX_FRAMES;
+
+/// The most bytes that a simulated client writes at once. The checks of memory limits allow an overshoot of one such write.
+const MAX_WRITE_BYTES: usize = 3 << 10;
+
+/// The most bytes that one write of a move carries under simulated load. It can hold many keys.
+const MAX_MOVE_BYTES: usize = 256 << 10;
+
+/// An upper bound on the memory of a node's stores under simulated load, including overhead and data not yet freed.
+const MAX_STORE_BYTES: usize = 4 << 20;
+
+/// Writes go on during eviction, until a node exceeds its limit by about one part in this many.
+const EVICTION_SLACK_DIVISOR: usize = 32;
+
+impl Node {
+    /// Describes the dictionary changes that this node is working on, and its stalled state machines, for failure reports.
+    pub fn describe_activity(&self) -> String {
+        let stalled: Vec<&MachineId> = self.stalled.keys().collect();
+        format!("{:?}, stalled {stalled:?}", self.ownership.activity())
+    }
+
+    /// The store of each worker, so that checkers can inspect the replicas.
+    pub fn stores(&self) -> &[Store] {
+        &self.stores
+    }
+
+    /// Corrupts a replica by applying a change outside replication.
+    pub fn tamper(&mut self, range: RangeId, change: &Change) {
+        let worker = self.worker(range);
+        self.stores[worker].tamper(range, change);
+    }
+
+    /// The store that owns a range.
+    pub fn store_of(&self, range: RangeId) -> &Store {
+        &self.stores[self.worker(range)]
+    }
+
+    /// The name, size and limit of everything that must stay bounded. `max_workers` is the most that any node of the mesh has.
+    pub fn queues(&self, max_workers: usize) -> Vec<(&'static str, usize, usize)> {
+        let stalled = self.stalled.values().map(VecDeque::len).max().unwrap_or(0);
+        let held = self.stores.iter().map(Store::waiting).sum();
+        let largest = |bytes: fn(&Keyspace) -> usize| self.keyspaces().map(|(_, it)| bytes(it)).max().unwrap_or(0);
+        let without_elements = |it: &Keyspace| it.bytes() - it.element_bytes();
+        // Any range may use the memory of all workers of its head.
+        let limit = self.setup.limits.memory.saturating_mul(max_workers);
+        let has_rules = self.known().is_some_and(|known| !known.dictionary.memory_rules().is_empty());
+        let may_evict = self.setup.limits.eviction.evicts() || has_rules;
+        let slack = if may_evict { limit / EVICTION_SLACK_DIVISOR + MAX_WRITE_BYTES } else { 0 };
+        let full = limit.saturating_add(slack + MAX_WRITE_BYTES);
+        let Limits { backlog_bytes, dirty_bytes, streaming_bytes, chunk_bytes, .. } = self.setup.limits;
+        let has_groups = self.known().is_some_and(|known| known.dictionary.groups().version() > 0);
+        let max_write = if has_groups { MAX_MOVE_BYTES } else { MAX_WRITE_BYTES };
+        let max_backlog = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + max_write;
+        let backlog = self.stores.iter().map(Store::largest_backlog).max().unwrap_or(0);
+        // Runs with groups take backups, for which each head keeps a full backlog. That has its own limit.
+        let max_store = MAX_STORE_BYTES + if has_groups { backlog * self.keyspaces().count() } else { 0 };
+        vec![
+            ("batches pending in stores", self.batches.len(), MAX_FRAMES),
+            ("sessions", self.workers.iter().map(|worker| worker.sessions.len()).sum(), MAX_FRAMES),
+            (
+                "bytes of a store's reply logs",
+                self.stores.iter().map(Store::reply_log_bytes).max().unwrap_or(0),
+                MAX_REPLY_LOG_BYTES,
+            ),
+            ("inputs queued for one machine", stalled, MAX_FRAMES),
+            ("commands and answers waiting in stores", held, MAX_FRAMES),
+            ("bytes of recent writes of a range", backlog, max_backlog),
+            ("bytes in its stores", self.stores.iter().map(Store::memory).sum(), max_store),
+            // The limit is checked per range, because a replica holds only what its head accepted. A node's total may exceed the
+            // limit when it takes over the ranges of others.
+            ("bytes of keys and values of a range", largest(without_elements), full),
+            // Allow twice the limit: one COPY can double a range's elements, and a node at its limit still accepts HEXPIRE, which
+            // grows an index.
+            ("bytes of a range with its elements", largest(Keyspace::bytes), full.saturating_mul(2)),
+        ]
+    }
+
+    /// The data of each range of which this node has a replica.
+    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = (RangeId, &Keyspace)> {
+        self.stores.iter().flat_map(|store| store.ranges().filter_map(|range| Some((range, store.keyspace(range)?))))
+    }
+}
