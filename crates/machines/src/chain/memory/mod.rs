@@ -258,7 +258,7 @@ impl Memory {
             return own.max(self.pressure_of_debt(range, chain, me));
         }
         let others = chain.serving().filter_map(|holder| self.pressure_at(holder.node, range));
-        others.fold(own, Ord::max)
+        others.fold(own, |worst, other| if other.0 > worst.0 { other } else { worst })
     }
 
     fn pressure_at(&self, node: NodeId, range: RangeId) -> Option<(Pressure, NodeId, Quota)> {

@@ -22,6 +22,11 @@ fn chain_of(members: &[NodeId], limits: Limits) -> TestMesh {
     TestMesh::with_limits(members.len() as u64, members.len() as u8, limits).chained(members)
 }
 
+/// A chain of A and B below feature level 9, where heads know only from heartbeats which nodes are full.
+fn older_chain(limits: Limits) -> TestMesh {
+    TestMesh::at_level(FeatureLevel::BATCHED_FORWARDING, (2, 2), limits, 1).chained(&[A, B])
+}
+
 fn refusal(outcome: Option<Outcome>) -> Option<String> {
     match outcome {
         Some(Outcome::Replied(Reply::Error(text))) => Some(text.into_owned()),
@@ -76,7 +81,7 @@ fn the_error_names_the_full_replica() {
 #[test]
 fn a_full_worker_of_a_replica_causes_no_eviction_in_other_workers_ranges() {
     for (worker, stays) in [(R.0 % 2, false), ((R.0 + 1) % 2, true)] {
-        let mut mesh = chain_of(&[A, B], limits(Eviction::Idlest));
+        let mut mesh = older_chain(limits(Eviction::Idlest));
         (0..100).for_each(|number| drop(mesh.execute(A, &format!("SET k{number} v"))));
         let levels = MemoryLevels([0, 1].map(|each| if each == worker { 1_300 } else { 0 }).into());
         mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, levels)]))));
@@ -112,6 +117,16 @@ fn eviction_keeps_the_replicas_equal() {
 }
 
 #[test]
+fn eviction_bounds_memory_below_feature_level_9() {
+    let mut mesh = older_chain(limits(Eviction::Idlest));
+    for number in 0..300 {
+        set_anywhere(&mut mesh, &format!("k{number}"));
+        assert!(held(&mesh, A) < MAX + MAX / 20, "{number}: {} bytes", held(&mesh, A));
+    }
+    assert!(held(&mesh, A) > MAX * 9 / 10, "{} of {MAX} bytes are used", held(&mesh, A));
+}
+
+#[test]
 fn keys_that_the_policy_protects_are_not_evicted() {
     let mut mesh = chain_of(&[A], limits(Eviction::EndingIdlest));
     let (taken, why) = fill(&mut mesh, "");
@@ -127,7 +142,7 @@ fn keys_that_the_policy_protects_are_not_evicted() {
 
 #[test]
 fn a_head_without_evictable_keys_still_accepts_keys_with_a_ttl() {
-    let mut mesh = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::EndingIdlest) });
+    let mut mesh = older_chain(Limits { memory: usize::MAX, ..limits(Eviction::EndingIdlest) });
     (0..500).for_each(|number| set_anywhere(&mut mesh, &format!("lasting{number}")));
     mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
     // This write leaves the head with a few bytes to evict, but it has no key with a TTL yet.
@@ -144,7 +159,7 @@ fn a_head_without_evictable_keys_still_accepts_keys_with_a_ttl() {
 
 #[test]
 fn a_head_evicts_volatile_keys_until_its_replica_has_room_even_without_writes() {
-    let mut mesh = chain_of(&[A, B], limits(Eviction::EndingIdlest));
+    let mut mesh = older_chain(limits(Eviction::EndingIdlest));
     let value = "v".repeat(100);
     (0..400).for_each(|number| drop(mesh.execute(A, &format!("SET k{number} {value} PX 10000000"))));
     let (bound, mut beats) = (held(&mesh, B), 0);
@@ -163,7 +178,7 @@ fn a_head_evicts_volatile_keys_until_its_replica_has_room_even_without_writes() 
 
 #[test]
 fn a_head_evicts_for_a_replica_with_a_lower_limit() {
-    let mut mesh = chain_of(&[A, B], limits(Eviction::Idlest));
+    let mut mesh = older_chain(limits(Eviction::Idlest));
     let value = "v".repeat(100);
     (0..400).for_each(|number| drop(mesh.execute(A, &format!("SET k{number} {value}"))));
     let before = mesh.inspect(A).len;
@@ -235,7 +250,7 @@ fn eviction_keeps_up_with_any_number_of_writes_in_one_heartbeat() {
 
 #[test]
 fn a_nearly_empty_head_refuses_nothing_for_a_full_replica() {
-    let mut mesh = chain_of(&[A, B], limits(Eviction::Idlest));
+    let mut mesh = older_chain(limits(Eviction::Idlest));
     mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
     for _ in 0..3 {
         let first = mesh.submit_batch(A, &["SET a 1", "SET b 2", "SET c 3"]);

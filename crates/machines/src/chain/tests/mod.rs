@@ -6,6 +6,7 @@ mod blocking;
 mod collections;
 mod command_replay;
 mod direct;
+mod eviction;
 mod exhaustive;
 mod follow;
 mod groups;
@@ -43,7 +44,9 @@ use keyval_messages::ownership::{
     Addresses, Applied, Cause, Chain, Command, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role, SetChain,
 };
 use keyval_messages::writes::{WriteRef, Writes, put_write};
-use keyval_types::{Epoch, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, Stamp, Term, Timing, Version};
+use keyval_types::{
+    Epoch, FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, Stamp, Term, Timing, Version,
+};
 
 pub(super) const A: NodeId = NodeId(1);
 pub(super) const B: NodeId = NodeId(2);
@@ -107,8 +110,12 @@ impl TestMesh {
 
     /// Like `with_limits`, simulating only the first worker of each node. With sixteen workers, that one has only [`R`].
     pub fn with_workers(nodes: u64, factor: u8, limits: Limits, workers: usize) -> Self {
+        Self::at_level(FeatureLevel::HIGHEST, (nodes, factor), limits, workers)
+    }
+
+    pub fn at_level(level: FeatureLevel, (nodes, factor): (u64, u8), limits: Limits, workers: usize) -> Self {
         let settings = MeshSettings { ranges: 16, factor, ..MeshSettings::default() };
-        let mut dictionary = Dictionary::bootstrap(MeshId(7), settings, candidate(A, Incarnation(1)));
+        let mut dictionary = Dictionary::bootstrap_at(level, MeshId(7), settings, candidate(A, Incarnation(1)));
         for node in 2..=nodes {
             let (applied, _) = dictionary.apply(&Command::Admit(candidate(NodeId(node), Incarnation(1))));
             assert!(matches!(applied, Applied::Changed(_)), "{applied:?}");
@@ -228,6 +235,13 @@ impl TestMesh {
                 Effect::Announce(_, all) => self.announced.extend(all),
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
                 Effect::Recall(_) | Effect::Salvage(_) | Effect::Overdue(_) => {}
+            }
+        }
+        // Messages about memory limits arrive at once.
+        while let Some((to, message)) = self.nodes.get_mut(&id).expect("a node").store.take_memory_message() {
+            if to != id && !self.cut.contains(&(id, to)) {
+                self.nodes.get_mut(&to).expect("a node").store.receive_memory_message(id, &message);
+                self.step(to, Input::Timer);
             }
         }
     }

@@ -69,7 +69,7 @@ impl Evictor {
             fallback: Fallback::default(),
         };
         // The ids of surveys and orders are random numbers, so an answer to an earlier incarnation matches none.
-        let seed = config.me.0 ^ (config.incarnation.0 as u64).rotate_left(24) ^ ((config.worker as u64) << 48);
+        let seed = config.me.0 ^ config.incarnation.0.rotate_left(24) ^ ((config.worker as u64) << 48);
         Self { duties, random: Random::new(seed), effort: 0, due: None }
     }
 
