@@ -129,9 +129,13 @@ fn volatile_ttl_in_a_mesh_is_within_two_points_of_the_exact_order() {
     compare(&[Eviction::EndingFirst], 3_000, 12_000);
 }
 
-#[test]
-#[ignore = "slow: make test-long"]
-fn every_policy_in_a_large_cache_is_within_two_points_of_the_exact_one() {
-    let policies = Eviction::ALL.map(|(_, policy)| policy);
-    compare(&policies[1..], 20_000, 120_000);
+mod exhaustive {
+    use super::{Eviction, compare};
+
+    #[test]
+    #[ignore = "slow: make test-long"]
+    fn every_policy_in_a_large_cache_is_within_two_points_of_the_exact_one() {
+        let policies = Eviction::ALL.map(|(_, policy)| policy);
+        compare(&policies[1..], 20_000, 120_000);
+    }
 }
