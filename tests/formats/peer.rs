@@ -11,7 +11,7 @@ use keyval_messages::chain::{
 use keyval_messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
 use keyval_messages::election::{ElectionMessage, Entry, MessageKind, Payload};
 use keyval_messages::events::EventKind;
-use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
+use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MemoryMessage, ReplyInfo};
 use keyval_messages::heartbeat::{
     FailureReason, Grant, HeartbeatMessage, HeartbeatPayload, LeaseRequestId, MemoryLevels, Progress,
 };
@@ -105,6 +105,7 @@ fn forwarded_batches_keep_their_bytes() {
     let cases = variants!(BatchMessage:
         Commands(CommandBatch { id: 900, database: 3, is_resp3: true, counts_lookups: false, commands }),
         Replies(replies),
+        Memory(MemoryMessage { worker: Some(2), payload: "x".into() }),
     );
     check_frames(
         "batch.txt",

@@ -201,6 +201,8 @@ fn kind(message: &PeerMessage) -> FrameKind {
         PeerMessage::Relay(RelayMessage::Carried { .. }) | PeerMessage::Batch(BatchMessage::Replies(_)) => {
             FrameKind::Reply
         }
+        // Like a reply, a message about memory limits is dropped without closing the connection.
+        PeerMessage::Batch(BatchMessage::Memory(_)) => FrameKind::Reply,
         // Pub/sub messages are queued like replication frames: they are valid on one connection only, and must not be lost unnoticed.
         PeerMessage::Chain(_) | PeerMessage::PubSub(_) => FrameKind::Chain,
     }

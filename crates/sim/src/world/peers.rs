@@ -51,7 +51,7 @@ impl World {
             PeerMessage::Relay(RelayMessage::Carry { id, .. }) => Kind::Carry(*id),
             PeerMessage::Batch(BatchMessage::Commands(batch)) => Kind::Carry(batch.id | BATCH),
             PeerMessage::Relay(RelayMessage::Carried { .. })
-            | PeerMessage::Batch(BatchMessage::Replies(_))
+            | PeerMessage::Batch(BatchMessage::Replies(_) | BatchMessage::Memory(_))
             | PeerMessage::Chain(_)
             | PeerMessage::PubSub(_) => Kind::InOrder,
         };
