@@ -15,6 +15,20 @@ pub fn until_repaired(mesh: &Mesh) {
     until_every(POLL, "every range has all its replicas", PATIENCE, || (0..NODES).all(|node| mesh.may_go_on(node)));
 }
 
+/// Waits until every node heads ranges again, and no more will move. The shares need not be equal, because the head of a busy pinned
+/// database gets fewer other ranges.
+pub fn until_rebalanced(mesh: &Mesh) {
+    until_every(POLL, "the rebalance has ended", PATIENCE, || {
+        let (status, roster) =
+            (mesh.ctl(0, &["status"]).unwrap_or_default(), mesh.ctl(0, &["nodes"]).unwrap_or_default());
+        let heads = roster["nodes"].as_array().into_iter().flatten().filter(|node| node["heads"] != 0).count();
+        heads == NODES
+            && status["ranges"]["loading"] == 0
+            && status["ranges"]["leaving"] == 0
+            && status["progress"].is_null()
+    });
+}
+
 /// The node stays down until every client has gone on without it.
 pub fn kill_and_restart(mesh: &mut Mesh, node: usize, progress: &Progress) {
     mesh.kill(node);

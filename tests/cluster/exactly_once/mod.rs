@@ -113,7 +113,7 @@ fn fail_in_turn(mesh: &mut Mesh, victims: &[usize], progress: &Progress) {
                     faults::freeze(mesh, victim, progress);
                 }
                 faults::until_repaired(mesh);
-                mesh.until_spread(commander, PATIENCE);
+                faults::until_rebalanced(mesh);
             }
         }
     }
@@ -142,7 +142,7 @@ fn a_thousand_clients_get_no_error_when_their_node_is_frozen_or_cut_off_from_ano
             progress.wait();
             faults::lose_messages(mesh, &[(other, 0), (0, other)], Duration::from_secs(3));
             faults::until_repaired(mesh);
-            mesh.until_spread(0, PATIENCE);
+            faults::until_rebalanced(mesh);
         }
     });
 }

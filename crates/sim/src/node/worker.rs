@@ -109,7 +109,8 @@ impl Node {
 
     /// The worker whose thread runs a session, and its router.
     pub(super) fn worker_of_session(&self, id: u64) -> usize {
-        (id % self.workers.len() as u64) as usize
+        // A session also submits requests under the complement of its id, and those go to the same router.
+        (id.min(!id) % self.workers.len() as u64) as usize
     }
 
     pub(super) fn post_to_session(&mut self, id: u64, input: WorkerInput) {

@@ -64,6 +64,7 @@ impl Evictions {
         let info = self.info(address).unwrap_or_default();
         let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         self.may_evict |= field("maxmemory_policy").is_some_and(|policy| policy != "noeviction");
+        self.may_evict |= field("memory_evicts") == Some("1");
         let count = field("evicted_keys").and_then(|count| count.parse().ok());
         self.is_complete &= count.is_some();
         count
