@@ -318,10 +318,7 @@ fn full(view: &View<'_>, found: &mut Vec<Problem>) {
         |node| published.dictionary.member(node).is_some_and(|member| member.standing != MemberState::Suspect);
     for (node, levels) in view.full.iter().filter(|(node, _)| is_reachable(**node)) {
         let (name, percent) = (published.dictionary.name_of(*node), levels.highest() / 10);
-        let what = match levels.0.len() {
-            1 => format!("{name} uses {percent}% of its memory.max"),
-            workers => format!("one of {workers} workers of {name} uses {percent}% of its equal share of memory.max"),
-        };
+        let what = format!("{name} uses {percent}% of its memory.max");
         let doing = match view.evicts {
             true if !published.dictionary.memory_rules().is_empty() => {
                 "keys are evicted where a policy allows it (keyval ctl memory list), and once none is left, writes that need more \
