@@ -63,10 +63,7 @@ struct Budget {
 
 impl Arbiter {
     pub fn adopt(&mut self, limits: &[Limit], dictionary: &Dictionary, me: NodeId) {
-        if !self.budgets.iter().map(|budget| &budget.limit).eq(limits) {
-            self.budgets = limits.iter().copied().map(Budget::new).collect();
-            self.has_new_limits = true;
-        }
+        self.adopt_limits(limits);
         // Without limits, the former neighbours are still told that the status has ended.
         if limits.is_empty() {
             return;
@@ -80,6 +77,20 @@ impl Arbiter {
             self.budgets.iter_mut().for_each(|budget| budget.campaign.on_neighbours(&neighbours));
             (self.neighbours, self.next_status) = (neighbours, Instant(0));
         }
+    }
+
+    /// An unchanged limit keeps its state. Otherwise each change of another rule would restart the wait for a silent head, and raise
+    /// the interim limit.
+    fn adopt_limits(&mut self, limits: &[Limit]) {
+        if self.budgets.iter().map(|budget| &budget.limit).eq(limits) {
+            return;
+        }
+        let mut old = std::mem::take(&mut self.budgets);
+        for limit in limits {
+            let kept = old.iter().position(|budget| budget.limit == *limit).map(|index| old.swap_remove(index));
+            self.budgets.push(kept.unwrap_or_else(|| Budget::new(*limit)));
+        }
+        self.has_new_limits = true;
     }
 
     pub fn on_usage(&mut self, worker: usize, usage: Vec<(Quota, Usage)>) {
@@ -233,5 +244,24 @@ impl Budget {
             high: own.saturating_add(rise),
             ceiling: own.saturating_add(growth),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyval_types::Database;
+
+    use super::*;
+    use crate::memory_rules::Scope;
+
+    #[test]
+    fn only_a_changed_limit_starts_afresh() {
+        let node = Limit { quota: Quota::Node, bytes: 1_000, evicts: true };
+        let scope = Limit { quota: Quota::Scope(Scope::Database(Database::ZERO)), ..node };
+        let mut arbiter = Arbiter::default();
+        arbiter.adopt_limits(&[node, scope]);
+        arbiter.budgets.iter_mut().for_each(|budget| budget.interim_limit = Some(1_100));
+        arbiter.adopt_limits(&[node, Limit { bytes: 500, ..scope }]);
+        assert_eq!([0, 1].map(|index| arbiter.budgets[index].interim_limit), [Some(1_100), None]);
     }
 }
