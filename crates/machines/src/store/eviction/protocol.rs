@@ -133,3 +133,46 @@ impl Mail {
         self.outbox.pop_front()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use keyval_types::{Database, RangeId};
+
+    use super::*;
+    use crate::memory_rules::Scope;
+
+    #[track_caller]
+    fn assert_form(message: &Message, bytes: &[u8]) {
+        assert_eq!(codec::encode(message), bytes);
+        assert_eq!(codec::decode::<Message>(bytes).ok().as_ref(), Some(message));
+    }
+
+    /// Nodes of different releases exchange these. The encoding depends on the order of fields and variants, and on some names.
+    #[test]
+    fn the_messages_between_nodes_keep_their_bytes() {
+        let (quota, id, worker) = (Quota::Node, 7, 1);
+        let closed = vec![
+            (quota, Pressure::Open),
+            (Quota::Scope(Scope::Database(Database::ZERO)), Pressure::Wait),
+            (Quota::Scope(Scope::Group(RangeId(32))), Pressure::Refuse),
+        ];
+        assert_form(
+            &Message::Status(closed),
+            b"\xa1\x66Status\x83\x82\x00\x00\x82\xa1\x65Scope\xa1\x68Database\x00\x01\x82\xa1\x65Scope\xa1\x65Group\x18\x20\x02",
+        );
+        assert_form(&Message::Survey { quota, id, is_forced: true }, b"\xa1\x03\xa3\x00\x00\x01\x07\x02\xf5");
+        let offer = Offer { policy: Eviction::Idlest, bytes: 20, buckets: vec![Bucket { rank: 3, keys: 4, bytes: 5 }] };
+        assert_form(
+            &Message::Offers { quota, id, worker, workers: 2, offers: vec![offer] },
+            b"\xa1\x04\xa5\x00\x00\x01\x07\x02\x01\x03\x02\x04\x81\xa3\x00\x01\x01\x14\x02\x81\xa3\x00\x03\x01\x04\x02\x05",
+        );
+        assert_form(
+            &Message::Order(Order { quota, id, policy: Eviction::Rarest, cutoff: 9, keys: 10, bytes: 11 }),
+            b"\xa1\x65Order\xa6\x00\x00\x01\x07\x02\x02\x03\x09\x04\x0a\x05\x0b",
+        );
+        assert_form(
+            &Message::Done { quota, id, worker, evicted: 4, is_exhausted: false },
+            b"\xa1\x06\xa5\x00\x00\x01\x07\x02\x01\x03\x04\x04\xf4",
+        );
+    }
+}

@@ -28,11 +28,19 @@ enum Delivery {
     Memory(NodeId, MemoryMessage),
 }
 
+impl Delivery {
+    fn is_order(&self) -> bool {
+        matches!(self, Self::Memory(_, message) if message.payload.starts_with(b"\xa1\x65Order"))
+    }
+}
+
 pub struct Cluster {
     pub now: Now,
     pub dictionary: Dictionary,
     /// The messages about memory that this node sends to other nodes are lost.
     pub muted: Option<NodeId>,
+    /// This node dies instead of receiving its next order to evict.
+    pub doomed: Option<NodeId>,
     workers: usize,
     stores: BTreeMap<(NodeId, usize), Store>,
     mail: VecDeque<((NodeId, usize), Delivery)>,
@@ -49,7 +57,7 @@ impl Cluster {
             stores.insert((me, worker), Store::with_limits(config, limits));
         }
         let (dictionary, mail) = (Dictionary::clone(&dictionary), VecDeque::new());
-        let mut cluster = Self { now, dictionary, muted: None, workers, stores, mail, outcome: None };
+        let mut cluster = Self { now, dictionary, muted: None, doomed: None, workers, stores, mail, outcome: None };
         let founded = Chain::clone(&cluster.dictionary.chains[0]);
         let chain =
             |range| Arc::new(Chain { holders: vec![member(range, 0, ReplicaState::Serving)], ..founded.clone() });
@@ -74,6 +82,17 @@ impl Cluster {
         self.adopt();
     }
 
+    /// Takes a node out of all chains. Its successors become the heads of its ranges.
+    pub fn remove(&mut self, node: NodeId) {
+        let changed = self.dictionary.version.next();
+        for chain in &mut self.dictionary.chains {
+            let chain = Arc::make_mut(chain);
+            chain.holders.retain(|holder| holder.node != node);
+            (chain.epoch, chain.changed) = (chain.epoch.next(), changed);
+        }
+        self.adopt();
+    }
+
     /// Has all stores adopt the dictionary as a new version, with leases that never expire.
     pub fn adopt(&mut self) {
         self.dictionary.version = self.dictionary.version.next();
@@ -92,7 +111,11 @@ impl Cluster {
 
     fn deliver(&mut self) {
         while let Some(((node, worker), delivery)) = self.mail.pop_front() {
-            let (store, mut effects) = (self.stores.get_mut(&(node, worker)).expect("a store"), Vec::new());
+            if self.doomed == Some(node) && delivery.is_order() {
+                self.stores.retain(|(other, _), _| *other != node);
+            }
+            let Some(store) = self.stores.get_mut(&(node, worker)) else { continue };
+            let mut effects = Vec::new();
             let input = match delivery {
                 Delivery::Input(input) => input,
                 Delivery::Memory(from, message) => {

@@ -121,6 +121,22 @@ fn writes_go_on_although_the_messages_of_one_node_are_lost() {
 }
 
 #[test]
+fn new_heads_finish_the_eviction_of_one_that_has_died() {
+    let mut cluster = Cluster::new(2, MAX, Eviction::Idlest);
+    fill(&mut cluster, "k", 0..500, "");
+    cluster.doomed = Some(B);
+    set_rule(&mut cluster, Scope::Database(Database::ZERO), Eviction::Idlest, Some(MAX / 2));
+    (0..40).for_each(|_| cluster.advance(5));
+    assert_eq!(cluster.stores_of(B).count(), 0, "the node has died with an order under way");
+    assert!(cluster.used() > MAX * 3 / 5, "the others do not evict in its place: {}", cluster.used());
+    cluster.remove(B);
+    (0..500).for_each(|_| cluster.advance(10));
+    assert_near(cluster.used(), MAX / 2);
+    fill(&mut cluster, "later", 0..100, "");
+    assert_near(cluster.used(), MAX / 2);
+}
+
+#[test]
 fn a_protected_database_takes_its_memory_from_the_cache() {
     let mut cluster = Cluster::new(2, MAX, Eviction::Idlest);
     set_rule(&mut cluster, Scope::Database(database(1)), Eviction::No, None);
