@@ -18,8 +18,8 @@ use crate::world::World;
 /// A few writes and pages, by which any limit may be exceeded.
 const SLACK_BYTES: usize = 8 << 10;
 
-/// Under a policy that evicts, a head may accept this many bytes more before it has to wait for evictions.
-const MAX_UNEVICTED_BYTES: usize = 64 << 10;
+/// While a node works off a large excess, its heads may grow as fast as keys are evicted. They add at most this much meanwhile.
+const MAX_UNEVICTED_BYTES: usize = 8 << 10;
 
 /// What the serving replicas of a node hold, of one scope or in all.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +47,7 @@ impl Usage {
         self.is_evictable && self.bytes > limit.saturating_add(limit / 8 + SLACK_BYTES / 4)
     }
 
-    /// Whether a refusal of writes is plausible. A store counts more than this check, and refuses until it is well below its limit.
+    /// Whether a refusal of writes is plausible. A node counts more than this check: also the copies that do not serve.
     fn is_stuck_at(&self, limit: usize) -> bool {
         !self.is_evictable && self.bytes >= limit / 2
     }
@@ -72,6 +72,12 @@ fn has_outgrown(least: &Usage, current: &Usage, limit: usize, evicts: bool) -> b
 }
 
 impl World {
+    /// A node's `memory.max`, which its workers share.
+    fn node_limit(&self, host: Host) -> usize {
+        let spec = &self.places[host.0].spec;
+        spec.limits.memory.saturating_mul(spec.workers)
+    }
+
     /// What a node holds in all and of each scope, by the chains and rules of `dictionary`.
     fn usage(&self, host: Host, dictionary: &Dictionary) -> (Usage, BTreeMap<Scope, Usage>) {
         let (place, rules, now) = (&self.places[host.0], dictionary.memory_rules(), self.clock(host));
@@ -140,7 +146,7 @@ impl World {
                 let limit = limit_of(dictionary.memory_rules(), *scope).filter(|limit| usage.needs_eviction(*limit))?;
                 Some(("scope_limits", describe(usage, &format!("of {scope:?}"), limit)))
             });
-            let limit = place.spec.limits.memory.saturating_mul(place.spec.workers);
+            let limit = self.node_limit(host);
             of_scope.or_else(|| all.needs_eviction(limit).then(|| ("evicted_in_time", describe(&all, "in all", limit))))
         })
     }
@@ -152,7 +158,7 @@ impl World {
         let scope = scope_of(rules, range, dictionary.database_of(range));
         chain.serving().filter_map(|replica| self.find_host(replica.node)).any(|host| {
             let (all, scopes) = self.usage(host, dictionary);
-            all.is_stuck_at(self.places[host.0].spec.limits.memory)
+            all.is_stuck_at(self.node_limit(host))
                 || scopes.get(&scope).zip(limit_of(rules, scope)).is_some_and(|(usage, limit)| usage.is_stuck_at(limit))
         })
     }
