@@ -214,6 +214,15 @@ fn edits_in_the_middle_of_a_list_cost_memory_only_for_what_they_change() {
     assert_within(180, &list, 32);
 }
 
+#[test]
+fn a_list_stays_compact_when_its_elements_are_overwritten_by_longer_ones() {
+    let len = LEN / 8;
+    for mut list in [list_of(8, 0..len), list_of(8, (0..len).rev())] {
+        (0..len).for_each(|position| list.put(element(&position.to_be_bytes(), &[7; 16])));
+        assert_within(130, &list, 16);
+    }
+}
+
 /// Valkey 9.1 takes about 54 bytes beside each member.
 #[test]
 fn a_sorted_set_stores_a_long_member_once() {

@@ -30,8 +30,8 @@ pub(in crate::keyspace::collection) struct Chunk {
     /// later offset.
     ends: Deque<u16, MAX_RECORDS>,
     base: u16,
-    /// The slot of the latest insertion, and whether that came right after the one before it.
-    inserted: u16,
+    /// The slot of the latest insertion, and whether that came right after the one before it. None after a replacement or in a new chunk.
+    inserted: Option<u16>,
     is_ascending: bool,
     /// The records that are too long for `bytes` or have an expiry, in order.
     external: Vec<External>,
@@ -148,14 +148,16 @@ impl LeafNode for Chunk {
     #[inline]
     fn insert(&mut self, slot: usize, record: NewRecord<'_>) {
         let continues = self.keys.insert(slot, KeyHead::of(record.position), self.len());
-        self.is_ascending = continues || slot == usize::from(self.inserted) + 1;
-        self.inserted = slot as u16;
+        self.is_ascending = continues || self.inserted.is_some_and(|previous| slot == usize::from(previous) + 1);
+        self.inserted = Some(slot as u16);
         self.ends.insert(slot, self.base.wrapping_add(self.start(slot) as u16));
         self.external.iter_mut().filter(|external| external.slot >= slot).for_each(|external| external.slot += 1);
         self.write(slot, record);
     }
 
     fn replace(&mut self, slot: usize, record: NewRecord<'_>) {
+        // If values grow in place, a split at the latest insertion would move one record after another to a chunk of its own.
+        self.inserted = None;
         self.remove_external(slot);
         self.write(slot, record);
     }
@@ -210,7 +212,7 @@ impl Chunk {
     /// Where to split if records arrive in order, as they do from pushes and copies. The records behind the point of growth stay
     /// together, and so their chunk stays full.
     fn growth_point(&self) -> Option<usize> {
-        let at = match usize::from(self.inserted) {
+        let at = match usize::from(self.inserted?) {
             0 => 1,
             slot if self.is_ascending => (slot + 1).min(self.len() - 1),
             _ => return None,
