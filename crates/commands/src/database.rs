@@ -19,8 +19,9 @@ use super::action::{CommandOutcome, ran};
 use super::errors;
 use super::fan_out::Reach;
 use super::key_walk::KeyWalk;
-use super::own_slots::{OwnSlots, SlotWalk, Task};
+use super::own_slots::OwnSlots;
 use super::plan::{Plan, one, plan, plan_by, scan};
+use super::slot_walk::{SlotWalk, Task};
 use super::spec::{Route, Spec, Work};
 use super::view::{ConnectionState, View};
 

@@ -1,6 +1,6 @@
 //! What commands that query many ranges share: which ranges they cover, and how they read each range's reply.
 
-use keyval_messages::client::Reply;
+use keyval_messages::client::{Reply, Request};
 use keyval_types::RangeId;
 
 /// The ranges that a command may cover, which depends on the client's port.
@@ -38,4 +38,13 @@ pub(super) fn take_step(step: Vec<Reply>, found: &mut Vec<Reply>) -> u64 {
         found.extend(keys);
     }
     place
+}
+
+/// What the session does next in a walk.
+#[derive(Debug, PartialEq)]
+pub enum Step {
+    /// Sends these requests, of which there is at least one, and passes their replies to the walk.
+    Send(Vec<Request>),
+    /// Replies to the client.
+    Reply(Reply),
 }

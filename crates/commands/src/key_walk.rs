@@ -6,9 +6,10 @@ use keyval_engine::keyspace::CURSOR_BITS;
 use keyval_messages::client::{Reply, Request};
 use keyval_types::{Database, RangeId};
 
+pub use super::fan_out::Step;
 use super::fan_out::{Reach, is_moved, take_step};
 use super::glob;
-use super::own_slots::SlotWalk;
+use super::slot_walk::SlotWalk;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 pub use super::work::Goal;
 
@@ -45,15 +46,6 @@ pub(super) const COMMANDS: &[Spec] = &[
         ..WALK
     },
 ];
-
-/// What the session does next.
-#[derive(Debug, PartialEq)]
-pub enum Step {
-    /// Sends these requests, of which there is at least one, and passes their replies to [`KeyWalk::step`].
-    Send(Vec<Request>),
-    /// Replies to the client.
-    Reply(Reply),
-}
 
 /// A `KEYS` or `RANDOMKEY` in progress, or any command that searches the key groups for the keys of a node's slots.
 #[derive(Clone, Debug, PartialEq)]

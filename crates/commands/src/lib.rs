@@ -31,6 +31,7 @@ pub mod key_walk;
 pub mod keyspace_census;
 mod measurements;
 mod memory_doctor;
+mod merge;
 pub mod mesh;
 mod own_slots;
 mod permissions;
@@ -39,6 +40,7 @@ pub mod pubsub;
 pub mod scripting;
 pub mod sentinel;
 pub mod server;
+mod slot_walk;
 mod spec;
 mod state;
 #[doc(hidden)]
@@ -65,6 +67,7 @@ use keyval_engine::commands::glob;
 pub use keyval_engine::commands::{Executed, KeyMap, errors};
 #[allow(deprecated)]
 pub use keyval_engine::deprecated::commands::{Ask, Brief, Fact, brief, brief_at, brief_of};
-pub use plan::{Merge, Plan, plan};
+pub use merge::Merge;
+pub use plan::{Plan, plan};
 pub use spec::{Flags, Join, KeyPlaces, Route, Spec, Work, keys};
 pub use table::{TABLE, admit, lookup, resolve};

@@ -3,21 +3,20 @@
 //! On the client port a command may concern any ranges, and some multi-key commands are split between them, which is not atomic.
 //! A session sends those to the coordinator instead, unless `client.multi_key` or the feature level says otherwise.
 //! On the cluster port nothing is split, because cluster clients group keys by slot themselves. There, a command without keys
-//! covers only the ranges that this node heads, because those clients send it to every node. `own_slots` adds their keys in groups.
+//! covers only the ranges that this node heads, because those clients send it to every node. `slot_walk` adds their keys in groups.
 //!
 //! A `SCAN` cursor names a range, and a position within the range in its lower bits. Ranges are scanned in a [`ScanOrder`]. The
 //! first step in a range also queries the following ranges, because a range often has fewer keys than one step returns.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::errors;
-use super::fan_out::{Reach, is_moved, take_step};
+use super::fan_out::Reach;
 use super::key_walk::KeyWalk;
-use super::own_slots::OwnSlots;
+use super::merge::{Merge, Strategy};
 use super::spec::{Flags, Join, Route, Spec, Work, keys};
 use keyval_engine::commands::groups::{Locator, ScanOrder};
 use keyval_engine::commands::scan::{self, Scan};
@@ -52,38 +51,6 @@ pub enum Plan {
     Many(Vec<Request>, Merge),
     /// Rounds of requests, each of which depends on the replies to the last.
     Walk(Box<KeyWalk>),
-}
-
-/// How replies of several ranges become the client's.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Merge {
-    strategy: Strategy,
-    writes: bool,
-    /// Whether a range that this node does not head any more counts as empty.
-    skips_moved: bool,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-enum Strategy {
-    /// For each request, the indexes in the client's reply that its values go to.
-    Values(Vec<Vec<usize>>),
-    Sum,
-    Ok,
-    Each,
-    /// The first success, or else `NOTBUSY` if any range replied so.
-    AnySuccess,
-    /// The keys of all ranges, up to this number.
-    Keys(usize),
-    /// The slots of each sharded range that was asked. The replies of the key groups follow those of these ranges.
-    SlotStats(Query, Vec<RangeInclusive<u16>>),
-    /// The cursor of the start of each range queried, the cursor that follows them, and the number of keys wanted.
-    Scan {
-        starts: Vec<u64>,
-        next: u64,
-        count: usize,
-        /// If present, the keys of other slots are left out.
-        slots: Option<OwnSlots>,
-    },
 }
 
 /// Plans a command that `admit` has resolved to `spec`, in a mesh of `ranges` ranges.
@@ -294,136 +261,4 @@ pub(super) fn scan(
     let next = all.get(asked.len()).map_or(0, |index| order.cursor(*index, 0));
     let strategy = Strategy::Scan { starts, next, count, slots: None };
     Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved: reach.skips_moved() }))
-}
-
-impl Merge {
-    /// For `SCRIPT KILL`, which succeeds if one range does.
-    pub(super) fn any_success() -> Self {
-        Self { strategy: Strategy::AnySuccess, writes: false, skips_moved: false }
-    }
-
-    /// Makes a step of `SCAN` return only the keys of these slots.
-    pub(super) fn keep_slots(&mut self, own: OwnSlots) {
-        if let Strategy::Scan { slots, .. } = &mut self.strategy {
-            *slots = Some(own);
-        }
-    }
-
-    /// The client's reply, from those of the requests in their order.
-    pub fn finish(self, replies: Vec<Reply>) -> Reply {
-        let (writes, skips_moved) = (self.writes, self.skips_moved);
-        let moved = |reply: &Reply| skips_moved && is_moved(reply);
-        if self.strategy == Strategy::AnySuccess {
-            let rank = |reply: &Reply| {
-                if let Reply::Error(text) = reply { 2 - u8::from(text.starts_with("NOTBUSY ")) } else { 0 }
-            };
-            return replies.into_iter().min_by_key(rank).unwrap_or_else(errors::joining);
-        }
-        if let Strategy::Scan { starts, next, count, slots } = self.strategy {
-            let steps = starts.into_iter().zip(replies).filter(|(_, reply)| !moved(reply)).collect();
-            return scanned(steps, next, count, slots.as_ref());
-        }
-        if let Strategy::SlotStats(query, slots) = self.strategy {
-            let slots: Vec<_> =
-                slots.into_iter().zip(&replies).filter(|(_, it)| !moved(it)).map(|(it, _)| it).collect();
-            let replies: Vec<Reply> = replies.into_iter().filter(|reply| !moved(reply)).collect();
-            return failure(&replies, false).unwrap_or_else(|| select_slots(&query, slots, &replies));
-        }
-        // The client may have sent the command to the new head before that node had the range.
-        if writes && replies.iter().any(moved) {
-            return errors::partly("some ranges have a new head; query all nodes again");
-        }
-        let replies: Vec<Reply> = match self.strategy {
-            // Values are matched to requests by index, so no reply may be dropped.
-            Strategy::Values(_) => replies,
-            _ => replies.into_iter().filter(|reply| !moved(reply)).collect(),
-        };
-        if let Some(error) = failure(&replies, writes) {
-            return error;
-        }
-        match self.strategy {
-            Strategy::Values(indexes) => values(indexes, replies),
-            Strategy::Ok => Reply::ok(),
-            Strategy::Each => Reply::Array(replies),
-            Strategy::Keys(limit) => Reply::Array(replies.iter().flat_map(items).take(limit).cloned().collect()),
-            _ => Reply::Integer(replies.iter().map(number).sum()),
-        }
-    }
-}
-
-/// The error to report if any range failed. A partly applied write must not get a code on which clients retry.
-fn failure(replies: &[Reply], writes: bool) -> Option<Reply> {
-    let errors = replies.iter().filter_map(|reply| match reply {
-        Reply::Error(text) => Some(text),
-        _ => None,
-    });
-    let worst = errors.clone().find(|text| text.starts_with("UNCERTAIN ")).or_else(|| errors.clone().next())?;
-    if writes && errors.count() < replies.len() && !worst.starts_with("UNCERTAIN ") {
-        return Some(errors::partly(worst));
-    }
-    Some(Reply::Error(worst.clone()))
-}
-
-fn values(indexes: Vec<Vec<usize>>, replies: Vec<Reply>) -> Reply {
-    let mut all = vec![Reply::Null; indexes.iter().map(Vec::len).sum()];
-    for (indexes, reply) in indexes.into_iter().zip(replies) {
-        let Reply::Array(values) = reply else { continue };
-        for (place, value) in indexes.into_iter().zip(values) {
-            all[place] = value;
-        }
-    }
-    Reply::Array(all)
-}
-
-fn number(reply: &Reply) -> i64 {
-    if let Reply::Integer(number) = reply { *number } else { 0 }
-}
-
-fn items(reply: &Reply) -> &[Reply] {
-    if let Reply::Array(items) = reply { items } else { &[] }
-}
-
-/// The reply to `CLUSTER SLOT-STATS` for these slots. Each of `replies` has pairs of a slot and a count, and several may have one slot.
-fn select_slots(query: &Query, slots: Vec<RangeInclusive<u16>>, replies: &[Reply]) -> Reply {
-    let mut sums: BTreeMap<i64, i64> = BTreeMap::new();
-    for [slot, keys] in replies.iter().flat_map(|reply| items(reply).as_chunks::<2>().0) {
-        *sums.entry(number(slot)).or_default() += number(keys);
-    }
-    let counts = |slots: RangeInclusive<u16>| {
-        let sums = sums.range(i64::from(*slots.start())..=i64::from(*slots.end()));
-        (slots, Reply::Array(sums.flat_map(|(slot, keys)| [*slot, *keys]).map(Reply::Integer).collect()))
-    };
-    query.select(slots.into_iter().map(counts))
-}
-
-/// The reply to `SCAN`: the next cursor, and the keys of as many ranges as it takes to reach `count`. Each step has the cursor of the
-/// start of its range.
-fn scanned(steps: Vec<(u64, Reply)>, next: u64, count: usize, slots: Option<&OwnSlots>) -> Reply {
-    let (mut found, mut cursor) = (Vec::new(), next);
-    for (at, (start, reply)) in steps.into_iter().enumerate() {
-        assert!(at == 0 || start != 0, "a scan does not go back to its start");
-        if at > 0 && found.len() >= count {
-            cursor = start;
-            break;
-        }
-        match (reply, at) {
-            (Reply::Array(step), _) => {
-                let here = take_step(step, &mut found);
-                if here != 0 {
-                    cursor = start | here;
-                    break;
-                }
-            }
-            (error, 0) => return error,
-            // Return the keys found so far. The client gets the error when it continues from this cursor.
-            _ => {
-                cursor = start;
-                break;
-            }
-        }
-    }
-    if let Some(slots) = slots {
-        found.retain(|item| slots.has(item));
-    }
-    Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)])
 }

@@ -16,7 +16,7 @@ use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_types::RangeId;
 pub(super) use table::COMMANDS;
 
-use super::plan::Merge;
+use super::merge::Merge;
 pub use super::work::{Catalog, Handler, Step};
 
 /// What the session does before it sends a command that runs a script.

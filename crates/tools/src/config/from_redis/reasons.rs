@@ -83,7 +83,7 @@ const REASONS: &[(Verdict, &str, &str)] = &[
         "This tunes Redis's own memory management and background work.",
     ),
     (NoEquivalent, "array-* vset-* stream-idmp-* key-memory-*", "keyval does not have this feature of Redis 8."),
-    (NoEquivalent, "maxmemory-* lfu-*", "Eviction has no settings besides memory.policy (docs/sizing.md)."),
+    (NoEquivalent, "maxmemory-* lfu-*", "Eviction has no settings besides memory.policy (docs/memory.md)."),
     (NoEquivalent, "lua-*", "Scripts have no such option (docs/scripts.md)."),
     (
         NoEquivalent,
