@@ -173,8 +173,9 @@ impl Failure {
     pub fn after(earlier: Option<Self>, (place, level): (u32, Level), ordering: Ordering) -> Option<Self> {
         let matters = ordering == Ordering::Strict || ordering == Ordering::Causal && level < Level::Signal;
         let level = earlier.map_or(level, |earlier| earlier.level.min(level));
+        let place = earlier.and_then(|earlier| earlier.place).max(Some(place));
         let is_kept = matters && !planted::is(Bug::FailureForgotten);
-        is_kept.then_some(Self { level, place: Some(place), is_new: true, is_ending: false }).or(earlier)
+        is_kept.then_some(Self { level, place, is_new: true, is_ending: false }).or(earlier)
     }
 
     pub fn refuses(self, level: Level, ordering: Ordering) -> bool {

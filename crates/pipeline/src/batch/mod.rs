@@ -212,6 +212,14 @@ impl Batch {
         self.requests.refuse(|unsent| unsent.part.0 > place && relies(unsent));
     }
 
+    /// Refuses the unsent requests that rely on a refused write. The failure itself may be that of a later command, and then has
+    /// spared them.
+    #[cold]
+    fn note_refusal(&mut self, place: u32, level: Level) {
+        let is_strict = self.stages.ordering() == Ordering::Strict;
+        self.requests.refuse(|unsent| unsent.part.0 > place && (is_strict || access_of(&unsent.request).level > level));
+    }
+
     /// Whether a resent command may be unanswered.
     #[inline]
     pub(crate) fn may_resend(&self) -> bool {
@@ -478,8 +486,11 @@ impl Batch {
         if self.requests.unsent() == 0 {
             return None;
         }
-        for Unsent { part, .. } in self.requests.take_refused() {
-            self.record_reply(part, errors::behind_refused());
+        // The refusal of a write refuses the requests that rely on it in turn.
+        while let Some(refused) = self.requests.take_refused() {
+            for Unsent { part, .. } in refused {
+                self.record_reply(part, errors::behind_refused());
+            }
         }
         self.requests.take()
     }
@@ -515,7 +526,9 @@ impl Batch {
         };
         if let Some(level) = self.slots[index].write.filter(|_| errors::is_for_waiting(&reply)) {
             // A refusal is no new failure, or a client that never pauses would be refused for ever.
-            if !self.refuses(level) {
+            if self.refuses(level) && reply == errors::behind_refused() {
+                self.note_refusal(place, level);
+            } else {
                 self.note_failure(place, level);
             }
         }

@@ -81,8 +81,10 @@ impl Requests {
         self.has_resent && !self.is_empty()
     }
 
-    pub fn take_refused(&mut self) -> Vec<Unsent> {
-        self.unsent.extract_if(.., |unsent| unsent.is_refused).collect()
+    /// Removes the refused requests, if there are any.
+    pub fn take_refused(&mut self) -> Option<Vec<Unsent>> {
+        let refused: Vec<_> = self.unsent.extract_if(.., |unsent| unsent.is_refused).collect();
+        (!refused.is_empty()).then_some(refused)
     }
 
     /// Whether the next requests continue the stage of the last ones, all of which are answered.

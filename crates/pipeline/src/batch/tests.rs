@@ -199,6 +199,52 @@ fn a_failed_value_refuses_the_references_that_the_client_has_sent_by_then() {
 }
 
 #[test]
+fn a_failed_reference_refuses_its_signal_although_a_later_value_has_failed_first() {
+    for error in [errors::try_again(), errors::uncertain(), errors::behind_refused()] {
+        let mut batch = Batch::new(Ordering::Causal);
+        for request in [write("SET", 1), write("ZADD", 2), write("DEL", 3), write("SET", 4)] {
+            batch.add_single_range(Protocol::Resp2, request);
+        }
+        assert_eq!(batch.take_requests(), Some(vec![write("SET", 1), write("SET", 4)]));
+        batch.answer(0, Reply::ok());
+        batch.answer(1, errors::try_again());
+        assert_eq!(batch.take_requests(), Some(vec![write("ZADD", 2)]));
+        batch.answer(0, error);
+        assert_eq!(batch.take_requests(), None);
+        assert_eq!(codes(&mut batch)[2..], ["-TRYAGAIN"; 2]);
+    }
+}
+
+#[test]
+fn a_value_that_is_refused_behind_a_timeout_refuses_its_reference() {
+    let mut batch = Batch::new(Ordering::Causal);
+    let large_read = Request { words: vec!["word".into(); MAX_SUBMITTED_ARGUMENTS].into(), ..request(false) };
+    for request in [large_read, write("SET", 2), write("LPUSH", 3)] {
+        batch.add_single_range(Protocol::Resp2, request);
+    }
+    assert_eq!(batch.take_requests().map(|all| all.len()), Some(1));
+    batch.answer(0, errors::try_again());
+    assert_eq!(batch.take_requests(), None);
+    assert_eq!(codes(&mut batch), ["-TRYAGAIN"; 3]);
+}
+
+#[test]
+fn a_refused_reference_neither_renews_the_failure_nor_refuses_a_value() {
+    let mut batch = job_pipeline();
+    batch.answer(0, errors::try_again());
+    assert_eq!((batch.take_requests(), codes(&mut batch).len()), (None, 4));
+    batch.on_input_buffered();
+    for request in [write("SET", 1), write("LPUSH", 2), write("SET", 2)] {
+        batch.add_single_range(Protocol::Resp2, request);
+    }
+    for range in [1, 2] {
+        assert_eq!(batch.take_requests(), Some(vec![write("SET", range)]));
+        batch.answer(0, Reply::ok());
+    }
+    assert!(!batch.has_new_failure());
+}
+
+#[test]
 fn a_write_in_doubt_is_sent_again_although_an_earlier_one_has_failed() {
     let mut batch = Batch::new(Ordering::Strict);
     batch.add_single_range(Protocol::Resp2, write("SET", 1));
