@@ -44,5 +44,9 @@ case $program in
     command -v sidekiq >/dev/null || missing "install Sidekiq (apt-get install ruby-sidekiq)"
     $launch ruby "$program" "$@"
     ;;
+  *.php)
+    php -r 'require "Predis/autoload.php";' >/dev/null 2>&1 || missing "install Predis (apt-get install php-cli php-predis)"
+    $launch php "$program" "$@"
+    ;;
   *) echo "not a program: $program" >&2 && exit 2 ;;
 esac

@@ -122,7 +122,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         group: "server",
         categories: &["admin", "dangerous"],
         since: "2.8.12",
-        summary: "Reports the node as a primary without replicas.",
+        summary: "Reports the node as a primary, or as a replica if Sentinel clients are given it as one.",
         work: Work::Connection(|_, _, _| {
             Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]).into()
         }),

@@ -4,8 +4,12 @@
 
 use bytes::Bytes;
 
-use crate::discovery::SWITCH_CHANNEL;
+#[doc(hidden)]
+pub use crate::discovery::{
+    Handshake, counts_as_use, first_use, is_probe, lists_replicas, replica_role, standalone_refusal,
+};
 pub use crate::discovery::{Roles, basis, is_discovery, pending_record, switch_message};
+use crate::discovery::{SWITCH_CHANNEL, library};
 use crate::pubsub::check_subscriber;
 use crate::spec::Spec;
 use crate::table::resolve;
@@ -41,6 +45,19 @@ const EVENTS: [&str; 14] = [
     "-odown",
     "[-+]odown",
 ];
+
+/// Turns Lettuce's `PSUBSCRIBE *` into a subscription that needs no login. Lettuce cannot connect without it, and means by it the
+/// events of a sentinel, of which `+switch-master` is the only one here.
+#[doc(hidden)]
+pub fn narrow_subscription(state: &ConnectionState, arguments: &mut [Bytes]) {
+    if let [command, pattern] = arguments
+        && command.eq_ignore_ascii_case(b"psubscribe")
+        && pattern[..] == *b"*"
+        && library(state) == "Lettuce"
+    {
+        *pattern = Bytes::from_static(SWITCH_CHANNEL.as_bytes());
+    }
+}
 
 /// The command, if open discovery lets a connection run it without a login.
 pub fn admit_unauthenticated(state: &ConnectionState, arguments: &[Bytes]) -> Option<&'static Spec> {

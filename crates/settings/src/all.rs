@@ -18,6 +18,10 @@ pub struct AllSettings {
     pub client_multi_key: MultiKey,
     /// `client.ordering`.
     pub client_ordering: Ordering,
+    /// `client.discovery`.
+    pub client_discovery: Discovery,
+    /// `cluster.all_keyspace_events`.
+    pub cluster_all_keyspace_events: bool,
     /// `[groups]`.
     pub groups: GroupSettings,
     /// `[scripts]`.

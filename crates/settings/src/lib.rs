@@ -49,7 +49,7 @@ pub use sections::{
     LogFormat, LogSettings, MembershipSettings, MemorySettings, NodeSettings, OnTerm, PlacementSettings, PortSettings,
     ReplicationSettings, Secret, Settings, TimeSettings,
 };
-pub use sentinel::SentinelSettings;
+pub use sentinel::{Discovery, SentinelSettings};
 pub use statistics::{CommandLogSettings, LatencySettings, statistics};
 pub use text::show_size;
 pub use tls::{TlsMode, TlsSettings, tls_files};

@@ -1,4 +1,4 @@
-//! The `[sentinel]` section.
+//! The `[sentinel]` section, and `client.discovery`.
 
 use super::text::{Text, clean};
 
@@ -14,6 +14,18 @@ impl Default for SentinelSettings {
     fn default() -> Self {
         Self { names: vec!["mymaster".into()], open_discovery: false }
     }
+}
+
+/// Which clients the client port gives the discovery replies of Cluster and Sentinel.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Discovery {
+    /// All but those that are known to guess the kind of server from them.
+    #[default]
+    Auto,
+    /// All clients alike.
+    All,
+    /// None: the port is a standalone server.
+    Off,
 }
 
 /// Service names, separated by commas.

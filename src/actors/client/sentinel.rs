@@ -7,14 +7,18 @@ use std::time::Duration;
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_commands::sentinel::{Roles, pending_record, switch_message};
+use keyval_commands::server::ServerAction;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::ownership::Order;
 
 use super::script_orders::send_order;
+use super::server_actions;
 use crate::actors::state::node::Node;
 use crate::actors::state::sentinel::discovery_state;
 
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a client waits for all nodes to learn that the mesh has Sentinel clients. Some clients give a sentinel only a second.
+const FIRST_USE_TIMEOUT: Duration = Duration::from_millis(800);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Publishes `+switch-master` whenever the primary changes. Like a real Sentinel, each node notifies only its own subscribers.
@@ -59,6 +63,17 @@ pub(super) async fn record_primary(node: Arc<Node>) {
             () = node.sentinel.first_query.notified() => {}
         }
     }
+}
+
+/// Commits the change that records the mesh's first Sentinel client, and waits until the other nodes have applied it. Clients that
+/// arrive together share one attempt. If it fails, [`record_primary`] commits the change later.
+pub(super) async fn announce_first_use(node: &Arc<Node>, change: ConfigChange) {
+    let attempt = || async move {
+        if let Some(applied) = server_actions::start(node, ServerAction::Configure(vec![change])) {
+            let _ = timeout(FIRST_USE_TIMEOUT, applied).await;
+        }
+    };
+    node.sentinel.first_use.get_or_init(attempt).await;
 }
 
 fn needed_change(node: &Node) -> Option<ConfigChange> {

@@ -223,6 +223,7 @@ pub async fn follow_dictionary(node: Arc<Node>) {
         if let Some(dictionary) = node.adopted().map(|published| published.dictionary.clone()) {
             let before = last.replace(dictionary.clone());
             node.pubsub.with(|broker, effects| {
+                broker.set_dictionary(dictionary.clone());
                 broker.set_mesh(node.now().instant, Mesh::of(&dictionary), effects);
                 if broker.has_trackers() && before.is_some_and(|before| has_new_head(&before, &dictionary)) {
                     broker.flush_caches(effects);

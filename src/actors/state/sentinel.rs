@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use keyval_commands::sentinel::basis;
 use keyval_machines::election::Published;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OnceCell};
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
@@ -22,6 +22,8 @@ pub struct SentinelQueries {
     was_asked: AtomicBool,
     /// Notified when a client first sends a Sentinel query to this node.
     pub first_query: Notify,
+    /// Set once this node has told the mesh that it has Sentinel clients, or has tried to.
+    pub first_use: OnceCell<()>,
 }
 
 impl SentinelQueries {

@@ -3,6 +3,7 @@
 //! Every client port accepts every key, so any healthy drone can play the primary of any service. The other healthy drones are shown as
 //! its replicas, and as sentinels. The reply fields are those of `valkey-server --sentinel`.
 
+mod handshake;
 mod roles;
 mod table;
 #[cfg(test)]
@@ -15,11 +16,13 @@ use keyval_machines::election::Published;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Member;
 use keyval_messages::pubsub::Publication;
-use keyval_types::MeshId;
+use keyval_types::{MeshId, NodeId};
 
-pub use roles::{Roles, basis, pending_record};
+pub(crate) use handshake::library;
+pub use handshake::{Handshake, counts_as_use, is_probe, standalone_refusal};
+pub use roles::{Roles, basis, first_use, pending_record};
 pub(super) use table::COMMANDS;
-pub use table::is_discovery;
+pub use table::{is_discovery, lists_replicas};
 
 use super::cluster::{host_and_port, node_hex};
 use super::view::View;
@@ -43,6 +46,17 @@ pub fn switch_message(service: &[u8], old: &str, new: &str) -> Publication {
     let addresses = format!(" {old_host} {old_port} {new_host} {new_port}");
     let message = [service, addresses.as_bytes()].concat().into();
     Publication { is_sharded: false, channel: SWITCH_CHANNEL.into(), message }
+}
+
+/// The reply to `ROLE` on node `me`, if Sentinel clients are given that node as a replica. Many of them check the role of a node before
+/// they use it. In a mesh that has never had such a client, every node is a primary.
+pub fn replica_role(published: &Published, me: NodeId) -> Option<Reply> {
+    let roles = Roles::of(published, me).filter(|_| roles::is_in_use(published))?;
+    let (host, port) = endpoint(roles.primary);
+    roles.replicas.iter().any(|replica| replica.node.id == me).then(|| {
+        let (port, offset) = (Reply::Integer(port.into()), Reply::Integer(0));
+        Reply::Array(vec![Reply::text("slave"), Reply::text(host), port, Reply::text("connected"), offset])
+    })
 }
 
 fn endpoint(member: &Member) -> (&str, u16) {

@@ -52,12 +52,25 @@ pub fn basis(adopted: Arc<Published>, observed: Arc<Published>, me: NodeId) -> A
 /// Only the commander writes the record, because another node's dictionary may be out of date.
 pub fn pending_record(published: &Published, primary: &Member, was_asked: bool) -> Option<ConfigChange> {
     published.dictionary.require_feature_level(FeatureLevel::TRANSACTIONS).ok()?;
-    let remember = |name: &str, value: &str| ConfigChange::Remember { name: name.into(), value: value.into() };
-    if !published.dictionary.config.remembered.contains_key(IN_USE) {
-        return was_asked.then(|| remember(IN_USE, "yes"));
+    if !is_in_use(published) {
+        return first_use(published).filter(|_| was_asked);
     }
     let name = &primary.node.name;
     (published.commanding && recorded(published) != Some(name)).then(|| remember(RECORD, name))
+}
+
+/// The change that records that the mesh has Sentinel clients. None if that is recorded, or cannot be at the mesh's feature level.
+pub fn first_use(published: &Published) -> Option<ConfigChange> {
+    published.dictionary.require_feature_level(FeatureLevel::TRANSACTIONS).ok()?;
+    (!is_in_use(published)).then(|| remember(IN_USE, "yes"))
+}
+
+pub(super) fn is_in_use(published: &Published) -> bool {
+    published.dictionary.config.remembered.contains_key(IN_USE)
+}
+
+fn remember(name: &str, value: &str) -> ConfigChange {
+    ConfigChange::Remember { name: name.into(), value: value.into() }
 }
 
 fn recorded(published: &Published) -> Option<&String> {

@@ -132,3 +132,8 @@ const SUBCOMMANDS: &[Spec] = &[
 pub fn is_discovery(spec: &Spec) -> bool {
     spec.group == GROUP && !spec.flags.has(Flags::ADMIN) && spec.name != "sentinel|help"
 }
+
+/// Whether this is `SENTINEL REPLICAS`, by either name.
+pub fn lists_replicas(spec: &Spec) -> bool {
+    matches!(spec.name, "sentinel|replicas" | "sentinel|slaves")
+}

@@ -124,3 +124,16 @@ fn the_replies_have_the_fields_of_a_real_sentinel() {
     let refusal = ask("SENTINEL failover x");
     assert!(matches!(refusal, Reply::Error(why) if why.starts_with("ERR SENTINEL FAILOVER is not supported")));
 }
+
+#[test]
+fn only_a_listed_replica_of_a_mesh_with_sentinel_clients_reports_that_role() {
+    let unused = mesh(|_| {});
+    assert_eq!(replica_role(&unused, NodeId(2)), None);
+    let config = unused.dictionary.config.with(&[first_use(&unused).expect("a change")]);
+    let used = mesh(|dictionary| {
+        dictionary.config = config;
+        member(dictionary, 3).node.role = Role::Witness;
+    });
+    assert_eq!(first_use(&used), None);
+    assert_eq!([1, 2, 3].map(|node| replica_role(&used, NodeId(node)).is_some()), [false, true, false]);
+}

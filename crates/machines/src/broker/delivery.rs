@@ -7,6 +7,7 @@ use keyval_engine::commands::glob;
 use keyval_messages::pubsub::{Announcement, PubSubMessage, Publication, Topic};
 use keyval_types::NodeId;
 
+use super::slot_events::Origin;
 use super::{Broker, Effect, Listeners, Push, Scope, TRACKING};
 
 /// The limit on glob-matching steps for one name against many patterns, or many names against one. Beyond it nothing matches.
@@ -36,10 +37,11 @@ impl Broker {
     /// Sends a message to its subscribers on all nodes. Returns their number.
     pub fn publish(&mut self, publication: Publication, effects: &mut Vec<Effect>) -> usize {
         let (mut count, mut nodes) = (0, BTreeSet::<NodeId>::new());
+        let excluded = self.slot_events.excluded(&publication, Origin::ThisNode, self.me);
         for (pattern, listeners) in self.subscribers(publication.is_sharded, &publication.channel) {
             count += listeners.count(Scope::Mesh);
             nodes.extend(listeners.nodes.keys());
-            push_message(&publication, pattern, listeners, effects);
+            push_message(&publication, pattern, listeners, excluded, effects);
         }
         self.flushes.note_message(&nodes);
         let message = || PubSubMessage::Announce(vec![Announcement::Published(publication.clone())]);
@@ -49,8 +51,21 @@ impl Broker {
 
     /// Sends a message only to the subscribers on this node.
     pub fn publish_locally(&self, publication: &Publication, effects: &mut Vec<Effect>) {
+        self.push_to_subscribers(publication, Origin::ThisNode, effects);
+    }
+
+    fn push_to_subscribers(&self, publication: &Publication, origin: Origin, effects: &mut Vec<Effect>) {
+        let excluded = self.slot_events.excluded(publication, origin, self.me);
         for (pattern, listeners) in self.subscribers(publication.is_sharded, &publication.channel) {
-            push_message(publication, pattern, listeners, effects);
+            push_message(publication, pattern, listeners, excluded, effects);
+        }
+    }
+
+    /// Like [`Self::deliver`], for what has arisen at another node.
+    pub(super) fn deliver_from_peer(&mut self, announcement: &Announcement, effects: &mut Vec<Effect>) {
+        match announcement {
+            Announcement::Published(publication) => self.push_to_subscribers(publication, Origin::Peer, effects),
+            _ => self.deliver(announcement, effects),
         }
     }
 
@@ -176,7 +191,14 @@ impl Broker {
     }
 }
 
-fn push_message(publication: &Publication, pattern: Option<&Bytes>, listeners: &Listeners, effects: &mut Vec<Effect>) {
+fn push_message(
+    publication: &Publication,
+    pattern: Option<&Bytes>,
+    listeners: &Listeners,
+    excluded: Option<&BTreeSet<u64>>,
+    effects: &mut Vec<Effect>,
+) {
     let push = |client: &u64| Effect::Push(*client, Push::Message(publication.clone(), pattern.cloned()));
-    effects.extend(listeners.clients.iter().map(push));
+    let clients = listeners.clients.iter().filter(|client| excluded.is_none_or(|all| !all.contains(*client)));
+    effects.extend(clients.map(push));
 }

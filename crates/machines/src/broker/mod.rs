@@ -16,6 +16,7 @@ mod flush;
 mod monitors;
 mod peers;
 mod read_keys;
+mod slot_events;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +33,7 @@ use flush::Flushes;
 pub use peers::Mesh;
 use peers::Peers;
 use read_keys::ReadKeys;
+use slot_events::SlotEvents;
 
 /// The limit on the length of a channel name or prefix that a client listens to.
 const MAX_NAME_BYTES: usize = 64 << 10;
@@ -134,6 +136,7 @@ pub struct Broker {
     /// The `MONITOR` clients that see only this node's commands.
     node_monitors: BTreeSet<u64>,
     read_keys: ReadKeys,
+    slot_events: SlotEvents,
     peers: Peers,
     flushes: Flushes,
 }
@@ -149,6 +152,7 @@ impl Broker {
             no_loop: BTreeSet::new(),
             node_monitors: BTreeSet::new(),
             read_keys: ReadKeys::default(),
+            slot_events: SlotEvents::default(),
             peers: Peers::default(),
             flushes: Flushes::default(),
         }
@@ -210,6 +214,9 @@ impl Broker {
         }
         self.peers.send_changes(now, changed, effects);
         self.no_loop.remove(&client);
+        if topics.contains(&Topic::Channel) {
+            self.slot_events.forget(client);
+        }
         if topics.contains(&Topic::Monitor) {
             self.node_monitors.remove(&client);
         }

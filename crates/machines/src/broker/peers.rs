@@ -158,7 +158,7 @@ impl Broker {
                     (link.confirmed, link.silent_since) = (version, now);
                 }
             }
-            PubSubMessage::Announce(all) => all.iter().for_each(|announcement| self.deliver(announcement, effects)),
+            PubSubMessage::Announce(all) => all.iter().for_each(|it| self.deliver_from_peer(it, effects)),
         }
         false
     }

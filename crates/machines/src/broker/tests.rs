@@ -184,3 +184,23 @@ fn subscriptions_beyond_a_limit_are_refused_as_a_whole() {
     }
     assert_eq!((broker.stats(), effects), (Stats::default(), Vec::new()));
 }
+
+#[test]
+fn a_cluster_client_receives_only_the_keyspace_events_of_its_node_and_all_other_messages() {
+    let mut network = Network::new(2);
+    for (node, client) in [(0, 1), (1, 2), (1, 3)] {
+        network.subscribe(node, client, Topic::Pattern, "*");
+    }
+    network.brokers[0].limit_to_own_slots(1);
+    network.brokers[1].limit_to_own_slots(2);
+    let mut receivers = |channel: &'static str| {
+        network.at(0, |broker, effects| broker.announce(&[Announcement::Published(publication(channel))], effects));
+        network.take_pushes().into_iter().map(|(client, _)| client).collect::<Vec<_>>()
+    };
+    for channel in ["__keyspace@0__:k", "__keyspace@0__:", "__keyevent@0__:set"] {
+        assert_eq!(receivers(channel), [1, 3], "{channel}");
+    }
+    for channel in ["news", "__keyspace@", "__keyspace@__:k", "__keyspace@0", "__keyother@0__:k"] {
+        assert_eq!(receivers(channel), [1, 2, 3], "{channel}");
+    }
+}

@@ -26,6 +26,7 @@ use crate::actors::state::sentinel::discovery_state;
 pub struct Connection {
     pub(super) state: ConnectionState,
     pub(super) port: PortKind,
+    pub(super) handshake: sentinel::Handshake,
     /// The mesh's state when this batch began.
     pub(super) published: Option<Arc<Published>>,
     /// A dictionary with the key groups that route the commands of this batch.
@@ -46,6 +47,7 @@ impl Connection {
         Self {
             state,
             port: client.port,
+            handshake: sentinel::Handshake::default(),
             published: None,
             planned_by: None,
             headed: (Version(0), Vec::new()),

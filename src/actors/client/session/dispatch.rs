@@ -30,6 +30,7 @@ impl Session {
 
     fn dispatch_admitted(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
         self.connection.command = spec.name;
+        self.connection.handshake.advance(spec);
         let Some(arguments) = self.authorize(spec, arguments, context) else { return };
         if self.needs_census(spec, &arguments) {
             return self.take_census(arguments, context);
@@ -88,8 +89,11 @@ impl Session {
 
     /// Refuses a command, unless it only lacks a login and `sentinel.open_discovery` allows it.
     #[cold]
-    fn on_not_admitted(&mut self, arguments: CommandArgsVec, refusal: Reply, context: &mut Context<Self>) {
+    fn on_not_admitted(&mut self, mut arguments: CommandArgsVec, refusal: Reply, context: &mut Context<Self>) {
         let is_open = self.node.settings.sentinel.open_discovery && !self.connection.is_authenticated();
+        if is_open {
+            sentinel::narrow_subscription(&self.connection.state, &mut arguments);
+        }
         let spec = is_open.then(|| sentinel::admit_unauthenticated(&self.connection.state, &arguments)).flatten();
         let Some(spec) = spec else {
             self.statistics.count_rejection(&arguments);
@@ -105,7 +109,7 @@ impl Session {
     }
 
     fn on_connection(&mut self, spec: &'static Spec, arguments: &[Bytes], context: &mut Context<Self>) {
-        if is_cached(spec.name, arguments.len()) {
+        if is_cached(spec.name, arguments.len()) && self.discovery_override(spec).is_none() {
             return self.on_cached(spec, arguments, context);
         }
         if spec.name == "reset" {
@@ -115,6 +119,9 @@ impl Session {
         let reply = self.run_locally(spec, arguments);
         if spec.name == "reset" {
             self.switch_user();
+        }
+        if sentinel::lists_replicas(spec) {
+            return self.reply_with_replicas(reply, context);
         }
         self.reply(reply);
     }
@@ -126,10 +133,13 @@ impl Session {
         {
             return reply;
         }
+        if let Some(reply) = self.discovery_override(spec) {
+            return reply;
+        }
         if matches!(connection_commands::need(spec), Some(Need::Facts | Need::Statistics)) {
             self.worker.count_now();
         }
-        if sentinel::is_discovery(spec) {
+        if sentinel::counts_as_use(&self.connection.state, spec) {
             self.node.sentinel.record(arguments.get(2));
         }
         let view = self.connection.view(&self.node, spec);
@@ -138,7 +148,7 @@ impl Session {
         self.closing |= ran.close;
         ran.action.into_iter().for_each(|action| self.perform(action));
         self.parser.set_limits(self.connection.limits());
-        ran.reply
+        self.adapt_reply(spec, ran.reply)
     }
 
     /// Runs the command that waited for the replies before it, if those are written. Returns whether there was one.

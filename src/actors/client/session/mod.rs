@@ -12,6 +12,7 @@ mod census;
 mod connection;
 mod control;
 mod departure;
+mod discovery;
 mod dispatch;
 mod draining;
 mod host;

@@ -187,6 +187,9 @@ impl Session {
     pub(super) fn register(&mut self) {
         if !std::mem::replace(&mut self.listening.is_registered, true) {
             self.node.pubsub.add_client(&self.client);
+            if !self.connection.forwards() && !self.node.settings.cluster_all_keyspace_events {
+                self.node.pubsub.with(|broker, _| broker.limit_to_own_slots(self.client.id));
+            }
         }
     }
 

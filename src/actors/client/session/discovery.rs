@@ -1,0 +1,51 @@
+//! What the client port tells each client about the kind of server (`client.discovery`).
+
+use actix::{AsyncContext, Context};
+use keyval_commands::view::PortKind;
+use keyval_commands::{Spec, sentinel};
+use keyval_messages::client::Reply;
+use keyval_settings::Discovery;
+
+use super::{Later, Session};
+use crate::actors::client::sentinel::announce_first_use;
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::sentinel::discovery_state;
+
+impl Session {
+    /// The cluster port answers every client alike.
+    fn discovery(&self) -> Discovery {
+        if self.connection.port == PortKind::Plain { self.node.settings.client_discovery } else { Discovery::All }
+    }
+
+    /// The reply that this client gets instead of the command's own, if any.
+    pub(super) fn discovery_override(&self, spec: &Spec) -> Option<Reply> {
+        match self.discovery() {
+            Discovery::Off => sentinel::standalone_refusal(spec),
+            Discovery::Auto if sentinel::is_probe(&self.connection.state, spec) => sentinel::standalone_refusal(spec),
+            Discovery::Auto if spec.name == "role" => {
+                let state = discovery_state(&self.node)?;
+                sentinel::replica_role(&state, self.node.me.id)
+            }
+            Discovery::Auto | Discovery::All => None,
+        }
+    }
+
+    /// Adapts a command's own reply to what the client's handshake has shown.
+    pub(super) fn adapt_reply(&self, spec: &Spec, reply: Reply) -> Reply {
+        if self.discovery() == Discovery::Auto { self.connection.handshake.adapt(spec, reply) } else { reply }
+    }
+
+    /// Replies with a list of replicas. The first list of a mesh waits until the nodes know that it has Sentinel clients, because only
+    /// then does their `ROLE` agree with the list.
+    pub(super) fn reply_with_replicas(&mut self, reply: Reply, context: &mut Context<Self>) {
+        let has_replicas = matches!(&reply, Reply::Array(replicas) if !replicas.is_empty());
+        let state = discovery_state(&self.node).filter(|_| has_replicas && self.discovery() == Discovery::Auto);
+        let Some(change) = state.and_then(|state| sentinel::first_use(&state)) else { return self.reply(reply) };
+        let place = self.pipeline.batch.add_pending(self.connection.protocol());
+        let (session, node) = (context.address(), self.node.clone());
+        actix_rt::spawn(async move {
+            announce_first_use(&node, change).await;
+            deliver(&session, Later { place, reply });
+        });
+    }
+}
