@@ -42,8 +42,8 @@ fn messages_reach_every_node_and_worker_in_order() {
     }
     assert_eq!(ask(&mut connect(&mesh.nodes[0].cluster, 0), "PUBSUB NUMSUB c"), "[c 2]");
     assert_eq!((mesh.info(0, "clients", "pubsub_clients"), mesh.info(0, "stats", "pubsub_channels")), (2, 1));
-    assert!(ask(&mut mesh.client(0), "CLIENT LIST TYPE pubsub").contains(" flags=P db=0 sub=1 psub=0 "));
-    assert_eq!(ask(&mut mesh.client(0), "CLIENT KILL TYPE pubsub"), "2");
+    assert!(ask(&mut mesh.client(0), "CLIENT LIST TYPE pubsub").contains(" flags=P capa= db=0 sub=1 psub=0 "));
+    assert_eq!(ask(&mut connect(&mesh.nodes[0].cluster, 0), "CLIENT KILL TYPE pubsub"), "2");
     until("the killed subscribers are gone", PATIENCE, || ask(&mut mesh.client(1), "PUBSUB NUMSUB c") == "[c 4]");
 }
 

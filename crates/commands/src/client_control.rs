@@ -1,4 +1,5 @@
-//! The `CLIENT` subcommands that control connections: `KILL`, `PAUSE`, `UNBLOCK`, `REPLY` and the switches. They act on one node.
+//! The `CLIENT` subcommands that control connections: `KILL`, `PAUSE`, `UNBLOCK`, `REPLY` and the switches. A handler sees
+//! the clients of one node. For `KILL` and `UNBLOCK`, the session adds those of the others.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ pub(super) const KILL: Spec = Spec {
     name: "client|kill",
     arity: -3,
     since: "2.4.0",
-    summary: "Closes connections to this node.",
+    summary: "Closes client connections.",
     complexity: "O(N) in the number of connections",
     work: Work::Connection(|state, view, args| kill(state, view, &args[2..]).unwrap_or_else(CommandOutcome::from)),
     ..ADMIN
@@ -58,7 +59,7 @@ pub(super) const UNBLOCK: Spec = Spec {
     name: "client|unblock",
     arity: -3,
     since: "5.0.0",
-    summary: "Ends the blocking command of a client of this node.",
+    summary: "Ends the blocking command of a client.",
     complexity: "O(N) in the number of connections",
     work: Work::Connection(|_, view, args| unblock(view, &args[2..]).unwrap_or_else(CommandOutcome::from)),
     ..ADMIN

@@ -6,7 +6,7 @@ use keyval_acl::DEFAULT_USER;
 pub use super::action::CommandOutcome;
 use super::action::ran;
 use super::client_control;
-use super::client_filter::{ClientFilter, flags};
+use super::client_list::{self, ClientUsage};
 use super::errors;
 use super::help::help;
 use super::permissions::log_in;
@@ -186,7 +186,7 @@ const SUBCOMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         since: "6.2.0",
         summary: "Returns information about the connection.",
-        work: Work::Connection(info),
+        work: Work::Connection(|state, view, _| client_list::info(state, view, ClientUsage::default()).into()),
         ..CONNECTION
     },
     Spec {
@@ -195,9 +195,11 @@ const SUBCOMMANDS: &[Spec] = &[
         flags: CLIENT.and(Flags::ADMIN),
         tips: &["nondeterministic_output"],
         since: "2.4.0",
-        summary: "Lists the client connections of this node.",
+        summary: "Lists the client connections.",
         complexity: "O(N) in the number of connections",
-        work: Work::Connection(|state, view, arguments| ran(list(state, view, arguments))),
+        work: Work::Connection(|state, view, arguments| {
+            client_list::list(state.id, view, arguments, |_| ClientUsage::default()).into()
+        }),
         ..CONNECTION
     },
     client_control::KILL,
@@ -423,45 +425,7 @@ fn printable(bytes: &[u8], what: &str) -> Result<String, Reply> {
     Ok(String::from_utf8_lossy(bytes).into_owned())
 }
 
-fn info(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> CommandOutcome {
-    let known = view.clients.iter().find(|client| client.state.id == state.id).cloned().unwrap_or_default();
-    Reply::Verbatim(describe(&ClientInfo { state: state.clone(), ..known }, view.now.wall_ms)).into()
-}
-
-fn list(state: &ConnectionState, view: &View, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let filter = ClientFilter::parse(&arguments[2..], false)?.check_users(view)?;
-    Ok(Reply::Verbatim(filter.select(view, state.id).map(|client| describe(client, view.now.wall_ms)).collect()))
-}
-
-/// A line of `CLIENT LIST`. Fields that keyval does not track have the values of an idle client.
+/// A line of `CLIENT LIST`, for a client whose traffic is not known.
 pub fn describe(client: &ClientInfo, wall_ms: u64) -> String {
-    let state = &client.state;
-    let seconds = |since: u64| wall_ms.saturating_sub(since) / 1000;
-    format!(
-        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} watch={} qbuf={} \
-         qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user={} \
-         redir={} resp={} lib-name={} lib-ver={}\n",
-        state.id,
-        client.address,
-        client.door_address,
-        state.name,
-        seconds(client.since_ms),
-        seconds(client.active_ms),
-        flags(state),
-        state.database,
-        state.subscriptions.channels,
-        state.subscriptions.patterns,
-        state.subscriptions.shard_channels,
-        state.queued_commands.map_or(-1, |count| count as i64),
-        state.watched_keys,
-        client.input_bytes,
-        client.output_bytes,
-        client.input_bytes + client.output_bytes,
-        if client.command.is_empty() { "NULL" } else { &client.command },
-        String::from_utf8_lossy(state.user_name()),
-        tracking::redirection(state),
-        state.protocol.number(),
-        state.library,
-        state.library_version,
-    )
+    client_list::describe(client, ClientUsage::default(), wall_ms)
 }

@@ -25,7 +25,9 @@ pub(super) const COMMANDS: &[Spec] = &[
         categories: &["dangerous"],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         summary: "Returns information and statistics about this node.",
-        work: Work::Connection(info),
+        work: Work::Connection(|state, view, arguments| {
+            info_with_totals(state, view, arguments, ClientTotals::default()).into()
+        }),
         ..DEFAULTS
     },
     Spec {
@@ -40,10 +42,24 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
 ];
 
+/// The gauges of the `Clients` section that [`NodeStats`] does not have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClientTotals {
+    /// Clients that watch a key.
+    pub watching: usize,
+    /// Clients in a blocking command that has a timeout.
+    pub with_timeout: usize,
+    /// The distinct keys that clients wait for.
+    pub blocking_keys: usize,
+    /// Those of `blocking_keys` whose deletion ends a wait.
+    pub needed_keys: usize,
+}
+
 /// What the sections are written from.
 struct Input<'a> {
     view: &'a View,
     facts: &'a NodeStats,
+    totals: ClientTotals,
     /// The database that the client has selected.
     database: Database,
 }
@@ -79,9 +95,10 @@ pub fn reports_keyspace(spec: &Spec, arguments: &[Bytes]) -> bool {
     spec.name == "info" && selects(arguments, "keyspace", true)
 }
 
-fn info(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> CommandOutcome {
+/// Runs `INFO`.
+pub fn info_with_totals(state: &ConnectionState, view: &View, arguments: &[Bytes], totals: ClientTotals) -> Reply {
     let none = NodeStats::default();
-    let input = Input { view, facts: view.facts.as_deref().unwrap_or(&none), database: state.database };
+    let input = Input { view, facts: view.facts.as_deref().unwrap_or(&none), totals, database: state.database };
     let mut text = String::new();
     for (name, is_default, write) in SECTIONS {
         if selects(arguments, name, is_default) {
@@ -92,7 +109,7 @@ fn info(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> Comman
             write(&input, &mut text);
         }
     }
-    Reply::Verbatim(text).into()
+    Reply::Verbatim(text)
 }
 
 fn time(_: &mut ConnectionState, view: &View, _: &[Bytes]) -> CommandOutcome {
@@ -136,7 +153,7 @@ pub(super) fn port(view: &View) -> u16 {
     super::cluster::host_and_port(address).map_or(0, |(_, port)| port)
 }
 
-fn clients(&Input { facts, .. }: &Input<'_>, text: &mut String) {
+fn clients(&Input { facts, totals, .. }: &Input<'_>, text: &mut String) {
     lines!(text,
         "connected_clients": facts.clients,
         "cluster_connections": 0,
@@ -144,13 +161,17 @@ fn clients(&Input { facts, .. }: &Input<'_>, text: &mut String) {
         "blocked_clients": facts.blocked_clients,
         "tracking_clients": facts.pubsub.trackers,
         "pubsub_clients": facts.pubsub.subscribers,
+        "watching_clients": totals.watching,
+        "clients_in_timeout_table": totals.with_timeout,
+        "total_blocking_keys": totals.blocking_keys,
+        "total_blocking_keys_on_nokey": totals.needed_keys,
         "paused_reason": facts.pause.map_or("none", |_| "client_pause"),
         "paused_actions": facts.pause.map_or("none", |(mode, _)| if mode == PauseMode::All { "all" } else { "write" }),
         "paused_timeout_milliseconds": facts.pause.map_or(0, |(_, left_ms)| left_ms),
     );
 }
 
-fn memory(&Input { view, facts, database }: &Input<'_>, text: &mut String) {
+fn memory(&Input { view, facts, database, .. }: &Input<'_>, text: &mut String) {
     let scripts = view.published.as_ref().map(|published| published.dictionary.scripts.clone()).unwrap_or_default();
     let peak = facts.peak_bytes.max(facts.used_bytes);
     let percent = |part: u64, whole: u64| format!("{:.2}%", part as f64 * 100.0 / whole.max(1) as f64);

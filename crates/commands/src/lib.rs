@@ -16,6 +16,8 @@ mod action;
 pub mod blocking;
 pub mod client_control;
 mod client_filter;
+#[doc(hidden)]
+pub mod client_list;
 pub mod cluster;
 mod configuration;
 pub mod connection;
@@ -63,6 +65,8 @@ pub use database::{Layout, plan_in};
 #[allow(deprecated)]
 pub use deprecated::{Scope, execute};
 pub use fan_out::Reach;
+#[doc(hidden)]
+pub use info::{ClientTotals, info_with_totals};
 use keyval_engine::commands::glob;
 pub use keyval_engine::commands::{Executed, KeyMap, errors};
 #[allow(deprecated)]

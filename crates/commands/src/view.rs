@@ -33,7 +33,7 @@ pub enum PortKind {
 /// The state of a connection, as changed by commands such as `HELLO`, `AUTH`, `CLIENT` and `RESET`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionState {
-    /// The client id, unique within this incarnation of the node.
+    /// The client id, unique among the running nodes of the mesh.
     pub id: u64,
     /// The protocol in which replies are encoded.
     pub protocol: Protocol,

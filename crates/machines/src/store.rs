@@ -262,6 +262,12 @@ impl Store {
         self.shared.archive.changes()
     }
 
+    /// The number of writes since this store started, if it has no archive.
+    #[doc(hidden)]
+    pub fn volatile_writes(&self) -> u64 {
+        self.shared.archive.volatile_writes
+    }
+
     /// The number of changes that the archive has synced since this store started.
     pub fn archived_changes(&self) -> u64 {
         self.shared.archive.archived_changes()

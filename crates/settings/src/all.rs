@@ -22,6 +22,8 @@ pub struct AllSettings {
     pub client_discovery: Discovery,
     /// `cluster.all_keyspace_events`.
     pub cluster_all_keyspace_events: bool,
+    /// `client.list_scope`.
+    pub client_list_scope: ListScope,
     /// `[groups]`.
     pub groups: GroupSettings,
     /// `[scripts]`.
@@ -67,6 +69,16 @@ pub enum MultiKey {
     Atomic,
     /// As an independent command for each range.
     Split,
+}
+
+/// Whose clients `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK` cover on the client port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ListScope {
+    /// Those of every node.
+    #[default]
+    Mesh,
+    /// Those of the asked node.
+    Node,
 }
 
 /// The order in which the client port runs the pipelined commands of one connection.

@@ -87,6 +87,7 @@ keys! {
     Node "client.multi_key" client_multi_key,
     Node "client.ordering" client_ordering,
     Node "client.discovery" client_discovery,
+    Node "client.list_scope" client_list_scope,
     Node "acl.file" acl.file,
     Node "acl.protect_monitoring" acl.protect_monitoring,
     Node "sentinel.names" sentinel.names as ServiceNames,

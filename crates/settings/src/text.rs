@@ -7,7 +7,7 @@ use std::time::Duration;
 use keyval_messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
 use keyval_types::Eviction;
 
-use super::{ArchiveMode, Discovery, LogFormat, MultiKey, OnTerm, Ordering, Secret, TlsMode, units};
+use super::{ArchiveMode, Discovery, ListScope, LogFormat, MultiKey, OnTerm, Ordering, Secret, TlsMode, units};
 
 /// The default port for addresses in `mesh.join`.
 const PEER_PORT: u16 = 16234;
@@ -244,6 +244,7 @@ words!(OnTotalLoss: "recover" => Self::Recover, "wait" => Self::Wait);
 words!(ArchiveMode: "off" => Self::Off, "behind" => Self::Behind, "through" => Self::Through);
 words!(Discovery: "auto" => Self::Auto, "all" => Self::All, "off" => Self::Off);
 words!(TlsMode: "required" => Self::Required, "optional" => Self::Optional);
+words!(ListScope: "mesh" => Self::Mesh, "node" => Self::Node);
 words!(MultiKey: "atomic" => Self::Atomic, "split" => Self::Split);
 words!(Ordering: "causal" => Self::Causal, "strict" => Self::Strict, "slot" => Self::Slot);
 words!(LogFormat: "text" => Self::Text, "plain" => Self::Plain, "json" => Self::Json);

@@ -57,6 +57,10 @@ impl FeatureLevel {
     /// Adds key groups, and moves database 0 between its pinned and its sharded ranges. It arrived together with the levels above.
     pub const KEY_GROUPS: Self = Self::UNATTENDED_RECOVERY;
 
+    /// Lets a node list, kill and unblock the clients of the others. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const MESH_CLIENTS: Self = Self::UNATTENDED_RECOVERY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::UNATTENDED_RECOVERY;

@@ -24,6 +24,7 @@ use tokio::sync::Semaphore;
 
 use crate::actors::client::acl_actions;
 use crate::actors::client::announcer;
+use crate::actors::client::mesh_clients;
 use crate::actors::client::router::Router;
 use crate::actors::client::sentinel;
 use crate::actors::client::session::{Announce, IdleTimeoutChanged, Overdue, Part, ReplyCache, Session};
@@ -193,7 +194,7 @@ async fn accept_tls(
 fn hand_over(node: &Node, stream: Stream, from: SocketAddr, port: PortKind, gateways: &[Addr<Gateway>]) {
     let local = stream.local_addr().unwrap_or(from);
     let Ok(stream) = stream.detach() else { return };
-    let client = node.clients.register(from, local, port, node.now().wall_ms);
+    let client = node.clients.register(node.me.id, from, local, port, node.now().wall_ms);
     deliver(for_client(gateways, client.id), Accepted { stream, client, is_in_process: false });
 }
 
@@ -215,7 +216,7 @@ pub fn connect_in_process(
     }
     let pair = UnixStream::pair().and_then(|(ours, theirs)| Ok((ours, OwnedFd::from(theirs.into_std()?))));
     let (ours, theirs) = pair.map_err(|error| Reply::error(format!("TRYAGAIN cannot open a session: {error}")))?;
-    let client = node.clients.register(from, local, PortKind::Plain, node.now().wall_ms);
+    let client = node.clients.register(node.me.id, from, local, PortKind::Plain, node.now().wall_ms);
     // A session only reads, writes and closes its socket, which works for any address family.
     let stream = DetachedStream::Socket(theirs.into());
     deliver(for_client(gateways, client.id), Accepted { stream, client, is_in_process: true });
@@ -270,6 +271,7 @@ impl Handler<Open> for Gateway {
         }
         let recipients = gateways.iter().cloned().map(Addr::recipient).collect();
         context.spawn(announcer::run(self.node.clone(), recipients).into_actor(self));
+        context.spawn(mesh_clients::serve(self.node.clone()).into_actor(self));
         context.spawn(sentinel::announce_switches(self.node.clone()).into_actor(self));
         context.spawn(sentinel::record_primary(self.node.clone()).into_actor(self));
     }

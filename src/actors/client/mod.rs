@@ -6,6 +6,7 @@ pub mod admin;
 mod announcer;
 pub mod gateway;
 mod group_orders;
+mod mesh_clients;
 mod pin_zero;
 pub mod router;
 mod script_orders;

@@ -7,13 +7,23 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
+use keyval_commands::client_control::Action;
+use keyval_commands::client_list::{self, ClientUsage};
+use keyval_commands::connection::{self, CommandOutcome};
 use keyval_commands::statistics::error_code;
-use keyval_commands::view::{ClientInfo, ConnectionState, PortKind};
-use keyval_types::Instant;
+use keyval_commands::view::{ClientInfo, ConnectionState, PortKind, View};
+use keyval_commands::{ClientTotals, Spec, info_with_totals};
+use keyval_messages::client::Reply;
+use keyval_types::{Instant, NodeId};
 
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::client_ids::client_id;
 use crate::actors::state::client_memory::ClientMemory;
+use crate::actors::state::client_meter::ClientMeter;
 use crate::actors::state::client_pause::ClientPause;
+use crate::actors::state::client_requests::ClientRequests;
+use crate::actors::state::client_waits::{Wait, WaitCounts};
 use crate::actors::state::pushes::PushQueue;
 
 /// Bounds the error statistics, because a script can make up error codes. Further codes count as `ERR`.
@@ -21,7 +31,7 @@ const MAX_ERROR_CODES: usize = 128;
 
 #[derive(Debug)]
 pub struct Client {
-    /// The id that `CLIENT ID` reports. Ids start at 1 and are never reused.
+    /// The id that `CLIENT ID` reports. A process never reuses one (`client_ids`).
     pub id: u64,
     /// The client's address.
     pub from: SocketAddr,
@@ -30,14 +40,17 @@ pub struct Client {
     /// The port to which the client connected.
     pub port: PortKind,
     pub pushes: PushQueue,
+    pub meter: ClientMeter,
     since_ms: u64,
     active_ms: AtomicU64,
     /// When the session times out, or zero for never.
     deadline: AtomicU64,
     /// Set by `CLIENT KILL`, before the session has ended.
     killed: AtomicBool,
-    /// Whether the client waits in a blocking command.
-    blocked: AtomicBool,
+    /// Why the client is blocked, if it is.
+    wait: Mutex<Option<Wait>>,
+    /// The number of the node's clients that watch a key.
+    watching: Arc<AtomicUsize>,
     /// The connection's state and the name of its last command, for `CLIENT LIST`. Updated after each socket read.
     latest: Mutex<(ConnectionState, &'static str)>,
 }
@@ -46,10 +59,14 @@ pub struct Client {
 pub struct Clients {
     pub buffers: ClientMemory,
     pub pause: ClientPause,
+    pub requests: ClientRequests,
+    /// This node's index on the roster, once it is known.
+    index: Mutex<Option<u16>>,
     all: Mutex<BTreeMap<u64, Arc<Client>>>,
     count: AtomicUsize,
-    blocked: AtomicUsize,
-    last_id: AtomicU64,
+    waits: Mutex<WaitCounts>,
+    watching: Arc<AtomicUsize>,
+    accepted: AtomicU64,
     refused: AtomicU64,
     evicted: AtomicU64,
     commands: AtomicU64,
@@ -66,6 +83,11 @@ impl Client {
         let mut latest = lock(&self.latest);
         latest.1 = command;
         if latest.0 != *state {
+            match (latest.0.watched_keys > 0, state.watched_keys > 0) {
+                (false, true) => _ = self.watching.fetch_add(1, Ordering::Relaxed),
+                (true, false) => _ = self.watching.fetch_sub(1, Ordering::Relaxed),
+                _ => {}
+            }
             latest.0 = state.clone();
         }
     }
@@ -82,29 +104,51 @@ impl Client {
         self.killed.load(Ordering::Relaxed)
     }
 
+    /// Whether the client is in a blocking command.
+    pub fn waits_for_keys(&self) -> bool {
+        matches!(*lock(&self.wait), Some(Wait::Keys { .. }))
+    }
+
+    /// The client's line in `CLIENT LIST`.
+    pub fn describe(&self, wall_ms: u64) -> String {
+        client_list::describe(&self.info(), self.meter.usage(), wall_ms)
+    }
+
     fn info(&self) -> ClientInfo {
+        let is_blocked = lock(&self.wait).is_some();
         let (state, command) = lock(&self.latest).clone();
         ClientInfo {
-            state: ConnectionState { is_blocked: self.blocked.load(Ordering::Relaxed), ..state },
+            state: ConnectionState { is_blocked, ..state },
             address: self.from.to_string(),
             door_address: self.local.to_string(),
             since_ms: self.since_ms,
             active_ms: self.active_ms.load(Ordering::Relaxed),
             command: command.into(),
-            output_bytes: self.pushes.bytes(),
-            ..ClientInfo::default()
+            input_bytes: self.meter.input_bytes(),
+            output_bytes: self.meter.output_bytes() + self.pushes.bytes(),
         }
     }
 }
 
 impl Clients {
-    pub fn register(&self, from: SocketAddr, local: SocketAddr, port: PortKind, since_ms: u64) -> Arc<Client> {
+    pub fn set_index(&self, index: Option<u16>) {
+        *lock(&self.index) = index;
+    }
+
+    /// Adds a client that has connected to this node, whose id is `node`.
+    pub fn register(
+        &self,
+        node: NodeId,
+        from: SocketAddr,
+        local: SocketAddr,
+        port: PortKind,
+        since_ms: u64,
+    ) -> Arc<Client> {
         // A dual-stack socket reports an IPv4 address as `::ffff:a.b.c.d`.
         let [from, local] = [from, local].map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
-        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let id = client_id(node, *lock(&self.index), self.accepted.fetch_add(1, Ordering::Relaxed) + 1);
         let latest = Mutex::new((ConnectionState::new(id, false), ""));
         let (active_ms, deadline) = (AtomicU64::new(since_ms), AtomicU64::new(0));
-        let (killed, blocked) = (AtomicBool::new(false), AtomicBool::new(false));
         let client = Arc::new(Client {
             id,
             from,
@@ -114,8 +158,10 @@ impl Clients {
             since_ms,
             active_ms,
             deadline,
-            killed,
-            blocked,
+            meter: ClientMeter::default(),
+            killed: AtomicBool::new(false),
+            wait: Mutex::default(),
+            watching: self.watching.clone(),
             latest,
         });
         lock(&self.all).insert(id, client.clone());
@@ -125,8 +171,11 @@ impl Clients {
 
     pub fn unregister(&self, id: u64) {
         self.buffers.forget(id);
-        if lock(&self.all).remove(&id).is_some() {
-            self.count.fetch_sub(1, Ordering::Relaxed);
+        let Some(client) = lock(&self.all).remove(&id) else { return };
+        self.count.fetch_sub(1, Ordering::Relaxed);
+        self.set_wait(&client, None);
+        if lock(&client.latest).0.watched_keys > 0 {
+            self.watching.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
@@ -141,23 +190,38 @@ impl Clients {
         }
     }
 
-    pub fn set_blocked(&self, client: &Client, is_blocked: bool) {
-        match (client.blocked.swap(is_blocked, Ordering::AcqRel), is_blocked) {
-            (false, true) => _ = self.blocked.fetch_add(1, Ordering::Relaxed),
-            (true, false) => _ = self.blocked.fetch_sub(1, Ordering::Relaxed),
-            _ => {}
+    /// Records why a client is blocked, or that it no longer is.
+    pub fn set_wait(&self, client: &Client, wait: Option<Wait>) {
+        let mut current = lock(&client.wait);
+        if *current == wait {
+            return;
+        }
+        let mut counts = lock(&self.waits);
+        if let Some(ended) = &*current {
+            counts.remove(ended);
+        }
+        if let Some(begun) = &wait {
+            counts.add(begun);
+        }
+        *current = wait;
+    }
+
+    /// Records that `CLIENT PAUSE` no longer holds a client's command, which may have blocked meanwhile.
+    pub fn end_pause(&self, client: &Client) {
+        if !client.waits_for_keys() {
+            self.set_wait(client, None);
         }
     }
 
     pub fn mark_unblocked(&self, id: u64) {
-        if let Some(client) = lock(&self.all).get(&id) {
-            self.set_blocked(client, false);
+        if let Some(client) = self.find(id) {
+            self.set_wait(&client, None);
         }
     }
 
-    /// The number of clients that wait in a blocking command.
+    /// The number of clients that wait in a blocking command, or for the end of a pause.
     pub fn blocked(&self) -> usize {
-        self.blocked.load(Ordering::Relaxed)
+        lock(&self.waits).clients()
     }
 
     pub fn record_refusal(&self) {
@@ -218,7 +282,7 @@ impl Clients {
 
     /// The connections accepted and refused since startup.
     pub fn connection_counts(&self) -> (u64, u64) {
-        (self.last_id.load(Ordering::Relaxed), self.refused.load(Ordering::Relaxed))
+        (self.accepted.load(Ordering::Relaxed), self.refused.load(Ordering::Relaxed))
     }
 
     /// Commands, bytes in and bytes out since startup.
@@ -227,8 +291,48 @@ impl Clients {
         (load(&self.commands), load(&self.bytes_in), load(&self.bytes_out))
     }
 
-    /// The clients with these ids, oldest first.
+    /// The clients with these ids, in their order.
     pub fn list(&self, ids: impl RangeBounds<u64>) -> Vec<ClientInfo> {
-        lock(&self.all).range(ids).filter(|(_, client)| !client.is_killed()).map(|(_, client)| client.info()).collect()
+        self.list_first(ids, usize::MAX)
+    }
+
+    /// The first `count` of the clients with these ids.
+    pub fn list_first(&self, ids: impl RangeBounds<u64>, count: usize) -> Vec<ClientInfo> {
+        let all = lock(&self.all);
+        let alive = all.range(ids).map(|(_, client)| client).filter(|client| !client.is_killed());
+        let clients: Vec<Arc<Client>> = alive.take(count).cloned().collect();
+        // Describing thousands of clients must not keep others from connecting.
+        drop(all);
+        clients.iter().map(|client| client.info()).collect()
+    }
+
+    /// Runs a connection command, with what the registry knows beyond the view.
+    pub fn run(&self, state: &mut ConnectionState, view: &View, spec: &Spec, arguments: &[Bytes]) -> CommandOutcome {
+        let caller = state.id;
+        let usage = |id: u64| {
+            let usage = self.find(id).map(|client| client.meter.usage()).unwrap_or_default();
+            if id == caller {
+                ClientUsage { argument_bytes: arguments.iter().map(Bytes::len).sum(), ..usage }
+            } else {
+                usage
+            }
+        };
+        let outcome: CommandOutcome = match spec.name {
+            "client|info" => client_list::info(state, view, usage(caller)).into(),
+            "client|list" => client_list::list(caller, view, arguments, usage).into(),
+            "info" => info_with_totals(state, view, arguments, self.totals()).into(),
+            _ => connection::run(state, view, spec, arguments),
+        };
+        match outcome.action {
+            // A client that a pause holds counts as blocked, but only the end of the pause releases it.
+            Some(Action::Unblock(id, _)) if !self.find(id).is_some_and(|client| client.waits_for_keys()) => {
+                Reply::Integer(0).into()
+            }
+            _ => outcome,
+        }
+    }
+
+    fn totals(&self) -> ClientTotals {
+        ClientTotals { watching: self.watching.load(Ordering::Relaxed), ..lock(&self.waits).totals() }
     }
 }

@@ -84,7 +84,11 @@ pub fn facts(node: &Node) -> NodeStats {
 pub fn facts_since_reset(node: &Node, need: Need) -> NodeStats {
     let (mut facts, logs) = (facts(node), &node.activity.logs);
     match need {
-        Need::Statistics => facts.command_stats = command_stats(node),
+        Need::Statistics => {
+            facts.command_stats = command_stats(node);
+            // Without an archive, no write is ever saved.
+            facts.unarchived_changes += node.sum(|stats| &stats.volatile_writes);
+        }
         Need::Logs => {
             facts.command_logs = LogKind::ALL.map(|kind| logs.command_log(kind));
             facts.latency_events = logs.latency_events();

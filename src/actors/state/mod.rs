@@ -6,8 +6,12 @@
 pub mod activity;
 pub mod addresses;
 pub mod archive;
+pub mod client_ids;
 pub mod client_memory;
+pub mod client_meter;
 pub mod client_pause;
+pub mod client_requests;
+pub mod client_waits;
 pub mod clients;
 pub mod connections;
 pub mod groups;

@@ -33,6 +33,8 @@ pub struct WorkerStats {
     pub unarchived: AtomicU64,
     /// The number of changes that are not archived yet.
     pub unarchived_changes: AtomicU64,
+    /// The number of writes, on a node without an archive.
+    pub volatile_writes: AtomicU64,
     /// The age of the oldest change that is not archived yet.
     pub archive_lag_ms: AtomicU64,
     /// Writes at this worker's heads that not all replicas have confirmed yet.

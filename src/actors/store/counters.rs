@@ -45,6 +45,7 @@ impl Worker {
     }
 
     fn count_if_older_than(&self, max_age: Duration) {
+        self.node.stats[self.number].volatile_writes.store(self.store().volatile_writes(), Ordering::Relaxed);
         let Counted { at, held } = self.counted.get();
         let has_changed = held != self.store().used_bytes();
         if has_changed || self.node.now().instant.since(at) >= max_age {

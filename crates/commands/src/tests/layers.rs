@@ -15,7 +15,8 @@ const LAYERS: &[&str] = &[
     // Routing.
     "own_slots", "merge", "slot_walk", "key_walk", "plan", "database",
     // The command families.
-    "blocking", "cluster", "topology", "discovery", "pubsub", "client_filter", "client_control", "connection", "server", "info",
+    "blocking", "cluster", "topology", "discovery", "pubsub", "client_filter", "client_list", "client_control", "connection",
+    "server", "info",
     "configuration", "diagnostics", "keyspace_census", "memory_doctor", "usage", "mesh", "scripting", "streams", "transaction",
     "wait",
     // The table, and its readers.

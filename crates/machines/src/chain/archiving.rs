@@ -85,6 +85,8 @@ pub(crate) struct ArchiveQueue {
     /// The number of key changes so far, and how many of them are durable.
     changes: u64,
     archived_changes: u64,
+    /// The number of writes so far, if there is no archive.
+    pub volatile_writes: u64,
     /// The number of the last batch handed to the archive.
     last: u64,
     /// The last copy id assigned. A replica gets a new id whenever it discards its data, so that late confirmations are ignored.
@@ -285,6 +287,7 @@ impl RangeReplica {
     /// Queues the next write for the archive. The caller adds the same write to the backlog afterwards.
     pub(super) fn archive_write(&mut self, write: WriteRef<'_>, ctx: &mut Context) {
         if ctx.shared.limits.archiving == Archiving::Off {
+            ctx.shared.archive.volatile_writes += 1;
             return;
         }
         if write.is_out_of_line() || write.changes().any(|change| matches!(change, ChangeRef::Clear)) {

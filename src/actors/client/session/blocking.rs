@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler, Message, SpawnHandle};
 use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
-use keyval_commands::{Flags, Plan, Spec, errors};
+use keyval_commands::{Flags, Plan, Spec, errors, keys};
 use keyval_engine::commands::{Args, Call, DataCommand, arg_list};
 use keyval_machines::{Machine, router};
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
@@ -15,6 +15,7 @@ use super::Session;
 use super::scripting::Suspension;
 use crate::actors::client::router::{BlockingAnswer, SubmitBlocking};
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::client_waits::{Wait, key_hash};
 use crate::actors::state::messages::Unblock;
 
 /// A session's state for blocking commands.
@@ -23,6 +24,8 @@ pub(super) struct Blocking {
     command: Option<Box<BlockingCommand>>,
     timer: Option<(Instant, SpawnHandle)>,
     next_attempt: u64,
+    /// What the latest command waits for, if it blocks.
+    wait: Option<Wait>,
 }
 
 impl Blocking {
@@ -69,6 +72,9 @@ impl Session {
         if self.pipeline.batch.refuses(Level::of(spec.name.as_bytes())) {
             return self.reply(errors::behind_refused());
         }
+        let hashes = keys(spec, &arguments).map(|key| key_hash(self.connection.database(), key)).collect();
+        self.blocking.wait =
+            Some(Wait::Keys { hashes, has_timeout: !timeout.is_zero(), needs_keys: spec.name == "xreadgroup" });
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
         let request = match self.connection.planner(&self.node).plan(spec, arguments, self.connection.reach()) {
@@ -114,7 +120,7 @@ impl Session {
     /// Removes the blocking command from the head's queue of waiters, because the session has stopped.
     pub(super) fn abandon_blocking(&mut self, context: &mut Context<Self>) {
         let Some(command) = self.blocking.command.take() else { return };
-        self.node.clients.set_blocked(&self.client, false);
+        self.node.clients.set_wait(&self.client, None);
         command.abandon().into_iter().for_each(|effect| self.perform_blocking(command.id(), effect, context));
     }
 
@@ -124,7 +130,7 @@ impl Session {
         command.step(self.node.now(), input, &mut effects);
         self.blocking.next_attempt = command.next_attempt();
         if command.is_blocked() != was_blocked {
-            self.node.clients.set_blocked(&self.client, !was_blocked);
+            self.node.clients.set_wait(&self.client, self.blocking.wait.clone().filter(|_| !was_blocked));
             self.statistics.note_blocked(!was_blocked);
         }
         effects.into_iter().for_each(|effect| self.perform_blocking(id, effect, context));
@@ -144,7 +150,7 @@ impl Session {
             Effect::Withdraw => deliver(&self.router, router::Input::Withdraw(self.client.id)),
             Effect::Finish(reply) => {
                 (self.blocking.command, self.suspension, self.answered) = (None, Suspension::None, true);
-                self.node.clients.set_blocked(&self.client, false);
+                self.node.clients.set_wait(&self.client, None);
                 self.closing |= reply.is_none();
                 self.statistics.end_command(reply.as_ref());
                 let is_mute = std::mem::take(&mut self.is_suspended_mute);

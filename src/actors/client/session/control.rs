@@ -11,6 +11,7 @@ use keyval_types::Instant;
 use super::Session;
 use crate::actors::client::server_actions;
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::client_waits::Wait;
 use crate::actors::state::messages::Unblock;
 
 /// How often a session whose command is held by `CLIENT PAUSE` checks whether the pause is over.
@@ -38,6 +39,7 @@ impl Session {
     pub(super) fn start(&mut self, arguments: CommandArgsVec, now: Instant, context: &mut Context<Self>) {
         if self.is_paused(&arguments, now) {
             self.held_command = Some(arguments);
+            self.node.clients.set_wait(&self.client, Some(Wait::Pause));
             context.run_later(PAUSE_CHECK_INTERVAL, |_, context| deliver(&context.address(), RetryHeld));
             return;
         }
@@ -87,6 +89,7 @@ impl Handler<RetryHeld> for Session {
         }
         self.start(arguments, self.node.now().instant, context);
         if self.held_command.is_none() {
+            self.node.clients.end_pause(&self.client);
             self.advance(context);
             self.settle(context);
         }

@@ -32,6 +32,7 @@ impl Session {
         self.connection.command = spec.name;
         self.connection.handshake.advance(spec);
         let Some(arguments) = self.authorize(spec, arguments, context) else { return };
+        let Some(arguments) = self.ask_for_other_clients(spec, arguments, context) else { return };
         if self.needs_census(spec, &arguments) {
             return self.take_census(arguments, context);
         }
@@ -136,19 +137,24 @@ impl Session {
         if let Some(reply) = self.discovery_override(spec) {
             return reply;
         }
-        if matches!(connection_commands::need(spec), Some(Need::Facts | Need::Statistics)) {
-            self.worker.count_now();
+        match connection_commands::need(spec) {
+            Some(Need::Facts | Need::Statistics) => self.worker.count_now(),
+            Some(Need::Client | Need::Clients) => {
+                self.connection.record_activity(&self.client, self.node.now().wall_ms)
+            }
+            _ => {}
         }
         if sentinel::counts_as_use(&self.connection.state, spec) {
             self.node.sentinel.record(arguments.get(2));
         }
         let view = self.connection.view(&self.node, spec);
-        let ran = connection_commands::run(&mut self.connection.state, &view, spec, arguments);
+        let ran = self.node.clients.run(&mut self.connection.state, &view, spec, arguments);
         self.statistics.set_client_name(&self.connection.state.name);
         self.closing |= ran.close;
         ran.action.into_iter().for_each(|action| self.perform(action));
         self.parser.set_limits(self.connection.limits());
-        self.adapt_reply(spec, ran.reply)
+        let reply = self.add_other_clients(spec, arguments, ran.reply);
+        self.adapt_reply(spec, reply)
     }
 
     /// Runs the command that waited for the replies before it, if those are written. Returns whether there was one.

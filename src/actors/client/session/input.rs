@@ -131,6 +131,7 @@ impl Session {
         self.connection.record_activity(&self.client, turn.now.wall_ms);
         self.parsed = length - self.input.len();
         self.node.clients.record_input(turn.commands as u64, self.parsed as u64);
+        self.client.meter.record_input(turn.commands as u64, self.parsed as u64);
         if self.input.is_empty() || self.parsed > LONG_INPUT_BYTES {
             // Shrink the buffer to the remaining input, so that an idle connection holds none and a long command's memory is freed.
             self.input = BytesMut::from(&self.input[..]);

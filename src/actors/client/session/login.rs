@@ -12,7 +12,7 @@ use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_acl::User;
 use keyval_acl::log::Refusal;
-use keyval_commands::{Spec, Work, acl, connection, errors, mesh, resolve};
+use keyval_commands::{Spec, Work, acl, errors, mesh, resolve};
 use keyval_engine::commands::permissions::{Denial, FastPermissions};
 use keyval_engine::commands::scripting::caller_argument;
 use keyval_engine::commands::{Args, Call, arg_list};
@@ -272,11 +272,11 @@ impl Session {
     }
 
     fn log_refusal(&self, refusal: Refusal) {
-        let (id, wall_ms) = (self.client.id, self.node.now().wall_ms);
+        let wall_ms = self.node.now().wall_ms;
         self.connection.record_activity(&self.client, wall_ms);
-        let client = self.node.clients.list(id..=id).first().map(|client| connection::describe(client, wall_ms));
+        let client = self.client.describe(wall_ms);
         *lock(&self.node.activity.acl_denials).entry(refusal.reason).or_default() += 1;
-        lock(&self.node.users.log).record(refusal, client.unwrap_or_default().trim_end().into(), wall_ms);
+        lock(&self.node.users.log).record(refusal, client.trim_end().into(), wall_ms);
     }
 }
 

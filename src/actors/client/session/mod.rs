@@ -21,6 +21,7 @@ mod login;
 mod message_order;
 mod monitor;
 mod multi_key;
+mod other_clients;
 mod planning;
 mod pubsub;
 mod read_ahead;
@@ -53,6 +54,7 @@ use crate::actors::client::router::Router;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::read_batching::ClientActivity;
 use crate::actors::state::client_memory::STEP;
+use crate::actors::state::client_meter::Buffers;
 use crate::actors::state::clients::Client;
 use crate::actors::state::messages::Evict;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
@@ -141,6 +143,8 @@ pub struct Session {
     held_command: Option<CommandArgsVec>,
     suspension: Suspension,
     blocking: Blocking,
+    /// The clients of other nodes that the commands of the current `EXEC` select.
+    other_clients: Option<other_clients::Prepared>,
     /// Set when a command is dispatched again after a wait (for the commander, for example), so that it does not wait a second time.
     has_caught_up: bool,
     /// Whether `CLIENT REPLY` suppresses the reply to the command that the session is waiting for.
@@ -213,6 +217,7 @@ impl Session {
             held_command: None,
             suspension: Suspension::None,
             blocking: Blocking::default(),
+            other_clients: None,
             has_caught_up: false,
             is_suspended_mute: false,
             notices: Notices::default(),
@@ -342,12 +347,11 @@ impl Session {
     /// Reports the size of this client's buffers if it has changed much. Disconnects a client if `client.memory_limit` is exceeded.
     fn report_memory(&mut self, context: &mut Context<Self>) {
         let unanswered = if self.is_answered() && self.held_command.is_none() { 0 } else { self.parsed };
-        let input_bytes = self.read_ahead.held() + self.input.len() + self.parser.held_bytes() + unanswered;
-        let held = input_bytes
-            + self.transaction.memory()
-            + self.pipeline.batch.held()
-            + self.longest
-            + self.client.pushes.bytes();
+        let (input, arguments) = (self.read_ahead.held() + self.input.len(), self.parser.held_bytes() + unanswered);
+        let (transaction, encoded, unencoded) =
+            (self.transaction.memory(), self.output.len(), self.pipeline.batch.held());
+        self.client.meter.record_buffers(Buffers { input, arguments, transaction, encoded, unencoded });
+        let held = input + arguments + transaction + unencoded + self.longest + self.client.pushes.bytes();
         let held = if self.connection.state.no_evict { 0 } else { held - held % STEP };
         if std::mem::replace(&mut self.held, held) == held {
             return;
@@ -400,6 +404,7 @@ impl Session {
             self.output.advance(count);
         }
         self.node.clients.record_output(count as u64);
+        self.client.meter.record_output(count as u64);
     }
 
     /// Closes our side and waits briefly for the client's. Closing at once would discard the replies that it has not read.

@@ -3,7 +3,7 @@
 use actix::{Context, Handler, Message};
 use keyval_commands::Spec;
 use keyval_commands::client_control::Action;
-use keyval_commands::connection::{self, CommandOutcome};
+use keyval_commands::connection::CommandOutcome;
 use keyval_messages::client::CommandArgsVec;
 
 use super::Session;
@@ -23,7 +23,8 @@ impl Session {
         }
         self.worker.count_now();
         let view = self.connection.view(&self.node, spec);
-        let CommandOutcome { reply, action, .. } = connection::run(&mut self.connection.state, &view, spec, &arguments);
+        let CommandOutcome { reply, action, .. } =
+            self.node.clients.run(&mut self.connection.state, &view, spec, &arguments);
         let Some(Action::Server(action)) = action else { return self.reply(reply) };
         match server_actions::start(&self.node, action) {
             Some(pending) => self.suspend(async { Resume::Reply(pending.await.err().unwrap_or(reply)) }, context),

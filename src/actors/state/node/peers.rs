@@ -12,6 +12,7 @@ use keyval_wire::handshake::LocalState;
 use super::Node;
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::client_requests::CLIENTS_MESSAGE_ID;
 use crate::actors::state::groups::GROUPS_MESSAGE_ID;
 use crate::actors::state::messages::ReportWanted;
 use crate::actors::state::outbox::SendError;
@@ -58,6 +59,7 @@ impl Node {
                 offer(&self.actors().reports, ReportWanted { from, id, request })
             }
             MonitoringMessage::Report { id: GROUPS_MESSAGE_ID, json } => self.groups.offer(from, json),
+            MonitoringMessage::Report { id: CLIENTS_MESSAGE_ID, json } => self.clients.requests.offer(from, json),
             MonitoringMessage::Report { id, json } => {
                 lock(&self.server.reports).remove(&(from, id)).is_some_and(|reply| reply.send(json).is_ok())
             }

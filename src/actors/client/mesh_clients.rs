@@ -1,0 +1,289 @@
+//! Extends `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK` to the clients of the other nodes. Needs feature level 9.
+//!
+//! First each peer *selects*: it runs the command on its clients without any effect, and returns the lines or the ids, a page at a
+//! time. Then the asked node has the peer *act* on those ids.
+//!
+//! - A peer that is suspect, or does not answer in time, is left out. The reply covers the others.
+//! - A peer that was frozen while it was asked to select does nothing when it wakes up, so no filter hits later clients.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix_rt::time::{sleep, timeout};
+use bytes::Bytes;
+use keyval_commands::blocking::Interruption;
+use keyval_commands::client_control::Action;
+use keyval_commands::view::{ConnectionState, PortKind, View};
+use keyval_commands::{Spec, resolve};
+use keyval_engine::resp;
+use keyval_messages::client::Reply;
+use keyval_messages::monitoring::MonitoringMessage;
+use keyval_messages::ownership::Member;
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{FeatureLevel, NodeId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tokio::task::yield_now;
+
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::client_ids::is_of_node;
+use crate::actors::state::client_requests::CLIENTS_MESSAGE_ID;
+use crate::actors::state::messages::Unblock;
+use crate::actors::state::node::Node;
+
+/// How long a peer that is believed to be up may take to answer one request.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The same, including the time behind other clients' requests to that peer.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+const SUSPECT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A peer looks at this many clients before it lets its worker serve others.
+const CLIENTS_PER_STEP: usize = 256;
+
+/// A page ends after the step in which it reaches this size.
+const PAGE_BYTES: usize = 128 << 10;
+
+/// The most that an id takes in a page.
+const ID_BYTES: usize = 17;
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Request {
+    /// Answered with a [`Page`] of the clients from the id `first` on.
+    Select { arguments: Vec<Bytes>, caller: u64, first: u64 },
+    /// Answered with the number of these clients that the effect applied to.
+    Act { effect: Effect, ids: Vec<u64> },
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum Effect {
+    Kill,
+    Unblock { with_error: bool },
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Page {
+    lines: String,
+    ids: Vec<u64>,
+    effect: Option<Effect>,
+    /// The id from which the next page starts, if there is one.
+    next: Option<u64>,
+}
+
+/// What a command selects on the other nodes.
+#[derive(Debug, Default)]
+pub struct Selection {
+    /// For `CLIENT LIST`.
+    pub lines: String,
+    pub targets: Targets,
+    /// The peers that did not answer.
+    pub silent: Vec<NodeId>,
+}
+
+/// The clients of other nodes that are to be killed or unblocked.
+#[derive(Debug, Default)]
+pub struct Targets(Vec<(NodeId, Effect, Vec<u64>)>);
+
+/// Whether a command can cover other nodes.
+pub fn is_mesh_wide(spec: &Spec) -> bool {
+    matches!(spec.name, "client|list" | "client|kill" | "client|unblock")
+}
+
+/// The other nodes that can be asked.
+pub fn peers(node: &Node) -> Vec<NodeId> {
+    let observed = node.observed().filter(|it| it.dictionary.feature_level() >= FeatureLevel::MESH_CLIENTS);
+    let members = observed.iter().flat_map(|observed| observed.dictionary.roster.values());
+    members.filter(|member| member.serves()).map(|member| member.node.id).filter(|id| *id != node.me.id).collect()
+}
+
+/// Asks the peers at once which of their clients a command selects. `caller` is the id of the client that sent it.
+pub async fn select(node: &Arc<Node>, peers: &[NodeId], caller: u64, arguments: &[Bytes]) -> Selection {
+    let may_own =
+        |member: &Member| unblocked_id(arguments).is_none_or(|id| is_of_node(id, member.node.id, member.index));
+    let asked = peers.iter().filter(|peer| is_member(node, **peer, may_own));
+    let start = |peer: &NodeId| (*peer, actix_rt::spawn(pages_of(node.clone(), *peer, caller, arguments.to_vec())));
+    let running: Vec<_> = asked.map(start).collect();
+    let mut selection = Selection::default();
+    for (peer, pages) in running {
+        let Ok(Some(pages)) = pages.await else {
+            tracing::warn!("a CLIENT command leaves out the clients of {}, which did not answer", node.name_of(peer));
+            selection.silent.push(peer);
+            continue;
+        };
+        for Page { lines, ids, effect, .. } in pages {
+            selection.lines += &lines;
+            if let Some(effect) = effect.filter(|_| !ids.is_empty()) {
+                selection.targets.0.push((peer, effect, ids));
+            }
+        }
+    }
+    selection
+}
+
+impl Targets {
+    pub fn count(&self) -> u64 {
+        self.0.iter().map(|(.., ids)| ids.len() as u64).sum()
+    }
+
+    /// Kills or unblocks the clients. Returns for how many their nodes have confirmed that.
+    pub async fn act(self, node: Arc<Node>) -> u64 {
+        let start = |(peer, effect, ids): (NodeId, Effect, Vec<u64>)| {
+            let node = node.clone();
+            actix_rt::spawn(async move { ask::<u64>(&node, peer, Request::Act { effect, ids }).await })
+        };
+        let running: Vec<_> = self.0.into_iter().map(start).collect();
+        let mut count = 0;
+        for confirmed in running {
+            count += confirmed.await.ok().flatten().unwrap_or(0);
+        }
+        count
+    }
+}
+
+/// Whether the other nodes can add to the reply that a command got on this node.
+pub fn is_partial(own: &Reply, arguments: &[Bytes]) -> bool {
+    match own {
+        Reply::Verbatim(_) | Reply::Integer(_) => true,
+        // `CLIENT KILL address` can fail only because the client is not here.
+        Reply::Error(_) => arguments.len() == 3 && arguments[1].eq_ignore_ascii_case(b"KILL"),
+        _ => false,
+    }
+}
+
+/// Adds the other nodes' lines, or their number of killed or unblocked clients, to a [partial](is_partial) reply.
+pub fn merge(own: Reply, lines: &str, count: u64) -> Reply {
+    match own {
+        Reply::Verbatim(text) => Reply::Verbatim(text + lines),
+        Reply::Integer(here) => Reply::Integer(here.saturating_add_unsigned(count)),
+        _ if count > 0 => Reply::ok(),
+        other => other,
+    }
+}
+
+/// The client that a `CLIENT UNBLOCK` names.
+fn unblocked_id(arguments: &[Bytes]) -> Option<u64> {
+    let [_, subcommand, id, ..] = arguments else { return None };
+    u64::try_from(resp::integer(id)?).ok().filter(|_| subcommand.eq_ignore_ascii_case(b"UNBLOCK"))
+}
+
+fn is_member(node: &Node, peer: NodeId, condition: impl FnOnce(&Member) -> bool) -> bool {
+    node.observed().is_some_and(|observed| observed.dictionary.roster.get(&peer).is_some_and(condition))
+}
+
+async fn pages_of(node: Arc<Node>, peer: NodeId, caller: u64, arguments: Vec<Bytes>) -> Option<Vec<Page>> {
+    let (mut pages, mut next) = (Vec::new(), Some(0));
+    while let Some(first) = next {
+        let page: Page = ask(&node, peer, Request::Select { arguments: arguments.clone(), caller, first }).await?;
+        next = page.next.filter(|next| *next > first);
+        pages.push(page);
+    }
+    Some(pages)
+}
+
+/// Sends a request once. Returns `None` if the peer does not answer.
+async fn ask<T: DeserializeOwned>(node: &Node, peer: NodeId, request: Request) -> Option<T> {
+    let (id, window) = (node.server.last_task_id.fetch_add(1, Ordering::Relaxed), node.clients.requests.window(peer));
+    let answered = async {
+        let _permit = window.acquire().await.ok()?;
+        let (reply, answer) = oneshot::channel();
+        lock(&node.server.reports).insert((peer, id), reply);
+        send(node, peer, CLIENTS_MESSAGE_ID, &(id, request)).then_some(())?;
+        timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()
+    };
+    let suspected = async {
+        while is_member(node, peer, Member::serves) {
+            sleep(SUSPECT_CHECK_INTERVAL).await; // polling interval
+        }
+    };
+    let json: Option<String> = tokio::select! {
+        biased;
+        json = timeout(QUEUE_TIMEOUT, answered) => json.ok().flatten(),
+        () = suspected => None,
+    };
+    lock(&node.server.reports).remove(&(peer, id));
+    serde_json::from_str(&json?).ok()
+}
+
+fn send(node: &Node, to: NodeId, id: u64, message: &impl Serialize) -> bool {
+    let json = serde_json::to_string(message).expect("plain data always has an encoding");
+    node.send(to, PeerMessage::Monitoring(MonitoringMessage::Report { id, json })).is_ok()
+}
+
+/// Answers the requests of other nodes, in order.
+pub async fn serve(node: Arc<Node>) {
+    loop {
+        for (from, json) in node.clients.requests.take().await {
+            let Ok((id, request)) = serde_json::from_str::<(u64, Request)>(&json) else { continue };
+            match request {
+                Request::Select { arguments, caller, first } => {
+                    let page = own_page(&node, &arguments, caller, first).await;
+                    send(&node, from, id, &page);
+                }
+                Request::Act { effect, ids } => {
+                    let count = ids.into_iter().filter(|client| apply(&node, effect, *client)).count();
+                    send(&node, from, id, &count);
+                }
+            }
+        }
+    }
+}
+
+async fn own_page(node: &Node, arguments: &[Bytes], caller: u64, first: u64) -> Page {
+    let is_client = arguments.len() >= 2 && arguments[0].eq_ignore_ascii_case(b"CLIENT");
+    let Some(spec) = is_client.then(|| resolve(arguments).ok()).flatten().filter(|spec| is_mesh_wide(spec)) else {
+        return Page::default();
+    };
+    let (first, last) = unblocked_id(arguments).map_or((first, u64::MAX), |id| (id, id));
+    let mut page = Page { next: Some(first), ..Page::default() };
+    while let Some(first) = page.next.filter(|_| page.lines.len() + page.ids.len() * ID_BYTES < PAGE_BYTES) {
+        let view = view_of(node, first..=last);
+        page.next = view.clients.get(CLIENTS_PER_STEP - 1).map(|client| client.state.id + 1);
+        let outcome = node.clients.run(&mut ConnectionState::new(caller, false), &view, spec, arguments);
+        match (outcome.reply, outcome.action) {
+            (Reply::Verbatim(lines), _) => page.lines += &lines,
+            (_, Some(Action::Kill(ids))) => {
+                page.effect = Some(Effect::Kill);
+                page.ids.extend(ids);
+            }
+            (_, Some(Action::Unblock(id, interruption))) => {
+                page.effect = Some(Effect::Unblock { with_error: interruption == Interruption::Error });
+                page.ids.push(id);
+            }
+            _ => {}
+        }
+        if page.next.is_some() {
+            yield_now().await;
+        }
+    }
+    page
+}
+
+/// A view with one step's worth of the clients that have these ids.
+fn view_of(node: &Node, ids: RangeInclusive<u64>) -> View {
+    View {
+        me: node.identity.clone(),
+        published: node.observed(),
+        door: PortKind::Plain,
+        now: node.now(),
+        clients: node.clients.list_first(ids, CLIENTS_PER_STEP),
+        facts: None,
+    }
+}
+
+/// Returns false if the client has gone, or is no longer blocked.
+fn apply(node: &Node, effect: Effect, id: u64) -> bool {
+    let Some(client) = node.clients.find(id).filter(|client| !client.is_killed()) else { return false };
+    match effect {
+        Effect::Kill => node.kill_client(id),
+        Effect::Unblock { .. } if !client.waits_for_keys() => return false,
+        Effect::Unblock { with_error } => {
+            let interruption = if with_error { Interruption::Error } else { Interruption::Timeout };
+            node.unblock_client(Unblock { client: id, interruption });
+        }
+    }
+    true
+}

@@ -1,0 +1,141 @@
+//! The session's part of the `CLIENT` commands that cover the mesh (`mesh_clients`).
+//!
+//! A transaction runs its connection commands without waiting. So the peers select their clients before `EXEC` starts, and are told
+//! to act on them when the command runs. An aborted transaction therefore has no effect on them.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix::Context;
+use bytes::Bytes;
+use keyval_commands::Spec;
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_settings::ListScope;
+use keyval_types::NodeId;
+
+use super::Session;
+use super::scripting::{Resume, Suspension};
+use crate::actors::client::mesh_clients::{self, Selection, is_mesh_wide, is_partial, merge};
+use crate::actors::state::node::Node;
+
+/// The most bytes of arguments that are sent to the peers, over the connections that also carry heartbeats.
+const MAX_FILTER_BYTES: usize = 1 << 20;
+
+/// The most bytes of lines that are fetched for one transaction.
+const MAX_PREPARED_BYTES: usize = 256 << 20;
+
+/// What the peers have selected for the commands of a transaction, by their arguments.
+pub(super) type Prepared = Rc<RefCell<BTreeMap<Vec<Bytes>, Selection>>>;
+
+impl Session {
+    /// Takes over a command that needs the clients of other nodes, or an `EXEC` of such a command. Returns any other.
+    pub(super) fn ask_for_other_clients(
+        &mut self,
+        spec: &'static Spec,
+        arguments: CommandArgsVec,
+        context: &mut Context<Self>,
+    ) -> Option<CommandArgsVec> {
+        let is_exec = spec.name == "exec";
+        let is_needed = if is_exec {
+            self.other_clients.is_none() && self.transaction.commands().any(|(spec, _)| is_mesh_wide(spec))
+        } else {
+            self.other_clients = None;
+            is_mesh_wide(spec) && !self.transaction.is_open()
+        };
+        if !is_needed || !self.connection.forwards() || self.node.settings.client_list_scope == ListScope::Node {
+            return Some(arguments);
+        }
+        let peers = mesh_clients::peers(&self.node);
+        if peers.is_empty() {
+            return Some(arguments);
+        }
+        if !self.pipeline.batch.is_done() {
+            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+        } else if is_exec {
+            self.prepare_other_clients(peers, arguments, context);
+        } else {
+            self.run_on_mesh(peers, spec, arguments, context);
+        }
+        None
+    }
+
+    fn run_on_mesh(
+        &mut self,
+        peers: Vec<NodeId>,
+        spec: &'static Spec,
+        arguments: CommandArgsVec,
+        context: &mut Context<Self>,
+    ) {
+        if is_too_long(&arguments) {
+            return self.reply(too_long());
+        }
+        let own = self.run_locally(spec, &arguments);
+        if !is_partial(&own, &arguments) {
+            return self.reply(own);
+        }
+        let (node, caller) = (self.node.clone(), self.client.id);
+        let merged = async move {
+            let Selection { lines, targets, .. } = mesh_clients::select(&node, &peers, caller, &arguments).await;
+            let count = targets.act(node).await;
+            Resume::Reply(merge(own, &lines, count))
+        };
+        self.suspend(merged, context);
+    }
+
+    fn prepare_other_clients(&mut self, peers: Vec<NodeId>, exec: CommandArgsVec, context: &mut Context<Self>) {
+        let commands = self.transaction.commands().filter(|(spec, _)| is_mesh_wide(spec));
+        let commands: BTreeSet<Vec<Bytes>> = commands.map(|(_, arguments)| arguments.to_vec()).collect();
+        let (node, caller, prepared) = (self.node.clone(), self.client.id, Prepared::default());
+        self.other_clients = Some(prepared.clone());
+        let selected = async move {
+            let selections = select_all(&node, peers, caller, commands).await;
+            *prepared.borrow_mut() = selections;
+            Resume::Again(exec)
+        };
+        self.suspend(selected, context);
+    }
+
+    /// Completes the reply of a command of the running transaction with what the peers have selected for it.
+    pub(super) fn add_other_clients(&self, spec: &Spec, arguments: &[Bytes], own: Reply) -> Reply {
+        let Some(prepared) = self.other_clients.as_ref().filter(|_| is_mesh_wide(spec) && is_partial(&own, arguments))
+        else {
+            return own;
+        };
+        let mut prepared = prepared.borrow_mut();
+        let Some(selection) = prepared.get_mut(arguments) else { return too_long() };
+        let targets = std::mem::take(&mut selection.targets);
+        let count = targets.count();
+        actix_rt::spawn(targets.act(self.node.clone()));
+        merge(own, &selection.lines, count)
+    }
+}
+
+/// Leaves out the commands that exceed a limit.
+async fn select_all(
+    node: &Arc<Node>,
+    mut peers: Vec<NodeId>,
+    caller: u64,
+    commands: BTreeSet<Vec<Bytes>>,
+) -> BTreeMap<Vec<Bytes>, Selection> {
+    let (mut selections, mut bytes) = (BTreeMap::new(), 0);
+    for arguments in commands {
+        if bytes > MAX_PREPARED_BYTES || is_too_long(&arguments) {
+            continue;
+        }
+        let selection = mesh_clients::select(node, &peers, caller, &arguments).await;
+        peers.retain(|peer| !selection.silent.contains(peer));
+        bytes += selection.lines.len();
+        selections.insert(arguments, selection);
+    }
+    selections
+}
+
+fn is_too_long(arguments: &[Bytes]) -> bool {
+    arguments.iter().map(|argument| argument.len() + 1).sum::<usize>() > MAX_FILTER_BYTES
+}
+
+fn too_long() -> Reply {
+    Reply::error("ERR too much to exchange with the other nodes; split the filter or the transaction")
+}
