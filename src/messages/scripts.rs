@@ -23,7 +23,8 @@ pub struct Scripts {
 pub struct Script {
     /// The Lua source.
     pub source: Bytes,
-    /// The `Scripts::revision` at which `EVAL` cached the script. None if `SCRIPT LOAD` added it: such a script is never evicted.
+    /// The `Scripts::revision` at which `EVAL` cached the script. None if `SCRIPT LOAD` added it. From feature level 9 on,
+    /// the two highest bits tell how the script was stored, and the others the revision of its last recorded use.
     pub cached_at: Option<u64>,
 }
 
@@ -58,14 +59,15 @@ pub struct ScriptFlags(u8);
 /// A change of [`Scripts`]. Needs feature level 5.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScriptChange {
-    /// Adds a script that stays until it is flushed.
+    /// Adds a script for `SCRIPT LOAD`.
     Load {
         /// The SHA-1 of the script's source, in lower-case hexadecimal.
         sha: String,
         /// The script's Lua source.
         source: Bytes,
     },
-    /// Adds scripts that `EVAL` has run, and evicts the oldest such scripts to make room.
+    /// Adds scripts that `EVAL` has run, and evicts others to make room. From feature level 9 on, naming a script that is already
+    /// stored records a use of it.
     Cache {
         /// The value of [`Scripts::flushes`] when the scripts ran. If `SCRIPT FLUSH` has run since, they are not added.
         flushes: u64,

@@ -88,7 +88,7 @@ fn resetstat_restarts_the_counters_of_info() {
     assert!(mesh.info(0, "stats", "total_commands_processed") < 10);
     expect(
         &mut client,
-        &[("MULTI", "OK"), ("CONFIG SET hz 20", "-ERR Command 'config|set' not allowed inside a transaction")],
+        &[("MULTI", "OK"), ("CONFIG SET hz 20", "QUEUED"), ("EXEC", "[OK]"), ("CONFIG GET hz", "[hz 20]")],
     );
 }
 
@@ -166,8 +166,6 @@ fn a_flush_in_a_transaction_or_script_empties_only_the_selected_database() {
     [&mut zero, &mut two].into_iter().for_each(|client| expect(client, &[("SET kept 1", "OK")]));
     let queued = ["SET a 1", "FLUSHDB", "SET b 1"].map(|line| (line, "QUEUED"));
     expect(&mut one, &[&[("MULTI", "OK")][..], &queued, &[("EXEC", "[OK OK OK]"), ("KEYS *", "[b]")]].concat());
-    expect(&mut one, &[("MULTI", "OK"), ("FLUSHALL", "-ERR Command 'flushall' not allowed inside a transaction")]);
-    assert!(ask(&mut one, "EXEC").starts_with("-EXECABORT"));
     for flush in ["flushdb", "flushall"] {
         let script = format!("EVAL redis.call('{flush}');redis.call('set','{flush}',1) 0");
         expect(&mut one, &[(&script, "nil"), ("KEYS *", &format!("[{flush}]"))]);

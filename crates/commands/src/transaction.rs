@@ -14,6 +14,7 @@ mod tests;
 mod watches;
 
 use bytes::Bytes;
+use keyval_engine::commands::scripting::Sha;
 use keyval_engine::commands::transaction::watch_request;
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
@@ -24,6 +25,8 @@ use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 pub use super::work::Control;
 use exec::LocalCommands;
+#[doc(hidden)]
+pub use exec::Remainder;
 use queue::Queue;
 pub(super) use table::COMMANDS;
 use watches::Watches;
@@ -80,6 +83,14 @@ pub enum Step {
 #[derive(Debug)]
 pub struct Continuation(Rest);
 
+impl Continuation {
+    /// Whether a queued command may wait for other nodes, so that the session must use [`Transaction::remainder`].
+    #[doc(hidden)]
+    pub fn may_wait(&self) -> bool {
+        matches!(&self.0, Rest::Exec(local, _) if local.may_wait())
+    }
+}
+
 #[derive(Debug)]
 enum Rest {
     Watch(Vec<(RangeId, Vec<Bytes>)>),
@@ -115,6 +126,12 @@ impl Transaction {
     /// The database of the last queued `SELECT`.
     pub fn selected(&self) -> Option<Database> {
         self.queue.as_ref()?.selected
+    }
+
+    /// The source of a script that a queued `SCRIPT LOAD` will store. A later `EVALSHA` of the transaction needs it before then.
+    #[doc(hidden)]
+    pub fn queued_script(&self, sha: Sha) -> Option<Bytes> {
+        self.queue.as_ref()?.scripts.get(&sha).cloned()
     }
 
     /// Lets `revise` change each queued command, given its database. A command for which it returns an error reply gets that reply
@@ -198,13 +215,29 @@ impl Transaction {
         &mut self,
         continuation: Continuation,
         reply: Reply,
-        run: impl FnMut(&'static Spec, &[Bytes]) -> Reply,
+        mut run: impl FnMut(&'static Spec, &[Bytes]) -> Reply,
     ) -> Reply {
+        let mut remainder = match self.remainder(continuation, reply) {
+            Ok(remainder) => remainder,
+            Err(reply) => return reply,
+        };
+        while let Some((spec, arguments)) = remainder.next_command() {
+            remainder.answer(run(spec, &arguments));
+        }
+        Reply::Array(remainder.finish())
+    }
+
+    /// Like [`Transaction::resume`], but leaves the connection commands to the caller.
+    ///
+    /// # Errors
+    /// The client's reply, if no command is to run.
+    #[doc(hidden)]
+    pub fn remainder(&mut self, continuation: Continuation, reply: Reply) -> Result<Remainder, Reply> {
         match continuation.0 {
-            Rest::Watch(ranges) => self.watches.record_all(ranges, reply),
+            Rest::Watch(ranges) => Err(self.watches.record_all(ranges, reply)),
             Rest::Exec(local, releases) => {
                 self.watches.add_releases(releases);
-                local.finish(reply, run)
+                local.remainder(reply)
             }
         }
     }

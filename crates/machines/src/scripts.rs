@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use keyval_engine::commands::scripting::ScriptLimits;
+use keyval_engine::commands::scripting::{ScriptLimits, Server};
 
 use crate::store::Store;
 
@@ -39,4 +39,10 @@ impl LongScripts {
 pub fn configure_store(store: &mut Store, limits: ScriptLimits, long_scripts: Arc<LongScripts>) {
     let state = store.script_state();
     (state.limits, state.coordinated) = (limits, long_scripts);
+}
+
+/// Gives the scripts of a store access to their node.
+#[doc(hidden)]
+pub fn set_server(store: &mut Store, server: Arc<dyn Server>) {
+    store.script_state().server = Some(server);
 }

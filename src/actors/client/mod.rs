@@ -9,7 +9,7 @@ mod group_orders;
 mod mesh_clients;
 mod pin_zero;
 pub mod router;
-mod script_orders;
+pub mod script_orders;
 mod sentinel;
 mod server_actions;
 mod session;

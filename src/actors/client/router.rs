@@ -30,7 +30,7 @@ use crate::actors::runtime::mailbox::{deliver, offer};
 pub use crate::actors::state::messages::Query;
 use crate::actors::state::messages::{GroupsSample, OrderRequest, SampleGroups};
 use crate::actors::state::node::Node;
-use crate::actors::state::scripts::script_clock;
+use crate::actors::state::scripts::{ScriptServer, script_clock};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::{Runs, split};
 use crate::actors::store::waiting::{Requester, Run};
@@ -128,6 +128,7 @@ impl Router {
             confinement,
         });
         machine.list_long_scripts_in(node.scripts.long_scripts.clone());
+        machine.set_server(ScriptServer::for_coordinator(&node));
         Self {
             node,
             stores,

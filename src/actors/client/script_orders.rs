@@ -6,11 +6,15 @@ use std::time::Duration;
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_engine::commands::scripting::Sha;
+use keyval_machines::dictionary::scripts::is_loaded;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Order;
 use keyval_messages::scripts::{ScriptChange, Scripts};
+use keyval_messages::tasks::Task;
 use tokio::sync::oneshot;
 
+use super::server_actions::serving_peers;
+use crate::actors::control::tasks;
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::OrderRequest;
@@ -31,9 +35,25 @@ const CACHE_PAUSE_PER_BYTE: Duration = Duration::from_micros(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Commits a change. Returns the error reply if it is refused or its outcome is unknown.
-pub(super) async fn commit(node: &Node, change: ScriptChange) -> Result<(), Reply> {
-    let result = timeout(COMMIT_TIMEOUT, order(node, Some(change))).await;
-    result.unwrap_or_else(|_| Err(uncertain("the commander did not reply in time")))
+pub(super) async fn commit(node: &Arc<Node>, change: ScriptChange) -> Result<(), Reply> {
+    let is_flush = change == ScriptChange::FlushScripts;
+    let result = timeout(COMMIT_TIMEOUT, order_unless_loaded(node, change)).await;
+    result.unwrap_or_else(|_| Err(uncertain("the commander did not reply in time")))?;
+    if is_flush && let Some(version) = node.observed().map(|observed| observed.dictionary.version) {
+        // A node that has not learned of the flush would answer a later `SCRIPT LOAD` by itself, and then lose that script.
+        let _ = tasks::run_on(node, serving_peers(node), Task::Adopt(version)).await;
+    }
+    Ok(())
+}
+
+/// When many clients load the same new script at once, only the first few need the commander.
+async fn order_unless_loaded(node: &Node, change: ScriptChange) -> Result<(), Reply> {
+    let ScriptChange::Load { sha, .. } = &change else { return order(node, Some(change)).await };
+    let is_stored = || node.observed().is_some_and(|it| it.dictionary.scripts.scripts.get(sha).is_some_and(is_loaded));
+    let was_stored = is_stored();
+    let _permit = node.scripts.loads.acquire().await;
+    // The change of a script that was already stored renews it.
+    if !was_stored && is_stored() { Ok(()) } else { order(node, Some(change)).await }
 }
 
 /// Waits until this node knows every change that the commander has received so far, if there is a commander.
@@ -44,33 +64,35 @@ pub(super) async fn catch_up(node: &Node) {
 }
 
 /// Caches a script sent with `EVAL`, so that `EVALSHA` finds it, and commits it to the dictionary in the background.
-pub(super) fn cache(node: &Arc<Node>, sha: Sha, source: Bytes, committed: &Scripts) {
-    let mut uncommitted = lock(&node.scripts.uncommitted);
-    uncommitted.cache.insert(sha, source, committed);
-    if !std::mem::replace(&mut uncommitted.has_task, true) {
-        actix_rt::spawn(commit_cache(node.clone()));
-    }
+pub(super) fn cache(node: &Node, sha: Sha, source: Bytes, committed: &Scripts) {
+    lock(&node.scripts.uncommitted).insert(sha, source, committed);
+    node.scripts.has_uncommitted.notify_one();
+}
+
+/// Starts the task that commits the node's uncommitted scripts for as long as the node runs.
+pub fn start_committing(node: &Arc<Node>) {
+    let (thread, node) = (&node.actors().threads[0], node.clone());
+    thread.spawn(async move {
+        actix_rt::spawn(commit_cache(node));
+    });
 }
 
 async fn commit_cache(node: Arc<Node>) {
-    while let Some((change, bytes)) = next_batch(&node) {
+    loop {
+        let batch = lock(&node.scripts.uncommitted).to_change();
+        let Some((change, bytes)) = batch else {
+            node.scripts.has_uncommitted.notified().await;
+            continue;
+        };
         let pause = match commit(&node, change.clone()).await {
             Ok(()) => {
-                lock(&node.scripts.uncommitted).cache.remove(&change);
+                lock(&node.scripts.uncommitted).remove(&change);
                 CACHE_PAUSE
             }
             Err(_) => RETRY_PAUSE,
         };
         sleep(pause + CACHE_PAUSE_PER_BYTE * bytes as u32).await; // deliberate delay: the rate limit
     }
-}
-
-/// The next cached scripts to commit, and their size in bytes. If there are none, records that the background task is ending.
-fn next_batch(node: &Node) -> Option<(ScriptChange, usize)> {
-    let mut uncommitted = lock(&node.scripts.uncommitted);
-    let batch = uncommitted.cache.to_change();
-    uncommitted.has_task = batch.is_some();
-    batch
 }
 
 async fn order(node: &Node, change: Option<ScriptChange>) -> Result<(), Reply> {

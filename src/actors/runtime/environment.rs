@@ -93,6 +93,15 @@ impl Environment {
         }
     }
 
+    /// The wall clock, in Unix microseconds.
+    pub fn wall_us(&self) -> u64 {
+        match self {
+            Self::Real => clock::wall_us(),
+            #[cfg(test)]
+            Self::Simulated(simulated) => simulated.now().wall_ms * 1000,
+        }
+    }
+
     /// Cryptographically secure random bytes.
     pub fn random<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];

@@ -1,5 +1,8 @@
 //! What the sessions of a node share for scripts.
 
+mod server;
+
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
@@ -7,14 +10,26 @@ use keyval_commands::scripting::EvalCache;
 use keyval_engine::commands::cross_range::Confinement;
 use keyval_engine::commands::scripting::Publishers;
 use keyval_machines::scripts::LongScripts;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
+
+pub use self::server::ScriptServer;
 
 /// The most client requests (script, user or config changes) on their way to the commander at once. The ownership state machine
 /// sends only a limited number at a time, and this leaves room for operators' requests.
 const MAX_ORDERS: usize = 32;
 
+/// How many of those may be `SCRIPT LOAD`. The commander commits them one at a time, so more would only wait there.
+const MAX_LOADS: usize = 4;
+
 pub struct NodeScripts {
-    pub uncommitted: Mutex<Uncommitted>,
+    /// The scripts that have run here, and that the commander has not committed yet.
+    pub uncommitted: Mutex<EvalCache>,
+    /// Wakes the task that commits them.
+    pub has_uncommitted: Notify,
+    /// One permit for each `SCRIPT LOAD` on its way to the commander.
+    pub loads: Semaphore,
+    /// The last `TIME` that a cross-range script of this node has got, in Unix microseconds.
+    last_coordinated_us: Arc<AtomicU64>,
     /// One permit for each client request (script, user or config change) on its way to the commander.
     pub orders: Semaphore,
     /// Which scripts have so far used the keys of only one range, so that they can be pipelined with later commands.
@@ -25,18 +40,13 @@ pub struct NodeScripts {
     pub long_scripts: Arc<LongScripts>,
 }
 
-/// The scripts of `EVAL` that the commander has not committed yet.
-#[derive(Default)]
-pub struct Uncommitted {
-    pub cache: EvalCache,
-    /// Whether a background task is committing the scripts in `cache`.
-    pub has_task: bool,
-}
-
 impl Default for NodeScripts {
     fn default() -> Self {
         Self {
             uncommitted: Mutex::default(),
+            has_uncommitted: Notify::new(),
+            loads: Semaphore::new(MAX_LOADS),
+            last_coordinated_us: Arc::default(),
             orders: Semaphore::new(MAX_ORDERS),
             confinement: Arc::default(),
             publishers: Publishers::default(),

@@ -28,7 +28,7 @@ use crate::actors::runtime::read_batching;
 use crate::actors::state::archive::WriterMessage;
 use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::node::Node;
-use crate::actors::state::scripts::script_clock;
+use crate::actors::state::scripts::{ScriptServer, script_clock};
 use crate::actors::store::actor::{Batch, MemoryMail, Settle};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::bundle::SessionAddress;
@@ -127,6 +127,7 @@ impl Worker {
     pub fn create(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
         store.allow_script_jobs(script_clock);
         keyval_machines::scripts::configure_store(&mut store, node.script_limits(), node.scripts.long_scripts.clone());
+        keyval_machines::scripts::set_server(&mut store, ScriptServer::for_store(node));
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
         store.tally().enable(node.pubsub.has_monitors.clone());
         let config = store_config(node, number);

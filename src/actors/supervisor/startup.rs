@@ -13,6 +13,7 @@ use super::Listeners;
 use crate::actors::archive::{monitor, reader, writer};
 use crate::actors::client::gateway::Gateway;
 use crate::actors::client::router::Router;
+use crate::actors::client::script_orders;
 use crate::actors::console::server::Console;
 use crate::actors::control::election::Election;
 use crate::actors::control::heartbeat::Heartbeat;
@@ -67,6 +68,7 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
         monitor::start(node);
     }
     node.actors().threads[0].spawn(pubsub::follow_dictionary(node.clone()));
+    script_orders::start_committing(node);
     deliver(&heartbeat, Start);
     deliver(&ownership, Start);
     store_addresses.iter().for_each(|store| deliver(store, Start));

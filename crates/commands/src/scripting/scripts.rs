@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use keyval_engine::commands::scripting::{Sha, no_script};
+use keyval_machines::dictionary::scripts::{EvictionRisk, is_loaded};
 use keyval_messages::client::Reply;
 use keyval_messages::scripts::ScriptChange;
 
@@ -10,6 +11,10 @@ use super::{Catalog, Step, is_flush_mode};
 /// SCRIPT LOAD source
 pub(super) fn load(catalog: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, Reply> {
     let sha = Sha::of(&arguments[2]);
+    let stored = catalog.scripts.scripts.get(sha.as_str());
+    if stored.is_some_and(|script| is_loaded(script) && !EvictionRisk::of(catalog.scripts).threatens(script)) {
+        return Ok(Step::Reply(Reply::text(sha.as_str())));
+    }
     catalog.check(sha, &arguments[2])?;
     // The copy does not keep the client's input buffer alive.
     let change = ScriptChange::Load { sha: sha.as_str().into(), source: Bytes::copy_from_slice(&arguments[2]) };

@@ -6,7 +6,7 @@ use keyval_engine::commands::{Args, Call, arg_list, cross_range};
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_types::RangeId;
 
-use super::queue::{Queue, is_local, selection};
+use super::queue::{Queue, is_local, may_wait, selection};
 use super::watches::{Watches, releases};
 use super::{Continuation, Rest, Routing, Step};
 use crate::errors;
@@ -72,6 +72,7 @@ fn choose_range(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Rang
     let (layout, spanning) = (routing.layout, routing.layout.database.spanning_range());
     let planner = routing.planner();
     let range_of = |(spec, arguments): &(&Spec, CommandArgsVec)| match spec.work {
+        _ if spec.name == "flushall" => Some(spanning),
         Work::Data(_, command) => planner.range_for(Call { command, args: Args(&arg_list(arguments)) }),
         Work::Walk(_) => (!layout.map.is_pinned()).then_some(spanning),
         _ => selection(spec, arguments).filter(|database| *database != layout.database).map(|_| spanning),
@@ -110,21 +111,59 @@ fn locate(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<Ran
 }
 
 impl LocalCommands {
-    /// Runs the commands if the head has run the others, and returns all replies in order.
-    pub fn finish(self, from_head: Reply, mut run: impl FnMut(&'static Spec, &[Bytes]) -> Reply) -> Reply {
-        let Reply::Array(remote) = from_head else { return from_head };
-        let (mut remote, mut replies, mut bytes) = (remote.into_iter(), Vec::new(), 0);
-        for (index, spec, arguments) in self.0 {
-            replies.extend(remote.by_ref().take(index - replies.len()));
+    pub fn may_wait(&self) -> bool {
+        self.0.iter().any(|(_, spec, _)| may_wait(spec))
+    }
+
+    /// The rest of the transaction if the head has run the other commands, or else the reply to `EXEC`.
+    pub fn remainder(self, from_head: Reply) -> Result<Remainder, Reply> {
+        let Reply::Array(remote) = from_head else { return Err(from_head) };
+        Ok(Remainder { local: self.0.into_iter(), remote: remote.into_iter(), replies: Vec::new(), bytes: 0 })
+    }
+}
+
+/// The connection commands that are left of a transaction whose data commands have run, and the replies so far.
+#[derive(Debug)]
+pub struct Remainder {
+    local: std::vec::IntoIter<(usize, &'static Spec, CommandArgsVec)>,
+    remote: std::vec::IntoIter<Reply>,
+    replies: Vec<Reply>,
+    /// The memory of the replies to connection commands.
+    bytes: usize,
+}
+
+impl Remainder {
+    /// The next command to run. Its reply must be passed to [`Remainder::answer`] before this is called again.
+    pub fn next_command(&mut self) -> Option<(&'static Spec, CommandArgsVec)> {
+        loop {
+            let (index, spec, arguments) = self.local.next()?;
+            let missing = index - self.replies.len();
+            self.replies.extend(self.remote.by_ref().take(missing));
             let reply = match spec.work {
                 Work::Transaction(_) => Reply::ok(),
-                _ if bytes > MAX_LOCAL_REPLY_BYTES => Reply::error("ERR the reply is too long; split the transaction"),
-                _ => run(spec, &arguments),
+                _ if self.bytes > MAX_LOCAL_REPLY_BYTES => {
+                    Reply::error("ERR the reply is too long; split the transaction")
+                }
+                _ => return Some((spec, arguments)),
             };
-            bytes += reply.footprint();
-            replies.push(reply);
+            self.answer(reply);
         }
-        replies.extend(remote);
-        Reply::Array(replies)
+    }
+
+    /// The index of the current command among all those of the transaction.
+    pub fn index(&self) -> usize {
+        self.replies.len()
+    }
+
+    /// Records the reply to the current command.
+    pub fn answer(&mut self, reply: Reply) {
+        self.bytes += reply.footprint();
+        self.replies.push(reply);
+    }
+
+    /// All replies in order, once no command is left.
+    pub fn finish(mut self) -> Vec<Reply> {
+        self.replies.extend(self.remote);
+        self.replies
     }
 }

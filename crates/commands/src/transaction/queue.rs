@@ -1,6 +1,9 @@
 //! The commands between `MULTI` and `EXEC`, and the checks that each passes when it is queued.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use keyval_engine::commands::scripting::Sha;
 use keyval_engine::commands::transaction::MAX_TRANSACTION_BYTES;
 use keyval_engine::resp;
 use keyval_messages::client::{CommandArgsVec, Reply};
@@ -23,6 +26,8 @@ pub(super) struct Queue {
     pub is_aborted: bool,
     /// The database of the last valid `SELECT`.
     pub selected: Option<Database>,
+    /// The sources of the queued `SCRIPT LOAD` commands.
+    pub scripts: BTreeMap<Sha, Bytes>,
     arguments: usize,
     bytes: usize,
 }
@@ -51,6 +56,11 @@ impl Queue {
             return Err(too_large());
         }
         self.selected = selection(spec, &arguments).or(self.selected);
+        match spec.name {
+            "script|load" => drop(self.scripts.insert(Sha::of(&arguments[2]), arguments[2].clone())),
+            "script|flush" => self.scripts.clear(),
+            _ => {}
+        }
         self.commands.push((spec, arguments));
         Ok(())
     }
@@ -58,7 +68,13 @@ impl Queue {
 
 /// Whether the session runs a queued command itself.
 pub(super) fn is_local(spec: &Spec) -> bool {
-    matches!(spec.work, Work::Connection(_) | Work::Transaction(_) | Work::PubSub(Command::Query(_)))
+    matches!(spec.work, Work::Connection(_) | Work::Transaction(_) | Work::PubSub(Command::Query(_))) || may_wait(spec)
+}
+
+/// Whether the session may have to wait for the commander or for other nodes when it runs a queued command.
+pub(super) fn may_wait(spec: &Spec) -> bool {
+    matches!(spec.work, Work::Scripting(_) | Work::PubSub(Command::Subscribe(_) | Command::Unsubscribe(_)))
+        || spec.name == "config|set"
 }
 
 fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), Reply> {
@@ -68,9 +84,7 @@ fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), 
             Err(errors::not_in_transaction(spec.name))
         }
         // It spans all databases.
-        _ if spec.name == "flushall" => Err(errors::not_in_transaction(spec.name)),
-        // Its reply waits for the commander.
-        _ if spec.name == "config|set" => Err(errors::not_in_transaction(spec.name)),
+        _ if spec.name == "flushall" && !routing.coordinates() => Err(errors::not_in_transaction(spec.name)),
         _ if is_local(spec) => Ok(()),
         Work::PubSub(Command::Publish { .. }) => Ok(()),
         Work::Data(..) | Work::Walk(_) if routing.coordinates() && spec.group != "cluster" => Ok(()),

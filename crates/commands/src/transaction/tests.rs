@@ -167,3 +167,13 @@ fn a_relocated_watch_fails_its_exec_and_fetches_the_keys() {
     assert!(fetch.write);
     assert!(matches!(send(&mut transaction, &COORDINATED, "MULTI; SET a 1; EXEC"), Step::Reply(Reply::NullArray)));
 }
+
+#[test]
+fn flushall_goes_to_the_coordinator_from_every_database() {
+    let pinned = Routing { layout: Layout { coordinates: true, ..PINNED.layout }, ..PINNED };
+    for routing in [COORDINATED, pinned] {
+        let step = send(&mut Transaction::default(), &routing, "MULTI; FLUSHALL; EXEC");
+        assert!(matches!(&step, Step::Await(request, _) if request.range.spanned_database().is_some()), "{step:?}");
+    }
+    assert_error(send(&mut Transaction::default(), &PINNED, "MULTI; FLUSHALL"), "ERR Command 'flushall' not allowed");
+}

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyval_acl::Users;
 use keyval_engine::commands::groups::relocated;
-use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting};
+use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, Server};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
     Args, Audience, Call, CallRules, ChangeLog, Options, ReplyWriter, Txn, arg_list, check_write_size,
@@ -49,6 +49,8 @@ pub struct ScriptState {
     pub(crate) clock: Option<Clock>,
     /// The node's own limits, without the changes of `CONFIG SET`.
     pub(crate) limits: ScriptLimits,
+    /// The node, for the commands of scripts that concern no keys.
+    pub(crate) server: Option<Arc<dyn Server>>,
     /// The long scripts of the node's coordinators.
     pub(crate) coordinated: Arc<LongScripts>,
     /// The ranges whose keyspace is lent to a script's thread.
@@ -101,6 +103,7 @@ pub struct ScriptJob {
     out_of_memory: Option<Reply>,
     scripts: Arc<Scripts>,
     users: Option<Arc<Users>>,
+    server: Option<Arc<dyn Server>>,
     audience: Option<Arc<dyn Audience>>,
     clock: Clock,
     limits: ScriptLimits,
@@ -117,7 +120,8 @@ impl ScriptJob {
         let call = Call::new(Args(&args)).or_else(|| exec_call(Args(&args))).expect("the command has run before");
         let scripting = Scripting::on_own_thread(self.scripts.clone(), self.clock, self.stop.clone())
             .with_limits(self.limits)
-            .with_users(self.users.clone());
+            .with_users(self.users.clone())
+            .with_server(self.server.clone());
         let (mut txn, mut reply) = (Txn::new(&mut self.keyspace, &mut self.log, self.now), ReplyWriter::building());
         txn.configure(self.options);
         txn.count_reads(self.counts_reads);
@@ -155,7 +159,9 @@ impl StoreContext {
 
     /// The environment (stored scripts, clock and users) for a script that runs on the worker's own thread.
     pub(super) fn scripting(&self, is_direct: bool) -> Scripting {
-        Scripting::on_worker(self.stored_scripts(), self.scripts.clock, is_direct).with_users(self.users())
+        Scripting::on_worker(self.stored_scripts(), self.scripts.clock, is_direct)
+            .with_users(self.users())
+            .with_server(self.scripts.server.clone())
     }
 
     /// If the current request's script has just finished on its own thread, moves its changes into the change log and returns its reply.
@@ -192,6 +198,7 @@ impl RangeReplica {
             out_of_memory: self.refuse_growth(ctx),
             scripts: ctx.shared.stored_scripts(),
             users: ctx.shared.users(),
+            server: ctx.shared.scripts.server.clone(),
             audience: ctx.shared.listeners.audience.clone(),
             keyspace: std::mem::take(&mut self.keyspace),
             log: ctx.shared.change_log().fork(),

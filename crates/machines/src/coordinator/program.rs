@@ -11,7 +11,7 @@ use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use keyval_engine::commands::cross_range::{self, Executed, Failure, Layout, Ranges, Results, Work};
 use keyval_engine::commands::errors;
-use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, THREAD_STACK_BYTES};
+use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, Server, THREAD_STACK_BYTES};
 use keyval_messages::client::{Reply, Request};
 use keyval_types::Now;
 
@@ -52,6 +52,7 @@ type Resumption = Option<Vec<Results>>;
 pub(super) struct Stacks {
     /// Unused stacks: the small ones (index 0), and the large ones for scripts (index 1).
     idle: [Vec<DefaultStack>; 2],
+    pub server: Option<Arc<dyn Server>>,
     long_scripts: Arc<LongScripts>,
 }
 
@@ -59,6 +60,12 @@ impl Coordinator {
     /// Lists this coordinator's long scripts in `long_scripts`, through which they can be killed.
     pub fn list_long_scripts_in(&mut self, long_scripts: Arc<LongScripts>) {
         self.links.stacks.long_scripts = long_scripts;
+    }
+
+    /// Gives this coordinator's scripts access to their node.
+    #[doc(hidden)]
+    pub fn set_server(&mut self, server: Arc<dyn Server>) {
+        self.links.stacks.server = Some(server);
     }
 }
 
@@ -77,6 +84,7 @@ pub(super) struct Job {
     pub seed: u32,
     pub limits: ScriptLimits,
     pub clock: Option<Clock>,
+    pub server: Option<Arc<dyn Server>>,
     /// Whether a script's overlong time slice is blamed on the host's load, so that the attempt is repeated.
     pub can_retry: bool,
 }
@@ -97,6 +105,7 @@ impl Job {
             Scripting::on_coordinator(dictionary.scripts.clone(), clock, self.can_retry)
                 .with_limits(limits)
                 .with_users(Some(dictionary.users.clone()))
+                .with_server(self.server.clone())
         };
         cross_range::execute(&self.requests, &cross_range::Job { layout, now, seed, limits, clock, scripting }, ranges)
     }

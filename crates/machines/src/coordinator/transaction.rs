@@ -278,6 +278,7 @@ impl Transaction {
             seed: (id.serial ^ id.node.0 ^ id.worker << 24) as u32,
             limits: links.config.script_limits,
             clock: links.config.clock,
+            server: links.stacks.server.clone(),
             can_retry: self.report.restarts < SLOW_SLICE_RESTARTS,
         }
     }

@@ -2,6 +2,8 @@
 //!
 //! They are part of every snapshot of the dictionary, which must fit into one frame between nodes. That is the reason for the quotas.
 
+mod eviction;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -10,6 +12,8 @@ use keyval_messages::events::Event;
 use keyval_messages::scripts::{Library, RestorePolicy, Script, ScriptChange, Scripts};
 use keyval_types::FeatureLevel;
 
+#[doc(hidden)]
+pub use self::eviction::{EvictionRisk, is_loaded};
 use crate::dictionary::Dictionary;
 
 /// A limit on the number and total size of the Lua scripts or function libraries that the dictionary stores.
@@ -23,10 +27,10 @@ pub struct Quota {
     remedy: &'static str,
 }
 
-/// The quota for scripts stored by `SCRIPT LOAD`.
+/// The quota for scripts stored by `SCRIPT LOAD`. From feature level 9 on, the least recently used are evicted to make room.
 pub const LOADED: Quota = Quota { count: 10_000, bytes: 4 << 20, what: "loaded scripts", remedy: "SCRIPT FLUSH" };
 
-/// The quota for scripts cached by `EVAL`. The oldest are evicted to make room.
+/// The quota for scripts cached by `EVAL`. Some are evicted to make room.
 pub const CACHED: Quota = Quota { count: 500, bytes: 2 << 20, what: "cached scripts", remedy: "SCRIPT FLUSH" };
 
 /// The quota for function libraries.
@@ -58,10 +62,17 @@ impl Dictionary {
     pub fn changed_scripts(&self, change: &ScriptChange) -> Result<Option<Scripts>, String> {
         self.require_feature_level(FeatureLevel::TRANSACTIONS).map_err(|why| format!("ERR storing a script {why}"))?;
         let mut scripts = Scripts::clone(&self.scripts);
+        // A node below this level would compute other scripts from the same change.
+        let evicts_by_use = self.feature_level() >= FeatureLevel::KEY_GROUPS;
         match change {
+            ScriptChange::Load { sha, source } if evicts_by_use => eviction::load(&mut scripts, sha, source),
             ScriptChange::Load { sha, source } => load(&mut scripts, sha, source)?,
             ScriptChange::Cache { flushes, scripts: added } if *flushes == scripts.flushes => {
-                cache(&mut scripts, added)
+                if evicts_by_use {
+                    eviction::cache(&mut scripts, added)
+                } else {
+                    cache(&mut scripts, added)
+                }
             }
             ScriptChange::Cache { .. } => {}
             ScriptChange::FlushScripts => {

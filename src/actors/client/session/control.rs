@@ -69,7 +69,7 @@ impl Session {
             Action::Acl(_) => unreachable!("these commands run alone, and a transaction refuses them"),
             Action::Kill(ids) => ids.into_iter().for_each(|id| self.node.kill_client(id)),
             Action::Pause(length, mode) => self.node.clients.pause.begin(self.node.now().instant, length, mode),
-            // Nothing needs to be awaited: commands whose replies wait go through `run_alone`, and are refused in a transaction.
+            // Nothing needs to be awaited: commands whose replies wait go through `run_alone`, or through `exec_tail`.
             Action::Server(action) => drop(server_actions::start(&self.node, action)),
             Action::Unpause => self.node.clients.pause.end(),
             Action::Unblock(client, interruption) => self.node.unblock_client(Unblock { client, interruption }),

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use keyval_commands::connection::{self as connection_commands, Need};
 use keyval_commands::server::runs_alone;
 use keyval_commands::{Flags, Route, Spec, Work, acl, admit, sentinel};
+use keyval_engine::commands::scripting::time_reply;
 use keyval_engine::resp;
 use keyval_messages::client::{CommandArgsVec, Reply};
 
@@ -129,6 +130,10 @@ impl Session {
 
     /// Runs a connection command, and returns its reply.
     pub(super) fn run_locally(&mut self, spec: &'static Spec, arguments: &[Bytes]) -> Reply {
+        // A `View` has only milliseconds, so its time could precede the one that an earlier script has seen.
+        if spec.name == "time" {
+            return time_reply(self.node.environment.wall_us());
+        }
         if let Work::PubSub(command) = spec.work
             && let Some(reply) = self.query_pubsub(command, arguments)
         {
@@ -160,6 +165,9 @@ impl Session {
     /// Runs the command that waited for the replies before it, if those are written. Returns whether there was one.
     pub(super) fn run_deferred(&mut self) -> bool {
         let Some((place, spec, arguments)) = self.pipeline.batch.take_deferred() else { return false };
+        if spec.name == "exec" {
+            return self.release_exec_tail();
+        }
         self.connection.refresh(&self.node);
         let view = self.connection.view(&self.node, spec);
         let ran = connection_commands::run(&mut self.connection.state, &view, spec, &arguments);

@@ -15,6 +15,7 @@ mod departure;
 mod discovery;
 mod dispatch;
 mod draining;
+mod exec_tail;
 mod host;
 mod input;
 mod login;
@@ -137,6 +138,7 @@ pub struct Session {
     connection: Connection,
     login: Login,
     transaction: Transaction,
+    exec_tail: Option<Box<exec_tail::ExecTail>>,
     listening: Listening,
     message_order: MessageOrder,
     /// The command that `CLIENT PAUSE` holds.
@@ -212,6 +214,7 @@ impl Session {
             connection,
             login,
             transaction: Transaction::default(),
+            exec_tail: None,
             listening: Listening::default(),
             message_order: MessageOrder::default(),
             held_command: None,
@@ -302,6 +305,7 @@ impl Session {
                 .write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text))
                 || self.run_deferred()
                 || self.resume_transaction()
+                || self.continue_exec_tail(context)
                 || self.resume_scripting(context)
                 || self.write_pushes();
             self.write_notices();

@@ -60,9 +60,13 @@ impl Session {
         context: &mut Context<Self>,
     ) -> Option<CommandArgsVec> {
         let Some(dictionary) = self.dictionary() else { return Some(arguments) };
-        match with_catalog(&self.node, &dictionary, |catalog| {
-            catalog.prepare(command, &mut arguments, self.has_caught_up)
-        }) {
+        let scripts = &*dictionary.scripts;
+        let cached = |sha| {
+            self.transaction.queued_script(sha).or_else(|| lock(&self.node.scripts.uncommitted).reuse(sha, scripts))
+        };
+        let catalog = Catalog { scripts, cached: &cached, clock: script_clock };
+        let preparation = catalog.prepare(command, &mut arguments, self.has_caught_up);
+        match preparation {
             Preparation::None => {}
             Preparation::Cache(sha, source) => script_orders::cache(&self.node, sha, source, &dictionary.scripts),
             Preparation::CatchUp => {
@@ -173,8 +177,27 @@ impl Handler<Resume> for Session {
     }
 }
 
+/// Runs a subcommand of `SCRIPT` or `FUNCTION` that was queued in a transaction.
+pub(super) async fn run_queued(node: Arc<Node>, handler: scripting::Handler, arguments: CommandArgsVec) -> Reply {
+    let mut is_current = false;
+    loop {
+        let Some(observed) = node.observed() else { return errors::joining() };
+        let step = with_catalog(&node, &observed.dictionary, |catalog| handler(catalog, &arguments));
+        match step {
+            Ok(Step::ReplyIfCurrent(_)) if !is_current => script_orders::catch_up(&node).await,
+            Ok(Step::Reply(reply) | Step::ReplyIfCurrent(reply)) | Err(reply) => return reply,
+            Ok(Step::Change(change, reply)) => {
+                return script_orders::commit(&node, change).await.err().unwrap_or(reply);
+            }
+            // In Valkey, no script can be running during a transaction.
+            Ok(Step::Kill) => return Reply::error("NOTBUSY No scripts in execution right now."),
+        }
+        is_current = true;
+    }
+}
+
 fn with_catalog<T>(node: &Node, dictionary: &Dictionary, work: impl FnOnce(&Catalog<'_>) -> T) -> T {
     let scripts = &*dictionary.scripts;
-    let cached = |sha| lock(&node.scripts.uncommitted).cache.get(sha, scripts);
+    let cached = |sha| lock(&node.scripts.uncommitted).get(sha, scripts);
     work(&Catalog { scripts, cached: &cached, clock: script_clock })
 }

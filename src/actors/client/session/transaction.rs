@@ -6,6 +6,7 @@ use keyval_commands::transaction::{Continuation, Routing, Step};
 use keyval_messages::client::{CommandArgsVec, Reply};
 
 use super::Session;
+use super::exec_tail::Progress;
 use crate::actors::client::router::Notify;
 use crate::actors::runtime::mailbox::deliver;
 
@@ -27,6 +28,15 @@ impl Session {
                 self.pipeline.batch.intercept_all(protocol, requests, continuation)
             }
             Step::Await(request, continuation) => self.pipeline.batch.intercept(protocol, request, continuation),
+            Step::Resume(reply, continuation) if continuation.may_wait() => {
+                match self.transaction.remainder(continuation, reply) {
+                    Ok(remainder) => {
+                        self.begin_exec_tail(remainder, Progress::Queued);
+                        self.pipeline.batch.defer(protocol, spec, CommandArgsVec::new());
+                    }
+                    Err(reply) => self.reply(reply),
+                }
+            }
             Step::Resume(reply, continuation) => {
                 let reply = self.resume(continuation, reply);
                 self.reply(reply);
@@ -52,9 +62,16 @@ impl Session {
     /// Finishes the command that waited for a head, if it is next and has its reply. Returns whether there was one.
     pub(super) fn resume_transaction(&mut self) -> bool {
         let Some((continuation, reply)) = self.pipeline.batch.take_intercepted() else { return false };
-        let reply = self.resume(continuation, reply);
-        // A queued `HELLO` may have changed the protocol.
-        self.pipeline.batch.finish_intercepted(self.connection.protocol(), reply);
+        let rest = match continuation.may_wait() {
+            true => self.transaction.remainder(continuation, reply),
+            false => Err(self.resume(continuation, reply)),
+        };
+        match rest {
+            Ok(remainder) => self.begin_exec_tail(remainder, Progress::Ready),
+            // A queued `HELLO` may have changed the protocol.
+            Err(reply) => self.pipeline.batch.finish_intercepted(self.connection.protocol(), reply),
+        }
+        self.end_caching_exception();
         self.after_transaction_step();
         self.connection.record_activity(&self.client, self.node.now().wall_ms);
         true

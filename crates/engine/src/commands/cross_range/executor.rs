@@ -103,9 +103,13 @@ pub struct Executed {
 pub fn execute(requests: &[Request], job: &Job<'_>, ranges: &dyn Ranges) -> Result<Executed, Failure> {
     let (lookahead, home) = (RefCell::new(Lookahead::new(requests, job, ranges)), Cell::new(None));
     let (whereabouts, mut transactions) = (RefCell::new(Whereabouts::default()), Vec::new());
+    // Each run of a transaction sees the same `TIME`, or its steps would never match those that the heads have run on a guess.
+    let mut times_us = vec![None; requests.len()];
+    let ranges_in_use = Cell::new(job.layout.total as u16);
     while transactions.len() < requests.len() {
         for (index, request) in requests.iter().enumerate().skip(transactions.len()) {
             let (args, scripting) = (arg_list(&request.words), (job.scripting)());
+            scripting.time_us.set(times_us[index]);
             let executor = Executor {
                 lookahead: &lookahead,
                 layout: job.layout,
@@ -113,6 +117,7 @@ pub fn execute(requests: &[Request], job: &Job<'_>, ranges: &dyn Ranges) -> Resu
                 seed: Cell::new(job.seed.wrapping_mul(0x9e37_79b9).wrapping_add((index as u32) << 16)),
                 scripting: &scripting,
                 home: &home,
+                ranges_in_use: &ranges_in_use,
                 whereabouts: &whereabouts,
                 writes: request.write,
                 is_staging: Cell::new(false),
@@ -121,6 +126,7 @@ pub fn execute(requests: &[Request], job: &Job<'_>, ranges: &dyn Ranges) -> Resu
             };
             lookahead.borrow_mut().begin_run(reach::has_script(Args(&args)), requests.len() - index);
             let result = executor.transaction(Args(&args), request.range.spanned_database().unwrap_or_default());
+            times_us[index] = scripting.time_us.get();
             let mut lookahead = lookahead.borrow_mut();
             if !lookahead.is_guessing() {
                 let mut finished = lookahead.finish_transaction(result)?;
@@ -164,6 +170,8 @@ pub(super) struct Executor<'a> {
     scripting: &'a Scripting,
     /// The first range that got a step. It publishes all messages of the group, so that they keep their order.
     home: &'a Cell<Option<RangeId>>,
+    /// The number of ranges, including those of pinned databases that were created for this attempt and that `layout` lacks.
+    pub ranges_in_use: &'a Cell<u16>,
     pub whereabouts: &'a RefCell<Whereabouts>,
     /// Whether the transaction may write. If not, it reads a moving key where it is.
     pub writes: bool,
@@ -233,6 +241,8 @@ impl Executor<'_> {
     pub fn round(&self, mut steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
         let Some((first, _)) = steps.first() else { return Ok(Vec::new()) };
         self.settle_at(*first);
+        let in_use = steps.iter().map(|(range, _)| range.0.saturating_add(1)).fold(self.ranges_in_use.get(), u16::max);
+        self.ranges_in_use.set(in_use);
         self.witness.borrow_mut().iter_mut().for_each(|witness| witness.observe(&steps, self.layout));
         if self.is_moving() {
             self.pull_for_steps(&mut steps)?;

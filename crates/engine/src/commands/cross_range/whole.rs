@@ -22,7 +22,7 @@ impl Executor<'_> {
     pub(super) fn on_whole_database(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let entry = command.call.command;
         let ranges: Vec<RangeId> = match entry.name {
-            "flushall" => (0..self.layout.total as u16).map(RangeId).collect(),
+            "flushall" => (0..self.ranges_in_use.get()).map(RangeId).collect(),
             _ => map.ranges().collect(),
         };
         self.whereabouts.borrow_mut().distrust_absences();

@@ -63,9 +63,10 @@ impl Attempt<'_, '_> {
     /// EVAL source numkeys [key ...] [arg ...]
     fn eval(&mut self, args: Args<'_>) -> Result<Reply, CommandError> {
         let (inputs, sha) = (inputs(args, args.integer(2)?)?, Sha::of(args[1]));
-        if self.scripting.is_direct && !self.scripting.scripts.scripts.contains_key(sha.as_str()) {
-            // The session has to store the script for EVALSHA.
-            return Err(self.retry(Retry::Later));
+        if self.scripting.is_direct {
+            // The session has to store a new script for EVALSHA.
+            let script = self.scripting.scripts.scripts.get(sha.as_str()).ok_or_else(|| self.retry(Retry::Later))?;
+            self.scripting.note_use(sha, script);
         }
         self.run_script(sha, args[1], inputs)
     }
@@ -79,6 +80,7 @@ impl Attempt<'_, '_> {
         let inputs = inputs(args, args.integer(2)?)?;
         let found = Sha::parse(name).and_then(|sha| Some((sha, scripting.scripts.scripts.get(sha.as_str())?)));
         let (sha, script) = found.ok_or_else(|| self.missing(NO_SCRIPT))?;
+        scripting.note_use(sha, script);
         self.run_script(sha, &script.source, inputs)
     }
 

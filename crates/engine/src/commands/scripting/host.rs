@@ -4,12 +4,13 @@ use keyval_lua::{Host, Stop};
 use keyval_messages::client::Reply;
 
 use super::caller::Caller;
+use super::{Scripting, time_reply};
 use crate::commands::permissions::{self, Request};
 use crate::commands::tally::{Observation, ScriptCalls};
 use crate::commands::{Args, Call, CallRules, CommandSpec, DataCommand, Flags, Refusal, Txn, database_number};
 
-/// The commands of a connection or a node. A script runs at the head of a range, where neither is at hand.
-const NOT_IN_SCRIPTS: &[&str] = &[
+/// The commands of a connection or a node. The [`Server`](super::Server) answers those that scripts may call.
+const SERVER_COMMANDS: &[&str] = &[
     "acl",
     "asking",
     "auth",
@@ -153,17 +154,22 @@ impl<'t, 'a> TxnHost<'t, 'a> {
 
     /// The reply to a command that the data engine lacks. None if there is no such command.
     fn other_command(&self, args: Args<'_>) -> Option<Reply> {
-        let name = ["ping", "echo", "time", "select"].iter().chain(NOT_IN_SCRIPTS).find(|name| args.is(0, name))?;
+        let name = ["ping", "echo", "time", "select"].iter().chain(SERVER_COMMANDS).find(|name| args.is(0, name))?;
         Some(match (*name, &args[1..]) {
             ("ping", []) => Reply::Simple("PONG".into()),
             ("ping" | "echo", [text]) => Reply::bulk(text.to_vec()),
             ("time", []) => {
-                let now = self.txn.wall_ms();
-                Reply::Array([now / 1000, now % 1000 * 1000].map(|part| Reply::text(part.to_string())).into())
+                let time_us = self.txn.scripting().and_then(Scripting::read_time_us);
+                time_reply(time_us.unwrap_or(self.txn.wall_ms() * 1000))
             }
             ("ping" | "echo" | "time" | "select", _) => Reply::error(WRONG_ARITY),
-            _ => Reply::error(NOT_ALLOWED),
+            _ => self.query(args).unwrap_or_else(|| Reply::error(NOT_ALLOWED)),
         })
+    }
+
+    fn query(&self, args: Args<'_>) -> Option<Reply> {
+        let caller = self.caller.map(|caller| (&caller.name[..], &*caller.user));
+        self.txn.scripting()?.server.as_ref()?.query(args, self.txn.pinned_database().unwrap_or_default(), caller)
     }
 
     fn refused(&mut self, refusal: Refusal, args: Args<'_>) -> Declined {
@@ -224,6 +230,6 @@ impl Host for TxnHost<'_, '_> {
             return Some(self.denial(Args(args)).is_none());
         }
         // A head does not know the categories of these.
-        NOT_IN_SCRIPTS.iter().any(is_named).then_some(self.caller.is_none())
+        SERVER_COMMANDS.iter().any(is_named).then_some(self.caller.is_none())
     }
 }

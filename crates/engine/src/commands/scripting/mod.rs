@@ -8,6 +8,7 @@ mod eval;
 mod host;
 mod limits;
 mod publishers;
+mod server;
 #[cfg(test)]
 mod tests;
 
@@ -19,13 +20,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_acl::Users;
 pub use keyval_lua::{Clock, Error, Limits, Sha, Slice, Vm};
-use keyval_messages::scripts::Scripts;
+use keyval_messages::scripts::{Script, Scripts};
 
 pub use self::caller::caller_argument;
 pub(super) use self::eval::COMMANDS;
 pub use self::eval::{ScriptKind, no_script};
 pub use self::limits::ScriptLimits;
 pub use self::publishers::Publishers;
+pub use self::server::{Server, time_reply};
 use crate::resp;
 
 /// The limit on a script's reply, and on its writes within one range, whatever the settings. Each must fit into a peer frame.
@@ -94,6 +96,9 @@ fn split_revision(argument: &[u8]) -> Option<(&[u8], u64)> {
 pub struct Scripting {
     scripts: Arc<Scripts>,
     users: Option<Arc<Users>>,
+    server: Option<Arc<dyn Server>>,
+    /// What `TIME` returns, once a script has called it. As in Valkey, time stands still during a script or transaction.
+    pub(in crate::commands) time_us: Cell<Option<u64>>,
     limits: Limits,
     /// The time that a script was given, for its error.
     time: Option<Duration>,
@@ -159,6 +164,8 @@ impl Scripting {
             write_bytes: limits.memory,
             limits,
             users: None,
+            server: None,
+            time_us: Cell::new(None),
             is_direct: false,
             can_move: false,
             retry: Cell::new(None),
@@ -172,6 +179,22 @@ impl Scripting {
     /// The same with the mesh's users, without which no script of a restricted user runs.
     pub fn with_users(self, users: Option<Arc<Users>>) -> Self {
         Self { users, ..self }
+    }
+
+    /// The same with the node. Without it, scripts can call only data commands, and `TIME` has millisecond resolution.
+    pub fn with_server(self, server: Option<Arc<dyn Server>>) -> Self {
+        Self { server, ..self }
+    }
+
+    fn read_time_us(&self) -> Option<u64> {
+        self.time_us.set(self.time_us.get().or_else(|| Some(self.server.as_ref()?.time_us())));
+        self.time_us.get()
+    }
+
+    fn note_use(&self, sha: Sha, script: &Script) {
+        if let Some(server) = &self.server {
+            server.note_use(sha, script, &self.scripts);
+        }
     }
 
     /// Whether the command must be rolled back and run again. Its reply is meaningless then.

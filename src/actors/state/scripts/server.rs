@@ -1,0 +1,170 @@
+//! Gives scripts the time and the state of the node that runs them, and records which stored scripts are in use.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use keyval_acl::User;
+use keyval_commands::connection::{self, Need};
+use keyval_commands::pubsub::Command;
+use keyval_commands::view::{ConnectionState, PortKind, View};
+use keyval_commands::{Flags, Spec, Work, acl, resolve};
+use keyval_engine::commands::Args;
+use keyval_engine::commands::scripting::{Server, Sha};
+use keyval_machines::broker::Scope;
+use keyval_machines::dictionary::scripts::EvictionRisk;
+use keyval_messages::client::Reply;
+use keyval_messages::scripts::{Script, Scripts};
+use keyval_settings::Settings;
+use keyval_types::{Database, FeatureLevel};
+
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::info;
+use crate::actors::state::node::Node;
+
+/// Once `TIME` is this far ahead of the clock, a coordinator also uses the microseconds of other nodes.
+const MAX_LEAD_US: u64 = 10_000;
+
+/// If the last `TIME` is this far ahead of the clock, the clock was set back, and `TIME` follows it.
+const CLOCK_STEP_US: u64 = 1_000_000;
+
+/// The node, as the scripts of one store or one coordinator see it.
+pub struct ScriptServer {
+    node: Arc<Node>,
+    /// The last `TIME`. A store has its own, because only its scripts use its ranges. The coordinators of a node share one.
+    last_us: Arc<AtomicU64>,
+    is_coordinator: bool,
+    /// A revision of the stored scripts, and which of them are about to be evicted.
+    risk: Mutex<(u64, EvictionRisk)>,
+}
+
+impl ScriptServer {
+    pub fn for_store(node: &Arc<Node>) -> Arc<dyn Server> {
+        Arc::new(Self { node: node.clone(), last_us: Arc::default(), is_coordinator: false, risk: Mutex::default() })
+    }
+
+    pub fn for_coordinator(node: &Arc<Node>) -> Arc<dyn Server> {
+        let last_us = node.scripts.last_coordinated_us.clone();
+        Arc::new(Self { node: node.clone(), last_us, is_coordinator: true, risk: Mutex::default() })
+    }
+
+    /// This node's index in the roster, and the number of nodes. Coordinators of different nodes may use the same keys at once, so
+    /// each takes only every n-th microsecond.
+    fn share(&self) -> Option<(u64, u64)> {
+        let observed = self.is_coordinator.then(|| self.node.observed()).flatten()?;
+        let roster = &observed.dictionary.roster;
+        Some((roster.keys().position(|id| *id == self.node.me.id)? as u64, roster.len() as u64))
+    }
+
+    fn is_at_risk(&self, script: &Script, scripts: &Scripts) -> bool {
+        let mut risk = lock(&self.risk);
+        if risk.0 != scripts.revision {
+            *risk = (scripts.revision, EvictionRisk::of(scripts));
+        }
+        risk.1.threatens(script)
+    }
+
+    /// What a new connection to the client port would see.
+    fn view(&self, spec: &Spec) -> View {
+        let (node, published, need) = (&*self.node, self.node.observed(), connection::need(spec));
+        let mut me = node.identity.clone();
+        if let (Some(Need::Settings), Some(published)) = (need, &published) {
+            let settings = &mut Arc::make_mut(&mut me).settings;
+            settings.extend(node.effective_settings().entries().into_iter().map(|(key, value)| (key.into(), value)));
+            let of_mesh = Settings::mesh_entries(&published.dictionary.settings).into_iter();
+            settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
+        }
+        let facts = need.map(|need| {
+            let mut facts = info::facts_since_reset(node, need);
+            if let (Need::Statistics, Some(published)) = (need, &published) {
+                lock(&node.activity.key_counts).apply(&mut facts, published, None);
+            }
+            Arc::new(facts)
+        });
+        View { me, published, door: PortKind::Plain, now: node.now(), clients: Vec::new(), facts }
+    }
+}
+
+impl Server for ScriptServer {
+    fn time_us(&self) -> u64 {
+        let (now_us, share) = (self.node.environment.wall_us(), self.share().unwrap_or((0, 1)));
+        let mut last_us = self.last_us.load(Ordering::Relaxed);
+        loop {
+            let time_us = next_time_us(last_us, now_us, share);
+            match self.last_us.compare_exchange(last_us, time_us, Ordering::Relaxed, Ordering::Relaxed) {
+                Ok(_) => return time_us,
+                Err(current) => last_us = current,
+            }
+        }
+    }
+
+    fn note_use(&self, sha: Sha, script: &Script, scripts: &Scripts) {
+        let records_uses =
+            || self.node.observed().is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::KEY_GROUPS);
+        if self.is_at_risk(script, scripts) && records_uses() {
+            lock(&self.node.scripts.uncommitted).renew(sha, &script.source, scripts);
+            self.node.scripts.has_uncommitted.notify_one();
+        }
+    }
+
+    fn query(&self, args: Args<'_>, database: Database, caller: Option<(&[u8], &User)>) -> Option<Reply> {
+        let arguments: Vec<Bytes> = args.0.iter().copied().map(Bytes::copy_from_slice).collect();
+        let spec = match resolve(&arguments) {
+            Ok(spec) => spec,
+            Err(Reply::Error(text)) if text.starts_with("ERR wrong number") => {
+                return Some(Reply::error("ERR Wrong number of args calling command from script"));
+            }
+            Err(error) => return Some(error),
+        };
+        if spec.flags.has(Flags::NOSCRIPT) {
+            return None;
+        }
+        if let Some((name, user)) = caller
+            && let Err(denial) = acl::check(user, spec, args, database)
+        {
+            return Some(Reply::error(format!("ERR ACL failure in script: {}", denial.message(name))));
+        }
+        match spec.work {
+            Work::PubSub(Command::Query(query)) => {
+                Some(self.node.pubsub.with(|broker, _| query(broker, Scope::Mesh, &arguments)))
+            }
+            Work::Connection(run) => {
+                let mut state = ConnectionState::new(0, false);
+                state.database = database;
+                let outcome = run(&mut state, &self.view(spec), &arguments);
+                // A script may run several times, and an action could not be rolled back.
+                outcome.action.is_none().then_some(outcome.reply)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Debug for ScriptServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ScriptServer").field("is_coordinator", &self.is_coordinator).finish_non_exhaustive()
+    }
+}
+
+/// The first time after `last_us` and from `now_us` on that leaves the remainder `index` when divided by `nodes`.
+fn next_time_us(last_us: u64, now_us: u64, (index, nodes): (u64, u64)) -> u64 {
+    let earliest = if last_us > now_us + CLOCK_STEP_US { now_us } else { now_us.max(last_us + 1) };
+    if earliest > now_us + MAX_LEAD_US { earliest } else { earliest + (index + nodes - earliest % nodes) % nodes }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_differ_within_a_microsecond_and_between_nodes() {
+        assert_eq!([next_time_us(0, 90, (0, 1)), next_time_us(90, 90, (0, 1))], [90, 91]);
+        assert_eq!([0, 1, 2].map(|index| next_time_us(91, 90, (index, 3))), [93, 94, 92]);
+    }
+
+    #[test]
+    fn the_time_follows_a_clock_that_was_set_back() {
+        assert_eq!(next_time_us(5 * CLOCK_STEP_US, CLOCK_STEP_US, (0, 1)), CLOCK_STEP_US);
+    }
+}
