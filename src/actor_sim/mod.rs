@@ -15,6 +15,7 @@ mod forwarding;
 mod history;
 mod nemesis;
 mod network;
+mod pauses;
 mod protected_mode;
 mod server;
 mod tests;

@@ -206,13 +206,11 @@ fn oversized_commands_get_an_error_or_are_disconnected() {
             assert_eq!(client.ask(&["PING"]).expect("a reply"), Reply::Simple("PONG".into()));
             client
         };
-        // A million keys are refused, and the connection stays open.
+        // Five million keys are refused although they exceed the query limit, and the connection stays open.
         let mut client = known();
         let mget = |count: usize| format!("*{}\r\n$4\r\nMGET\r\n{}", count + 1, "$1\r\na\r\n".repeat(count));
-        for (count, error) in [(1_000_000, "ERR too many arguments"), (100_001, "ERR too many keys")] {
-            client.raw(mget(count).as_bytes()).expect("sent");
-            assert!(matches!(client.reply(), Ok(Reply::Error(why)) if why.starts_with(error)));
-        }
+        client.raw(mget(5_000_000).as_bytes()).expect("sent");
+        assert!(matches!(client.reply(), Ok(Reply::Error(why)) if why.starts_with("ERR too many arguments")));
         // A hundred thousand keys are accepted, whether they lie in one range or in all.
         client.raw(mget(100_000).as_bytes()).expect("sent");
         assert!(client.reply().expect("a reply") == Reply::Array(vec![Reply::Null; 100_000]));
@@ -238,8 +236,8 @@ fn oversized_commands_get_an_error_or_are_disconnected() {
                 arguments[1]
             );
         }
-        // More than 1,048,576 arguments are a protocol error.
-        client.raw(b"*1048577\r\n").expect("sent");
+        // More than 67,108,864 arguments are a protocol error.
+        client.raw(b"*67108865\r\n").expect("sent");
         assert!(matches!(client.reply(), Ok(Reply::Error(why)) if why.contains("invalid multibulk length")));
         assert!(client.reply().is_err(), "the connection is closed");
         // So is a command that exceeds the query limit.

@@ -148,9 +148,9 @@ impl<'a> Planner<'a> {
         let pattern = arguments.get(1).cloned();
         let ranges = if spec.name == "scan" { slots.ranges_with(table) } else { ungrouped };
         let (task, whole) = match (spec.name, self.plan_versioned(spec, arguments, Reach::Node(&ranges))?) {
-            ("scan", Plan::Many(requests, mut merge)) => {
-                merge.keep_slots(slots);
-                return Ok(Plan::Many(requests, merge));
+            ("scan", Plan::Walk(mut walk)) => {
+                walk.keep_slots(slots);
+                return Ok(Plan::Walk(walk));
             }
             ("keys", _) => (Task::List(pattern, BTreeSet::new()), None),
             ("dbsize", _) if table.is_moving() => return Ok(Plan::One(slots.count_request())),
@@ -292,6 +292,7 @@ fn plan_follow(spec: &Spec, arguments: CommandArgsVec, planner: Planner<'_>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::key_walk::Step;
     use crate::resolve;
 
     const ONE: RangeId = RangeId(16);
@@ -303,6 +304,10 @@ mod tests {
         Ok(match plan_in(resolve(&arguments)?, arguments, layout, reach)? {
             Plan::One(request) => vec![request.range.0],
             Plan::Many(requests, _) => requests.iter().map(|request| request.range.0).collect(),
+            Plan::Walk(mut walk) => match walk.start(0) {
+                Step::Send(requests) => requests.iter().map(|request| request.range.0).collect(),
+                Step::Reply(_) => Vec::new(),
+            },
             other => panic!("{line}: {other:?}"),
         })
     }

@@ -9,6 +9,8 @@ use keyval_types::{Database, RangeId};
 pub use super::fan_out::Step;
 use super::fan_out::{Reach, is_moved, take_step};
 use super::glob;
+use super::own_slots::OwnSlots;
+use super::scan_walk::ScanWalk;
 use super::slot_walk::SlotWalk;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 pub use super::work::Goal;
@@ -47,7 +49,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     },
 ];
 
-/// A `KEYS` or `RANDOMKEY` in progress, or any command that searches the key groups for the keys of a node's slots.
+/// A `KEYS`, `RANDOMKEY` or `SCAN` in progress, or any command that searches the key groups for the keys of a node's slots.
 #[derive(Clone, Debug, PartialEq)]
 pub struct KeyWalk {
     goal: Goal,
@@ -63,7 +65,13 @@ pub struct KeyWalk {
     version: u64,
     recheck: Recheck,
     /// If present, it takes all steps instead.
-    by_slots: Option<SlotWalk>,
+    delegate: Option<Delegate>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum Delegate {
+    Slots(Box<SlotWalk>),
+    Scan(Box<ScanWalk>),
 }
 
 /// A key that moves may evade the scans. So `RANDOMKEY` then leaves it to a transaction to say that there is none.
@@ -100,11 +108,19 @@ impl KeyWalk {
             random_state: 0,
             version: 0,
             recheck: if may_miss { Recheck::IfEmpty } else { Recheck::Needless },
-            by_slots: None,
+            delegate: None,
         })
     }
 
     pub(super) fn by_slots(walk: SlotWalk) -> Self {
+        Self::delegating(Delegate::Slots(Box::new(walk)))
+    }
+
+    pub(super) fn scanning(walk: ScanWalk) -> Self {
+        Self::delegating(Delegate::Scan(Box::new(walk)))
+    }
+
+    fn delegating(delegate: Delegate) -> Self {
         Self {
             goal: Goal::Matching,
             pattern: None,
@@ -115,14 +131,21 @@ impl KeyWalk {
             random_state: 0,
             version: 0,
             recheck: Recheck::Needless,
-            by_slots: Some(walk),
+            delegate: Some(delegate),
         }
     }
 
     /// Whether the keys in the replies to a step stay in memory after it.
     #[doc(hidden)]
     pub fn keeps_keys(&self) -> bool {
-        self.by_slots.as_ref().is_none_or(SlotWalk::keeps_keys)
+        !matches!(&self.delegate, Some(Delegate::Slots(walk)) if !walk.keeps_keys())
+    }
+
+    /// Makes a `SCAN` return only the keys of these slots.
+    pub(super) fn keep_slots(&mut self, slots: OwnSlots) {
+        if let Some(Delegate::Scan(walk)) = &mut self.delegate {
+            walk.keep_slots(slots);
+        }
     }
 
     pub(super) fn set_version(&mut self, version: u64) {
@@ -131,8 +154,8 @@ impl KeyWalk {
 
     /// The first step. `seed` decides what `RANDOMKEY` finds.
     pub fn start(&mut self, seed: u64) -> Step {
-        if let Some(walk) = &mut self.by_slots {
-            return walk.step(Vec::new());
+        if self.delegate.is_some() {
+            return self.step(Vec::new());
         }
         self.random_state = seed;
         // One range is usually enough to find a key.
@@ -141,8 +164,10 @@ impl KeyWalk {
 
     /// The next step, from the replies to the last one's requests, in their order.
     pub fn step(&mut self, replies: Vec<Reply>) -> Step {
-        if let Some(walk) = &mut self.by_slots {
-            return walk.step(replies);
+        match &mut self.delegate {
+            Some(Delegate::Slots(walk)) => return walk.step(replies),
+            Some(Delegate::Scan(walk)) => return walk.step(replies, self.version),
+            None => {}
         }
         if self.recheck == Recheck::Sent {
             return Step::Reply(replies.into_iter().next().unwrap_or(Reply::Null));

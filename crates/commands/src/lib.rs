@@ -39,6 +39,7 @@ mod own_slots;
 mod permissions;
 mod plan;
 pub mod pubsub;
+mod scan_walk;
 pub mod scripting;
 pub mod sentinel;
 pub mod server;

@@ -7,8 +7,7 @@ use keyval_engine::commands::slot_stats::Query;
 use keyval_messages::client::Reply;
 
 use super::errors;
-use super::fan_out::{is_moved, take_step};
-use super::own_slots::OwnSlots;
+use super::fan_out::is_moved;
 
 /// How replies of several ranges become the client's.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,27 +31,12 @@ pub(super) enum Strategy {
     Keys(usize),
     /// The slots of each sharded range that was asked. The replies of the key groups follow those of these ranges.
     SlotStats(Query, Vec<RangeInclusive<u16>>),
-    /// The cursor of the start of each range queried, the cursor that follows them, and the number of keys wanted.
-    Scan {
-        starts: Vec<u64>,
-        next: u64,
-        count: usize,
-        /// If present, the keys of other slots are left out.
-        slots: Option<OwnSlots>,
-    },
 }
 
 impl Merge {
     /// For `SCRIPT KILL`, which succeeds if one range does.
     pub(super) fn any_success() -> Self {
         Self { strategy: Strategy::AnySuccess, writes: false, skips_moved: false }
-    }
-
-    /// Makes a step of `SCAN` return only the keys of these slots.
-    pub(super) fn keep_slots(&mut self, own: OwnSlots) {
-        if let Strategy::Scan { slots, .. } = &mut self.strategy {
-            *slots = Some(own);
-        }
     }
 
     /// The client's reply, from those of the requests in their order.
@@ -64,10 +48,6 @@ impl Merge {
                 if let Reply::Error(text) = reply { 2 - u8::from(text.starts_with("NOTBUSY ")) } else { 0 }
             };
             return replies.into_iter().min_by_key(rank).unwrap_or_else(errors::joining);
-        }
-        if let Strategy::Scan { starts, next, count, slots } = self.strategy {
-            let steps = starts.into_iter().zip(replies).filter(|(_, reply)| !moved(reply)).collect();
-            return scanned(steps, next, count, slots.as_ref());
         }
         if let Strategy::SlotStats(query, slots) = self.strategy {
             let slots: Vec<_> =
@@ -140,36 +120,4 @@ fn select_slots(query: &Query, slots: Vec<RangeInclusive<u16>>, replies: &[Reply
         (slots, Reply::Array(sums.flat_map(|(slot, keys)| [*slot, *keys]).map(Reply::Integer).collect()))
     };
     query.select(slots.into_iter().map(counts))
-}
-
-/// The reply to `SCAN`: the next cursor, and the keys of as many ranges as it takes to reach `count`. Each step has the cursor of the
-/// start of its range.
-fn scanned(steps: Vec<(u64, Reply)>, next: u64, count: usize, slots: Option<&OwnSlots>) -> Reply {
-    let (mut found, mut cursor) = (Vec::new(), next);
-    for (at, (start, reply)) in steps.into_iter().enumerate() {
-        assert!(at == 0 || start != 0, "a scan does not go back to its start");
-        if at > 0 && found.len() >= count {
-            cursor = start;
-            break;
-        }
-        match (reply, at) {
-            (Reply::Array(step), _) => {
-                let here = take_step(step, &mut found);
-                if here != 0 {
-                    cursor = start | here;
-                    break;
-                }
-            }
-            (error, 0) => return error,
-            // Return the keys found so far. The client gets the error when it continues from this cursor.
-            _ => {
-                cursor = start;
-                break;
-            }
-        }
-    }
-    if let Some(slots) = slots {
-        found.retain(|item| slots.has(item));
-    }
-    Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)])
 }

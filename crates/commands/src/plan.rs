@@ -5,10 +5,9 @@
 //! On the cluster port nothing is split, because cluster clients group keys by slot themselves. There, a command without keys
 //! covers only the ranges that this node heads, because those clients send it to every node. `slot_walk` adds their keys in groups.
 //!
-//! A `SCAN` cursor names a range, and a position within the range in its lower bits. Ranges are scanned in a [`ScanOrder`]. The
-//! first step in a range also queries the following ranges, because a range often has fewer keys than one step returns.
+//! A `SCAN` cursor names a range, and a position within the range in its lower bits. Ranges are scanned in a [`ScanOrder`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use smallvec::smallvec;
@@ -17,23 +16,16 @@ use super::errors;
 use super::fan_out::Reach;
 use super::key_walk::KeyWalk;
 use super::merge::{Merge, Strategy};
+use super::scan_walk::{ScanWalk, Stop};
 use super::spec::{Flags, Join, Route, Spec, Work, keys};
 use keyval_engine::commands::groups::{Locator, ScanOrder};
-use keyval_engine::commands::scan::{self, Scan};
+use keyval_engine::commands::scan::Scan;
 use keyval_engine::commands::slot_stats::Query;
 use keyval_engine::commands::{Args, KeyMap, arg_list, execute, flush, slot};
 use keyval_engine::keyspace::Keyspace;
-use keyval_engine::resp::{self, Limits, ProtocolError};
+use keyval_engine::resp::{self, ProtocolError};
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply, Request};
 use keyval_types::{Database, Now, RangeId, Slot};
-
-/// The most ranges that one `SCAN` step queries.
-const MAX_SCAN_RANGES: usize = 64;
-
-/// The most keys in one command. They are grouped, and those of a range executed, without yielding, so a million keys would
-/// stall a worker for longer than the failure timeout.
-const MAX_KEYS: usize = 100_000;
-const _: () = assert!(2 * MAX_KEYS < Limits::CLIENT.kept, "the parser must accept an MSET of that many keys");
 
 /// The limit on the arguments of a command that heads answer from their replication state.
 const MAX_HEAD_ARGUMENTS: usize = 64;
@@ -157,9 +149,6 @@ fn split(
     if !(arguments.len() - 1).is_multiple_of(step) {
         return Err(errors::wrong_number(spec.name));
     }
-    if (arguments.len() - 1) / step > MAX_KEYS {
-        return Err(errors::too_many_keys(MAX_KEYS));
-    }
     if let Reach::Node(_) = reach {
         return in_one_slot(spec, arguments, locator);
     }
@@ -227,7 +216,7 @@ fn slot_stats(arguments: &CommandArgs, locator: Locator<'_>, reach: Reach<'_>) -
     Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved }))
 }
 
-/// Plans a step of `SCAN` in any database. See [`ScanOrder::new`] for `departures`.
+/// Plans a call of `SCAN` in any database. See [`ScanOrder::new`] for `departures`.
 pub(super) fn scan(
     arguments: CommandArgsVec,
     locator: Locator<'_>,
@@ -235,30 +224,22 @@ pub(super) fn scan(
     reach: Reach<'_>,
 ) -> Result<Plan, Reply> {
     let args = arg_list(&arguments);
-    let whole @ Scan { cursor, count, .. } = Scan::parse(Args(&args))?;
+    let mut scan = Scan::parse(Args(&args))?;
     let order = ScanOrder::new(locator, departures);
-    let ((from, place), ranges) = (order.resolve(cursor), order.ranges());
-    let covered = (from..ranges.len()).filter(|index| reach.covers(ranges[*index]));
-    let all: Vec<usize> = covered.take(MAX_SCAN_RANGES + 1).collect();
-    // The cursor's range may have moved to another node. The scan then starts at the beginning of the next range.
-    let place = if all.first() == Some(&from) { place } else { 0 };
-    // The ranges of a step are scanned in any order, so a key must not be able to move between them (guard K6 in docs/protocol.md).
-    let is_sharded = |index: usize| locator.map().ids().contains(&ranges[index].0);
-    let may_join = |index: &usize| !locator.is_moving() || *index == all[0] || is_sharded(all[0]) && is_sharded(*index);
-    let window = if place == 0 { MAX_SCAN_RANGES } else { 1 };
-    let asked: Vec<usize> = all.iter().copied().take(window).take_while(may_join).collect();
-    let request = |(at, index): (usize, &usize)| {
-        let mut part = whole;
-        part.cursor = if at == 0 { place } else { 0 };
-        // The nth range is used only if those before it have fewer than `count` keys in all, so it probably has about count / n.
-        if at > 1 && count > scan::DEFAULT_COUNT {
-            part.count = count.div_ceil(at).max(scan::DEFAULT_COUNT);
-        }
-        Request { range: ranges[*index], words: part.to_arguments().into(), write: false, session: 0 }
+    let ((from, position), ranges) = (order.resolve(scan.cursor), order.ranges());
+    let (is_moving, sharded) = (locator.is_moving(), locator.map().ids());
+    let stop = |index: usize| Stop {
+        range: ranges[index],
+        start: order.cursor(index, 0),
+        shares_round: !is_moving || sharded.contains(&ranges[index].0),
     };
-    let requests = asked.iter().enumerate().map(request).collect();
-    let starts = asked.iter().map(|index| order.cursor(*index, 0)).collect();
-    let next = all.get(asked.len()).map_or(0, |index| order.cursor(*index, 0));
-    let strategy = Strategy::Scan { starts, next, count, slots: None };
-    Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved: reach.skips_moved() }))
+    let stops: VecDeque<Stop> = (from..ranges.len()).filter(|index| reach.covers(ranges[*index])).map(stop).collect();
+    // The cursor's range may have moved to another node. The scan then starts at the beginning of the next range.
+    scan.cursor = if ranges.get(from).is_some_and(|range| reach.covers(*range)) { position } else { 0 };
+    // The cursor of a database's only range is the client's.
+    if stops.len() == 1 && stops[0].start == 0 && !reach.skips_moved() {
+        let (range, words) = (stops[0].range, scan.to_arguments().into());
+        return Ok(Plan::One(Request { range, words, write: false, session: 0 }));
+    }
+    Ok(Plan::Walk(Box::new(KeyWalk::scanning(ScanWalk::new(scan, stops, reach.skips_moved())))))
 }

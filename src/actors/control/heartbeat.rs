@@ -74,6 +74,8 @@ impl Heartbeat {
         self.update_clocks(now);
         let timing = self.node.timing();
         let timeout = timing.failure_timeout * 2;
+        let interval = (timing.failure_timeout / 2).max(Duration::from_millis(100));
+        self.report_long_steps(now, interval);
         let archive_problem = self.node.archive_problem();
         // Give up ranges only for a failing local archive. Moving them does not help if all nodes share the same database.
         let is_disk_failing = archive_problem.is_some() && !self.node.me.shares;
@@ -108,15 +110,17 @@ impl Heartbeat {
         }
         let streamed = self.node.stats.iter().map(|stats| stats.bytes_streamed.load(Ordering::Relaxed)).sum();
         self.step(Input::Streamed(streamed), context);
-        let interval = (timing.failure_timeout / 2).max(Duration::from_millis(100));
-        self.report_long_steps(now, interval);
         context.run_later(interval, Self::check_health);
     }
 
-    /// While a worker is busy with one long operation, extends the timeouts of the commands that wait for this node.
+    /// While a worker is busy with one long operation, it counts as responding, and the timeouts of the commands that wait
+    /// for this node are extended.
     fn report_long_steps(&mut self, now: Instant, interval: Duration) {
-        for (watch, counter) in self.step_watches.iter_mut().zip(&self.node.steps) {
+        for ((watch, counter), last_reply) in
+            self.step_watches.iter_mut().zip(&self.node.steps).zip(&mut self.last_reply)
+        {
             if watch.is_in_long_step(counter, now) {
+                *last_reply = now;
                 self.node.transfers.record_long_step(now, interval);
             }
         }

@@ -6,16 +6,22 @@ use super::*;
 const UNTOUCHED: (&str, &str) = ("MSETNX a 1 b 1;DEL a b", "1 2");
 
 #[test]
-fn too_many_keys_and_too_many_bytes_are_refused() {
+#[ignore = "slow: make test-long"]
+fn too_many_keys_are_refused() {
     let mesh = start(plan(1, 1));
     let client = &mut connect(&mesh, 0);
-    let keys: Vec<String> = (0..100_001).map(|number| format!("{{a}}{number}")).collect();
+    let keys: Vec<String> = (0..=1 << 20).map(|number| format!("{{a}}{number}")).collect();
     expect(client, &[("MULTI;SET b 1", "")]);
     let exists: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
     client.ask(&exists).expect("a reply");
-    expect_error(client, "EXEC", "at most 100000 keys");
+    expect_error(client, "EXEC", "at most 1048576 keys");
     expect(client, &[UNTOUCHED]);
+}
 
+#[test]
+fn too_many_bytes_are_refused() {
+    let mesh = start(plan(1, 1));
+    let client = &mut connect(&mesh, 0);
     // A longer value would be staged, and then counts toward the memory of its range instead.
     let value = "v".repeat(3 << 20);
     client.ask(&["SET", "{a}large", &value]).expect("a reply");

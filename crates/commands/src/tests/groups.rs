@@ -34,6 +34,10 @@ fn requests(state: RuleState, text: &str, reach: Reach<'_>) -> Vec<Request> {
     match plan_with(state, text, reach) {
         Ok(Plan::One(request)) => vec![request],
         Ok(Plan::Many(requests, _)) => requests,
+        Ok(Plan::Walk(mut walk)) => match walk.start(0) {
+            Step::Send(requests) => requests,
+            Step::Reply(_) => Vec::new(),
+        },
         other => panic!("{text}: {other:?}"),
     }
 }

@@ -3,25 +3,74 @@
 use proptest::collection::btree_set;
 
 use super::*;
+use crate::key_walk::Step;
 
-/// A step of a scan, as a session makes it.
+/// A call of `SCAN` in a mesh of `count` ranges, as a session makes it. Returns the reply, and the requests of each round.
+fn call(count: usize, text: &str, reach: Reach<'_>, answer: impl Fn(&Request) -> Reply) -> (Reply, Vec<Vec<Request>>) {
+    let words = words(text);
+    let spec = resolve(&words).expect("a command");
+    let Ok(Plan::Walk(mut walk)) = plan(spec, words.into(), count, reach) else { panic!("{text} is a walk") };
+    let (mut step, mut rounds) = (walk.start(0), Vec::new());
+    loop {
+        match step {
+            Step::Send(requests) => {
+                step = walk.step(requests.iter().map(&answer).collect());
+                rounds.push(requests);
+            }
+            Step::Reply(reply) => return (reply, rounds),
+        }
+    }
+}
+
+fn answer(ranges: &[Keyspace], request: &Request) -> Reply {
+    execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply
+}
+
+/// The next cursor and the keys.
 fn scan_step(ranges: &[Keyspace], text: &str, reach: Reach<'_>) -> (String, Vec<Reply>) {
-    let Ok(Plan::Many(requests, merge)) = planned(text, reach) else { panic!("{text} is split") };
-    let answer =
-        |request: &Request| execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply;
-    let Reply::Array(reply) = merge.finish(requests.iter().map(answer).collect()) else { panic!("cursor and keys") };
+    let (reply, _) = call(ranges.len(), text, reach, |request| answer(ranges, request));
+    let Reply::Array(reply) = reply else { panic!("cursor and keys") };
     let [Reply::Bulk(cursor), Reply::Array(keys)] = &reply[..] else { panic!("{reply:?}") };
     (String::from_utf8_lossy(cursor).into_owned(), keys.clone())
 }
 
 fn filled(keys: &BTreeSet<u16>) -> Vec<Keyspace> {
-    let mut ranges = vec![Keyspace::new(); RANGES];
-    for number in keys {
-        let key = Bytes::from(number.to_string());
-        let range = RangeId::of_key(&key, RANGES);
-        ranges[usize::from(range.0)].apply(&Change::Put(key, Value { data: Bytes::new(), expires_ms: None }));
+    spread(RANGES, keys.iter().map(u16::to_string))
+}
+
+fn spread(count: usize, keys: impl IntoIterator<Item = String>) -> Vec<Keyspace> {
+    let mut ranges = vec![Keyspace::new(); count];
+    for key in keys {
+        let range = RangeId::of_key(key.as_bytes(), count);
+        ranges[usize::from(range.0)].apply(&Change::Put(key.into(), Value { data: Bytes::new(), expires_ms: None }));
     }
     ranges
+}
+
+#[test]
+fn a_database_with_fewer_keys_than_the_count_is_returned_in_one_call() {
+    let cases = [(0, 1, "SCAN 0"), (3, 3, "SCAN 0"), (3, 3, "SCAN 0 COUNT 1000"), (900, 900, "SCAN 0 COUNT 1000")];
+    let crowded = (1..6).map(|tags| (900, tags, "SCAN 0 COUNT 1000"));
+    for (keys, tags, text) in cases.into_iter().chain(crowded) {
+        let ranges = spread(1_024, (0..keys).map(|number: usize| format!("{{{}}}{number}", number % tags)));
+        let (cursor, found) = scan_step(&ranges, text, Reach::Mesh);
+        assert_eq!((cursor.as_str(), found.len()), ("0", keys), "{text} with {tags} hash tags");
+    }
+}
+
+#[test]
+fn a_scan_of_an_empty_database_takes_few_rounds() {
+    let ranges = spread(1_024, []);
+    let (_, rounds) = call(ranges.len(), "SCAN 0", Reach::Mesh, |request| answer(&ranges, request));
+    assert_eq!(rounds.iter().map(Vec::len).collect::<Vec<_>>(), [64, 128, 256, 512, 64]);
+}
+
+#[test]
+fn a_pattern_that_matches_nothing_does_not_make_one_call_scan_a_large_database() {
+    let ranges = filled(&(0..20_000).collect());
+    let (reply, rounds) = call(RANGES, "SCAN 0 MATCH none COUNT 100", Reach::Mesh, |request| answer(&ranges, request));
+    assert!(matches!(&reply, Reply::Array(reply) if reply[0] != Reply::text("0")));
+    assert_eq!(rounds.len(), 1);
 }
 
 proptest! {
@@ -60,8 +109,8 @@ proptest! {
 #[test]
 fn a_scan_step_examines_few_keys_beyond_those_it_returns() {
     let ranges = filled(&(0..20_000).collect());
-    let (requests, _) = many("SCAN 0 COUNT 300");
-    let step = |request: &Request| execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply;
+    let step = |request: &Request| answer(&ranges, request);
+    let requests = call(RANGES, "SCAN 0 COUNT 300", Reach::Mesh, step).1.remove(0);
     let keys = |step: Reply| match &step {
         Reply::Array(step) if let Reply::Array(keys) = &step[1] => keys.len(),
         other => panic!("{other:?}"),
@@ -72,7 +121,8 @@ fn a_scan_step_examines_few_keys_beyond_those_it_returns() {
 
 #[test]
 fn scan_options_are_normalized_before_they_are_sent_to_ranges() {
-    let (requests, _) = many(&format!("SCAN 0{} MATCH a* TYPE list", " COUNT 7".repeat(1_000)));
+    let text = format!("SCAN 0{} MATCH a* TYPE list", " COUNT 7".repeat(1_000));
+    let requests = call(RANGES, &text, Reach::Mesh, |_| errors::try_again()).1.remove(0);
     assert!(requests.iter().all(|request| request.words[..] == words("SCAN 0 COUNT 7 MATCH a* TYPE list")));
 }
 
@@ -123,12 +173,11 @@ fn a_long_key_is_matched_unless_that_takes_many_times_its_length() {
 #[test]
 fn a_scan_resumes_at_a_range_that_could_not_answer() {
     let ranges = filled(&(0..500).collect());
-    let (requests, merge) = many("SCAN 0 COUNT 1000");
-    let step = |request: &Request| execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply;
-    let mut replies: Vec<Reply> = requests.iter().map(step).collect();
-    replies[5] = errors::try_again();
-    let Reply::Array(reply) = merge.clone().finish(replies) else { panic!("cursor and keys") };
+    let step = |request: &Request| if request.range.0 == 5 { errors::try_again() } else { answer(&ranges, request) };
+    let (reply, rounds) = call(RANGES, "SCAN 0 COUNT 1000", Reach::Mesh, step);
+    let Reply::Array(reply) = reply else { panic!("cursor and keys") };
+    assert_eq!(rounds.len(), 1);
     assert_eq!(reply[0], Reply::text((5u64 << keyval_engine::keyspace::CURSOR_BITS).to_string()));
-    assert_eq!(merge.finish(vec![errors::try_again(); requests.len()]), errors::try_again());
+    assert_eq!(call(RANGES, "SCAN 0 COUNT 1000", Reach::Mesh, |_| errors::try_again()).0, errors::try_again());
     assert_eq!(scan_step(&ranges, "SCAN 9007199254740991", Reach::Mesh), ("0".into(), vec![]));
 }

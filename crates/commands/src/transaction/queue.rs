@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keyval_engine::commands::scripting::Sha;
 use keyval_engine::commands::transaction::MAX_TRANSACTION_BYTES;
-use keyval_engine::resp;
+use keyval_engine::resp::{self, ARGUMENT_OVERHEAD_BYTES};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::ownership::MemberState;
 use keyval_types::{Database, RangeId, Slot};
@@ -15,9 +15,9 @@ use crate::errors;
 use crate::spec::{Route, Spec, Work, keys};
 use crate::work::Command;
 
-/// A head runs all commands in one step, during which its worker serves nobody else.
-pub(super) const MAX_COMMANDS: usize = 100_000;
-const MAX_ARGUMENTS: usize = 1_000_000;
+/// The limit on the memory that a transaction takes while it runs, which includes an overhead for each argument. It also bounds the one
+/// step in which a head runs all commands.
+pub(super) const MAX_RUNNING_BYTES: usize = 512 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
@@ -38,7 +38,7 @@ impl Queue {
     }
 
     pub fn memory(&self) -> usize {
-        self.bytes + self.arguments * size_of::<Bytes>()
+        self.bytes + self.arguments * size_of::<Bytes>() + size_of_val(&self.commands[..])
     }
 
     pub fn abort(&mut self) {
@@ -52,7 +52,9 @@ impl Queue {
         }
         self.arguments += arguments.len();
         self.bytes += arguments.iter().map(Bytes::len).sum::<usize>();
-        if self.len() == MAX_COMMANDS || self.arguments > MAX_ARGUMENTS || self.bytes > MAX_TRANSACTION_BYTES {
+        if self.bytes > MAX_TRANSACTION_BYTES
+            || self.bytes + self.arguments * ARGUMENT_OVERHEAD_BYTES > MAX_RUNNING_BYTES
+        {
             return Err(too_large());
         }
         self.selected = selection(spec, &arguments).or(self.selected);
@@ -130,8 +132,8 @@ fn redirection(key: &[u8], range: RangeId, routing: &Routing<'_>) -> Option<Repl
 }
 
 fn too_large() -> Reply {
-    let mib = MAX_TRANSACTION_BYTES >> 20;
+    let (contents, total) = (MAX_TRANSACTION_BYTES >> 20, MAX_RUNNING_BYTES >> 20);
     Reply::error(format!(
-        "ERR the transaction is too large: the limits are {MAX_COMMANDS} commands, {MAX_ARGUMENTS} arguments and {mib} MiB; split it"
+        "ERR the transaction is too large: its arguments may take {contents} MiB, and {total} MiB with {ARGUMENT_OVERHEAD_BYTES} bytes added to each; split it"
     ))
 }

@@ -150,12 +150,26 @@ fn a_key_watched_in_another_database_aborts() {
 #[test]
 fn the_queue_and_the_watched_keys_are_bounded() {
     let mut transaction = Transaction::default();
-    let keys: Vec<String> = (0..=watches::MAX_KEYS).map(|key| key.to_string()).collect();
+    let keys: Vec<String> = (0..100_000).map(|key| key.to_string()).collect();
     assert_error(send(&mut transaction, &PINNED, &format!("WATCH {}", keys.join(" "))), "ERR too many watched keys");
-    send(&mut transaction, &PINNED, &format!("MULTI{}", ";PING".repeat(queue::MAX_COMMANDS)));
-    assert_error(send(&mut transaction, &PINNED, "PING"), "ERR the transaction is too large");
+    assert_eq!(watch(&mut transaction, &PINNED, &keys[..20_000].join(" "), Reply::text("1-5")), Reply::ok());
+    send(&mut transaction, &PINNED, "UNWATCH;MULTI");
+    let push: CommandArgsVec = ["RPUSH", "k"].into_iter().chain(["v"; 1_022]).map(Bytes::from).collect();
+    let spec = resolve(&push).expect("a command");
+    let is_queued = |step: &Step| matches!(step, Step::Reply(Reply::Simple(_)));
+    let mut steps = (0..5_000).map(|index| (index, transaction.step(spec, push.clone(), &PINNED)));
+    let (queued, refusal) = steps.find(|(_, step)| !is_queued(step)).expect("a refusal");
+    assert_eq!(queued, queue::MAX_RUNNING_BYTES / (1_024 * 129 + 4));
+    assert_error(refusal, "ERR the transaction is too large");
     assert_eq!(transaction.memory(), 0);
     assert_error(send(&mut transaction, &PINNED, "EXEC"), "EXECABORT");
+}
+
+#[test]
+fn the_number_of_queued_commands_is_not_limited() {
+    let mut transaction = Transaction::default();
+    send(&mut transaction, &PINNED, &format!("MULTI{}", ";PING".repeat(150_000)));
+    assert_eq!(transaction.queued(), Some(150_000));
 }
 
 #[test]

@@ -11,8 +11,12 @@ use keyval_types::{Database, RangeId};
 
 use crate::errors;
 
-pub(super) const MAX_KEYS: usize = 10_000;
-const MAX_KEY_BYTES: usize = 4 << 20;
+/// The limit on the memory of a connection's watched keys, here and at their heads. It admits fewer keys than the table of one head
+/// holds, because `EXEC` could never succeed with more.
+const MAX_BYTES: usize = 24 << 20;
+
+/// The memory of a watched key at its head.
+const HEAD_OVERHEAD: usize = 192;
 
 /// The memory of a watched key besides its name.
 const KEY_OVERHEAD: usize = 64;
@@ -47,13 +51,12 @@ impl Watches {
     /// Those of the keys that have no token yet, each once, by range. They are copied, so that they do not keep an input buffer alive.
     pub fn unwatched(&self, locator: Locator<'_>, keys: &[Bytes]) -> Result<Vec<(RangeId, Vec<Bytes>)>, Reply> {
         let is_new = |key: &&Bytes| self.keys.get(&(locator.range_of(key), (*key).clone())).is_none_or(Option::is_none);
-        let new: BTreeSet<&Bytes> = keys.iter().filter(is_new).collect();
-        let bytes = self.bytes + new.iter().map(|key| key.len()).sum::<usize>();
-        if self.len() + new.len() > MAX_KEYS || bytes > MAX_KEY_BYTES {
-            let mib = MAX_KEY_BYTES >> 20;
-            return Err(Reply::error(format!(
-                "ERR too many watched keys: a connection watches at most {MAX_KEYS} keys of {mib} MiB together"
-            )));
+        let (mut new, mut bytes) = (BTreeSet::new(), self.memory() + self.len() * HEAD_OVERHEAD);
+        for key in keys.iter().filter(is_new) {
+            bytes += if new.insert(key) { key.len() + KEY_OVERHEAD + HEAD_OVERHEAD } else { 0 };
+            if bytes > MAX_BYTES {
+                return Err(too_many_keys());
+            }
         }
         let mut ranges: BTreeMap<RangeId, Vec<Bytes>> = BTreeMap::new();
         new.into_iter()
@@ -107,6 +110,13 @@ impl Watches {
     pub fn take_releases(&mut self) -> Vec<Request> {
         std::mem::take(&mut self.releases)
     }
+}
+
+fn too_many_keys() -> Reply {
+    let (mib, overhead) = (MAX_BYTES >> 20, KEY_OVERHEAD + HEAD_OVERHEAD);
+    Reply::error(format!(
+        "ERR too many watched keys: those of a connection may take {mib} MiB, with {overhead} bytes added to each"
+    ))
 }
 
 /// A transaction that only uses keys of database 0, and so brings them to their destinations. Only a write does that.

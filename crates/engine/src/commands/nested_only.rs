@@ -1,13 +1,17 @@
 //! `KEYS` and `RANDOMKEY` inside a transaction or script of a pinned database. Elsewhere the session runs them as rounds of `SCAN`.
 
+use super::transaction::MAX_TRANSACTION_BYTES;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, ReplyWriter, Route, Txn, glob, scan};
 use crate::keyspace::{CURSOR_BITS, Entry, Keyspace};
 
-/// `KEYS` runs in one step here, so it is refused in a database with more keys than this.
-const MAX_KEYS: usize = 1_000_000;
-
-/// The limit on its pattern-matching steps, about a third of a second.
+/// `KEYS` runs in one step here, so its pattern-matching steps are limited, to about a third of a second.
 const MAX_MATCH_STEPS: usize = 16 * scan::MAX_MATCH_STEPS;
+
+/// Visiting a key takes as long as this many of those steps.
+const STEPS_PER_KEY: usize = 4;
+
+/// The memory of a key in the reply, besides its name.
+const KEY_OVERHEAD_BYTES: usize = 64;
 
 /// How many keys are fetched at a time.
 const PAGE_KEYS: usize = 64;
@@ -24,14 +28,16 @@ fn keys(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     if args[1].len() > glob::LONGEST {
         return Err(glob::too_long());
     }
-    let (wall_ms, mut found, mut total_steps) = (txn.wall_ms(), Vec::new(), 0);
+    let (wall_ms, mut found, mut bytes) = (txn.wall_ms(), Vec::new(), 0);
     let keyspace = txn.keyspace();
+    let mut total_steps = keyspace.len() * STEPS_PER_KEY;
     for entry in live_entries(keyspace, 0, wall_ms) {
-        if keyspace.len() > MAX_KEYS || total_steps > MAX_MATCH_STEPS {
+        if bytes > MAX_TRANSACTION_BYTES || total_steps > MAX_MATCH_STEPS {
             return Err(CommandError::other("ERR too many keys for KEYS in a transaction or script; use SCAN"));
         }
         let (is_match, steps) = if args[1] == b"*" { (true, 0) } else { scan::matches(args[1], entry.key())? };
         total_steps += steps;
+        bytes += if is_match { entry.key().len() + KEY_OVERHEAD_BYTES } else { 0 };
         found.extend(is_match.then_some(entry));
     }
     reply.array(found.len());

@@ -49,6 +49,10 @@ impl Protocol {
     }
 }
 
+/// About how much memory an argument takes besides its contents, on its way from the parser to the keyspace.
+#[doc(hidden)]
+pub const ARGUMENT_OVERHEAD_BYTES: usize = 128;
+
 /// Limits on the size of a client's commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -68,8 +72,16 @@ impl Limits {
     /// The limits before a client has authenticated.
     pub const UNAUTHENTICATED: Self = Self { words: 10, kept: 10, word: 16 << 10, inline: 16 << 10, command: 1 << 20 };
     /// The limits after authentication. They ensure that a command can be forwarded to another node.
-    pub const CLIENT: Self =
-        Self { words: 1 << 20, kept: 200_001, word: 512 << 20, inline: 64 << 10, command: 520 << 20 };
+    ///
+    /// The kept arguments may take 512 MiB besides their contents. The longest such command runs for seconds, which is well within the
+    /// time for which a node may be busy with one step.
+    pub const CLIENT: Self = Self {
+        words: 64 << 20,
+        kept: (512 << 20) / ARGUMENT_OVERHEAD_BYTES,
+        word: 512 << 20,
+        inline: 64 << 10,
+        command: 520 << 20,
+    };
 }
 
 /// Why input is not valid RESP. The client gets it as an error reply. The connection is then closed if the start of the next

@@ -31,6 +31,9 @@ pub struct Parser {
     missing: usize,
     /// Whether the current command exceeds `Limits::kept`, so that its arguments are dropped.
     is_discarding: bool,
+    /// The length of the line with the argument count, and how many bytes after it have been dropped from the input.
+    count_bytes: usize,
+    dropped: usize,
     /// The length of the current argument, once its header is read.
     length: Option<usize>,
     /// The first arguments of a huge command, already copied out of the input.
@@ -49,6 +52,8 @@ impl Parser {
             searched: 0,
             missing: 0,
             is_discarding: false,
+            count_bytes: 0,
+            dropped: 0,
             length: None,
             copied: Vec::new(),
             arguments: Vec::new(),
@@ -102,7 +107,10 @@ impl Parser {
                     Some(b'*') => match self.read_count(input)? {
                         None => return Ok(None),
                         Some(0) => continue,
-                        Some(count) => (self.missing, self.is_discarding) = (count, count > self.limits.kept),
+                        Some(count) => {
+                            (self.missing, self.is_discarding) = (count, count > self.limits.kept);
+                            self.count_bytes = self.offset;
+                        }
                     },
                     Some(_) => match self.read_inline(input)? {
                         Some(arguments) if arguments.is_empty() => continue,
@@ -112,6 +120,9 @@ impl Parser {
             }
             while self.missing > 0 {
                 if !self.read_argument(input)? {
+                    if self.is_discarding {
+                        self.drop_read_arguments(input);
+                    }
                     return Ok(None);
                 }
             }
@@ -122,6 +133,14 @@ impl Parser {
             }
             return Ok(Some(self.take(input)));
         }
+    }
+
+    /// Keeps the line with the count in front, so that no other reader of the input takes an argument for a command.
+    fn drop_read_arguments(&mut self, input: &mut BytesMut) {
+        let bytes = self.offset - self.count_bytes;
+        input.copy_within(..self.count_bytes, bytes);
+        input.advance(bytes);
+        (self.offset, self.searched, self.dropped) = (self.count_bytes, self.searched - bytes, self.dropped + bytes);
     }
 
     fn read_inline(&mut self, input: &mut BytesMut) -> Result<Option<CommandArgsVec>, ProtocolError> {
@@ -174,7 +193,7 @@ impl Parser {
             },
         };
         let end = self.offset + length;
-        if end + 2 > self.limits.command {
+        if self.dropped + end + 2 > self.limits.command {
             return Err(ProtocolError::CommandTooBig);
         }
         // Check each byte as soon as it arrives, so that the error does not depend on how the input is split.
@@ -269,6 +288,7 @@ impl Parser {
         self.offset = 0;
         self.searched = 0;
         self.missing = 0;
+        self.dropped = 0;
         self.length = None;
         // Huge commands are rare, so their list of positions is not kept.
         if self.arguments.capacity() > BATCH_ARGUMENTS {

@@ -96,7 +96,7 @@ fn protocol_errors_have_the_texts_of_redis() {
     let long = "1".repeat(70_000);
     let cases = [
         ("*x\r\n", "invalid multibulk length"),
-        ("*1048577\r\n", "invalid multibulk length"),
+        ("*67108865\r\n", "invalid multibulk length"),
         ("*99999999999999999999\r\n", "invalid multibulk length"),
         ("*1\rx", "invalid multibulk length"),
         ("*1\r\n:1\r\n", "expected '$', got ':'"),
@@ -124,7 +124,7 @@ fn protocol_errors_have_the_texts_of_redis() {
 #[test]
 fn unauthenticated_clients_have_stricter_limits() {
     assert_eq!(parse_unauthenticated(b"*11\r\n"), Err(ProtocolError::StrangerCount));
-    assert_eq!(parse_unauthenticated(b"*2000000\r\n"), Err(ProtocolError::Count));
+    assert_eq!(parse_unauthenticated(b"*67108865\r\n"), Err(ProtocolError::Count));
     assert_eq!(parse_unauthenticated(b"*2\r\n$16385\r\n"), Err(ProtocolError::StrangerLength));
     assert_eq!(parse_unauthenticated(b"a b c d e f g h i j k\r\n"), Err(ProtocolError::StrangerCount));
     assert_eq!(parse_unauthenticated(&[b'a'; 17_000]), Err(ProtocolError::InlineTooBig));
@@ -350,16 +350,33 @@ proptest! {
 #[test]
 fn excess_arguments_take_no_memory_and_the_next_command_is_read() {
     let command = |count: usize| format!("*{count}\r\n{}", "$1\r\na\r\n".repeat(count));
-    let most = Limits::CLIENT.kept;
-    let (mut parser, mut input) = (Parser::new(Limits::CLIENT), BytesMut::new());
+    let most = 200_000;
+    let (mut parser, mut input) = (Parser::new(Limits { kept: most, ..Limits::CLIENT }), BytesMut::new());
     let too_many = command(most + 1);
     let (front, end) = too_many.split_at(too_many.len() - 1);
     for piece in front.as_bytes().chunks(60_000) {
         input.extend_from_slice(piece);
         assert_eq!((parser.next(&mut input), parser.held_bytes()), (Ok(None), 0));
+        assert!(input.len() < 20 && input.starts_with(b"*200001\r\n"), "{input:?}");
     }
     input.extend_from_slice((end.to_owned() + &command(most)).as_bytes());
     assert_eq!(parser.next(&mut input), Err(ProtocolError::Words(most)));
     assert_eq!(parser.next(&mut input).map(|words| words.map(|words| words.len())), Ok(Some(most)));
     assert!(input.is_empty());
+}
+
+#[test]
+fn dropped_arguments_count_toward_the_size_of_their_command() {
+    let input = format!("*20\r\n{}", "$1\r\na\r\n".repeat(20));
+    for (command, error) in [(100, ProtocolError::CommandTooBig), (200, ProtocolError::Words(2))] {
+        for piece in 1..=input.len() {
+            let (mut parser, mut buffer) =
+                (Parser::new(Limits { kept: 2, command, ..Limits::CLIENT }), BytesMut::new());
+            let result = input.as_bytes().chunks(piece).find_map(|bytes| {
+                buffer.extend_from_slice(bytes);
+                parser.next(&mut buffer).err()
+            });
+            assert_eq!(result.as_ref(), Some(&error), "in pieces of {piece}");
+        }
+    }
 }

@@ -4,7 +4,7 @@
 //!
 //! The commands of one read are a batch. Nothing more is read while replies of a batch are outstanding. The client's next
 //! commands wait in the socket's buffer, so a client that sends faster than the mesh answers is slowed down rather than refused.
-//! Replies are written as soon as they are known. A client that does not read them is disconnected by a limit and a deadline, and
+//! Replies are written as soon as they are known. A client that does not read them is disconnected by a limit on their bytes, and
 //! until then its input is buffered (`read_ahead`). The commands of a client that has gone still run (`departure`).
 
 mod blocking;
@@ -84,10 +84,10 @@ const MAX_WRITES_PER_TURN: usize = 4;
 /// The output buffer is sized in steps of this many bytes.
 const OUTPUT_STEP: usize = 512;
 
-/// How long a new connection may stay silent.
+/// How long a new connection that needs a login may stay silent. The idle timeout of others is no shorter at first.
 const FIRST_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a client may make no progress in sending a command or in reading its replies.
+/// The shortest time for which a client may pause in sending a command or in reading its replies.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The shorter timeout for a client whose unread replies exceed `client.output_limit`.
@@ -195,7 +195,8 @@ impl Session {
         let parser = Parser::new(connection.limits());
         let pipeline = Pipeline::new(connection.ordering(&node));
         let statistics = Statistics::new(node.clone(), worker.clone(), client.from);
-        client.set_deadline(Some(node.now().instant + FIRST_COMMAND_TIMEOUT));
+        let timeout = if connection.is_authenticated() { node.server.idle_timeout() } else { Some(Duration::ZERO) };
+        client.set_deadline(timeout.map(|timeout| node.now().instant + timeout.max(FIRST_COMMAND_TIMEOUT)));
         Self {
             node,
             client,
@@ -334,14 +335,30 @@ impl Session {
             () if self.pipeline.has_round() => Some(settings.park),
             () if !self.output.is_empty() => {
                 let unread = self.output.len() + self.pipeline.batch.unwritten_bytes();
-                Some(if unread > settings.output_limit { OVER_LIMIT_TIMEOUT } else { STALL_TIMEOUT })
+                if unread > settings.output_limit { Some(OVER_LIMIT_TIMEOUT) } else { self.pause_timeout() }
             }
             // The client is waiting for a reply, so it has no deadline.
             () if !self.pipeline.batch.is_done() || self.held_command.is_some() || !self.suspension.is_none() => None,
-            () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
-            () if self.connection.state.subscriptions.any() || self.connection.state.is_monitor => None,
-            () => self.node.server.idle_timeout(),
+            () if self.closing || !self.input.is_empty() => self.pause_timeout(),
+            () => self.idle_timeout(),
         }
+    }
+
+    /// How long the client may pause in the middle of a command or of its replies. Its buffers are limited by their bytes, so it
+    /// counts as idle, unless it has not logged in, is leaving, or cannot finish sending because its buffered input is full.
+    #[cold]
+    fn pause_timeout(&self) -> Option<Duration> {
+        let is_full = self.read_ahead.held() >= self.node.settings.client.query_limit;
+        if self.closing || is_full || !self.connection.is_authenticated() {
+            return Some(STALL_TIMEOUT);
+        }
+        self.idle_timeout().map(|timeout| timeout.max(STALL_TIMEOUT))
+    }
+
+    #[inline]
+    fn idle_timeout(&self) -> Option<Duration> {
+        let state = &self.connection.state;
+        if state.subscriptions.any() || state.is_monitor { None } else { self.node.server.idle_timeout() }
     }
 
     fn set_timeout(&self, timeout: Option<Duration>) {

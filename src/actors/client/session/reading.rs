@@ -186,8 +186,9 @@ impl Reading {
         // The client is making real progress in sending, so extend its deadline, unless its unread replies exceed the limit.
         if session.read_ahead.held() > before {
             session.report_memory(context);
-            if session.progress_timeout() == Some(STALL_TIMEOUT) {
-                session.set_timeout(Some(STALL_TIMEOUT));
+            let timeout = session.progress_timeout();
+            if !session.pipeline.has_round() && timeout.is_some_and(|timeout| timeout >= STALL_TIMEOUT) {
+                session.set_timeout(timeout);
             }
         }
         has_ended || reads == MAX_READS_PER_TURN

@@ -37,9 +37,10 @@ impl Handler<IdleTimeoutChanged> for Session {
     type Result = ();
 
     fn handle(&mut self, _: IdleTimeoutChanged, _context: &mut Context<Self>) {
+        // A connection that needs a login and has sent nothing keeps the deadline for its first command.
+        let has_logged_in = self.connection.is_authenticated();
         let is_idle = self.is_answered() && self.input.is_empty() && self.output.is_empty();
-        // A connection that has sent nothing keeps the deadline for its first command.
-        if is_idle && !self.connection.command.is_empty() {
+        if has_logged_in && !self.pipeline.has_round() || is_idle && !self.connection.command.is_empty() {
             self.set_timeout(self.progress_timeout());
         }
     }

@@ -372,6 +372,9 @@ impl Executor<'_> {
                 Some(range) => {
                     self.settle_at(range);
                     round.steps.push((range, command.step(owned(&args))));
+                    if round.steps.len() >= MAX_ROUND_STEPS {
+                        round.finish(self)?;
+                    }
                 }
                 None => {
                     round.finish(self)?;
@@ -423,6 +426,9 @@ impl Remote for Executor<'_> {
         self.stop_script(Executor::pause(self))
     }
 }
+
+/// The coordinator prepares a round without yielding its thread, so a long `EXEC` takes several.
+const MAX_ROUND_STEPS: usize = 32_768;
 
 /// The progress of an `EXEC`.
 struct Round {

@@ -60,8 +60,9 @@ pub(super) use reach::ESCAPE;
 /// peer frame with this much data.
 pub const MAX_BYTES: usize = 520 << 20;
 
-/// The limit on the keys that a transaction locks in one range, and on those that one command gathers.
-pub const MAX_KEYS: usize = 100_000;
+/// The limit on the keys that a transaction locks in one range, and on those that one command gathers. Each takes about 512 bytes
+/// besides its name and value, for its lock, its step and its result.
+pub const MAX_KEYS: usize = (512 << 20) / 512;
 
 /// Why a transaction ends without effect.
 #[derive(Clone, Debug, PartialEq)]

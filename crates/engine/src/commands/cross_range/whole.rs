@@ -15,9 +15,6 @@ use crate::commands::groups::{GroupTable, Locator, ScanOrder};
 use crate::commands::scan::{Scan, parse_cursor};
 use crate::commands::{Join, Route, errors};
 
-/// The most ranges that one `SCAN` visits.
-const SCANNED_RANGES: usize = 64;
-
 impl Executor<'_> {
     pub(super) fn on_whole_database(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let entry = command.call.command;
@@ -66,7 +63,7 @@ impl Executor<'_> {
         let (ranges, (first, position)) = (order.ranges(), order.resolve(scan.cursor));
         scan.cursor = position;
         let (mut index, mut found) = (first, Vec::new());
-        while index < ranges.len().min(first + SCANNED_RANGES) && found.len() < scan.count {
+        while index < ranges.len() && found.len() < scan.count {
             let step = match self.reply(ranges[index], command.step(scan.to_arguments()))? {
                 Reply::Array(step) => step,
                 error => return Ok(error),
