@@ -185,6 +185,7 @@ impl Server {
             cluster: listen(self.settings.cluster.listen),
             peer: listen(self.settings.peer.listen),
             console: listen(self.settings.console.listen),
+            socket: None,
         };
         let incarnation = Arc::new(Incarnation {
             host: self.host,

@@ -3,11 +3,12 @@
 //! The check takes the steps of `process::open` in their read-only forms. It may run beside the node that it checks, so it writes
 //! nothing, takes no lock and listens on no port.
 
-use std::io::ErrorKind;
+use std::fmt::Display;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
 use keyval_messages::ownership::Role;
-use keyval_settings::Settings;
+use keyval_settings::{AllSettings, Settings};
 use keyval_storage::journal::{self, Journal};
 use keyval_types::FeatureLevel;
 
@@ -18,9 +19,10 @@ use crate::actors::drained;
 use crate::actors::rejoin;
 use crate::actors::supervisor::WITNESS_CANNOT_FOUND;
 use crate::io::sockets;
+use crate::io::unix_socket::UnixSocket;
 
 /// Returns the error with which a start would fail, as far as that does not depend on other nodes.
-pub fn check(mut settings: Settings) -> Result<(), String> {
+pub fn check(mut settings: AllSettings) -> Result<(), String> {
     keyval_settings::tls_files(&settings.tls)
         .map(|files| files.load())
         .transpose()
@@ -38,13 +40,20 @@ pub fn check(mut settings: Settings) -> Result<(), String> {
     check_port("peer.listen", settings.peer.listen, is_running)?;
     check_port("console.listen", settings.console.listen, is_running)?;
     let journal = Journal::open_copy(&settings.node.data_dir).map_err(|error| error.to_string())?;
+    if let Some(path) = &settings.client_socket {
+        allow_in_use("client.socket", path.display(), UnixSocket::check(path, &settings.node.data_dir), is_running)?;
+    }
     reconcile(&mut settings, &journal)?;
     directory::check(&settings, &journal, is_running)
 }
 
-/// A port in use is no error, because it may belong to the server that this node is about to replace.
 fn check_port(key: &str, address: SocketAddr, is_running: bool) -> Result<(), String> {
-    match sockets::check_address(address) {
+    allow_in_use(key, address, sockets::check_address(address), is_running)
+}
+
+/// An address in use is no error, because it may belong to the server that this node is about to replace.
+fn allow_in_use(key: &str, address: impl Display, checked: io::Result<()>, is_running: bool) -> Result<(), String> {
+    match checked {
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
             if !is_running {
                 tracing::warn!("{key} = {address} is in use; the node cannot start until it is free");

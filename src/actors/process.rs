@@ -21,6 +21,7 @@ use crate::actors::state::server::client_capacity;
 use crate::actors::state::tls::Tls;
 use crate::actors::supervisor::{Listeners, Resources, Supervisor, own_drain};
 use crate::io::streams::Listener;
+use crate::io::unix_socket::UnixSocket;
 use crate::io::{privacy, sockets};
 
 /// Runs a node until it is stopped or fails. A setting that has no field in [`Settings`] has its default.
@@ -45,8 +46,12 @@ pub(crate) fn run_with_all(mut settings: AllSettings) -> ExitCode {
     allocator::disable_huge_pages();
     allocator::spawn_memory_releaser().expect("a thread can be spawned at startup");
     let system = System::new();
+    let socket_file = resources.listeners.socket.as_ref().map(|socket| socket.file.clone());
     let node = system.block_on(async { Supervisor::launch(resources) });
-    match system.run_with_code().map(Exit::from_code) {
+    let exit = system.run_with_code().map(Exit::from_code);
+    // The process may end before the worker that listens has dropped anything.
+    drop(socket_file);
+    match exit {
         Ok(Exit::Clean) => ExitCode::SUCCESS,
         Ok(exit @ (Exit::Left | Exit::Dropped | Exit::Removed)) => leave(&node, exit),
         Ok(Exit::Error) => ExitCode::FAILURE,
@@ -78,16 +83,19 @@ fn stay_away_if_drained(settings: &Settings) -> Option<ExitCode> {
 fn open(mut settings: AllSettings) -> Result<Resources, String> {
     settings.peer.listen = keyval_settings::peer_listen_address(&settings);
     let tls = Tls::open(&settings.tls).map_err(|error| error.to_string())?;
-    let listeners = Listeners {
+    let mut listeners = Listeners {
         client: bind("client.listen", settings.client.listen)?,
         cluster: bind("cluster.listen", settings.cluster.listen)?,
         peer: bind("peer.listen", settings.peer.listen)?,
         console: bind("console.listen", settings.console.listen)?,
+        socket: None,
     };
     let journal = Journal::open(&settings.node.data_dir).map_err(|error| error.to_string())?;
     if let Err(error) = privacy::protect(&settings.node.data_dir) {
         tracing::warn!("other users may be able to read {}: {error}", settings.node.data_dir.display());
     }
+    // The socket may lie in the data directory, which exists only now.
+    listeners.socket = bind_socket(&settings)?;
     if journal.mesh().is_some() {
         rejoin::finish(&settings.node.data_dir);
     }
@@ -98,6 +106,12 @@ fn open(mut settings: AllSettings) -> Result<Resources, String> {
 
 fn bind(key: &str, address: SocketAddr) -> Result<Listener, String> {
     sockets::listen(&address.to_string()).map(Listener::Socket).map_err(|error| format!("{key} = {address}: {error}"))
+}
+
+fn bind_socket(settings: &AllSettings) -> Result<Option<UnixSocket>, String> {
+    let Some(path) = &settings.client_socket else { return Ok(None) };
+    let socket = UnixSocket::listen(path, settings.client_socket_permissions.0);
+    socket.map(Some).map_err(|error| format!("client.socket = {}: {error}", path.display()))
 }
 
 /// Raises the open file limit as far as allowed, and lowers `client.max_clients` if that is not enough.

@@ -94,7 +94,7 @@ fn start(arguments: &Arguments, settings: AllSettings) -> Result<ExitCode, Strin
     log::install(settings.log.format, filter);
     log_memory_limits(&settings);
     if arguments.check {
-        actors::check(settings.released.clone())?;
+        actors::check(settings.clone())?;
         settings.entries().iter().for_each(|(key, value)| say(format_args!("{key} = {value:?}")));
         return Ok(ExitCode::SUCCESS);
     }

@@ -5,6 +5,7 @@ pub mod privacy;
 pub mod sockets;
 pub mod streams;
 pub mod tls;
+pub(crate) mod unix_socket;
 
 pub use keyval_os::{allocator, files};
 #[allow(deprecated)]

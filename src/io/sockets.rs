@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
 /// The accept queue's length, sized for many clients reconnecting together.
-const BACKLOG: i32 = 1024;
+pub(super) const BACKLOG: i32 = 1024;
 
 /// The idle time before the first keepalive probe to a client, and the interval between probes.
 const CLIENT_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(15));

@@ -8,6 +8,8 @@ use percent_encoding::percent_decode_str;
 /// The client port of a node with default settings.
 const CLIENT_PORT: u16 = 6234;
 
+const ONLY_DATABASE_ZERO: &str = "the URL may name only database 0, and takes no options";
+
 const TLS_SCHEMES: [&str; 2] = ["rediss", "valkeys"];
 
 /// The name of the environment variable that holds the client password. Like a node, the tools accept single underscores.
@@ -30,19 +32,24 @@ pub fn with_default_port(text: &str, default: u16) -> Option<String> {
     (!host.is_empty() && port != 0 && !host.contains(is_foreign)).then(|| format!("{host}:{port}"))
 }
 
+/// Whether an address is the path of a Unix socket.
+pub(crate) fn is_socket_path(address: &str) -> bool {
+    ["/", "./", "../"].iter().any(|start| address.starts_with(start))
+}
+
 /// The node that `--at` names.
 #[derive(PartialEq, Eq)]
 pub struct Endpoint {
-    /// `host:port`.
+    /// `host:port`, or the path of a Unix socket.
     pub address: String,
     /// The client password, if there is one.
     pub password: Option<String>,
-    /// Whether the URL's scheme asks for TLS. None for a bare address.
+    /// Whether the URL's scheme asks for TLS. None for a bare address and for a Unix socket.
     pub tls: Option<bool>,
 }
 
 impl Endpoint {
-    /// Parses an address or a `redis://` or `rediss://` URL. A password in the URL overrides `password`.
+    /// Parses an address, the path of a Unix socket, or a `redis://`, `rediss://` or `unix://` URL. A password in the URL overrides `password`.
     ///
     /// # Errors
     /// What is wrong with the text. The message does not repeat it, because it may hold a password.
@@ -55,6 +62,13 @@ impl Endpoint {
     /// # Errors
     /// As [`Self::parse`], without the name of the flag.
     pub fn parse_with_port(text: &str, password: Option<&str>, default_port: u16) -> Result<Self, &'static str> {
+        if let Some((path, from_url)) = split_socket(text.trim())? {
+            return Ok(Self {
+                address: path.to_owned(),
+                password: from_url.or(password.map(str::to_owned)),
+                tls: None,
+            });
+        }
         let (host, from_url) = match text.trim().split_once("://") {
             Some((scheme, rest)) => split_url(scheme, rest)?,
             None => (text.trim(), None),
@@ -64,7 +78,7 @@ impl Endpoint {
             Err(_) => host.to_owned(),
         };
         let address = with_default_port(&host, default_port)
-            .ok_or("expected HOST, HOST:PORT or redis://[:PASSWORD@]HOST[:PORT]")?;
+            .ok_or("expected HOST, HOST:PORT or redis://[:PASSWORD@]HOST[:PORT], or a socket as /PATH or ./PATH")?;
         let tls = text
             .split_once("://")
             .map(|(scheme, _)| TLS_SCHEMES.contains(&scheme.trim().to_ascii_lowercase().as_str()));
@@ -72,21 +86,45 @@ impl Endpoint {
     }
 }
 
+/// The path and the password, if the text names a Unix socket.
+fn split_socket(text: &str) -> Result<Option<(&str, Option<String>)>, &'static str> {
+    if is_socket_path(text) {
+        return Ok(Some((text, None)));
+    }
+    let Some((_, rest)) = text.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("unix")) else {
+        return Ok(None);
+    };
+    let (credentials, path) = match rest.rfind("@/") {
+        _ if rest.starts_with('/') => ("", rest),
+        Some(end) => (&rest[..end], &rest[end + 1..]),
+        None => return Err("expected unix://[:PASSWORD@]/PATH, with an absolute path"),
+    };
+    let (path, options) = path.split_once('?').unwrap_or((path, ""));
+    if !matches!(options, "" | "db=0") {
+        return Err(ONLY_DATABASE_ZERO);
+    }
+    Ok(Some((path, password_in(credentials)?)))
+}
+
 /// The host (with its port, if any) and the password of a URL.
 fn split_url<'a>(scheme: &str, rest: &'a str) -> Result<(&'a str, Option<String>), &'static str> {
     match scheme.to_ascii_lowercase().as_str() {
         "redis" | "valkey" | "rediss" | "valkeys" => {}
-        _ => return Err("a URL must start with redis://, rediss://, valkey:// or valkeys://"),
+        _ => return Err("a URL must start with redis://, rediss://, valkey://, valkeys:// or unix://"),
     }
     let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
     let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
     if !matches!(database, "" | "0") {
-        return Err("the URL may name only database 0, and takes no options");
+        return Err(ONLY_DATABASE_ZERO);
     }
-    // As in redis-cli, credentials without a colon are the password.
+    Ok((host, password_in(credentials)?))
+}
+
+/// As in redis-cli, credentials without a colon are the password.
+fn password_in(credentials: &str) -> Result<Option<String>, &'static str> {
     let (_, password) = credentials.split_once(':').unwrap_or(("", credentials));
     let password = percent_decode_str(password).decode_utf8().map_err(|_| "the password is not valid UTF-8")?;
-    Ok((host, (!password.is_empty()).then(|| password.into_owned())))
+    Ok((!password.is_empty()).then(|| password.into_owned()))
 }
 
 #[cfg(test)]
@@ -107,6 +145,10 @@ mod tests {
             ("redis://:p%40ss@db:7/0", "db:7", "p@ss"),
             ("valkey://default:a:b@[::1]:7/", "[::1]:7", "a:b"),
             ("redis://secret@db", "db:6234", "secret"),
+            ("/run/keyval.sock", "/run/keyval.sock", "flag"),
+            ("./keyval.sock", "./keyval.sock", "flag"),
+            ("unix:///run/a:b@/k.sock", "/run/a:b@/k.sock", "flag"),
+            ("unix://app:p%40ss@/run/k.sock?db=0", "/run/k.sock", "p@ss"),
         ] {
             let endpoint = Endpoint::parse(text, Some("flag")).unwrap();
             assert_eq!((endpoint.address.as_str(), endpoint.password.as_deref()), (address, Some(password)), "{text}");
@@ -125,6 +167,8 @@ mod tests {
         for (text, why) in [
             ("http://db", "redis://"),
             ("redis://:hunter2@db/3", "database 0"),
+            ("unix://:hunter2@k.sock", "absolute"),
+            ("unix://:hunter2@/k.sock?db=3", "database 0"),
             ("hunter2@db", "HOST:PORT"),
             ("db:port", "HOST:PORT"),
             ("", "HOST:PORT"),

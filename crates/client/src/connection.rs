@@ -1,7 +1,6 @@
 //! A blocking RESP connection to one node. Every wait has a timeout.
 
 use std::io;
-use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, BytesMut};
@@ -41,7 +40,9 @@ pub enum ClientError {
 
 fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::ConnectionRefused => " (is a node running there? Use --at to choose another)",
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => {
+            " (is a node running there? Use --at to choose another)"
+        }
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => " (timed out)",
         _ => "",
     }
@@ -89,9 +90,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Self, ClientError> {
         let failed = |error| ClientError::Io { at: at.to_owned(), error };
-        let stream = dial(at, timeout).map_err(failed)?;
-        stream.set_nodelay(true).map_err(failed)?;
-        let stream = Transport::new(stream, at, tls, timeout).map_err(failed)?;
+        let stream = Transport::connect(at, tls, timeout).map_err(failed)?;
         let mut client = Self { at: at.to_owned(), stream, input: BytesMut::new(), timeout };
         if let Some(login) = crate::user::login_command(user, password) {
             client.call(&login.iter().map(String::as_str).collect::<Vec<_>>())?;
@@ -220,17 +219,6 @@ impl Client {
     fn stranger(&self, why: &dyn std::fmt::Display) -> ClientError {
         ClientError::Stranger { at: self.at.clone(), why: why.to_string() }
     }
-}
-
-fn dial(at: &str, timeout: Duration) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
-    for address in at.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, timeout) {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
 }
 
 /// Encodes a command as RESP.

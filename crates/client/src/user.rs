@@ -31,7 +31,8 @@ pub(crate) fn login_command(user: Option<String>, password: Option<&str>) -> Opt
 
 /// The user that a `redis://USER:PASSWORD@HOST` URL names.
 pub fn user_in_url(url: &str) -> Option<String> {
-    let (credentials, _) = url.split_once("://")?.1.rsplit_once('@')?;
+    let (_, rest) = url.split_once("://").filter(|(_, rest)| !rest.starts_with('/'))?;
+    let (credentials, _) = rest.rsplit_once('@')?;
     let (user, _) = credentials.split_once(':').filter(|(user, _)| !user.is_empty())?;
     Some(percent_decode_str(user).decode_utf8_lossy().into_owned())
 }

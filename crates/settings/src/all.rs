@@ -1,9 +1,10 @@
 //! All settings of a node, including those that came after release 0.2.0.
 
 use std::ops::{Deref, DerefMut};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{Container, Key, Settings, keys};
+use crate::{Container, Key, Settings, SocketPermissions, keys};
 
 /// The released [`Settings`], whose shape is fixed, and all later ones. It dereferences to the former, so that code reads any setting
 /// as `settings.section.key`. The `keyval` crate does not export this type.
@@ -14,6 +15,10 @@ use crate::{Container, Key, Settings, keys};
 pub struct AllSettings {
     /// The settings of release 0.2.0.
     pub released: Settings,
+    /// `client.socket`.
+    pub client_socket: Option<PathBuf>,
+    /// `client.socket_permissions`.
+    pub client_socket_permissions: SocketPermissions,
     /// `client.multi_key`.
     pub client_multi_key: MultiKey,
     /// `client.ordering`.

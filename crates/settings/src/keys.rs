@@ -75,6 +75,8 @@ keys! {
     Node "node.drained_file" node.drained_file,
     Node "client.listen" client.listen,
     Node "client.announce" client.announce,
+    Node "client.socket" client_socket,
+    Node "client.socket_permissions" client_socket_permissions,
     Node "client.park" client.park,
     Node "client.password" client.password,
     Node "client.password_file" client.password_file,

@@ -26,6 +26,7 @@ mod redis_conf;
 mod secret_files;
 mod sections;
 mod sentinel;
+mod socket;
 mod statistics;
 mod text;
 mod tls;
@@ -50,6 +51,7 @@ pub use sections::{
     ReplicationSettings, Secret, Settings, TimeSettings,
 };
 pub use sentinel::{Discovery, SentinelSettings};
+pub use socket::SocketPermissions;
 pub use statistics::{CommandLogSettings, LatencySettings, statistics};
 pub use text::show_size;
 pub use tls::{TlsMode, TlsSettings, tls_files};

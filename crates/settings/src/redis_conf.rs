@@ -50,6 +50,8 @@ const DIRECTIVES: &[(&str, Option<&str>)] = &[
     ("tls-cert-file", Some("tls.cert")),
     ("tls-key-file", Some("tls.key")),
     ("tls-port", Some("client.listen")),
+    ("unixsocket", Some("client.socket")),
+    ("unixsocketperm", Some("client.socket_permissions")),
 ];
 
 fn find(name: &str) -> Option<(&'static str, Option<&'static str>)> {

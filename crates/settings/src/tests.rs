@@ -81,6 +81,17 @@ fn shown_values_can_be_parsed_again() {
 }
 
 #[test]
+fn socket_permissions_are_octal_digits() {
+    for text in ["660", "'660'", "'0660'"] {
+        let settings = load(&format!("[client]\nsocket_permissions = {text}"), &[], &[]).unwrap();
+        assert_eq!(settings.client_socket_permissions, SocketPermissions(0o660));
+    }
+    for text in ["0o660", "0o777", "1777", "'rw'", "0"] {
+        assert!(load(&format!("[client]\nsocket_permissions = {text}"), &[], &[]).is_err(), "{text}");
+    }
+}
+
+#[test]
 fn later_sources_override_earlier_ones() {
     let text = "[node]\nname = 'file'\nzone = 'file'\nweight = 7\n";
     let environment = [("KEYVAL__NODE__ZONE", "env"), ("KEYVAL__NODE__NAME", "env"), ("OTHER__NODE__NAME", "x")];

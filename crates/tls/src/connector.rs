@@ -14,7 +14,7 @@ use crate::trust::Trust;
 /// What a [`Connector`] is made from.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ConnectorOptions<'a> {
-    /// The trusted authorities. None: those of the system.
+    /// The trusted authorities. None: those of the system, which vouch for no version 1 certificate and no common name.
     pub ca: Option<&'a Path>,
     /// The client's certificate. A server that presents this same certificate is trusted under any name.
     pub cert: Option<&'a Path>,
@@ -45,7 +45,8 @@ impl Connector {
         let identity = options.cert.map(load).transpose()?;
         let trust = Trust::new(authorities)
             .with_own(identity.as_ref().map(|identity| identity.cert[0].clone()))
-            .checking_names(options.name.and_then(server_name).into_iter().collect());
+            .checking_names(options.name.map(|name| name.trim_matches(['[', ']']).to_owned()).into_iter().collect());
+        let trust = if options.ca.is_some() { trust.accepting_legacy() } else { trust };
         let builder = ClientConfig::builder_with_provider(crate::provider())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")

@@ -1,9 +1,13 @@
 //! Turns PEM files into rustls configurations, for a node ([`NodeConfig`]) and for the tools ([`Connector`]). It opens no sockets.
 
+mod common_name;
 mod connector;
 mod node;
 mod pem;
+#[cfg(test)]
+mod tests;
 mod trust;
+mod version_1;
 
 use std::sync::Arc;
 

@@ -59,6 +59,7 @@ impl NodeFiles {
     /// Names the file that is unreadable, malformed, expired or inconsistent with the others.
     pub fn load(&self) -> Result<NodeConfig, FileError> {
         let (identity, validity) = pem::identity(self.cert(), self.key())?;
+        pem::require_version_3(self.cert(), &identity.cert[0])?;
         let trust = self.trust(&identity.cert)?;
         let identity = Arc::new(SingleCertAndKey::from(identity));
         let mut to_peers = ClientConfig::builder_with_provider(crate::provider())

@@ -13,6 +13,8 @@ use rustls::sign::CertifiedKey;
 use x509_cert::der::Decode;
 use x509_cert::{Certificate, Version};
 
+use crate::version_1::Version1;
+
 /// Several times a system's whole CA bundle.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
@@ -104,19 +106,36 @@ fn parse(certificate: &CertificateDer<'_>) -> Result<Certificate, String> {
     Certificate::from_der(certificate).map_err(|error| format!("the certificate is malformed: {error}"))
 }
 
+/// Refuses a certificate that webpki would not parse for its version.
+pub(crate) fn require_version_3(file: PemFile<'_>, certificate: &CertificateDer<'_>) -> Result<(), FileError> {
+    if parse(certificate).is_ok_and(|parsed| parsed.tbs_certificate.version != Version::V3) {
+        return Err(file.error("the certificate is not X.509 version 3; issue it with a subjectAltName extension"));
+    }
+    Ok(())
+}
+
+fn check_keys_match(identity: &CertifiedKey) -> Result<(), rustls::Error> {
+    let Some(certificate) = Version1::parse(&identity.cert[0]) else { return identity.keys_match() };
+    let expected = certificate.public_key()?;
+    match identity.key.public_key() {
+        Some(key) if key[..] == expected[..] => Ok(()),
+        _ => Err(rustls::InconsistentKeys::KeyMismatch.into()),
+    }
+}
+
 /// Loads a chain that is valid now, and the key of its first certificate.
 pub(crate) fn identity(cert: PemFile<'_>, key: PemFile<'_>) -> Result<(CertifiedKey, Validity), FileError> {
     let chain = cert.certificates()?;
     let validity = Validity::of(&chain[0]).map_err(|reason| cert.error(reason))?;
     validity.check(SystemTime::now()).map_err(|reason| cert.error(reason))?;
-    if parse(&chain[0]).is_ok_and(|parsed| parsed.tbs_certificate.version != Version::V3) {
-        return Err(cert.error("the certificate is not X.509 version 3; issue it with a subjectAltName extension"));
+    if Version1::parse(&chain[0]).is_none() {
+        require_version_3(cert, &chain[0])?;
     }
     let signer = crate::provider().key_provider.load_private_key(key.private_key()?).map_err(|_| {
         key.error("the key is malformed or unsupported; use RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")
     })?;
     let identity = CertifiedKey::new(chain, signer);
-    match identity.keys_match() {
+    match check_keys_match(&identity) {
         Ok(()) => Ok((identity, validity)),
         Err(rustls::Error::InconsistentKeys(_)) => {
             Err(key.error(format!("the key does not match the first certificate in {}", cert.path.display())))

@@ -1,12 +1,13 @@
 //! Accepts client connections and distributes them over the workers.
 //!
 //! Each worker has a gateway that owns the sessions of its thread. The first gateway also listens on the client and
-//! cluster ports. Once a second, each looks for sessions past their deadline: no first command, an incomplete command,
-//! or unread replies.
+//! cluster ports, and on the Unix socket. Once a second, each looks for sessions past their deadline: no first command,
+//! an incomplete command, or unread replies.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use keyval_commands::view::PortKind;
 use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
 use tokio::io::AsyncWriteExt;
-use tokio::net::UnixStream;
+use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
 use crate::actors::client::acl_actions;
@@ -38,6 +39,7 @@ use crate::actors::state::node::Node;
 use crate::actors::state::tls::{Port, Tls};
 use crate::actors::store::worker::Worker;
 use crate::io::streams::{DetachedStream, Listener, Stream};
+use crate::io::unix_socket::UnixSocket;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -54,8 +56,8 @@ const TLS_REQUIRED: &[u8] = b"-ERR this port requires TLS; connect with --tls or
 struct Accepted {
     stream: DetachedStream,
     client: Arc<Client>,
-    /// The stream is one end of a socket pair, which has no TCP options.
-    is_in_process: bool,
+    /// The stream is a Unix socket, which has no TCP options.
+    is_unix: bool,
 }
 
 /// Starts accepting connections and distributing them over `gateways`.
@@ -63,6 +65,7 @@ struct Accepted {
 #[rtype(result = "()")]
 struct Open {
     listeners: Vec<(Listener, PortKind)>,
+    socket: Option<UnixSocket>,
     gateways: Vec<Addr<Gateway>>,
 }
 
@@ -90,6 +93,7 @@ impl Gateway {
         routers: &[Addr<Router>],
         client: Listener,
         cluster: Listener,
+        socket: Option<UnixSocket>,
     ) -> Vec<Addr<Self>> {
         let start = |(worker, thread): (usize, &Thread)| {
             let (node, router) = (node.clone(), routers[worker].clone());
@@ -112,7 +116,7 @@ impl Gateway {
         };
         node.set_gateways(gateways.iter().map(address).collect());
         let listeners = vec![(client, PortKind::Plain), (cluster, PortKind::Cluster)];
-        deliver(&gateways[0], Open { listeners, gateways: gateways.clone() });
+        deliver(&gateways[0], Open { listeners, socket, gateways: gateways.clone() });
         gateways
     }
 
@@ -150,9 +154,7 @@ async fn listen(
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a client connection");
-                // Deliberate delay: `accept` may keep failing, for example without free file descriptors.
-                sleep(ACCEPT_RETRY_DELAY).await;
+                pause_after(error).await;
                 continue;
             }
         };
@@ -163,15 +165,62 @@ async fn listen(
             let accepting = accept_tls(node.clone(), tls, stream, from, port, gateways.clone());
             actix_rt::spawn(permit.run(timeout(TLS_HANDSHAKE_TIMEOUT, accepting)));
         } else if let Some(refusal) = refusal(&node, from) {
-            let permit = rejections.clone().acquire_owned().await.expect("the semaphore is never closed");
-            actix_rt::spawn(async move {
-                reject(stream, refusal).await;
-                drop(permit);
-            });
+            start_rejection(&rejections, stream, refusal).await;
         } else {
             hand_over(&node, stream, from, port, &gateways);
         }
     }
+}
+
+/// Serves the Unix socket like the client port, but without TLS: the permissions of its file decide who may connect.
+async fn listen_on_socket(node: Arc<Node>, socket: UnixSocket, gateways: Rc<[Addr<Gateway>]>) {
+    let listener = match UnixListener::from_std(socket.listener) {
+        Ok(listener) => listener,
+        Err(error) => return node.fail(format!("cannot listen on client.socket: {error}")),
+    };
+    // Declared after the listener, so that it is dropped first.
+    let file = socket.file;
+    let address: Arc<str> = format!("{}:0", file.path().display()).into();
+    // Protected mode and the logs take such a client for one on the loopback interface.
+    let from = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let rejections = Arc::new(Semaphore::new(MAX_REJECTIONS));
+    loop {
+        let stream = match listener.accept().await.and_then(|(stream, _)| detach_unix(stream)) {
+            Ok(stream) => stream,
+            Err(error) => {
+                pause_after(error).await;
+                continue;
+            }
+        };
+        if let Some(refusal) = refusal(&node, from) {
+            let Ok(stream) = stream.attach() else { continue };
+            start_rejection(&rejections, stream, refusal).await;
+        } else {
+            let client = node.clients.register(node.me.id, from, from, PortKind::Plain, node.now().wall_ms);
+            client.socket_address.get_or_init(|| address.clone());
+            deliver(for_client(&gateways[..], client.id), Accepted { stream, client, is_unix: true });
+        }
+    }
+}
+
+/// A session only reads, writes and closes its socket, which works for any address family.
+fn detach_unix(stream: UnixStream) -> io::Result<DetachedStream> {
+    Ok(DetachedStream::Socket(OwnedFd::from(stream.into_std()?).into()))
+}
+
+async fn pause_after(error: io::Error) {
+    tracing::warn!(%error, "cannot accept a client connection");
+    // Deliberate delay: `accept` may keep failing, for example without free file descriptors.
+    sleep(ACCEPT_RETRY_DELAY).await;
+}
+
+/// Rejects a connection in the background, once `rejections` has a permit.
+async fn start_rejection(rejections: &Arc<Semaphore>, stream: Stream, refusal: Reply) {
+    let permit = rejections.clone().acquire_owned().await.expect("the semaphore is never closed");
+    actix_rt::spawn(async move {
+        reject(stream, refusal).await;
+        drop(permit);
+    });
 }
 
 async fn accept_tls(
@@ -195,7 +244,7 @@ fn hand_over(node: &Node, stream: Stream, from: SocketAddr, port: PortKind, gate
     let local = stream.local_addr().unwrap_or(from);
     let Ok(stream) = stream.detach() else { return };
     let client = node.clients.register(node.me.id, from, local, port, node.now().wall_ms);
-    deliver(for_client(gateways, client.id), Accepted { stream, client, is_in_process: false });
+    deliver(for_client(gateways, client.id), Accepted { stream, client, is_unix: false });
 }
 
 /// Starts an ordinary session on behalf of the client at `from`, and returns the client's end of its connection.
@@ -214,12 +263,10 @@ pub fn connect_in_process(
     if let Some(refusal) = refusal(node, from) {
         return Err(refusal);
     }
-    let pair = UnixStream::pair().and_then(|(ours, theirs)| Ok((ours, OwnedFd::from(theirs.into_std()?))));
-    let (ours, theirs) = pair.map_err(|error| Reply::error(format!("TRYAGAIN cannot open a session: {error}")))?;
+    let pair = UnixStream::pair().and_then(|(ours, theirs)| Ok((ours, detach_unix(theirs)?)));
+    let (ours, stream) = pair.map_err(|error| Reply::error(format!("TRYAGAIN cannot open a session: {error}")))?;
     let client = node.clients.register(node.me.id, from, local, PortKind::Plain, node.now().wall_ms);
-    // A session only reads, writes and closes its socket, which works for any address family.
-    let stream = DetachedStream::Socket(theirs.into());
-    deliver(for_client(gateways, client.id), Accepted { stream, client, is_in_process: true });
+    deliver(for_client(gateways, client.id), Accepted { stream, client, is_unix: true });
     Ok(ours)
 }
 
@@ -262,12 +309,15 @@ impl Actor for Gateway {
 impl Handler<Open> for Gateway {
     type Result = ();
 
-    fn handle(&mut self, Open { listeners, gateways }: Open, context: &mut Context<Self>) {
+    fn handle(&mut self, Open { listeners, socket, gateways }: Open, context: &mut Context<Self>) {
         let (gateways, handshakes) = (Rc::<[_]>::from(gateways), Rc::new(Handshakes::default()));
         context.spawn(acl_actions::load_at_start(self.node.clone()).into_actor(self));
         for (listener, port) in listeners {
             let listening = listen(self.node.clone(), listener, port, gateways.clone(), handshakes.clone());
             context.spawn(listening.into_actor(self));
+        }
+        if let Some(socket) = socket {
+            context.spawn(listen_on_socket(self.node.clone(), socket, gateways.clone()).into_actor(self));
         }
         let recipients = gateways.iter().cloned().map(Addr::recipient).collect();
         context.spawn(announcer::run(self.node.clone(), recipients).into_actor(self));
@@ -281,8 +331,8 @@ impl Handler<Accepted> for Gateway {
     type Result = ();
 
     fn handle(&mut self, accepted: Accepted, context: &mut Context<Self>) {
-        let Accepted { stream, client, is_in_process } = accepted;
-        let tune = |stream: Stream| if is_in_process { Ok(stream) } else { stream.tune_client().map(|()| stream) };
+        let Accepted { stream, client, is_unix } = accepted;
+        let tune = |stream: Stream| if is_unix { Ok(stream) } else { stream.tune_client().map(|()| stream) };
         let stream = stream.attach().and_then(tune);
         let stream = match stream {
             Ok(stream) => stream,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::RangeBounds;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +37,8 @@ pub struct Client {
     pub from: SocketAddr,
     /// The local address of the connection.
     pub local: SocketAddr,
+    /// `PATH:0` for a client of the Unix socket. `CLIENT LIST` shows it for both addresses.
+    pub socket_address: OnceLock<Arc<str>>,
     /// The port to which the client connected.
     pub port: PortKind,
     pub pushes: PushQueue,
@@ -92,6 +94,10 @@ impl Client {
         }
     }
 
+    fn shown(&self, address: SocketAddr) -> String {
+        self.socket_address.get().map_or_else(|| address.to_string(), ToString::to_string)
+    }
+
     pub fn set_deadline(&self, deadline: Option<Instant>) {
         self.deadline.store(deadline.map_or(0, |deadline| deadline.0), Ordering::Relaxed);
     }
@@ -119,8 +125,8 @@ impl Client {
         let (state, command) = lock(&self.latest).clone();
         ClientInfo {
             state: ConnectionState { is_blocked, ..state },
-            address: self.from.to_string(),
-            door_address: self.local.to_string(),
+            address: self.shown(self.from),
+            door_address: self.shown(self.local),
             since_ms: self.since_ms,
             active_ms: self.active_ms.load(Ordering::Relaxed),
             command: command.into(),
@@ -153,6 +159,7 @@ impl Clients {
             id,
             from,
             local,
+            socket_address: OnceLock::new(),
             port,
             pushes: PushQueue::default(),
             since_ms,

@@ -30,6 +30,7 @@ use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::state::security;
 use crate::actors::state::tls::Tls;
 use crate::io::streams::Listener;
+use crate::io::unix_socket::UnixSocket;
 
 pub const WITNESS_CANNOT_FOUND: &str =
     "a witness stores no data and cannot create a mesh; set mesh.join to the peer address of a drone";
@@ -44,12 +45,13 @@ pub struct Resources {
     pub tls: Option<Arc<Tls>>,
 }
 
-/// The node's four ports.
+/// The node's four ports, and its Unix socket.
 pub struct Listeners {
     pub client: Listener,
     pub cluster: Listener,
     pub peer: Listener,
     pub console: Listener,
+    pub socket: Option<UnixSocket>,
 }
 
 pub struct Supervisor {

@@ -74,9 +74,9 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
     store_addresses.iter().for_each(|store| deliver(store, Start));
     routers.iter().for_each(|router| deliver(router, Start));
 
-    let Listeners { client, cluster, peer, console } = listeners;
+    let Listeners { client, cluster, peer, console, socket } = listeners;
     start(node, &stores, control, |node, stores| PeerListener::new(node, stores, peer));
-    let gateways = Gateway::start_all(node, &routers, client, cluster);
+    let gateways = Gateway::start_all(node, &routers, client, cluster, socket);
     Console::new(node.clone(), console, gateways.clone()).start();
 
     #[cfg(test)]

@@ -140,7 +140,7 @@ pub struct Arguments {
     /// The id of the lost mesh, or its first digits, if the database has several.
     #[arg(long, value_name = "ID")]
     mesh: Option<String>,
-    /// Client address of any node of the mesh to restore into, or a redis:// or rediss:// URL.
+    /// Client address of any node of the mesh to restore into, a Unix socket's path, or a redis://, rediss:// or unix:// URL.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
     at: String,
     /// The user to log in as, instead of the default user.

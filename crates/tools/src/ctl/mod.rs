@@ -48,7 +48,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Arguments of `keyval ctl`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Client address of any node, or a redis:// or rediss:// URL. The port defaults to 6234.
+    /// Client address of any node, a Unix socket's path, or a redis://, rediss:// or unix:// URL. The port defaults to 6234.
     #[arg(
         long,
         value_name = "HOST:PORT",

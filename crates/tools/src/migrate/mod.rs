@@ -40,7 +40,7 @@ use super::backup::rdb::evictions::Evictions;
 pub struct Arguments {
     #[command(flatten)]
     source: SourceArguments,
-    /// Client address of any node of the mesh, or a redis:// or rediss:// URL.
+    /// Client address of any node of the mesh, a Unix socket's path, or a redis://, rediss:// or unix:// URL.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
     at: String,
     /// The user to log in to the mesh as, instead of the default user.

@@ -24,6 +24,7 @@ impl Conversion {
         let address = self.port()?.map_or((LOOPBACK, REDIS_PORT), |port| (ip, port)).into();
         let is_cluster = self.take_yes("cluster-enabled")?.is_some();
         self.set_local_ports(address);
+        self.socket(is_cluster)?;
         if is_cluster {
             self.report.set(
                 "cluster.listen",
@@ -42,6 +43,25 @@ impl Conversion {
         let has_tls = self.report.value("tls.cert").is_some();
         let port = if has_tls { "cluster-announce-tls-port" } else { "cluster-announce-port" };
         self.announce("cluster.announce", &["cluster-announce-ip", "cluster-announce-hostname"], port)
+    }
+
+    fn socket(&mut self, is_cluster: bool) -> Result<(), String> {
+        let permissions = self.take("unixsocketperm");
+        let Some(socket) = self.take_enabled("unixsocket") else {
+            if let Some(unused) = permissions {
+                self.report.note(Verdict::Unnecessary, &unused, "There is no unixsocket.");
+            }
+            return Ok(());
+        };
+        self.report.convert(&socket, "client.socket", self.path(&socket)?)?;
+        if is_cluster {
+            self.report.review(&socket, "The socket serves all keys, like the client port. It redirects no client.");
+        }
+        let Some(permissions) = permissions else { return Ok(()) };
+        let bits = u32::from_str_radix(permissions.text()?, 8).ok().filter(|bits| *bits <= 0o777);
+        let bits = bits.ok_or_else(|| permissions.error("expected octal digits, up to 777"))?;
+        // The node's own user always has access.
+        self.report.convert(&permissions, "client.socket_permissions", format!("{:o}", bits | 0o600))
     }
 
     fn set_local_ports(&mut self, taken: SocketAddr) {

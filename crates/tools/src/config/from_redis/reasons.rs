@@ -15,7 +15,7 @@ const REASONS: &[(Verdict, &str, &str)] = &[
         "keyval cannot follow a Redis primary, so this node is independent and accepts writes. Nodes replicate each other \
          once they form a mesh (mesh.join).",
     ),
-    (Review, "unixsocket", "keyval has no Unix socket. Its clients must use the client port."),
+    (Review, "unixsocketgroup", "The socket gets the group of its directory if that has the setgid bit (chmod g+s)."),
     (Review, "tls-key-file-pass", "keyval needs the key without a passphrase: `openssl pkey -in KEY -out NEW_KEY`"),
     (Review, "tls-ca-cert-dir", "keyval reads CA certificates only from the one file tls.ca."),
     (
@@ -27,7 +27,7 @@ const REASONS: &[(Verdict, &str, &str)] = &[
     (NoEquivalent, "tls-client-*", "A node presents tls.cert to its peers too."),
     (Unnecessary, "tls-replication tls-cluster", "TLS covers the peer port too."),
     (Unnecessary, "tls-*", "keyval chooses its TLS parameters, and reloads changed certificates (docs/security.md)."),
-    (NoEquivalent, "unixsocket?* rdma-* mptcp socket-mark-id bind-source-addr", "keyval uses plain TCP sockets."),
+    (NoEquivalent, "rdma-* mptcp socket-mark-id bind-source-addr", "keyval uses plain TCP sockets."),
     (Unnecessary, "tcp-* max-new-*", "keyval sets its socket options itself."),
     (
         NoEquivalent,

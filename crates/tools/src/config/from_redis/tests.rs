@@ -158,7 +158,7 @@ fn an_acl_file_is_kept_unless_commands_are_renamed() {
 
 #[test]
 fn what_could_surprise_is_flagged_without_its_value() {
-    for name in ["requirepas", "slaveof", "loadmodule", "unixsocket"] {
+    for name in ["requirepas", "slaveof", "loadmodule", "unixsocketgroup"] {
         let result = converted(&format!("{name} hunter2"));
         assert!(result.warnings.starts_with(name) && !result.toml.contains("hunter2"), "{name}");
     }
@@ -166,6 +166,19 @@ fn what_could_surprise_is_flagged_without_its_value() {
     let quiet =
         converted("daemonize yes\nprimaryauth hunter2\nhash-max-ziplist-entries 5\nlogfile x\nreplicaof no one");
     assert!(quiet.warnings.is_empty() && quiet.toml.contains("# --- No equivalent ---\n#\n# logfile ("));
+}
+
+#[test]
+fn a_unix_socket_keeps_its_path_and_permissions() {
+    let Converted { toml, warnings, .. } = converted("dir /data\nunixsocket redis.sock\nunixsocketperm 0770");
+    assert!(
+        toml.contains("\nsocket = \"/data/redis.sock\"\n") && toml.contains("\nsocket_permissions = 770\n"),
+        "{toml}"
+    );
+    assert!(!warnings.contains("unixsocket"), "{warnings}");
+    assert!(converted("unixsocket /a.sock\nunixsocketperm 0").toml.contains("\nsocket_permissions = 600\n"));
+    assert!(!converted("unixsocketperm 777").toml.contains("socket_permissions"));
+    assert!(error(&[("redis.conf", "unixsocket /a.sock\nunixsocketperm 999")]).contains("octal"));
 }
 
 #[test]
