@@ -12,7 +12,7 @@ use keyval_messages::ownership::{Command, Member};
 use keyval_os::output::{complain, say, table};
 use keyval_storage::archive::{Archive, Embedded};
 use keyval_storage::journal::{self, JournalContents};
-use keyval_tools::backup::{ExportWriter, intents};
+use keyval_tools::backup::{ExportFormat, ExportOptions, ExportWriter, intents};
 use keyval_types::{Instant, RangeId};
 use keyval_wire::codec;
 use serde::Serialize;
@@ -103,6 +103,9 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
         return Err(format!("{} has no embedded archive", arguments.directory.display()));
     }
     let archive = Embedded::reopen(&directory).map_err(|error| error.to_string())?;
+    if !matches!(ExportOptions::default().format(file), Ok(ExportFormat::Lines)) {
+        complain(format_args!("warning: {} will hold JSON Lines, the only format of --keys", file.display()));
+    }
     let mut output = std::io::stdout().lock();
     let mut outlet = ExportWriter::open(file, false, &mut output).map_err(|error| error.to_string())?;
     let (sharded, mut missing) = (sharded_ranges(&arguments.directory), 0);

@@ -4,8 +4,8 @@ mod faults;
 mod inspection;
 mod live;
 mod refusals;
-mod sources;
-mod tool;
+pub mod sources;
+pub mod tool;
 mod workload;
 
 use self::tool::Tool;

@@ -77,7 +77,7 @@ impl Server {
         self.folder().join("dump.rdb")
     }
 
-    fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 

@@ -109,7 +109,8 @@ fn restore(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
 }
 
 /// Overwrites `key` with a decoded value. Whatever has expired is left out.
-fn store(txn: &mut Txn<'_>, key: &[u8], value: &Value, expires_ms: Option<u64>) {
+#[doc(hidden)]
+pub fn store(txn: &mut Txn<'_>, key: &[u8], value: &Value, expires_ms: Option<u64>) {
     let wall_ms = txn.wall_ms();
     let is_live = |expires_ms: Option<u64>| expires_ms.is_none_or(|expiry| expiry > wall_ms);
     match value {

@@ -11,11 +11,11 @@ use super::value::{Field, Key, Member, Value};
 
 /// All keys, including those that have expired and were not deleted yet.
 pub fn keys(keyspace: &Keyspace) -> impl Iterator<Item = Key> {
-    keyspace.keys().map(|entry| Key {
-        name: entry.to_key(),
-        value: value(keyspace, entry),
-        expires_ms: entry.expires_ms,
-    })
+    keyspace.keys().map(|entry| key(keyspace, entry))
+}
+
+pub fn key(keyspace: &Keyspace, entry: keyspace::Entry<'_>) -> Key {
+    Key { name: entry.to_key(), value: value(keyspace, entry), expires_ms: entry.expires_ms }
 }
 
 fn value(keyspace: &Keyspace, entry: keyspace::Entry<'_>) -> Value {

@@ -1,20 +1,20 @@
-//! `keyval ctl import`: writes the keys of a JSON Lines or CBOR file into a mesh, and hands an RDB file to `rdb`.
+//! `keyval ctl import`: writes the keys of a JSON Lines or CBOR file into a mesh, and hands a server's files to `rdb` or `aof`.
 //!
 //! An import is not atomic. When it stops, every line before the one that it reports has been imported.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::fd::AsFd;
+use std::io::{self, Write};
 use std::path::Path;
 
 use bytes::Bytes;
 use keyval_os::output::{complain, say_to};
-use keyval_rdb_file::{HEADER_BYTES, has_magic};
+use keyval_rdb_file::has_magic;
 use serde::Serialize;
 
+use super::aof::{self, AofImport};
 use super::assembly::Assembler;
 use super::connection::Connection;
-use super::rdb::{RdbOptions, import_rdb};
+use super::input::{Input, has_extension};
+use super::rdb::{Imported, RdbOptions, import_rdb};
 use super::value::Part;
 use super::writing::Writer;
 use super::{Failure, items, lines};
@@ -41,24 +41,8 @@ pub struct ImportFile<'a> {
     pub cbor: bool,
     /// The limit for one line or item, in bytes.
     pub max_line: usize,
-    /// The options that apply only if the file is an RDB file.
+    /// The options that apply only if the file is an RDB or append-only file.
     pub rdb: &'a RdbOptions,
-}
-
-/// An open file.
-pub struct Opened {
-    pub file: File,
-    /// The first bytes of the file, which were already read to detect its format.
-    pub start: Vec<u8>,
-    /// Whether the input can be read a second time: it is a regular file, not a pipe or standard input.
-    pub is_rereadable: bool,
-}
-
-impl Opened {
-    /// Reads the file from its first byte.
-    pub fn into_reader(self) -> impl BufRead {
-        BufReader::with_capacity(64 << 10, io::Cursor::new(self.start).chain(self.file))
-    }
 }
 
 /// An import that did not reach the end of its file.
@@ -82,20 +66,39 @@ pub fn import(
     output: &mut dyn Write,
 ) -> Result<(), Failure> {
     let unreadable = |error| Failure::Input(format!("{}: {error}", file.name()));
-    let (opened, mut connection) = (file.open().map_err(unreadable)?, Connection::new(at, password));
-    if file.is_rdb(&opened.start) {
-        return import_rdb(&mut connection, opened, &file.name(), file.rdb, json, output);
+    let (mut connection, options) = (Connection::new(at, password), file.rdb);
+    if !file.is_stdin() && (file.path.is_dir() || has_extension(file.path, "manifest")) {
+        return AofImport { connection: &mut connection, options, json, output }.directory(file.path);
     }
-    if opened.start.is_empty() {
+    let mut input = Input::open(file.path).map_err(unreadable)?;
+    if file.is_aof(&input.start) {
+        return AofImport { connection: &mut connection, options, json, output }.single_file(input, &file.name());
+    }
+    if file.is_rdb(&input.start) {
+        return match import_rdb(&mut connection, &mut input, &file.name(), options)? {
+            Imported::Done(counts) => {
+                counts.print(json, output);
+                Ok(())
+            }
+            Imported::CommandsFollow => {
+                AofImport { connection: &mut connection, options, json, output }.single_file(input, &file.name())
+            }
+        };
+    }
+    if input.start.is_empty() {
         // The export of an empty mesh is empty too, so this is not an error.
         complain(format_args!("warning: {} is empty; check the command that produced it", file.name()));
     }
     if *file.rdb != RdbOptions::default() {
-        return Err(Failure::Input(format!("{}: --db and --skip-unsupported apply only to RDB files", file.name())));
+        return Err(Failure::Input(format!(
+            "{}: --db and --skip-unsupported apply only to RDB and append-only files",
+            file.name()
+        )));
     }
-    let records = file.records(opened).map_err(unreadable)?;
+    let is_cbor = file.is_cbor(&input.start);
+    let records = file.records(&mut input, is_cbor).map_err(unreadable)?;
     let mut writer = Writer::new(&mut connection);
-    let unit = if file.cbor { "item" } else { "line" };
+    let unit = if is_cbor { "item" } else { "line" };
     let outcome = write_all(records, &mut writer, unit);
     let (keys, expired) = (writer.written, writer.expired);
     if let Err((line, why)) = outcome {
@@ -118,27 +121,24 @@ impl ImportFile<'_> {
         if self.is_stdin() { "standard input".into() } else { self.path.display().to_string() }
     }
 
-    /// Opens the file, and reads enough of its start to detect the format.
-    fn open(&self) -> io::Result<Opened> {
-        let file = match self.is_stdin() {
-            true => File::from(io::stdin().as_fd().try_clone_to_owned()?),
-            false => File::open(self.path)?,
-        };
-        let mut start = Vec::new();
-        (&file).take(HEADER_BYTES as u64).read_to_end(&mut start)?;
-        let is_rereadable = !self.is_stdin() && file.metadata()?.is_file();
-        Ok(Opened { file, start, is_rereadable })
-    }
-
     /// Whether this is an RDB file, by its magic bytes or, in case those are damaged, by its `.rdb` extension.
     fn is_rdb(&self, start: &[u8]) -> bool {
-        let is_named_so = self.path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("rdb"));
-        has_magic(start) || is_named_so && !self.cbor && !start.starts_with(b"{")
+        has_magic(start) || has_extension(self.path, "rdb") && !self.cbor && !start.starts_with(b"{")
     }
 
-    fn records(&self, opened: Opened) -> io::Result<Box<dyn Iterator<Item = Record>>> {
-        let input = opened.into_reader();
-        Ok(match self.cbor {
+    /// Whether this is an append-only file, as far as its start shows. A base file by itself is an ordinary RDB file.
+    fn is_aof(&self, start: &[u8]) -> bool {
+        !self.cbor && aof::starts_with_command(start)
+            || aof::starts_with_preamble(start) && !has_extension(self.path, "rdb")
+    }
+
+    fn is_cbor(&self, start: &[u8]) -> bool {
+        self.cbor || has_extension(self.path, "cbor") && !start.starts_with(b"{")
+    }
+
+    fn records<'i>(&self, input: &'i mut Input, is_cbor: bool) -> io::Result<Box<dyn Iterator<Item = Record> + 'i>> {
+        let input = input.reader();
+        Ok(match is_cbor {
             true => Box::new((1..).zip(items::Items::new(input, self.max_line))),
             false => Box::new(lines::Lines::new(keyval_os::text::to_utf8(input)?, self.max_line)),
         })

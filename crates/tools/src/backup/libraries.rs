@@ -63,6 +63,13 @@ pub fn load(connection: &mut Connection, sources: &[Bytes]) -> Result<(), Failur
     Ok(())
 }
 
+/// Extracts a library's name from its code, which starts with a line like `#!lua name=mylib`.
+pub fn name(code: &Bytes) -> Bytes {
+    let is_name = |word: &&[u8]| word.get(..5).is_some_and(|start| start.eq_ignore_ascii_case(b"name="));
+    let word = code.split(u8::is_ascii_whitespace).find(is_name).map_or(&[][..], |word| &word[5..]);
+    word.iter().copied().filter(|byte| !b"\"'".contains(byte)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -187,7 +187,6 @@ fn check_start(start: &[u8]) -> Result<(), &'static str> {
             Err("this looks like a JSON array; expected one object per line, as `jq -c '.[]'` writes")
         }
         [] | [b'{' | b'[' | 0xef, ..] => Ok(()),
-        [b'*', b'0'..=b'9', ..] => Err("this looks like an append-only file; import an RDB file, as BGSAVE writes it"),
         [0x81..=0x87, ..] => Err("this looks like CBOR; use --cbor"),
         _ => Err(r#"expected one JSON object per line, like {"key":"color","value":"blue"}"#),
     }

@@ -3,8 +3,9 @@
 //! A backup reads the ranges with `MESH FOLLOW` and `MESH STAMPS` (`copying`) and stores their records as they are (`folder`,
 //! `objects`). Everything else works with plain values (`value`), which `extract` takes out of a keyspace. An export (`reading`)
 //! writes them (`export_writer`) as JSON (`lines`) or CBOR (`items`). A restore or import writes them to a mesh with ordinary commands
-//! (`writing`). `rdb` does both for the files of Redis and Valkey.
+//! (`writing`). `rdb` does both for the files of Redis and Valkey, and `aof` imports their append-only files.
 
+pub(super) mod aof;
 mod assembly;
 mod aws;
 pub(super) mod connection;
@@ -14,11 +15,13 @@ mod digest;
 mod export_writer;
 mod extract;
 mod folder;
+mod format;
 pub(super) mod heads;
 mod import;
+mod input;
 pub mod intents;
 mod items;
-mod libraries;
+pub(super) mod libraries;
 mod lines;
 mod objects;
 mod ranges;
@@ -55,6 +58,7 @@ use self::connection::Connection;
 use self::copying::{Copier, Progress};
 pub use self::export_writer::ExportWriter;
 use self::folder::{Data, FolderError, Manifest, Sum};
+pub use self::format::{ExportFormat, ExportOptions};
 use self::import::ImportStopped;
 pub use self::import::{ImportFile, import};
 use self::libraries::Libraries;

@@ -29,7 +29,7 @@ use keyval_os::output::{complain, say, say_to};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::backup::{self, Failure, Target};
+use super::backup::{self, ExportFormat, Failure, Target};
 use placement::{FullMap, Grouped};
 
 /// The reply timeout: longer than any administrative command takes to reach the commander and be committed.
@@ -217,19 +217,12 @@ enum Verb {
     Export {
         /// The output file, or - for standard output.
         file: PathBuf,
-        /// Write a CBOR sequence instead. A string is [key, value, expiry in Unix milliseconds or null]; a collection adds type, part and parts.
-        #[arg(long)]
-        cbor: bool,
-        /// Write an RDB file instead, which Redis from 7.0 on and Valkey load.
-        #[arg(long, conflicts_with = "cbor")]
-        rdb: bool,
-        /// Write the RDB version of one server, which is needed if a hash field has an expiry.
-        #[arg(long = "for", value_name = "SERVER", requires = "rdb", conflicts_with = "cbor", ignore_case = true)]
-        server: Option<backup::Server>,
+        #[command(flatten)]
+        options: backup::ExportOptions,
     },
-    /// Import keys, with their expiry times, from a JSON Lines file or from an RDB file of Redis or Valkey.
+    /// Import keys, with their expiry times, from a JSON Lines file, or from an RDB or append-only file of Redis or Valkey.
     Import {
-        /// The input file, or - for standard input.
+        /// The input file, which may be compressed with gzip, the directory of an append-only file, or - for standard input.
         file: PathBuf,
         /// Read a CBOR sequence, as written by export --cbor.
         #[arg(long)]
@@ -357,11 +350,13 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Ready => asked.query(&["MESH", "STATUS"], ready::render, |status| ready::obstacles(status).is_empty()),
         Verb::Watch { after, once } => asked.watch(*after, *once),
         Verb::Backup { target } => return backup::back_up(at, password, target, json, asked.output).map(|()| true),
-        Verb::Export { file, rdb: true, server, .. } => {
-            return backup::export_rdb(at, password, file, *server, json, asked.output).map(|()| true);
-        }
-        Verb::Export { file, cbor, .. } => {
-            return backup::export(at, password, file, *cbor, json, asked.output).map(|()| true);
+        Verb::Export { file, options } => {
+            let exported = match options.format(file)? {
+                ExportFormat::Rdb(server) => backup::export_rdb(at, password, file, server, json, asked.output),
+                ExportFormat::Cbor => backup::export(at, password, file, true, json, asked.output),
+                ExportFormat::Lines => backup::export(at, password, file, false, json, asked.output),
+            };
+            return exported.map(|()| true);
         }
         Verb::Import { file, cbor, max_line, rdb } => {
             let file = backup::ImportFile { path: file, cbor: *cbor, max_line: *max_line, rdb };

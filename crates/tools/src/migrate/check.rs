@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use indicatif::HumanBytes;
+use keyval_acl::DEFAULT_USER;
 use keyval_client::{Client, command};
 use keyval_messages::client::Reply;
 use keyval_os::output::say;
 use serde::Serialize;
 
 use super::selection::Selection;
+use super::server_state::Events;
 use super::source::Source;
 use super::source::info::item;
-use super::{Error, Result, libraries};
+use super::{Error, Result, libraries, users};
 use crate::backup::scalars::Blob;
 
 /// The types that keyval has. Each comes with its length command, and with how many more bytes an element of a large collection
@@ -33,6 +35,14 @@ const MAX_PACKED_ELEMENTS: u64 = 128;
 const ADMINISTRATIVE: &str = "acl bgrewriteaof bgsave cluster config debug failover latency memory migrate module pfdebug \
     pfselftest psync replconf replicaof restore-asking slaveof sync trimslots";
 
+/// What no inspection of a server reveals, or a migration never copies.
+const NEVER_CHECKED: [&str; 4] = [
+    "the options of commands, because the source counts only their names; see docs/commands.md",
+    "the calls inside scripts and functions, and the Lua libraries that they use",
+    "commands that only replicas serve, or that have not run since the source's last restart or CONFIG RESETSTAT",
+    "settings other than notify-keyspace-events; `keyval config from-redis` converts them",
+];
+
 #[derive(Default, Serialize)]
 struct Findings {
     source: String,
@@ -51,6 +61,13 @@ struct Findings {
     /// The commands that the source has run and keyval lacks, each with its number of calls.
     unsupported_commands: BTreeMap<String, u64>,
     unmapped_databases: Vec<String>,
+    /// The users that a migration copies.
+    users: Vec<Blob>,
+    notify_keyspace_events: Option<String>,
+    /// The users and settings that keyval cannot have, each with the reason.
+    unsupported_settings: Vec<String>,
+    not_copied: Vec<String>,
+    not_checked: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -59,14 +76,17 @@ struct Examples {
     example: Blob,
 }
 
-/// Inspects the source and prints the findings. Returns whether everything can be migrated.
-pub fn run(source: &mut Source, mut selection: Selection, json: bool) -> Result<bool> {
+/// Inspects the source and prints the findings. Returns whether it found no problem.
+pub fn run(source: &mut Source, mut selection: Selection, copies_users: bool, json: bool) -> Result<bool> {
     let primaries = source.primaries();
     let mut findings = Findings { source: source.product.clone(), shards: primaries.len(), ..Findings::default() };
     for primary in &primaries {
         findings.inspect_server(source, primary)?;
     }
     findings.libraries = libraries::of_source(source)?.len();
+    findings.not_checked.extend(NEVER_CHECKED.map(str::to_owned));
+    findings.inspect_users(source, copies_users);
+    findings.inspect_events(source);
     for database in source.databases()? {
         findings.unmapped_databases.extend(selection.databases.target(database).err().map(|why| why.to_string()));
         source.scan(database, &selection.patterns, |source, at, keys| {
@@ -106,6 +126,32 @@ impl Findings {
         Ok(())
     }
 
+    fn inspect_users(&mut self, source: &mut Source, are_copied: bool) {
+        let found = match users::of_source(source) {
+            Ok(found) => found,
+            Err(error) => return self.not_checked.push(format!("the users, which will not be copied ({error})")),
+        };
+        self.not_copied.extend(users::default_user_advice(&found).map(str::to_owned));
+        for (name, user) in found.into_iter().filter(|(name, _)| name != DEFAULT_USER) {
+            let name = Blob(name);
+            match user {
+                _ if !are_copied => self.not_copied.push(format!("the user {name} is copied only with --users=true")),
+                Ok(_) => self.users.push(name),
+                Err(why) => self.unsupported_settings.push(format!("the user {name} cannot be copied: {why}")),
+            }
+        }
+    }
+
+    fn inspect_events(&mut self, source: &mut Source) {
+        match Events::of_source(source) {
+            Ok(events) => {
+                self.notify_keyspace_events = Some(events.known.to_string());
+                self.unsupported_settings.extend(events.problem());
+            }
+            Err(error) => self.not_checked.push(format!("notify-keyspace-events, which will not be copied ({error})")),
+        }
+    }
+
     fn inspect_keys(&mut self, source: &mut Source, primary: &str, database: u64, keys: Vec<Bytes>) -> Result<()> {
         let commands: Vec<_> = keys.iter().map(|key| command(&[b"TYPE", &key[..]])).collect();
         let (mut commands_for_size, mut element_sizes) = (Vec::new(), Vec::new());
@@ -136,7 +182,7 @@ impl Findings {
         });
         let commands = self.unsupported_commands.iter();
         let commands = commands.map(|(name, calls)| format!("the unsupported command {name} was called {calls} times"));
-        types.chain(commands).chain(self.unmapped_databases.iter().cloned()).collect()
+        types.chain(commands).chain(self.unmapped_databases.iter().chain(&self.unsupported_settings).cloned()).collect()
     }
 
     fn render(&self) -> String {
@@ -157,8 +203,13 @@ impl Findings {
                 None => "replication: allowed".to_owned(),
             },
         ];
+        lines.push(format!("users to copy: {}", list(self.users.iter().map(Blob::to_string).collect())));
+        let events = self.notify_keyspace_events.iter().filter(|events| !events.is_empty());
+        lines.extend(events.map(|events| format!("notify-keyspace-events: {events}")));
+        lines.extend(self.not_copied.iter().map(|what| format!("note: {what}")));
+        lines.extend(self.not_checked.iter().map(|what| format!("not checked: {what}")));
         lines.extend(self.problems().iter().map(|problem| format!("problem: {problem}")));
-        lines.extend(self.problems().is_empty().then(|| "everything carries over".to_owned()));
+        lines.extend(self.problems().is_empty().then(|| "no problems found in what was checked".to_owned()));
         lines.join("\n")
     }
 }

@@ -10,6 +10,7 @@ use keyval_types::Database;
 use super::source::Source;
 use super::target::Target;
 use super::{Error, Result};
+use crate::backup::libraries::name;
 use crate::backup::scalars::Blob;
 
 /// The code of each library, by name.
@@ -77,11 +78,4 @@ fn decode(reply: Reply) -> Result<Code> {
     let sources = if let Reply::Bulk(dump) = reply { rdb::decode_libraries(&dump, usize::MAX).ok() } else { None };
     let sources = sources.ok_or_else(|| Error::Input("a reply to FUNCTION DUMP is malformed".into()))?;
     Ok(sources.into_iter().map(|code| (name(&code), code)).collect())
-}
-
-/// Extracts a library's name from its code, which starts with a line like `#!lua name=mylib`.
-fn name(code: &Bytes) -> Bytes {
-    let is_name = |word: &&[u8]| word.get(..5).is_some_and(|start| start.eq_ignore_ascii_case(b"name="));
-    let word = code.split(u8::is_ascii_whitespace).find(is_name).map_or(&[][..], |word| &word[5..]);
-    word.iter().copied().filter(|byte| !b"\"'".contains(byte)).collect()
 }

@@ -1,7 +1,7 @@
 //! `keyval migrate`: copies a running Redis or Valkey server or cluster into a mesh.
 //!
 //! `source` and `target` are the two sides, and `selection` says which keys go where. `live` follows the source as a replica, and
-//! `scan` is the fallback where that is forbidden. `check` and `verify` only read.
+//! `scan` is the fallback where that is forbidden. `check` and `verify` only read. `server_state` copies users and settings.
 
 mod check;
 mod error;
@@ -10,11 +10,13 @@ mod live;
 mod progress;
 mod scan;
 mod selection;
+mod server_state;
 mod source;
 mod store;
 mod summary;
 mod target;
 mod triggers;
+mod users;
 mod verify;
 
 use std::process::ExitCode;
@@ -28,9 +30,11 @@ use self::error::{Error, Result};
 use self::libraries::Libraries;
 use self::progress::Progress;
 use self::selection::Selection;
+use self::server_state::ServerState;
 use self::source::{Source, SourceArguments};
 use self::target::Target;
 use self::triggers::Triggers;
+use self::users::UserCopier;
 use super::backup::rdb::databases::DatabaseMapping;
 use super::backup::rdb::evictions::Evictions;
 
@@ -75,6 +79,9 @@ pub struct Arguments {
     /// First delete the mesh's keys, as far as --db and --match select them, instead of refusing a mesh that has any.
     #[arg(long, conflicts_with_all = ["check", "verify"])]
     replace: bool,
+    /// Whether to copy the source's ACL users, except `default`. Defaults to true, unless --db or --match is given.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    users: Option<bool>,
     /// Print progress and results as JSON Lines.
     #[arg(long)]
     json: bool,
@@ -112,8 +119,10 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     let triggers = Triggers::install(arguments.json)?;
     let selection = Selection::new(&arguments.databases, &arguments.patterns)?;
     let mut source = Source::connect(&arguments.source)?;
+    // A user's rules would also reach the keys of other programs in a shared mesh, and name the source's database numbers.
+    let copies_users = arguments.users.unwrap_or(selection.is_whole_mesh());
     if arguments.check {
-        return check::run(&mut source, selection, arguments.json);
+        return check::run(&mut source, selection, copies_users, arguments.json);
     }
     keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
     let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Error::Input)?;
@@ -125,6 +134,8 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     target.claim_all(&source.databases()?, arguments.replace)?;
     let evictions = Evictions::watch(&mut target.connection()?);
     let mut migration = Migration { source, target, libraries, progress: Progress::start(arguments.json) };
+    let mut server_state = ServerState::new(copies_users.then(|| UserCopier::new(arguments.replace)));
+    server_state.start(&mut migration);
     let is_live = !arguments.scan && follow(&mut migration, &triggers, arguments)?;
     if !is_live {
         scan::copy(&mut migration)?;
@@ -133,6 +144,7 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     if evicted > 0 {
         return Err(Error::Evicted(evicted));
     }
+    server_state.finish(&mut migration);
     migration.progress.finish(is_live);
     Ok(true)
 }

@@ -3,8 +3,7 @@
 //! The checksum is at the end of the file. So a regular file is read twice, and a bad one is refused before a key is written.
 //! Other input is written as it arrives.
 
-use std::fs::File;
-use std::io::{BufReader, Read, Seek, Write};
+use std::io::{Read, Write};
 
 use clap::Args;
 use keyval_os::output::{complain, say_to};
@@ -15,19 +14,25 @@ use super::databases::{DatabaseMap, DatabaseMapping};
 use super::evictions::Evictions;
 use super::load::{Counts, LoadError, LoadOptions, Loader, Observer};
 use crate::backup::connection::Connection;
-use crate::backup::import::Opened;
+use crate::backup::input::Input;
 use crate::backup::writing::Writer;
 use crate::backup::{Failure, ProgressLine};
 
-/// The options of `keyval ctl import` for RDB files.
+/// The options of `keyval ctl import` for RDB and append-only files.
 #[derive(Clone, Debug, Default, PartialEq, Args)]
 pub struct RdbOptions {
-    /// Import database FROM of an RDB file into database TO. Repeat it for several; the others keep their numbers.
+    /// Import database FROM of an RDB or append-only file into database TO. Repeat it for several; the others keep their numbers.
     #[arg(long = "db", value_name = "FROM:TO")]
     databases: Vec<DatabaseMapping>,
-    /// Skip and list the keys of an RDB file whose types keyval lacks, such as those of modules, instead of refusing the file.
+    /// Skip and list the keys of an RDB or append-only file whose types keyval lacks, such as those of modules, instead of refusing the file.
     #[arg(long)]
-    skip_unsupported: bool,
+    pub(in crate::backup) skip_unsupported: bool,
+}
+
+impl RdbOptions {
+    pub(in crate::backup) fn database_map(&self) -> Result<DatabaseMap, Failure> {
+        DatabaseMap::new(&self.databases).map_err(|error| Failure::Input(error.to_string()))
+    }
 }
 
 /// An import that did not reach the end of its file.
@@ -56,73 +61,86 @@ impl From<ReadError> for Fault {
     }
 }
 
-/// Imports the file and prints a summary.
-pub fn import_rdb(
-    connection: &mut Connection,
-    mut input: Opened,
-    name: &str,
-    options: &RdbOptions,
-    json: bool,
-    output: &mut dyn Write,
-) -> Result<(), Failure> {
-    let databases = DatabaseMap::new(&options.databases).map_err(|error| Failure::Input(error.to_string()))?;
-    let options = LoadOptions { databases, filter: None, skip_unsupported: options.skip_unsupported };
-    let mut counts = Counts::default();
-    if let Err(fault) =
-        check(&mut input, options.clone()).and_then(|size| load(input, size, options, connection, &mut counts))
-    {
-        return Err(Failure::RdbImport(Box::new(Stopped { name: name.to_owned(), fault, counts })));
-    }
-    match json {
-        true => say_to(output, serde_json::json!(counts)),
-        false => complain(summary(&counts)),
-    }
-    Ok(())
+/// How the import of an input that starts as an RDB file has ended.
+pub enum Imported {
+    Done(Counts),
+    /// The input is an append-only file. Nothing was written, and the input is rewound.
+    CommandsFollow,
 }
 
-/// Validates the whole file without writing, rewinds it, and returns its size. Input that cannot be reread is not checked.
-fn check(input: &mut Opened, options: LoadOptions<'_>) -> Result<Option<u64>, Fault> {
-    if !input.is_rereadable {
-        return Ok(None);
+/// What follows the final checksum.
+#[derive(Clone, Copy, PartialEq)]
+enum Tail {
+    Nothing,
+    /// Commands, from this offset on.
+    Commands(u64),
+    Other,
+}
+
+/// Imports the file, unless it turns out to be an append-only file.
+pub fn import_rdb(
+    connection: &mut Connection,
+    input: &mut Input,
+    name: &str,
+    options: &RdbOptions,
+) -> Result<Imported, Failure> {
+    let options =
+        LoadOptions { databases: options.database_map()?, filter: None, skip_unsupported: options.skip_unsupported };
+    let mut counts = Counts::default();
+    let result = match check(input, options.clone()) {
+        Ok(Tail::Commands(_)) => return Ok(Imported::CommandsFollow),
+        Ok(_) => load(input, options, connection, &mut counts),
+        Err(fault) => Err(fault),
+    };
+    match result {
+        Ok(()) => Ok(Imported::Done(counts)),
+        Err(fault) => Err(Failure::RdbImport(Box::new(Stopped { name: name.to_owned(), fault, counts }))),
     }
-    let rewind = |mut file: &File| file.rewind().map_err(|error| Fault { offset: 0, why: error.to_string() });
-    let size = input.file.metadata().ok().map(|metadata| metadata.len());
-    let mut progress = Progress::new("checking", size);
-    rewind(&input.file)?;
-    read(BufReader::new(&input.file), |reader| Loader::new(options, &mut progress).check(reader))?;
-    input.start.clear();
-    rewind(&input.file).map(|()| size)
+}
+
+/// Validates the RDB data without writing, and rewinds the input. Input that cannot be reread is not checked.
+fn check(input: &mut Input, options: LoadOptions<'_>) -> Result<Tail, Fault> {
+    if !input.is_rereadable {
+        return Ok(Tail::Nothing);
+    }
+    let mut progress = Progress::new("checking", input.size);
+    let tail = read(input.reader(), |reader| Loader::new(options, &mut progress).check(reader))?;
+    input.rewind().map_err(|error| Fault { offset: 0, why: error.to_string() })?;
+    Ok(tail)
 }
 
 fn load(
-    input: Opened,
-    size: Option<u64>,
+    input: &mut Input,
     options: LoadOptions<'_>,
     connection: &mut Connection,
     counts: &mut Counts,
 ) -> Result<(), Fault> {
     let evictions = Evictions::watch(connection);
-    let mut progress = Progress::new("importing", size);
-    let result = read(input.into_reader(), |reader| {
+    let mut progress = Progress::new("importing", input.size);
+    let result = read(input.reader(), |reader| {
         let result;
         (*counts, result) = Loader::new(options, &mut progress).load(reader, &mut Writer::new(connection));
         result
     });
     counts.evicted = progress.line.0.suspend(|| evictions.report());
-    let has_trailing_bytes = result?;
-    if has_trailing_bytes {
-        progress.notice("ignored the bytes after the end of the RDB data");
+    match result? {
+        Tail::Nothing => {}
+        Tail::Other => progress.notice("ignored the bytes after the end of the RDB data"),
+        Tail::Commands(offset) => {
+            let why = "commands follow the RDB data; name this append-only file instead of piping it".to_owned();
+            return Err(Fault { offset, why });
+        }
     }
     if progress.is_aof_base {
         progress.notice(
-            "this is the base of an append-only file; the later writes, in the .incr.aof files beside it, were not imported",
+            "this is the base of an append-only file; the later writes, in the .incr.aof files beside it, were not imported. Import the directory to get them",
         );
     }
     Ok(())
 }
 
-/// Runs `pass` over the RDB input. Returns whether bytes follow its final checksum, and fails if those hold more data.
-fn read<R: Read>(mut input: R, pass: impl FnOnce(&mut Reader<&mut R>) -> Result<(), LoadError>) -> Result<bool, Fault> {
+/// Runs `pass` over the RDB input. Returns what follows its final checksum, and fails if that is another RDB file.
+fn read<R: Read>(mut input: R, pass: impl FnOnce(&mut Reader<&mut R>) -> Result<(), LoadError>) -> Result<Tail, Fault> {
     let mut reader = Reader::new(&mut input)?;
     let result = pass(&mut reader);
     let offset = reader.offset();
@@ -131,12 +149,20 @@ fn read<R: Read>(mut input: R, pass: impl FnOnce(&mut Reader<&mut R>) -> Result<
     let mut rest = Vec::new();
     input.take(HEADER_BYTES as u64).read_to_end(&mut rest).map_err(|error| fault(&error))?;
     match rest[..] {
-        [b'*' | b'#', ..] => Err(fault(
-            &"this is an append-only file, and the commands after its RDB preamble cannot be imported; load it into its server, \
-              and import the file that BGSAVE writes",
-        )),
+        [] => Ok(Tail::Nothing),
+        [b'*' | b'#', ..] => Ok(Tail::Commands(offset)),
         _ if has_magic(&rest) => Err(fault(&"a second RDB file follows; import each file by itself")),
-        _ => Ok(!rest.is_empty()),
+        _ => Ok(Tail::Other),
+    }
+}
+
+impl Counts {
+    /// Prints the summary of a finished import.
+    pub fn print(&self, json: bool, output: &mut dyn Write) {
+        match json {
+            true => say_to(output, serde_json::json!(self)),
+            false => complain(summary(self)),
+        }
     }
 }
 

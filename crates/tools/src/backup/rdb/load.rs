@@ -264,7 +264,7 @@ impl<'a> Loader<'a> {
     }
 }
 
-fn describe(key: Key, why: &Unsupported) -> String {
+pub fn describe(key: Key, why: &Unsupported) -> String {
     format!("the key {} of database {} {why}", Blob(key.name), key.database)
 }
 

@@ -10,4 +10,4 @@ mod import;
 pub mod load;
 
 pub use self::export::{Server, export_rdb};
-pub use self::import::{RdbOptions, Stopped, import_rdb};
+pub use self::import::{Imported, RdbOptions, Stopped, import_rdb};

@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 use keyval_client::{Client, command};
 
+use super::STABLE;
 use super::feed::Feed;
+use super::overflow::{Diagnosis, OverflowWatch};
 use super::spool::temporary_file;
 use crate::migrate::source::info::{Info, Position};
 use crate::migrate::source::{Access, TIMEOUT};
@@ -34,28 +36,49 @@ pub struct Link {
     replicas: Vec<String>,
     /// A second, ordinary connection to the primary, for sampling its offset with `INFO`.
     probe: Option<Client>,
+    overflows: OverflowWatch,
 }
 
 impl Link {
     pub fn spawn(access: Access, feed: Feed) {
         thread::spawn(move || {
-            let mut link = Self { access, feed, replicas: Vec::new(), probe: None };
+            let mut link =
+                Self { access, feed, replicas: Vec::new(), probe: None, overflows: OverflowWatch::default() };
             let failure = link.run().err();
             link.feed.state().failure = failure;
         });
     }
 
     fn run(&mut self) -> Result<()> {
-        let mut client = self.synchronize().map_err(|error| match error {
-            Error::Unavailable(why) => Error::Restart(format!("the snapshot was not received: {why}")),
-            other => other,
-        })?;
-        loop {
-            match self.receive_stream(&mut client) {
-                Err(Error::Unavailable(_)) => client = self.reconnect()?,
-                result => return result,
+        let mut client = match self.synchronize() {
+            Err(Error::Unavailable(why)) => {
+                return Err(explain(format!("the snapshot was not received: {why}"), self.diagnose(&why), false));
             }
+            result => result?,
+        };
+        let streaming_since = Instant::now();
+        loop {
+            let loss = match self.receive_stream(&mut client) {
+                Err(Error::Unavailable(why)) => why,
+                result => return result,
+            };
+            let (diagnosis, was_stable) = (self.diagnose(&loss), streaming_since.elapsed() > STABLE);
+            client = match self.reconnect() {
+                Err(Error::Restart(why)) => return Err(explain(why, diagnosis, was_stable)),
+                result => result?,
+            };
         }
+    }
+
+    /// Marks the connection as lost, and asks the source for the cause.
+    fn diagnose(&mut self, loss: &str) -> Diagnosis {
+        self.feed.state().disconnected_since = Some(Instant::now());
+        // A silent source has not closed the connection, and asking it would delay the search for its successor.
+        if loss.contains("timed out") {
+            return Diagnosis::Other;
+        }
+        let address = self.feed.state().address.clone();
+        self.overflows.diagnose(&self.access, &address)
     }
 
     fn is_closed(&self) -> bool {
@@ -64,6 +87,7 @@ impl Link {
 
     fn synchronize(&mut self) -> Result<Client> {
         let address = self.feed.state().address.clone();
+        self.overflows.sample(&mut self.access.connect(&address)?);
         let (mut client, reply) = self.request(&address, "?", "-1")?;
         let position = match reply.split(' ').collect::<Vec<_>>()[..] {
             ["+FULLRESYNC", id, offset] => {
@@ -124,6 +148,7 @@ impl Link {
             if acknowledged.is_none_or(|time| time.elapsed() >= ACK_INTERVAL) {
                 client.send(&command(&["REPLCONF", "ACK", "0"])).map_err(Error::source)?;
                 acknowledged = Some(Instant::now());
+                self.probe = self.probe.take().and_then(|mut probe| self.overflows.sample(&mut probe).then_some(probe));
             }
             let bytes = client.receive_bytes(usize::MAX, PROBE_INTERVAL).map_err(Error::source)?;
             if !bytes.is_empty() {
@@ -165,7 +190,6 @@ impl Link {
 
     fn reconnect(&mut self) -> Result<Client> {
         let since = Instant::now();
-        self.feed.state().disconnected_since = Some(since);
         self.probe = None;
         loop {
             match self.find_primary().and_then(|address| self.resume(address)) {
@@ -216,6 +240,17 @@ impl Link {
         state.disconnected_since = None;
         state.forget_unreceived();
         Ok(client)
+    }
+}
+
+/// The error for a stream that cannot be continued. An overflow during or soon after the snapshot ends the migration, because each
+/// further attempt would make the source fork and fail in the same way.
+fn explain(why: String, diagnosis: Diagnosis, was_stable: bool) -> Error {
+    match diagnosis {
+        Diagnosis::Overflow(cause) if was_stable => Error::Restart(cause),
+        Diagnosis::Overflow(cause) => Error::Source(cause),
+        Diagnosis::Possible(hint) => Error::Restart(format!("{why}; {hint}")),
+        Diagnosis::Other => Error::Restart(why),
     }
 }
 

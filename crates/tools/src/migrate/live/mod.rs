@@ -13,6 +13,7 @@ mod field_expiry;
 mod follower;
 mod link;
 mod marks;
+mod overflow;
 mod recopy;
 mod replay;
 mod shard;

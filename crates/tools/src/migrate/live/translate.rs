@@ -10,6 +10,7 @@ use keyval_client::command;
 use keyval_commands::Spec;
 
 use super::deadlines::{Change, NEVER};
+use crate::backup::aof::dialect::without_redis_options;
 
 #[derive(Debug, PartialEq)]
 pub enum Action {
@@ -168,26 +169,6 @@ fn expiry_change(name: &[u8], arguments: &[Bytes]) -> Option<Change> {
         b"sort" | b"geosearchstore" | b"georadius" | b"georadiusbymember" | b"spop" => None,
         _ => Some(Change::None),
     }
-}
-
-/// Removes the options of `XADD` and `XTRIM` that keyval lacks and that do not change the result.
-fn without_redis_options(arguments: &[Bytes]) -> Vec<&Bytes> {
-    let (mut kept, mut rest): (Vec<&Bytes>, _) = (arguments[..2].iter().collect(), &arguments[2..]);
-    while let Some(option) = rest.first() {
-        let (length, is_kept) = match &option.to_ascii_lowercase()[..] {
-            b"keepref" => (1, false),
-            b"idmpauto" | b"limit" => (2, false),
-            b"idmp" => (3, false),
-            b"nomkstream" => (1, true),
-            b"maxlen" | b"minid" if rest.get(1).is_some_and(|sign| sign == "=") => (3, true),
-            b"maxlen" | b"minid" => (2, true),
-            _ => (rest.len(), true),
-        };
-        let (option, others) = rest.split_at(length.min(rest.len()));
-        kept.extend(option.iter().filter(|_| is_kept));
-        rest = others;
-    }
-    kept
 }
 
 fn flush_slots(bounds: &[Bytes]) -> Option<Action> {
