@@ -24,6 +24,7 @@ const CASES: &[(&str, &str)] = &[
     ("set-max-listpack-value", INTEGERS),
     ("stream-node-max-bytes", INTEGERS),
     ("stream-node-max-entries", INTEGERS),
+    ("tracking-table-max-keys", INTEGERS),
     ("zset-max-ziplist-entries", INTEGERS),
     ("zset-max-listpack-value", INTEGERS),
 ];

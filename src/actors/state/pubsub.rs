@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use bytes::Bytes;
+use keyval_commands::pubsub::tracking;
 use keyval_engine::commands::Audience;
 use keyval_machines::broker::{Broker, Effect, Flush, Mesh};
 use keyval_machines::dictionary::Dictionary;
@@ -17,6 +18,7 @@ use keyval_messages::peer::PeerMessage;
 use keyval_messages::pubsub::{Announcement, PubSubMessage, Topic};
 use keyval_types::{Incarnation, Instant, NodeId};
 use tokio::sync::Notify;
+use tokio::task::yield_now;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::clients::Client;
@@ -78,6 +80,12 @@ impl PubSub {
     /// because the broker creates one effect per message and subscriber before any output limit applies.
     pub fn announce(&self, announcements: &[Announcement]) {
         announcements.chunks(64).for_each(|part| self.with(|broker, effects| broker.announce(part, effects)));
+    }
+
+    /// Whether any client in the mesh uses `CLIENT TRACKING`.
+    #[inline]
+    pub fn is_tracked(&self) -> bool {
+        self.has_trackers.load(Ordering::Acquire)
     }
 
     /// Whether any client in the mesh is watching this node's commands with `MONITOR`.
@@ -230,6 +238,11 @@ pub async fn follow_dictionary(node: Arc<Node>) {
                 }
             });
             node.pubsub.peers_changed.notify_waiters();
+            let max_keys = tracking::max_keys(&dictionary.config);
+            if !node.pubsub.with(|broker, effects| broker.limit_tracked_keys(max_keys, effects)) {
+                yield_now().await;
+                continue;
+            }
         }
         changed.await;
     }

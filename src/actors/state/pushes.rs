@@ -2,7 +2,7 @@
 //! drains it.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock};
 
 use actix::{Message, Recipient};
@@ -25,6 +25,8 @@ pub struct PushQueue {
     pushes: Mutex<VecDeque<Push>>,
     /// The approximate size of `pushes`. Written only under its lock, but read without it.
     bytes: AtomicUsize,
+    /// Set once the session is closing, and writes no more pushes.
+    is_closed: AtomicBool,
     session: OnceLock<Recipient<Pushed>>,
 }
 
@@ -73,6 +75,15 @@ impl PushQueue {
     #[inline]
     pub fn bytes(&self) -> usize {
         Some(self.bytes.load(Ordering::Acquire)).filter(|bytes| *bytes != OVERFLOWED).unwrap_or(0)
+    }
+
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+    }
+
+    /// Whether the client will receive no more pushes, although its connection may still be open.
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire) || self.has_overflowed()
     }
 
     pub fn has_overflowed(&self) -> bool {

@@ -66,6 +66,8 @@ impl Execute {
             worker.settle_soon();
         }
         if waiting == 0 {
+            drop(store);
+            worker.announce_before_replies();
             return Some(self);
         }
         worker.waiting.register_bundle(ticket, self, waiting);

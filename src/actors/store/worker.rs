@@ -252,6 +252,15 @@ impl Worker {
         if read_batching::has_several_clients() { self.settle_soon() } else { self.process([Input::Timer]) }
     }
 
+    /// Sends the invalidations of fast-path writes that needed no replication. Called before their replies leave, so that a client
+    /// which learns of a write from its writer finds the invalidation ahead of its own next reply.
+    #[inline]
+    pub fn announce_before_replies(&self) {
+        if self.node.pubsub.is_tracked() && self.store().is_unsettled() {
+            self.process([Input::Timer]);
+        }
+    }
+
     /// Asks the store actor to step its state machine, unless such a request is already in its mailbox.
     pub fn settle_soon(&self) {
         if !self.is_settle_pending.replace(true) {

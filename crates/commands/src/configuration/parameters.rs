@@ -7,6 +7,7 @@ use keyval_types::FeatureLevel;
 
 use super::values;
 use crate::measurements::LogKind;
+use crate::pubsub::tracking;
 use crate::view::{NodeStats, PortKind, View};
 
 pub(super) const IMMUTABLE: &str = "can't set immutable config";
@@ -26,7 +27,7 @@ type Validator = fn(&[u8]) -> Result<String, String>;
 enum Kind {
     /// It takes effect on every node.
     Effective(Getter, fn(&View, &[u8]) -> Result<ConfigChange, String>),
-    /// It has no effect. The text is its default.
+    /// It is stored as text, and has no effect unless a node reads it from the dictionary. The text here is its default.
     Remembered(&'static str, Validator),
     /// It takes effect on every node, and is stored as text under this name, which an alias shares.
     Statistic(&'static str, fn(&Config) -> String, Validator),
@@ -127,6 +128,7 @@ pub(super) static PARAMETERS: &[Parameter] = &[
             Ok(values::within(values::memory(text)?.into(), ScriptLimits::MIN_MEMORY as i64..=i64::MAX)?.to_string())
         }),
     },
+    remembered(tracking::MAX_KEYS_PARAMETER, tracking::DEFAULT_MAX_KEYS, count),
     remembered("save", "", values::save_points),
     remembered("hz", "10", |text| Ok(values::integer(text, 0..=INT_MAX)?.clamp(1, 500).to_string())),
     remembered("hash-max-listpack-entries", "512", count),

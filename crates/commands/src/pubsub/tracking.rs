@@ -1,10 +1,12 @@
 //! `CLIENT TRACKING` and its companions: the options of a connection, and which of its commands' keys are tracked.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use bytes::Bytes;
 use keyval_engine::resp;
 use keyval_messages::client::Reply;
+use keyval_messages::config::RuntimeConfig;
 
 use super::Command;
 use crate::action::ran;
@@ -13,8 +15,16 @@ use crate::spec::{DEFAULTS, Flags, Spec, Work, keys};
 pub use crate::state::{Mode, Tracking};
 use crate::view::ConnectionState;
 
-/// The limit on the prefixes of one client, each of which is compared with all others.
-const MAX_PREFIXES: usize = 1_000;
+/// The `CONFIG` parameter that limits the keys which each node tracks, and its default.
+pub(crate) const MAX_KEYS_PARAMETER: &str = "tracking-table-max-keys";
+pub(crate) const DEFAULT_MAX_KEYS: &str = "1000000";
+
+/// The limit on the number of keys that each node tracks, if there is one.
+#[doc(hidden)]
+pub fn max_keys(config: &RuntimeConfig) -> Option<usize> {
+    let text = config.remembered.get(MAX_KEYS_PARAMETER).map_or(DEFAULT_MAX_KEYS, String::as_str);
+    text.parse::<usize>().ok().filter(|count| *count > 0)
+}
 
 impl Tracking {
     /// The keys to track for commands that run together. A script may read any key that it declares.
@@ -123,22 +133,32 @@ impl Options {
 }
 
 fn check_prefixes(existing: &BTreeSet<Bytes>, new: &[Bytes]) -> Result<(), Reply> {
-    if existing.len() + new.len() > MAX_PREFIXES {
-        return Err(Reply::error(format!("ERR too many prefixes: the limit is {MAX_PREFIXES} for one client")));
-    }
     let show = |prefix: &Bytes| String::from_utf8_lossy(&prefix[..prefix.len().min(128)]).into_owned();
-    for (index, prefix) in new.iter().enumerate() {
-        let later = new[index + 1..].iter().map(|other| ("another provided", other));
-        let mut others = existing.iter().map(|other| ("an existing", other)).chain(later);
-        if let Some((kind, other)) = others.find(|(_, other)| prefix.starts_with(other) || other.starts_with(prefix)) {
+    let mut earlier = BTreeSet::new();
+    for prefix in new {
+        let overlap = match overlapping(existing, prefix) {
+            Some(other) => Some((prefix, "an existing", other)),
+            None => overlapping(&earlier, prefix).map(|other| (other, "another provided", prefix)),
+        };
+        if let Some((first, kind, second)) = overlap {
             return Err(Reply::error(format!(
                 "ERR Prefix '{}' overlaps with {kind} prefix '{}'. Prefixes for a single client must not overlap.",
-                show(prefix),
-                show(other)
+                show(first),
+                show(second)
             )));
         }
+        earlier.insert(prefix.clone());
     }
     Ok(())
+}
+
+/// One of a client's prefixes that overlaps with `prefix`. Only the empty one can overlap with others among them, so that one and
+/// the two neighbours of `prefix` are the only candidates.
+fn overlapping<'a>(prefixes: &'a BTreeSet<Bytes>, prefix: &[u8]) -> Option<&'a Bytes> {
+    let before = prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(prefix))).next_back();
+    let after = prefixes.range::<[u8], _>((Bound::Excluded(prefix), Bound::Unbounded)).next();
+    let mut candidates = [prefixes.first(), before, after].into_iter().flatten();
+    candidates.find(|other| prefix.starts_with(other) || other.starts_with(prefix))
 }
 
 /// CLIENT CACHING YES|NO

@@ -1,6 +1,7 @@
 //! Finds the clients and nodes that must receive a pub/sub message, a cache invalidation or a `MONITOR` line.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use keyval_engine::commands::glob;
@@ -8,7 +9,7 @@ use keyval_messages::pubsub::{Announcement, PubSubMessage, Publication, Topic};
 use keyval_types::NodeId;
 
 use super::slot_events::Origin;
-use super::{Broker, Effect, Listeners, Push, Scope, TRACKING};
+use super::{Broker, ChangeMark, Effect, Listeners, Push, Scope, TRACKING};
 
 /// The limit on glob-matching steps for one name against many patterns, or many names against one. Beyond it nothing matches.
 const MAX_MATCH_STEPS: usize = 16 << 20;
@@ -113,9 +114,40 @@ impl Broker {
         }
     }
 
+    /// The position to pass to [`Broker::track_since`] for the reads that start from now on.
+    pub fn change_mark(&mut self) -> ChangeMark {
+        self.recent_changes.mark()
+    }
+
+    /// Records the keys that a client has read at some time after `since`, and invalidates those that may have changed meanwhile.
+    /// None stands for unknown keys, and makes the client drop its cache.
+    pub fn track_since(&mut self, client: u64, keys: Option<&[Bytes]>, since: ChangeMark, effects: &mut Vec<Effect>) {
+        if self.count_of(client, Topic::ReadKeys) == 0 {
+            return;
+        }
+        let Some(keys) = keys else { return effects.push(Effect::Push(client, Push::Invalidate(None))) };
+        for key in keys {
+            if self.recent_changes.has_changed(key, since, client) {
+                effects.push(Effect::Push(client, Push::Invalidate(Some(vec![key.clone()]))));
+            } else {
+                self.track(client, std::iter::once(key), effects);
+            }
+        }
+    }
+
+    /// Limits the number of tracked keys, and invalidates some of those beyond the limit. Returns false if more remain, for the
+    /// next call.
+    pub fn limit_tracked_keys(&mut self, max_keys: Option<usize>, effects: &mut Vec<Effect>) -> bool {
+        let is_reached = self.read_keys.approach_limit(max_keys);
+        while let Some(victim) = self.read_keys.victim_after(b"") {
+            self.invalidate_read(&victim, None, effects);
+        }
+        is_reached
+    }
+
     /// Makes all tracking clients of this node drop their caches.
     pub fn flush_caches(&mut self, effects: &mut Vec<Effect>) {
-        self.read_keys = Default::default();
+        self.read_keys.clear();
         let clients: BTreeSet<u64> = self.trackers().flat_map(|listeners| &listeners.clients).copied().collect();
         effects.extend(clients.into_iter().map(|client| Effect::Push(client, Push::Invalidate(None))));
     }
@@ -127,7 +159,10 @@ impl Broker {
             Announcement::Changed { keys, writer } => {
                 let spared = writer.filter(|(node, client)| *node == self.me && self.no_loop.contains(client));
                 let spared = spared.map(|(_, client)| client);
-                keys.iter().for_each(|key| self.invalidate_read(key, spared, effects));
+                for key in keys {
+                    self.recent_changes.record(key, spared);
+                    self.invalidate_read(key, spared, effects);
+                }
                 self.invalidate_prefixes(keys, spared, effects);
             }
             Announcement::Flushed => self.flush_caches(effects),
@@ -147,11 +182,35 @@ impl Broker {
     }
 
     fn invalidate_prefixes(&self, keys: &[Bytes], spared: Option<u64>, effects: &mut Vec<Effect>) {
-        for (prefix, listeners) in &self.listeners[Topic::Prefix as usize] {
-            let keys: Vec<Bytes> = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
-            let clients = listeners.clients.iter().filter(|client| !keys.is_empty() && Some(**client) != spared);
+        let mut matches: BTreeMap<&Bytes, (&Listeners, Vec<Bytes>)> = BTreeMap::new();
+        for key in keys {
+            for (prefix, listeners) in self.prefixes_of(key).filter(|(_, listeners)| !listeners.clients.is_empty()) {
+                matches.entry(prefix).or_insert((listeners, Vec::new())).1.push(key.clone());
+            }
+        }
+        for (listeners, keys) in matches.into_values() {
+            let clients = listeners.clients.iter().filter(|client| Some(**client) != spared);
             effects.extend(clients.map(|client| Effect::Push(*client, Push::Invalidate(Some(keys.clone())))));
         }
+    }
+
+    /// The tracked prefixes that a key starts with, longest first. The cost does not grow with the number of other prefixes.
+    fn prefixes_of<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = (&'a Bytes, &'a Listeners)> {
+        let (prefixes, mut rest) = (&self.listeners[Topic::Prefix as usize], Some(key));
+        std::iter::from_fn(move || {
+            loop {
+                // Every prefix of `start` that is tracked is also a prefix of the last name up to `start`.
+                let start = rest?;
+                let (name, listeners) =
+                    prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(start))).next_back()?;
+                let shared = name.iter().zip(start).take_while(|(left, right)| left == right).count();
+                if shared == name.len() {
+                    rest = shared.checked_sub(1).map(|length| &start[..length]);
+                    return Some((name, listeners));
+                }
+                rest = Some(&start[..shared]);
+            }
+        })
     }
 
     fn interested_nodes(&self, announcement: &Announcement) -> BTreeSet<NodeId> {
@@ -163,9 +222,8 @@ impl Broker {
                     .for_each(|(_, listeners)| add(listeners));
             }
             Announcement::Changed { keys, .. } => {
-                let prefixes = TRACKING.iter().flat_map(|topic| &self.listeners[*topic as usize]);
-                let matching = prefixes.filter(|(prefix, _)| keys.iter().any(|key| key.starts_with(prefix)));
-                matching.for_each(|(_, listeners)| add(listeners));
+                self.listeners[Topic::ReadKeys as usize].values().for_each(&mut add);
+                keys.iter().flat_map(|key| self.prefixes_of(key)).for_each(|(_, listeners)| add(listeners));
             }
             Announcement::Flushed => self.trackers().for_each(add),
             Announcement::Command(_) => self.mesh_monitors().into_iter().for_each(add),

@@ -16,6 +16,7 @@ mod flush;
 mod monitors;
 mod peers;
 mod read_keys;
+mod recent_changes;
 mod slot_events;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,8 @@ use flush::Flushes;
 pub use peers::Mesh;
 use peers::Peers;
 use read_keys::ReadKeys;
+pub use recent_changes::ChangeMark;
+use recent_changes::RecentChanges;
 use slot_events::SlotEvents;
 
 /// The limit on the length of a channel name or prefix that a client listens to.
@@ -42,7 +45,7 @@ const MAX_NAME_BYTES: usize = 64 << 10;
 const MAX_TOTAL_BYTES: usize = 256 << 20;
 const SUBSCRIPTION_BYTES: usize = 256;
 
-/// The limit on the distinct patterns, and on the distinct prefixes, that a node knows. Each is tried for every announcement.
+/// The limit on the distinct patterns that a node knows. Each is tried for every message.
 const MAX_PATTERNS: usize = 10_000;
 
 /// An out-of-band message to a client.
@@ -137,6 +140,7 @@ pub struct Broker {
     node_monitors: BTreeSet<u64>,
     read_keys: ReadKeys,
     slot_events: SlotEvents,
+    recent_changes: RecentChanges,
     peers: Peers,
     flushes: Flushes,
 }
@@ -153,6 +157,7 @@ impl Broker {
             node_monitors: BTreeSet::new(),
             read_keys: ReadKeys::default(),
             slot_events: SlotEvents::default(),
+            recent_changes: RecentChanges::default(),
             peers: Peers::default(),
             flushes: Flushes::default(),
         }
@@ -221,7 +226,8 @@ impl Broker {
             self.node_monitors.remove(&client);
         }
         if self.listeners[Topic::ReadKeys as usize].values().all(|listeners| listeners.clients.is_empty()) {
-            self.read_keys = ReadKeys::default();
+            self.read_keys.clear();
+            self.recent_changes = RecentChanges::default();
         }
     }
 
@@ -273,8 +279,8 @@ impl Broker {
         let bytes: usize = names.iter().map(|name| name.len() + SUBSCRIPTION_BYTES).sum();
         Err(Reply::error(if names.iter().any(|name| name.len() > longest) {
             format!("ERR the name is too long to subscribe to: the limit is {longest} bytes")
-        } else if matches!(topic, Topic::Pattern | Topic::Prefix) && new > 0 && known.len() + new > MAX_PATTERNS {
-            format!("ERR too many distinct patterns or prefixes: the limit is {MAX_PATTERNS} in the mesh")
+        } else if topic == Topic::Pattern && new > 0 && known.len() + new > MAX_PATTERNS {
+            format!("ERR too many distinct patterns: the limit is {MAX_PATTERNS} in the mesh")
         } else if self.bytes + bytes > MAX_TOTAL_BYTES {
             format!("ERR too many subscriptions on this node: the limit is {} MiB", MAX_TOTAL_BYTES >> 20)
         } else {

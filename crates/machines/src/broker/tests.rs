@@ -171,6 +171,50 @@ fn a_full_table_invalidates_the_keys_that_it_drops() {
 }
 
 #[test]
+fn a_lowered_key_limit_is_reached_in_steps_and_outlasts_a_flush() {
+    let mut network = Network::new(1);
+    network.subscribe(0, 7, Topic::ReadKeys, "");
+    let step = read_keys::EVICTIONS_PER_STEP;
+    let keys: Vec<Bytes> = (0..step + 5).map(|number| number.to_string().into()).collect();
+    network.at(0, |broker, effects| broker.track(7, keys.iter(), effects));
+    for expected in [(false, step), (true, 3), (true, 0)] {
+        let is_reached = network.at(0, |broker, effects| broker.limit_tracked_keys(Some(2), effects));
+        assert_eq!((is_reached, network.take_pushes().len()), expected);
+    }
+    network.at(0, |broker, effects| broker.flush_caches(effects));
+    network.at(0, |broker, effects| broker.track(7, keys.iter(), effects));
+    assert_eq!(network.brokers[0].stats().tracked_keys, 2);
+}
+
+#[test]
+fn a_key_that_changed_while_a_script_ran_is_invalidated_instead_of_tracked() {
+    let mut network = Network::new(2);
+    network.subscribe(1, 7, Topic::ReadKeys, "");
+    network.brokers[1].set_no_loop(7, true);
+    network.brokers[1].change_mark();
+    network.at(0, |broker, effects| broker.announce(&changed("earlier", None), effects));
+    let since = network.brokers[1].change_mark();
+    network.at(0, |broker, effects| broker.announce(&changed("both foreign", None), effects));
+    network.at(0, |broker, effects| broker.announce(&changed("both own", Some((id(1), 7))), effects));
+    let read = names("both earlier foreign own untouched");
+    network.at(1, |broker, effects| broker.track_since(7, Some(&read[..]), since, effects));
+    assert_eq!(network.take_pushes(), ["both", "foreign"].map(|key| (7, Push::Invalidate(Some(names(key))))));
+    assert_eq!(network.brokers[1].stats().tracked_keys, 3);
+}
+
+#[test]
+fn a_key_matches_each_of_its_prefixes_among_many() {
+    let mut network = Network::new(2);
+    for (client, prefix) in (1..).zip(["", "a", "aa", "ab", "abb", "abc", "abcde", "b"]) {
+        network.subscribe(1, client, Topic::Prefix, prefix);
+    }
+    let many: Vec<Bytes> = (0..=MAX_PATTERNS).map(|number| format!("abc{number}:").into()).collect();
+    network.at(1, |broker, effects| broker.subscribe(NOW, 9, (Topic::Prefix, &many), effects)).unwrap();
+    network.at(0, |broker, effects| broker.announce(&changed("abcd", None), effects));
+    assert_eq!(network.take_pushes(), [1, 2, 4, 6].map(|client| (client, Push::Invalidate(Some(names("abcd"))))));
+}
+
+#[test]
 fn subscriptions_beyond_a_limit_are_refused_as_a_whole() {
     let (mut broker, mut effects) = (Broker::new(id(0)), Vec::new());
     let longest = Bytes::from(vec![0; MAX_NAME_BYTES]);

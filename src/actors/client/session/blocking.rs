@@ -33,6 +33,11 @@ impl Blocking {
     pub fn is_running(&self) -> bool {
         self.command.is_some()
     }
+
+    /// Whether an attempt may have run, and its reply is still to come.
+    pub fn is_in_doubt(&self) -> bool {
+        self.command.as_ref().is_some_and(|command| command.is_in_doubt())
+    }
 }
 
 /// The blocking command's timer has fired. This is a message, not a callback, so that the session resumes reading afterwards.
@@ -127,12 +132,18 @@ impl Session {
     fn step_blocking(&mut self, input: Input, context: &mut Context<Self>) {
         let Some(command) = &mut self.blocking.command else { return };
         let (id, was_blocked, mut effects) = (command.id(), command.is_blocked(), Vec::new());
+        let attempt = command.next_attempt();
         command.step(self.node.now(), input, &mut effects);
         self.blocking.next_attempt = command.next_attempt();
         if command.is_blocked() != was_blocked {
             self.node.clients.set_wait(&self.client, self.blocking.wait.clone().filter(|_| !was_blocked));
             self.statistics.note_blocked(!was_blocked);
         }
+        if self.blocking.next_attempt != attempt {
+            self.track_attempt();
+        }
+        // Pushes are held during an attempt, and nothing else writes them if the client stays blocked.
+        self.answered |= self.client.pushes.bytes() > 0 && !self.draining;
         effects.into_iter().for_each(|effect| self.perform_blocking(id, effect, context));
         self.arm_blocking_timer(context);
     }

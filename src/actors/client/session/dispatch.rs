@@ -50,10 +50,10 @@ impl Session {
             _ => Some(arguments),
         };
         let Some(arguments) = arguments else { return };
+        self.track_reads(spec, &arguments);
         if spec.name == "exec" {
             self.authorize_transaction();
         }
-        self.track_reads(spec, &arguments);
         if let Work::Data(_, command) = spec.work
             && let Some(timeout) = self.blocking_timeout(command, &arguments)
             && !self.transaction.queues(spec)

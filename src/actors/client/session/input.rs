@@ -145,6 +145,8 @@ impl Session {
     fn finish_direct(&self, turn: &Turn) {
         if turn.waiting_writes > 0 {
             self.worker.waiting.register_session(turn.ticket, &self.reply_inbox, turn.waiting_writes);
+        } else {
+            self.worker.announce_before_replies();
         }
         if self.worker.store().is_unsettled() {
             self.worker.settle();

@@ -14,7 +14,7 @@ use keyval_acl::User;
 use keyval_acl::log::Refusal;
 use keyval_commands::{Spec, Work, acl, errors, mesh, resolve};
 use keyval_engine::commands::permissions::{Denial, FastPermissions};
-use keyval_engine::commands::scripting::caller_argument;
+use keyval_engine::commands::scripting::{caller_argument, with_reads_request};
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::Topic;
@@ -87,12 +87,12 @@ impl Login {
     }
 
     /// If the command runs a script, appends an argument that identifies a restricted user, so that the head can check what the
-    /// script calls.
-    fn mark_script(&self, name: &[u8], spec: &Spec, arguments: &mut CommandArgsVec) {
+    /// script calls. With `asks_reads`, the argument also asks for the keys that the script reads.
+    fn mark_script(&self, name: &[u8], spec: &Spec, arguments: &mut CommandArgsVec, asks_reads: bool) {
         if matches!(spec.work, Work::Data(_, command) if command.work.is_compound) {
             let restricted = self.restrictions.as_ref().map(|_| (name, self.revision));
             let caller = caller_argument(restricted, &arguments[arguments.len() - 1]);
-            arguments.extend(caller);
+            arguments.extend(if asks_reads { Some(with_reads_request(caller)) } else { caller });
         }
     }
 }
@@ -206,7 +206,7 @@ impl Session {
     /// If the command runs a script, appends the user's identity, so that the head can check what the script calls.
     #[inline]
     pub(super) fn mark_script(&self, spec: &Spec, arguments: &mut CommandArgsVec) {
-        self.login.mark_script(self.connection.state.user_name(), spec, arguments);
+        self.login.mark_script(self.connection.state.user_name(), spec, arguments, self.listening.reads.asks_scripts);
     }
 
     /// Checks the permissions of the queued commands again before `EXEC`, and appends the user's identity to those that run scripts.

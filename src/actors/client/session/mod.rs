@@ -33,6 +33,7 @@ mod server;
 mod statistics;
 mod steps;
 mod topology;
+mod tracking;
 mod transaction;
 
 use std::cell::RefCell;

@@ -1,8 +1,7 @@
 //! The session's part of pub/sub and client tracking.
 //!
 //! - These commands start only when the commands before them are answered, so a message never overtakes the write before it.
-//! - The key of a read is tracked before the read starts, and a push is written only while no reply is outstanding. So an
-//!   invalidation always follows the reply that it concerns.
+//! - A push is written only while no reply is outstanding, or while a blocking command waits between its attempts.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,6 +9,7 @@ use std::time::Duration;
 use actix::{ActorContext, AsyncContext, Context, Handler, Message};
 use actix_rt::time::sleep;
 use bytes::Bytes;
+use keyval_commands::client_control::ReplyMode;
 use keyval_commands::pubsub::tracking::{self, Mode, Tracking};
 use keyval_commands::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
 use keyval_commands::{Spec, errors};
@@ -20,6 +20,7 @@ use keyval_pipeline::Level;
 use keyval_types::FeatureLevel;
 
 use super::scripting::{Resume, Suspension};
+use super::tracking::PendingReads;
 use super::{MAX_UNREAD_BYTES, Session};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::pubsub::confirmation;
@@ -40,6 +41,7 @@ pub(super) struct Listening {
     is_registered: bool,
     /// Whether push messages are held back until the other nodes have confirmed a change of the client's subscriptions.
     is_confirming: bool,
+    pub reads: PendingReads,
 }
 
 impl Session {
@@ -135,6 +137,10 @@ impl Session {
     }
 
     fn configure_tracking(&mut self, arguments: &[Bytes], context: &mut Context<Self>) -> Result<(), Reply> {
+        // The invalidations so far are due under the present options. They must not be dropped together with a suppressed reply.
+        if self.connection.state.reply_mode == ReplyMode::On && !self.is_suspended_mute {
+            self.encode_pushes(usize::MAX);
+        }
         let exists = |id| self.node.clients.find(id).is_some();
         let tracking = tracking::configure(self.connection.state.tracking.as_deref(), arguments, exists)?;
         self.register();
@@ -161,29 +167,6 @@ impl Session {
         Ok(())
     }
 
-    /// Tracks the keys that a command of a tracking client is about to read.
-    pub(super) fn track_reads(&mut self, spec: &'static Spec, arguments: &[Bytes]) {
-        let Some(tracking) = &self.connection.state.tracking else { return };
-        let keys = match self.transaction.is_open() {
-            true if spec.name == "exec" => tracking.keys_read(self.transaction.commands()),
-            true => return,
-            false => tracking.keys_read([(spec, arguments)].into_iter()),
-        };
-        if !keys.is_empty() {
-            self.node.pubsub.with(|broker, effects| broker.track(self.client.id, keys.into_iter(), effects));
-        }
-        if spec.name != "multi" && !spec.name.starts_with("client|") {
-            self.end_caching_exception();
-        }
-    }
-
-    /// Ends the effect of `CLIENT CACHING`, which applies only to the next command or transaction.
-    pub(super) fn end_caching_exception(&mut self) {
-        if let Some(tracking) = &mut self.connection.state.tracking {
-            tracking.is_exception = false;
-        }
-    }
-
     pub(super) fn register(&mut self) {
         if !std::mem::replace(&mut self.listening.is_registered, true) {
             self.node.pubsub.add_client(&self.client);
@@ -204,8 +187,13 @@ impl Session {
     /// Moves pushes to the output, as far as it has room. Returns whether there is more to do.
     #[inline]
     pub(super) fn write_pushes(&mut self) -> bool {
-        let may_write =
-            |session: &Self| session.pipeline.is_done() && !session.listening.is_confirming && !session.closing;
+        if self.closing {
+            self.client.pushes.close();
+            return false;
+        }
+        let may_write = |session: &Self| {
+            session.pipeline.is_done() && !session.listening.is_confirming && !session.blocking.is_in_doubt()
+        };
         if self.client.pushes.bytes() == 0 || !may_write(self) {
             return false;
         }
@@ -217,7 +205,12 @@ impl Session {
 
     fn encode_pushes(&mut self, enough: usize) {
         self.prepare_output();
-        for push in self.client.pushes.take(enough) {
+        let mut pushes = self.client.pushes.take(enough);
+        if self.connection.state.tracking.as_ref().is_some_and(|tracking| tracking.mode != Mode::Broadcast) {
+            // A change during a script invalidates a key that was tracked before, and again as one that the script has read.
+            pushes.dedup_by(|next, previous| matches!(next, Push::Invalidate(_)) && next == previous);
+        }
+        for push in pushes {
             match (push, self.connection.state.tracking.as_ref().map(|tracking| tracking.redirect)) {
                 (Push::Invalidate(_), None) => {}
                 (Push::Invalidate(keys), Some(Some(target))) => self.redirect(target, keys),
@@ -227,12 +220,13 @@ impl Session {
     }
 
     fn redirect(&mut self, target: u64, keys: Option<Vec<Bytes>>) {
-        if let Some(target) = self.node.clients.find(target) {
+        if let Some(target) = self.node.clients.find(target).filter(|it| !it.is_killed() && !it.pushes.is_closed()) {
             return target.pushes.push(Push::Redirected(keys), self.node.settings.client.output_limit);
         }
         if let Some(tracking) = &mut self.connection.state.tracking {
             tracking.is_redirect_broken = true;
         }
+        self.connection.record_activity(&self.client, self.node.now().wall_ms);
         encode_redirect_broken(target, self.connection.protocol(), &mut self.output);
     }
 }

@@ -123,7 +123,8 @@ impl Handler<Answers> for Session {
     type Result = ();
 
     fn handle(&mut self, Answers(answers): Answers, context: &mut Context<Self>) {
-        for (place, reply) in answers {
+        for (place, mut reply) in answers {
+            self.track_script_reads(&mut reply);
             self.pipeline.batch.answer(place, reply);
         }
         if self.draining {

@@ -3,6 +3,8 @@
 //! The session of a restricted user appends one argument to `EVAL` or `FCALL`: a fixed mark, the revision of the users in eight big-endian
 //! bytes, and the user's name. The head removes it, and waits until it knows that revision. Only the last argument counts, so a client
 //! cannot choose its user. If an unrestricted client's own last argument starts with the mark, its session appends the bare mark.
+//!
+//! The highest bit after the mark asks for the keys that the script reads. For an unrestricted client, that byte is all that follows.
 
 use std::sync::Arc;
 
@@ -13,6 +15,8 @@ use super::Scripting;
 use crate::commands::Args;
 
 const MARK: &[u8] = b"\0\xffkeyval-caller\xff\0";
+
+const REPORTS_READS: u8 = 0x80;
 
 /// The restricted user that runs a script.
 #[derive(Debug)]
@@ -29,6 +33,20 @@ pub fn caller_argument(restricted: Option<(&[u8], u64)>, last: &[u8]) -> Option<
     }
 }
 
+/// The argument to append in place of the result of [`caller_argument`], for a script that must report the keys that it reads.
+pub fn with_reads_request(caller: Option<Bytes>) -> Bytes {
+    let mut argument = caller.as_deref().unwrap_or(MARK).to_vec();
+    argument.resize(argument.len().max(MARK.len() + 1), 0);
+    argument[MARK.len()] |= REPORTS_READS;
+    argument.into()
+}
+
+/// Whether the session has asked for the keys that the script reads.
+pub(super) fn wants_reads(args: Args<'_>, scripting: &Scripting) -> bool {
+    let last = args.0.last().filter(|_| args.len() > 3 && !scripting.is_direct);
+    last.and_then(|last| last.strip_prefix(MARK)?.first()).is_some_and(|byte| byte & REPORTS_READS != 0)
+}
+
 /// The client's arguments and its user. None if this node does not know the user's revision yet.
 pub(super) fn split<'a>(args: Args<'a>, scripting: &Scripting) -> Option<(Args<'a>, Option<Caller>)> {
     // A direct command comes unchanged from an unrestricted client.
@@ -37,7 +55,8 @@ pub(super) fn split<'a>(args: Args<'a>, scripting: &Scripting) -> Option<(Args<'
         return Some((args, None));
     };
     let Some((revision, name)) = rest.split_first_chunk() else { return Some((own, None)) };
-    let users = scripting.users.as_ref().filter(|users| users.revision() >= u64::from_be_bytes(*revision))?;
+    let revision = u64::from_be_bytes(*revision) & !(u64::from(REPORTS_READS) << 56);
+    let users = scripting.users.as_ref().filter(|users| users.revision() >= revision)?;
     // A user that was deleted meanwhile may do nothing.
     let user = users.get(name, None).unwrap_or_default();
     Some((own, Some(Caller { name: Bytes::copy_from_slice(name), user })))
@@ -60,6 +79,19 @@ mod tests {
         let args = eval(&known);
         let (own, caller) = split(Args(&args), &scripting).expect("the revision is known");
         assert_eq!((own.len(), caller.expect("restricted").user), (3, Arc::default()));
+    }
+
+    #[test]
+    fn a_request_for_reads_keeps_the_user() {
+        let scripting = Scripting::on_worker(Arc::default(), None, false).with_users(Some(Arc::default()));
+        let plain = caller_argument(Some((b"u", 0)), b"0").expect("restricted");
+        let asking = with_reads_request(Some(plain.clone()));
+        for (argument, expected) in [(plain, false), (asking, true)] {
+            let args = eval(&argument);
+            let (_, caller) = split(Args(&args), &scripting).expect("the revision is known");
+            assert_eq!(caller.expect("restricted").name, "u");
+            assert_eq!(wants_reads(Args(&args), &scripting), expected);
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use super::caller::{self, Caller};
 use super::host::TxnHost;
+use super::reads::Reads;
 use super::{MAX_MESSAGE_BYTES, Retry, Scripting, split_revision, with_vm};
 use crate::commands::cross_range::{ESCAPE, is_escape};
 use crate::commands::{
@@ -57,6 +58,8 @@ struct Attempt<'t, 'a> {
     is_read_only: bool,
     /// None for a user without restrictions.
     caller: Option<Caller>,
+    /// The keys that the script has read, if its client tracks them.
+    reads: Option<Reads>,
 }
 
 impl Attempt<'_, '_> {
@@ -143,7 +146,9 @@ impl Attempt<'_, '_> {
         self.txn.set_rules(rules);
         let mut host = TxnHost::new(self.txn, self.scripting.write_bytes, self.caller.as_ref());
         host.checks_memory &= flags.is_none_or(|flags| !flags.has(ScriptFlags::ALLOW_OOM));
+        host.reads = self.reads.take();
         let result = with_vm(|vm| vm.run(&invocation, &mut host));
+        self.reads = host.reads.take();
         drop(host);
         self.txn.set_rules(outer);
         match result {
@@ -221,17 +226,22 @@ fn attempt(
             &standalone
         }
     };
-    let mut attempt = Attempt { txn, scripting, is_read_only, caller: None };
+    let reads = caller::wants_reads(args, scripting).then(Reads::default);
+    let mut attempt = Attempt { txn, scripting, is_read_only, caller: None, reads };
     // An earlier script of the same transaction may have asked for a retry.
     if let Some(retry) = scripting.retry() {
         return Err(attempt.retry(retry));
     }
     let Some((args, caller)) = caller::split(args, scripting) else { return Err(attempt.retry(Retry::Later)) };
     attempt.caller = caller;
-    reply.replace(match kind {
+    let result = match kind {
         ScriptKind::Source => attempt.eval(args)?,
         ScriptKind::Sha => attempt.evalsha(args)?,
         ScriptKind::Function => attempt.fcall(args)?,
+    };
+    reply.replace(match attempt.reads {
+        Some(reads) => reads.attach_to(result),
+        None => result,
     });
     Ok(())
 }

@@ -4,6 +4,7 @@ use keyval_lua::{Host, Stop};
 use keyval_messages::client::Reply;
 
 use super::caller::Caller;
+use super::reads::Reads;
 use super::{Scripting, time_reply};
 use crate::commands::permissions::{self, Request};
 use crate::commands::tally::{Observation, ScriptCalls};
@@ -78,6 +79,8 @@ pub(super) struct TxnHost<'t, 'a> {
     calls: Vec<ScriptCalls>,
     /// Whether a full range still refuses the script's commands. Only for a script on a coordinator.
     pub checks_memory: bool,
+    /// The keys that the script has read, if its client tracks them.
+    pub reads: Option<Reads>,
 }
 
 /// Why a command does not go to the data engine.
@@ -90,7 +93,7 @@ enum Declined {
 
 impl<'t, 'a> TxnHost<'t, 'a> {
     pub fn new(txn: &'t mut Txn<'a>, max_changed_bytes: usize, caller: Option<&'t Caller>) -> Self {
-        Self { txn, room: max_changed_bytes, caller, calls: Vec::new(), checks_memory: true }
+        Self { txn, room: max_changed_bytes, caller, calls: Vec::new(), checks_memory: true, reads: None }
     }
 
     fn calls_of(&mut self, command: &'static DataCommand) -> &mut ScriptCalls {
@@ -203,6 +206,9 @@ impl Host for TxnHost<'_, '_> {
                 return Ok(reply);
             }
         };
+        if let Some(reads) = &mut self.reads {
+            reads.note(call);
+        }
         if let Some(remote) = self.txn.remote() {
             let reply = remote.call(call, self.txn.pinned_database().unwrap_or_default(), self.checks_memory);
             self.checks_memory &= !call.command.flags.has(Flags::WRITE);

@@ -8,6 +8,7 @@ mod eval;
 mod host;
 mod limits;
 mod publishers;
+mod reads;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -22,11 +23,12 @@ use keyval_acl::Users;
 pub use keyval_lua::{Clock, Error, Limits, Sha, Slice, Vm};
 use keyval_messages::scripts::{Script, Scripts};
 
-pub use self::caller::caller_argument;
+pub use self::caller::{caller_argument, with_reads_request};
 pub(super) use self::eval::COMMANDS;
 pub use self::eval::{ScriptKind, no_script};
 pub use self::limits::ScriptLimits;
 pub use self::publishers::Publishers;
+pub use self::reads::detach_reads;
 pub use self::server::{Server, time_reply};
 use crate::resp;
 

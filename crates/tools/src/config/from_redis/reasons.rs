@@ -85,11 +85,8 @@ const REASONS: &[(Verdict, &str, &str)] = &[
     (NoEquivalent, "array-* vset-* stream-idmp-* key-memory-*", "keyval does not have this feature of Redis 8."),
     (NoEquivalent, "maxmemory-* lfu-*", "Eviction has no settings besides memory.policy (docs/memory.md)."),
     (NoEquivalent, "lua-*", "Scripts have no such option (docs/scripts.md)."),
-    (
-        NoEquivalent,
-        "proto-max-bulk-len tracking-table-max-keys",
-        "This limit is fixed (docs/clients.md, docs/pubsub.md).",
-    ),
+    (NoEquivalent, "proto-max-bulk-len", "This limit is fixed (docs/clients.md)."),
+    (NoEquivalent, "tracking-table-max-keys", "Set it once with CONFIG SET, which the mesh keeps (docs/pubsub.md)."),
     (
         NoEquivalent,
         "locale-collate extended-redis-compatibility",

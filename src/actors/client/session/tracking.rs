@@ -1,0 +1,108 @@
+//! Decides which keys a `CLIENT TRACKING` client tracks, and from when.
+//!
+//! - A key is tracked before the read starts, and no push is written until the reply is. So an invalidation follows the reply that
+//!   it concerns.
+//! - A blocking read tracks its keys again before each attempt, because the write that wakes it ends their tracking.
+//! - The keys of a script are known only with its reply. Those that have changed since it started are invalidated at once, and the
+//!   others are tracked. Below feature level 9 a script tracks the keys that it declares instead.
+
+use bytes::Bytes;
+use keyval_commands::pubsub::tracking::Mode;
+use keyval_commands::{Spec, Work};
+use keyval_engine::commands::scripting::detach_reads;
+use keyval_machines::broker::ChangeMark;
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_types::FeatureLevel;
+
+use super::Session;
+
+/// The reads whose keys are still to be tracked.
+#[derive(Debug, Default)]
+pub(super) struct PendingReads {
+    /// Whether the scripts of the command that is being dispatched must report the keys that they read.
+    pub asks_scripts: bool,
+    /// Precedes every such script that has no reply yet.
+    scripts_since: Option<ChangeMark>,
+    /// The tracked keys of the running blocking command.
+    blocked_keys: Vec<Bytes>,
+}
+
+fn is_script(spec: &Spec) -> bool {
+    matches!(spec.work, Work::Data(_, command) if command.work.is_compound)
+}
+
+impl Session {
+    /// Tracks the keys that a command of a tracking client is about to read.
+    #[inline]
+    pub(super) fn track_reads(&mut self, spec: &'static Spec, arguments: &CommandArgsVec) {
+        self.listening.reads.asks_scripts = false;
+        if self.connection.state.tracking.is_some() && (!self.transaction.is_open() || spec.name == "exec") {
+            self.track_command(spec, arguments);
+        }
+    }
+
+    fn track_command(&mut self, spec: &'static Spec, arguments: &CommandArgsVec) {
+        let Some(tracking) = &self.connection.state.tracking else { return };
+        let blocks = matches!(spec.work, Work::Data(_, command) if self.blocking_timeout(command, arguments).is_some());
+        if self.pipeline.batch.is_done() {
+            self.listening.reads.scripts_since = None;
+        } else if blocks {
+            // The command is dispatched again when the batch is done.
+            return;
+        }
+        let commands: Vec<(&Spec, &[Bytes])> = match self.transaction.is_open() {
+            true => self.transaction.commands().collect(),
+            false => vec![(spec, &arguments[..])],
+        };
+        let published = self.connection.published.as_ref();
+        let can_report = published.is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::KEY_GROUPS);
+        let is_wanted = match tracking.mode {
+            Mode::Reads => true,
+            Mode::OptIn => tracking.is_exception || commands.iter().any(|(spec, _)| spec.name == "client|caching"),
+            Mode::OptOut => !tracking.is_exception,
+            Mode::Broadcast => false,
+        };
+        let reads = &mut self.listening.reads;
+        reads.asks_scripts = can_report && is_wanted && commands.iter().any(|(spec, _)| is_script(spec));
+        if reads.asks_scripts && reads.scripts_since.is_none() {
+            reads.scripts_since = Some(self.node.pubsub.with(|broker, _| broker.change_mark()));
+        }
+        let keys = tracking.keys_read(commands.into_iter().filter(|(spec, _)| !(can_report && is_script(spec))));
+        reads.blocked_keys = Vec::new();
+        if blocks {
+            reads.blocked_keys.extend(keys.into_iter().cloned());
+        } else if !keys.is_empty() {
+            self.node.pubsub.with(|broker, effects| broker.track(self.client.id, keys.into_iter(), effects));
+        }
+        if spec.name != "multi" && !spec.name.starts_with("client|") {
+            self.end_caching_exception();
+        }
+    }
+
+    /// Tracks the keys of a blocking read whose next attempt is about to start.
+    pub(super) fn track_attempt(&self) {
+        let keys = &self.listening.reads.blocked_keys;
+        if self.connection.state.tracking.is_some() && !keys.is_empty() {
+            self.node.pubsub.with(|broker, effects| broker.track(self.client.id, keys.iter(), effects));
+        }
+    }
+
+    /// Removes from a reply the keys that its scripts have read, and tracks them.
+    #[inline]
+    pub(super) fn track_script_reads(&self, reply: &mut Reply) {
+        let Some(since) = self.listening.reads.scripts_since else { return };
+        let mut reports = Vec::new();
+        detach_reads(reply, &mut reports);
+        for keys in reports {
+            let keys = keys.as_deref();
+            self.node.pubsub.with(|broker, effects| broker.track_since(self.client.id, keys, since, effects));
+        }
+    }
+
+    /// Ends the effect of `CLIENT CACHING`, which applies only to the next command or transaction.
+    pub(super) fn end_caching_exception(&mut self) {
+        if let Some(tracking) = &mut self.connection.state.tracking {
+            tracking.is_exception = false;
+        }
+    }
+}
