@@ -19,7 +19,7 @@ pub struct RuntimeConfig {
     /// Which keyspace notifications are published.
     pub keyspace_events: KeyspaceEvents,
     /// All other parameters that `CONFIG SET` accepts, by their names in Valkey. Most are only stored for `CONFIG GET`. Those of the
-    /// command logs and of latency tracking also take effect, from feature level 7 on.
+    /// command logs and of latency tracking also take effect, from feature level 7 on, as do those of streams and ACLs.
     pub remembered: BTreeMap<String, String>,
 }
 

@@ -27,6 +27,14 @@ const CASES: &[(&str, &str)] = &[
     ("tracking-table-max-keys", INTEGERS),
     ("zset-max-ziplist-entries", INTEGERS),
     ("zset-max-listpack-value", INTEGERS),
+    ("lazyfree-lazy-user-del", "NO 1 yes"),
+    ("slave-read-only", "no x yes"),
+    ("active-expire-effort", INTEGERS),
+    ("repl-backlog-size", "0 1mb x 2000000"),
+    ("slave-priority", INTEGERS),
+    ("sanitize-dump-payload", "CLIENTS x no"),
+    ("acl-pubsub-default", "ALLCHANNELS x resetchannels"),
+    ("acllog-max-len", INTEGERS),
 ];
 
 #[test]
@@ -45,4 +53,17 @@ fn parameters_have_the_defaults_and_take_the_values_of_valkey() {
             compare(format!("CONFIG GET {name}"));
         }
     }
+}
+
+#[test]
+fn every_parameter_of_valkey_is_known() {
+    let Some(mut valkey) = Valkey::start() else { return };
+    let mesh = Mesh::start(1);
+    let [ours, theirs] = [mesh.connect(0).call("CONFIG GET *"), valkey.connection.call("CONFIG GET *")].map(|reply| {
+        let names = reply.items().iter().step_by(2);
+        names.map(|name| String::from_utf8_lossy(name.bytes()).into_owned()).collect::<Vec<_>>()
+    });
+    let missing: Vec<&String> = theirs.iter().filter(|name| !ours.contains(name)).collect();
+    // keyval returns no password.
+    assert_eq!(missing, ["requirepass"]);
 }

@@ -8,6 +8,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod channel_default;
 pub mod file;
 pub mod log;
 mod password;
@@ -18,6 +19,7 @@ mod tests;
 mod user;
 mod users;
 
+pub use channel_default::ChannelDefault;
 pub use password::PasswordHash;
 pub use rule::{Catalog, Invalid, InvalidRule, NameKind};
 pub use selector::{KeyAccess, Selector};

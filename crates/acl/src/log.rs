@@ -1,10 +1,13 @@
 //! The entries of `ACL LOG`: recent refusals, with repetitions counted.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-const MAX_ENTRIES: usize = 128;
+const DEFAULT_ENTRIES: usize = 128;
+
+/// Bounds the memory that clients can fill without logging in. An entry takes up to a few KiB.
+const MAX_ENTRIES: usize = 16_384;
 
 /// A refusal is counted in an equal one among this many of the latest, if that is at most [`GROUPING_MS`] old.
 const GROUPING_ENTRIES: usize = 10;
@@ -56,9 +59,19 @@ pub struct Entry {
 pub struct Log {
     entries: VecDeque<Entry>,
     next_id: u64,
+    /// None for the default.
+    max_entries: Option<usize>,
 }
 
 impl Log {
+    /// The `CONFIG` parameter for the number of entries.
+    pub const LENGTH_PARAMETER: &str = "acllog-max-len";
+
+    /// Takes the length from the parameters that `CONFIG SET` has set. A longer log is cut at the next refusal.
+    pub fn configure(&mut self, parameters: &BTreeMap<String, String>) {
+        self.max_entries = parameters.get(Self::LENGTH_PARAMETER).and_then(|length| length.parse().ok());
+    }
+
     /// Adds a refusal.
     pub fn record(&mut self, refusal: Refusal, client: String, wall_ms: u64) {
         let is_alike = |it: &Entry| it.refusal == refusal && wall_ms.abs_diff(it.updated_ms) <= GROUPING_MS;
@@ -71,7 +84,7 @@ impl Log {
             }
         };
         self.entries.push_front(entry);
-        self.entries.truncate(MAX_ENTRIES);
+        self.entries.truncate(self.max_entries.unwrap_or(DEFAULT_ENTRIES).min(MAX_ENTRIES));
     }
 
     /// The entries, newest first.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use keyval_types::{Database, glob};
 use serde::{Deserialize, Serialize};
 
+use crate::channel_default::ChannelDefault;
 use crate::rule::{self, Catalog, Invalid, NameKind};
 
 /// A pattern that needs more steps than this for a key or channel does not match it.
@@ -52,9 +53,14 @@ impl Selector {
         Self { all_commands: true, all_keys: true, all_channels: true, ..Self::default() }
     }
 
+    /// A selector before its first rule.
+    pub(crate) fn new(channels: ChannelDefault) -> Self {
+        Self { all_channels: channels == ChannelDefault::AllChannels, ..Self::default() }
+    }
+
     /// Parses the text between a selector's parentheses.
-    pub(crate) fn parse(text: &[u8], catalog: Catalog<'_>) -> Result<Self, Invalid> {
-        let mut selector = Self::default();
+    pub(crate) fn parse(text: &[u8], catalog: Catalog<'_>, channels: ChannelDefault) -> Result<Self, Invalid> {
+        let mut selector = Self::new(channels);
         for rule in rule::split(text) {
             selector.apply(rule, catalog)?;
             // Valkey would unquote the former, and the latter would end the selector in a file.

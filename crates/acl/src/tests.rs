@@ -125,6 +125,20 @@ fn a_file_is_refused_with_its_invalid_lines() {
 }
 
 #[test]
+fn the_channel_default_applies_to_new_users_and_selectors_and_changes_no_saved_user() {
+    let load = |text: &[u8]| file::parse_under("f", text, &catalog, ChannelDefault::AllChannels).unwrap();
+    for (rules, spelled_out) in [
+        ("on (+get)", "on allchannels (allchannels +get)"),
+        ("resetchannels reset", "allchannels"),
+        ("resetchannels &a", "&a"),
+    ] {
+        assert_eq!(load(format!("user u {rules}").as_bytes())[&b"u"[..]], user(spelled_out), "{rules}");
+    }
+    let saved = user("on (+get)");
+    assert_eq!(load(&file::line(b"u", &saved))[&b"u"[..]].describe(), saved.describe());
+}
+
+#[test]
 fn the_log_counts_repetitions_and_is_bounded() {
     let mut log = Log::default();
     for (key, wall_ms) in [("a", 0), ("b", 1), ("a", 2), ("b", 70_000)] {

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::channel_default::ChannelDefault;
 use crate::password::PasswordHash;
 use crate::rule::{self, Catalog, Invalid, InvalidRule, MAX_USER_BYTES};
 use crate::selector::Selector;
@@ -24,6 +25,11 @@ pub struct User {
 }
 
 impl User {
+    /// A user before its first rule.
+    pub fn new(channels: ChannelDefault) -> Self {
+        Self { root: Selector::new(channels), ..Self::default() }
+    }
+
     /// The default user before any rule has changed it.
     pub(crate) fn initial_default() -> Self {
         Self { is_enabled: true, has_node_password: true, root: Selector::unrestricted(), ..Self::default() }
@@ -40,18 +46,31 @@ impl User {
     /// # Errors
     /// If a rule is invalid, or the user would be too large.
     pub fn with_rules(&self, rules: &[&[u8]], catalog: Catalog<'_>) -> Result<Self, InvalidRule> {
+        self.with_rules_under(rules, catalog, ChannelDefault::default())
+    }
+
+    /// Like [`Self::with_rules`], under a value of `acl-pubsub-default`.
+    ///
+    /// # Errors
+    /// If a rule is invalid, or the user would be too large.
+    pub fn with_rules_under(
+        &self,
+        rules: &[&[u8]],
+        catalog: Catalog<'_>,
+        channels: ChannelDefault,
+    ) -> Result<Self, InvalidRule> {
         // Rules may undo each other, so they may be longer than their result.
         if rules.iter().map(|rule| rule.len() + 1).sum::<usize>() > 2 * MAX_USER_BYTES {
             return Err(InvalidRule::TooLong);
         }
         let mut user = self.clone();
         for rule in rule::join_selectors(rules)? {
-            user.apply(&rule, catalog).map_err(|why| InvalidRule::Rule(rule::quote(&rule), why))?;
+            user.apply(&rule, catalog, channels).map_err(|why| InvalidRule::Rule(rule::quote(&rule), why))?;
         }
         if user.describe().len() > MAX_USER_BYTES { Err(InvalidRule::TooLong) } else { Ok(user) }
     }
 
-    fn apply(&mut self, rule: &[u8], catalog: Catalog<'_>) -> Result<(), Invalid> {
+    fn apply(&mut self, rule: &[u8], catalog: Catalog<'_>, channels: ChannelDefault) -> Result<(), Invalid> {
         let hash = || PasswordHash::parse(&rule[1..]).ok_or(Invalid::Hash);
         match &rule.to_ascii_lowercase()[..] {
             b"" => {}
@@ -62,12 +81,12 @@ impl User {
             b"nopass" => (self.nopass, self.passwords, self.has_node_password) = (true, Vec::new(), false),
             b"resetpass" => (self.nopass, self.passwords, self.has_node_password) = (false, Vec::new(), false),
             b"clearselectors" => self.selectors.clear(),
-            b"reset" => *self = Self::default(),
+            b"reset" => *self = Self::new(channels),
             [b'>', ..] => self.add_password(PasswordHash::of(&rule[1..])),
             [b'#', ..] => self.add_password(hash()?),
             [b'<', ..] => self.remove_password(PasswordHash::of(&rule[1..]))?,
             [b'!', ..] => self.remove_password(hash()?)?,
-            [b'(', .., b')'] => self.selectors.push(Selector::parse(&rule[1..rule.len() - 1], catalog)?),
+            [b'(', .., b')'] => self.selectors.push(Selector::parse(&rule[1..rule.len() - 1], catalog, channels)?),
             _ => self.root.apply(rule, catalog)?,
         }
         Ok(())

@@ -16,7 +16,7 @@ use super::server::require_feature_level;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::view::{ConnectionState, View};
 use super::{errors, glob};
-use parameters::{PARAMETERS, Parameter};
+use parameters::Parameter;
 
 /// An error quotes at most this much of a name.
 const MAX_QUOTED_BYTES: usize = 128;
@@ -79,12 +79,21 @@ fn get(_: &mut ConnectionState, view: &View, args: &[Bytes]) -> CommandOutcome {
         return Reply::from(glob::too_long()).into();
     }
     let patterns: Vec<Vec<u8>> = args[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
-    let mut all: BTreeMap<String, String> = view.me.settings.clone();
-    for parameter in PARAMETERS {
-        all.extend(parameter.names().map(|name| (name, parameter.value(view))));
+    let mut found: BTreeMap<String, (Reply, Reply)> = BTreeMap::new();
+    let mut add = |name: String, value: &dyn Fn() -> String| {
+        let Some(first) = patterns.iter().position(|pattern| glob::matches(pattern, name.as_bytes())) else { return };
+        // A client finds a name in the reply as it has written it.
+        let is_literal = patterns[first] == name.as_bytes();
+        let shown = if is_literal { Reply::Bulk(args[2 + first].clone()) } else { Reply::text(name.as_str()) };
+        found.entry(name).or_insert_with(|| (shown, Reply::text(value())));
+    };
+    for parameter in parameters::all().filter(|parameter| !parameter.is_secret()) {
+        parameter.names().for_each(|name| add(name, &|| parameter.value(view)));
     }
-    all.retain(|name, _| !is_secret(name) && patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes())));
-    Reply::Map(all.into_iter().map(|(name, value)| (Reply::text(name), Reply::text(value))).collect()).into()
+    for (name, value) in view.me.settings.iter().filter(|(name, _)| !is_secret(name)) {
+        add(name.clone(), &|| value.clone());
+    }
+    Reply::Map(found.into_values().collect()).into()
 }
 
 fn is_secret(name: &str) -> bool {
@@ -116,7 +125,7 @@ fn set(view: &View, pairs: &[Bytes]) -> Result<CommandOutcome, Reply> {
 fn find(view: &View, name: &[u8], seen: &mut BTreeSet<String>) -> Result<(String, &'static Parameter), Reply> {
     let given = String::from_utf8_lossy(&name[..name.len().min(MAX_QUOTED_BYTES)]).replace(['\r', '\n'], " ");
     let name = given.to_ascii_lowercase();
-    match PARAMETERS.iter().find(|parameter| parameter.names().any(|known| known == name)) {
+    match parameters::all().find(|parameter| parameter.names().any(|known| known == name)) {
         Some(_) if !seen.insert(name.clone()) => Err(failed(&given, "duplicate parameter")),
         Some(parameter) => Ok((name, parameter)),
         None if view.me.settings.contains_key(&name) => Err(failed(&given, parameters::IMMUTABLE)),

@@ -12,6 +12,7 @@ use super::help::help;
 use super::permissions::log_in;
 use super::pubsub::tracking;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
+use super::state::ReplyMode;
 use super::view::{ClientInfo, ConnectionState, PortKind, REDIS_VERSION, View};
 use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
@@ -286,7 +287,11 @@ fn ping(state: &mut ConnectionState, _: &View, arguments: &[Bytes]) -> CommandOu
 
 fn reset(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> CommandOutcome {
     let library = (std::mem::take(&mut state.library), std::mem::take(&mut state.library_version));
+    let is_skipped = state.reply_mode == ReplyMode::Skipping;
     *state = ConnectionState::new(state.id, view.users().require_login(view.me.password.as_deref()));
+    if is_skipped {
+        state.reply_mode = ReplyMode::Skipping;
+    }
     (state.library, state.library_version) = library;
     Reply::Simple("RESET".into()).into()
 }

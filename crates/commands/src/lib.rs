@@ -11,6 +11,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod about;
 pub mod acl;
 mod action;
 pub mod blocking;

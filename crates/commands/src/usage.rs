@@ -6,7 +6,7 @@ use keyval_messages::client::Reply;
 use super::action::CommandOutcome;
 use super::help::{HELP, help};
 use super::memory_doctor::doctor;
-use super::spec::{DEFAULTS, Spec, Work, data_subcommand};
+use super::spec::{DEFAULTS, Flags, Spec, Work, data_subcommand};
 use super::view::{ConnectionState, NodeStats, View};
 
 const REPORT: Spec = Spec {
@@ -66,6 +66,22 @@ const MEMORY: &[Spec] = &[
         work: Work::Connection(|_, view, _| {
             doctor(view, view.facts.as_deref().unwrap_or(&NodeStats::default())).into()
         }),
+        ..REPORT
+    },
+    // Valkey gives these two replies unless its allocator is jemalloc.
+    Spec {
+        name: "memory|malloc-stats",
+        flags: Flags::LOADING,
+        summary: "Replies that the allocator has no statistics. Use MEMORY STATS.",
+        work: Work::Connection(|_, _, _| Reply::text("Stats not supported for the current allocator").into()),
+        ..REPORT
+    },
+    Spec {
+        name: "memory|purge",
+        flags: Flags::LOADING,
+        tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
+        summary: "Has no effect: the allocator returns unused memory by itself.",
+        work: Work::Connection(|_, _, _| Reply::ok().into()),
         ..REPORT
     },
     Spec { name: "memory|help", since: "4.0.0", work: Work::Connection(|_, _, _| help(MEMORY)), ..HELP },

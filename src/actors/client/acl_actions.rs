@@ -11,7 +11,7 @@ use actix_rt::task::spawn_blocking;
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_acl::file::{self, MAX_FILE_BYTES};
-use keyval_acl::{User, UserChange, UserEdit, Users};
+use keyval_acl::{ChannelDefault, User, UserChange, UserEdit, Users};
 use keyval_commands::acl::{AclAction, describe_log, find_name};
 use keyval_commands::client_control::Action;
 use keyval_commands::connection::{self, CommandOutcome};
@@ -98,7 +98,8 @@ impl AclCommand {
 
 /// Validates an ACL file. The limits on users apply only if the file `will_be_loaded`.
 pub fn check_file(path: &str, will_be_loaded: bool) -> Result<(), String> {
-    let change = UserChange { id: 0, revision: 0, edit: UserEdit::Replace(read_file(path)?) };
+    let change =
+        UserChange { id: 0, revision: 0, edit: UserEdit::Replace(read_file(path, ChannelDefault::default())?) };
     if will_be_loaded { Users::default().with(&change).map(drop) } else { Ok(()) }
 }
 
@@ -152,16 +153,17 @@ fn not_loaded(why: String) -> Reply {
 }
 
 async fn load(node: &Node) -> Result<BTreeMap<Bytes, User>, String> {
-    with_file(node, read_file).await
+    let channels = node.observed().map(|it| ChannelDefault::of(&it.dictionary.config.remembered)).unwrap_or_default();
+    with_file(node, move |path| read_file(path, channels)).await
 }
 
-fn read_file(path: &str) -> Result<BTreeMap<Bytes, User>, String> {
+fn read_file(path: &str, channels: ChannelDefault) -> Result<BTreeMap<Bytes, User>, String> {
     let mut text = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut text));
     if read.map_err(|error| format!("cannot read {path}: {error}."))? > MAX_FILE_BYTES {
         return Err(format!("{path} is larger than {} MiB.", MAX_FILE_BYTES >> 20));
     }
-    file::parse(path, &text, &find_name)
+    file::parse_under(path, &text, &find_name, channels)
 }
 
 async fn save(node: &Node, text: Vec<u8>) -> Result<(), String> {

@@ -1,6 +1,12 @@
 //! The parameters that `CONFIG` knows under Valkey's names.
 
+mod startup;
+mod tuning;
+
+use keyval_acl::ChannelDefault;
+use keyval_acl::log::Log;
 use keyval_engine::commands::scripting::ScriptLimits;
+use keyval_engine::values::stream::NodeLimits;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::statistics::{Config, Percentiles};
 use keyval_types::FeatureLevel;
@@ -13,6 +19,29 @@ use crate::view::{NodeStats, PortKind, View};
 pub(super) const IMMUTABLE: &str = "can't set immutable config";
 
 const INT_MAX: i64 = i32::MAX as i64;
+
+/// Parameters with a second name, besides those with `listpack` in theirs.
+const ALIASES: &[(&str, &str)] = &[
+    ("aof-rewrite-cpulist", "aof_rewrite_cpulist"),
+    ("bgsave-cpulist", "bgsave_cpulist"),
+    ("bio-cpulist", "bio_cpulist"),
+    ("server-cpulist", "server_cpulist"),
+    ("primaryauth", "masterauth"),
+    ("primaryuser", "masteruser"),
+    ("cluster-replica-no-failover", "cluster-slave-no-failover"),
+    ("cluster-replica-validity-factor", "cluster-slave-validity-factor"),
+    ("min-replicas-max-lag", "min-slaves-max-lag"),
+    ("min-replicas-to-write", "min-slaves-to-write"),
+    ("repl-ping-replica-period", "repl-ping-slave-period"),
+    ("replica-announce-ip", "slave-announce-ip"),
+    ("replica-announce-port", "slave-announce-port"),
+    ("replica-ignore-maxmemory", "slave-ignore-maxmemory"),
+    ("replica-lazy-flush", "slave-lazy-flush"),
+    ("replica-priority", "slave-priority"),
+    ("replica-read-only", "slave-read-only"),
+    ("replica-serve-stale-data", "slave-serve-stale-data"),
+    ("replicaof", "slaveof"),
+];
 
 pub(super) struct Parameter {
     name: &'static str,
@@ -35,6 +64,10 @@ enum Kind {
     Script(&'static str, Validator),
     /// It can only be set to the value that it has.
     ReadOnly(Getter),
+    /// It is read-only, and follows from the setting that the text names.
+    Derived(Getter, &'static str),
+    /// It is read-only, with this value unless that is secret. The text names what to use instead, or is empty.
+    Fixed(Option<&'static str>, &'static str),
 }
 
 const fn remembered(name: &'static str, default: &'static str, validate: Validator) -> Parameter {
@@ -62,7 +95,12 @@ const fn log_length<const KIND: usize>() -> Parameter {
     statistic(Config::LENGTHS[KIND], |config| config.logs[KIND].max_len.to_string(), count)
 }
 
-pub(super) static PARAMETERS: &[Parameter] = &[
+/// Every parameter. If two have the same name, the first counts.
+pub(super) fn all() -> impl Iterator<Item = &'static Parameter> {
+    PARAMETERS.iter().chain(tuning::PARAMETERS).chain(startup::PARAMETERS)
+}
+
+static PARAMETERS: &[Parameter] = &[
     Parameter {
         name: "maxmemory",
         kind: Kind::Effective(
@@ -129,6 +167,12 @@ pub(super) static PARAMETERS: &[Parameter] = &[
         }),
     },
     remembered(tracking::MAX_KEYS_PARAMETER, tracking::DEFAULT_MAX_KEYS, count),
+    remembered(NodeLimits::BYTES_PARAMETER, "4096", size),
+    remembered(NodeLimits::ENTRIES_PARAMETER, "100", count),
+    remembered(Log::LENGTH_PARAMETER, "128", count),
+    remembered(ChannelDefault::PARAMETER, "resetchannels", |text| {
+        values::one_of(text, &["allchannels", "resetchannels"])
+    }),
     remembered("save", "", values::save_points),
     remembered("hz", "10", |text| Ok(values::integer(text, 0..=INT_MAX)?.clamp(1, 500).to_string())),
     remembered("hash-max-listpack-entries", "512", count),
@@ -139,8 +183,6 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     remembered("set-max-intset-entries", "512", count),
     remembered("set-max-listpack-entries", "128", count),
     remembered("set-max-listpack-value", "64", count),
-    remembered("stream-node-max-bytes", "4096", size),
-    remembered("stream-node-max-entries", "100", count),
     remembered("zset-max-listpack-entries", "128", count),
     remembered("zset-max-listpack-value", "64", size),
     read_only("appendfsync", |_| "no".into()),
@@ -148,24 +190,30 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     read_only("cluster-enabled", |view| yes_or_no(view.door == PortKind::Cluster)),
     read_only("databases", |_| keyval_types::Database::COUNT.to_string()),
     read_only("dir", |view| setting(view, "node.data_dir").into()),
-    read_only("lazyfree-lazy-expire", |_| "no".into()),
-    read_only("maxmemory-samples", |_| "16".into()),
     read_only("port", |view| crate::info::port(view).to_string()),
     read_only("protected-mode", |view| yes_or_no(setting(view, "client.protected") == "true")),
     read_only("proto-max-bulk-len", |_| "536870912".into()),
 ];
 
 impl Parameter {
-    /// Its name, and the older one with `ziplist`. Sets never had that encoding.
+    /// Its name, and any older one. Sets never had the encoding `ziplist`.
     pub fn names(&self) -> impl Iterator<Item = String> {
         let has_alias = self.name.contains("listpack") && !self.name.starts_with("set-");
-        std::iter::once(self.name.to_owned()).chain(has_alias.then(|| self.name.replace("listpack", "ziplist")))
+        let listed = ALIASES.iter().find(|(name, _)| *name == self.name).map(|(_, alias)| (*alias).to_owned());
+        let alias = has_alias.then(|| self.name.replace("listpack", "ziplist")).or(listed);
+        std::iter::once(self.name.to_owned()).chain(alias)
+    }
+
+    /// Whether `CONFIG GET` leaves it out.
+    pub fn is_secret(&self) -> bool {
+        matches!(self.kind, Kind::Fixed(None, _))
     }
 
     /// The feature level from which every node obeys it.
     pub fn level(&self) -> FeatureLevel {
         match self.kind {
             Kind::Script(..) => FeatureLevel::LARGE_TRANSACTIONS,
+            _ if [Log::LENGTH_PARAMETER, ChannelDefault::PARAMETER].contains(&self.name) => FeatureLevel::KEY_GROUPS,
             Kind::Statistic(..) => FeatureLevel::OBSERVABILITY,
             _ => FeatureLevel::TRANSACTIONS,
         }
@@ -173,7 +221,8 @@ impl Parameter {
 
     pub fn value(&self, view: &View) -> String {
         match self.kind {
-            Kind::Effective(get, _) | Kind::ReadOnly(get) => get(view),
+            Kind::Effective(get, _) | Kind::ReadOnly(get) | Kind::Derived(get, _) => get(view),
+            Kind::Fixed(value, _) => value.unwrap_or_default().into(),
             Kind::Statistic(_, get, _) => view.facts.as_ref().map(|facts| get(&facts.statistics)).unwrap_or_default(),
             Kind::Script(stored, _) => {
                 let own = ScriptLimits::default().with_parameters(&view.me.settings);
@@ -198,9 +247,17 @@ impl Parameter {
                 let value = unless_default(text, validate)?.unwrap_or_else(|| "default".into());
                 Ok(Some(ConfigChange::Remember { name: name.into(), value }))
             }
-            Kind::ReadOnly(get) if text.eq_ignore_ascii_case(get(view).as_bytes()) => Ok(None),
-            Kind::ReadOnly(_) => Err(IMMUTABLE.into()),
+            Kind::ReadOnly(_) | Kind::Derived(..) | Kind::Fixed(Some(_), _) if self.has_value(view, text) => Ok(None),
+            Kind::ReadOnly(_) | Kind::Fixed(_, "") => Err(IMMUTABLE.into()),
+            Kind::Derived(_, instead) | Kind::Fixed(_, instead) => Err(format!("{IMMUTABLE}; use {instead}")),
         }
+    }
+
+    /// A size may be written with a unit.
+    fn has_value(&self, view: &View, text: &[u8]) -> bool {
+        let value = self.value(view);
+        let is_same_size = !text.is_empty() && values::memory(text).is_ok_and(|bytes| bytes.to_string() == value);
+        is_same_size || text.eq_ignore_ascii_case(value.as_bytes())
     }
 }
 

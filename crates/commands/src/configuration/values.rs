@@ -41,6 +41,13 @@ pub(super) fn boolean(text: &[u8]) -> Result<bool, String> {
     if is(b"yes") || is(b"no") { Ok(is(b"yes")) } else { Err("argument must be 'yes' or 'no'".into()) }
 }
 
+pub(super) fn one_of(text: &[u8], names: &[&str]) -> Result<String, String> {
+    let found = names.iter().find(|name| text.eq_ignore_ascii_case(name.as_bytes()));
+    found
+        .map(|name| (*name).to_owned())
+        .ok_or_else(|| format!("argument(s) must be one of the following: {}", names.join(", ")))
+}
+
 pub(crate) fn eviction(text: &[u8]) -> Result<Eviction, String> {
     let found = Eviction::ALL.into_iter().find(|(name, _)| text.eq_ignore_ascii_case(name.as_bytes()));
     found.map(|(_, policy)| policy).ok_or_else(|| {

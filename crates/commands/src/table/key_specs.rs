@@ -1,11 +1,12 @@
 //! Describes the keys of a command to clients: the key specifications of `COMMAND INFO`, and `COMMAND GETKEYS`.
 
 use bytes::Bytes;
-use keyval_engine::commands::MovableKeys;
+use keyval_engine::commands::permissions::{is_reading_bitfield, is_reading_set};
+use keyval_engine::commands::{Args, MovableKeys, arg_list};
 use keyval_messages::client::Reply;
 
 use super::lookup;
-use crate::spec::{KeyPlaces, Spec, keys, movable_keys, names_channels};
+use crate::spec::{Flags, KeyPlaces, Spec, keys, movable_keys, names_channels};
 
 type KeyFlags = &'static [&'static str];
 
@@ -97,11 +98,22 @@ pub(super) fn get_keys(command: &[Bytes]) -> Result<Reply, Reply> {
 /// COMMAND GETKEYSANDFLAGS command \[argument ...\]
 pub(super) fn get_keys_and_flags(command: &[Bytes]) -> Result<Reply, Reply> {
     let spec = with_keys(command)?;
+    let narrowed = flags_by_options(spec, Args(&arg_list(command)));
     let with_flags = |(number, key): (usize, &Bytes)| {
-        let flags = flags_of_key(spec, number).iter().filter(|flag| **flag != "variable_flags");
+        let flags = narrowed.unwrap_or_else(|| flags_of_key(spec, number));
+        let flags = flags.iter().filter(|flag| **flag != "variable_flags");
         Reply::Array(vec![Reply::Bulk(key.clone()), flag_set(flags)])
     };
     Ok(Reply::Array(keys(spec, command).enumerate().map(with_flags).collect()))
+}
+
+/// The flags of a command's key, if its options rule out an access that the table lists.
+fn flags_by_options(spec: &Spec, args: Args<'_>) -> Option<KeyFlags> {
+    match spec.name {
+        "set" if !is_reading_set(args) => Some(&["OW", "update"]),
+        "bitfield" if is_reading_bitfield(args) => Some(&["RO", "access"]),
+        _ => None,
+    }
 }
 
 /// The table entry of a command whose keys can be found.
@@ -119,7 +131,7 @@ fn with_keys(command: &[Bytes]) -> Result<&'static Spec, Reply> {
         Err(Reply::error("ERR The command has no key arguments"))
     } else if !spec.takes(command.len()) {
         Err(Reply::error("ERR Invalid number of arguments specified for command"))
-    } else if movable_keys(spec).is_some_and(is_missing) {
+    } else if !spec.flags.has(Flags::NO_MANDATORY_KEYS) && movable_keys(spec).is_some_and(is_missing) {
         Err(Reply::error("ERR Invalid arguments specified for command"))
     } else {
         Ok(spec)

@@ -13,7 +13,7 @@ use keyval_messages::client::Reply;
 use crate::spec::{DEFAULTS, Flags, Spec, Work, data_command};
 use crate::view::ConnectionState;
 use crate::{
-    cluster, configuration, connection, diagnostics, discovery, errors, info, key_walk, mesh, pubsub, scripting,
+    about, cluster, configuration, connection, diagnostics, discovery, errors, info, key_walk, mesh, pubsub, scripting,
     server, streams, transaction, usage, wait,
 };
 
@@ -24,6 +24,7 @@ const FAMILIES: &[&[Spec]] = &[
     configuration::COMMANDS,
     info::COMMANDS,
     server::COMMANDS,
+    about::COMMANDS,
     diagnostics::COMMANDS,
     cluster::COMMANDS,
     discovery::COMMANDS,

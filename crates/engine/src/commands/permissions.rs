@@ -176,7 +176,7 @@ impl<'a, W> Request<'a, W> {
     fn access(&self, number: usize) -> KeyAccess {
         let Self { spec, args, .. } = self;
         match spec.name {
-            "set" => KeyAccess { read: (3..args.len()).any(|index| args.is(index, "GET")), write: true },
+            "set" => KeyAccess { read: is_reading_set(*args), write: true },
             "bitfield" => KeyAccess { read: true, write: !is_reading_bitfield(*args) },
             _ => {
                 let flags =
@@ -201,8 +201,14 @@ impl<'a, W> Request<'a, W> {
     }
 }
 
+/// Whether a `SET` has the option `GET`.
+#[inline]
+pub fn is_reading_set(args: Args<'_>) -> bool {
+    (3..args.len()).any(|index| args.is(index, "GET"))
+}
+
 /// Whether a `BITFIELD` has only complete `GET` and `OVERFLOW` operations.
-fn is_reading_bitfield(args: Args<'_>) -> bool {
+pub fn is_reading_bitfield(args: Args<'_>) -> bool {
     let mut index = 2;
     while index < args.len() {
         match () {

@@ -90,6 +90,10 @@ pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
 /// The cursor is a position in this range. A cursor of 0 in the reply means that the range is finished.
 fn scan(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (mut scan, wall_ms) = (Scan::parse(args)?, txn.wall_ms());
+    // With this level, no node of release 0.1.0 is left, so a client has written the name.
+    if scan.type_name == Some("none") && txn.has_data_types() {
+        return Err(CommandError::other("ERR unknown type name 'none'"));
+    }
     // Inside `MULTI` or a script, no planner has seen the cursor. It may date from before the pinning (guard K6 in docs/protocol.md).
     if scan.cursor >> CURSOR_BITS != 0 && txn.pinned_database() == Some(Database::ZERO) {
         scan.cursor = 0;

@@ -58,10 +58,9 @@ fn collection_encoding(collection: Collection<'_>) -> &'static str {
 /// A large collection keeps a running total of its memory, so nothing is sampled.
 fn usage(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     for index in (3..args.len()).step_by(2) {
-        if !args.is(index, "SAMPLES") || index + 1 == args.len() {
+        if !args.is(index, "SAMPLES") || index + 1 == args.len() || args.integer(index + 1)? < 0 {
             return Err(CommandError::Syntax);
         }
-        args.integer(index + 1)?;
     }
     statistic(txn, args, reply, |key| key.bytes as i64)
 }

@@ -5,6 +5,7 @@ use keyval_messages::config::RuntimeConfig;
 use keyval_settings::{AllSettings, ScriptSettings};
 
 use super::Node;
+use crate::actors::runtime::sync::lock;
 
 const _: () = assert!(ScriptSettings::MIN_MEMORY == ScriptLimits::MIN_MEMORY);
 
@@ -45,6 +46,7 @@ impl Node {
     pub(super) fn apply_config(&self, config: &RuntimeConfig) {
         self.server.apply_client_limits(&self.settings, config);
         self.activity.logs.configure(keyval_settings::statistics(&self.settings).with(config));
+        lock(&self.users.log).configure(&config.remembered);
         let changed = self.settings_with(config);
         if changed.memory_warning() != self.settings.memory_warning()
             && let Some(warning) = changed.memory_warning()

@@ -8,8 +8,7 @@ use crate::table::lookup;
 /// Valkey's commands that are missing from the table. Rules may name them, so that an existing ACL file loads.
 const VALKEY_COMMANDS: &str = "\
     clusterscan cluster|bumpepoch cluster|cancelslotmigrations cluster|flushslot cluster|flushslots \
-    cluster|migrateslots cluster|saveconfig cluster|syncslots debug failover lolwut memory|malloc-stats \
-    memory|purge migrate module module|help module|list module|load module|loadex module|unload move \
+    cluster|migrateslots cluster|saveconfig cluster|syncslots debug failover migrate move \
     pfdebug pfselftest psync replconf replicaof restore-asking slaveof swapdb sync";
 
 /// The [`Catalog`](keyval_acl::Catalog) of the command table.

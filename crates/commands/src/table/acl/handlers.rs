@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use keyval_acl::log::{Entry, Log};
-use keyval_acl::{DEFAULT_USER, Selector, UserEdit, check_name, file};
+use keyval_acl::{ChannelDefault, DEFAULT_USER, Selector, User, UserEdit, check_name, file};
 use keyval_engine::commands::{Args, arg_list, category_names};
 use keyval_engine::resp;
 use keyval_messages::client::Reply;
@@ -28,7 +28,9 @@ pub(super) fn act(action: AclAction, reply: Reply) -> CommandOutcome {
 /// `ACL SETUSER name [rule ...]`
 pub(super) fn set_user(view: &View, args: &[Bytes]) -> Result<CommandOutcome, Reply> {
     check_name(&args[2]).map_err(error)?;
-    let user = view.user(&args[2]).unwrap_or_default().with_rules(&arg_list(&args[3..]), &find_name).map_err(error)?;
+    let channels = view.config().map(|config| ChannelDefault::of(&config.remembered)).unwrap_or_default();
+    let user = view.user(&args[2]).unwrap_or_else(|| User::new(channels).into());
+    let user = user.with_rules_under(&arg_list(&args[3..]), &find_name, channels).map_err(error)?;
     Ok(act(AclAction::Edit(UserEdit::Put(Bytes::copy_from_slice(&args[2]), user)), Reply::ok()))
 }
 

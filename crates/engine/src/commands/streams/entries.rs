@@ -3,10 +3,7 @@
 use super::parse::{self, has_option};
 use super::{NONDETERMINISTIC, READER, WRITER, replies};
 use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Txn};
-use crate::values::stream::{Meta, Stream, StreamId, StreamMut, Trim, TrimTarget};
-
-/// The `LIMIT` of approximate trimming if none is given.
-const DEFAULT_TRIM_LIMIT: usize = 10_000;
+use crate::values::stream::{Meta, NodeLimits, Stream, StreamId, StreamMut, Trim, TrimTarget};
 
 /// The ID argument of `XADD`.
 #[derive(Clone, Copy, PartialEq)]
@@ -78,17 +75,17 @@ impl TrimOptions {
         Ok(Some(value + 1))
     }
 
-    fn finish(self, is_required: bool) -> Result<Option<Trim>, CommandError> {
+    fn finish(self, is_required: bool, nodes: NodeLimits) -> Result<Option<Trim>, CommandError> {
         let Self { target, is_approximate, limit } = self;
         let limit = match (target, limit) {
             (None, Some(1..)) => return Err(syntax("LIMIT cannot be used without specifying a trimming strategy")),
             (None, _) if is_required => return Err(syntax("XTRIM must be called with a trimming strategy")),
             (_, Some(_)) if !is_approximate => return Err(syntax("LIMIT cannot be used without the special ~ option")),
-            (_, None) if is_approximate => DEFAULT_TRIM_LIMIT,
+            (_, None) if is_approximate => nodes.default_trim_limit(),
             (_, None | Some(0)) => usize::MAX,
             (_, Some(limit)) => limit,
         };
-        Ok(target.map(|target| Trim { target, is_approximate, limit }))
+        Ok(target.map(|target| Trim { target, whole_nodes: is_approximate.then_some(nodes), limit }))
     }
 }
 
@@ -105,7 +102,7 @@ struct Addition<'a> {
 }
 
 impl<'a> Addition<'a> {
-    fn parse(args: Args<'a>) -> Result<Self, CommandError> {
+    fn parse(args: Args<'a>, nodes: NodeLimits) -> Result<Self, CommandError> {
         let (mut options, mut creates_stream, mut index) = (TrimOptions::default(), true, 2);
         loop {
             if args.is(index, "NOMKSTREAM") {
@@ -117,7 +114,7 @@ impl<'a> Addition<'a> {
             }
         }
         let id = args.get(index).map(|text| NewId::parse(text)).transpose()?;
-        let trim = options.finish(false)?;
+        let trim = options.finish(false, nodes)?;
         let (Some(id), (fields @ [_, ..], [])) = (id, args.0.get(index + 1..).unwrap_or_default().as_chunks()) else {
             return Err(CommandError::WrongArity("xadd"));
         };
@@ -130,7 +127,7 @@ impl<'a> Addition<'a> {
 
 /// `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] id field value [field value ...]`
 fn xadd(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let (addition, wall_ms) = (Addition::parse(args)?, txn.wall_ms());
+    let (addition, wall_ms) = (Addition::parse(args, txn.stream_nodes())?, txn.wall_ms());
     let mut stream = StreamMut::edit(txn, args[1])?;
     if !stream.existed() && !addition.creates_stream {
         reply.null();
@@ -153,7 +150,8 @@ fn xtrim(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
     while index < args.len() {
         index = options.parse(args, index)?.ok_or(CommandError::Syntax)?;
     }
-    let (Some(trim), Some(mut stream)) = (options.finish(true)?, StreamMut::existing(txn, args[1])?) else {
+    let trim = options.finish(true, txn.stream_nodes())?;
+    let (Some(trim), Some(mut stream)) = (trim, StreamMut::existing(txn, args[1])?) else {
         reply.count(0);
         return Ok(());
     };

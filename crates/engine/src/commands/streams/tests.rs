@@ -2,20 +2,22 @@
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
+use keyval_messages::config::{ConfigChange, RuntimeConfig};
 use keyval_types::Now;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use crate::commands::{ChangeLog, Executed, Txn, execute};
+use crate::commands::{ChangeLog, Executed, Options, Txn, execute_with};
 use crate::keyspace::{Keyspace, Kind};
 use crate::resp::{self, Protocol};
-use crate::values::stream::{EntrySnapshot, StreamId, StreamSnapshot};
+use crate::values::stream::{EntrySnapshot, NodeLimits, StreamId, StreamSnapshot};
 
 #[derive(Default)]
 struct Server {
     keyspace: Keyspace,
     wall_ms: u64,
+    options: Options,
 }
 
 impl Server {
@@ -29,6 +31,12 @@ impl Server {
         Self::prepared(|txn| stream.store(txn, b"s"))
     }
 
+    fn configured(mut self, name: &str, value: u64) -> Self {
+        let change = ConfigChange::Remember { name: name.into(), value: value.to_string() };
+        self.options.stream_nodes = NodeLimits::of(&RuntimeConfig::default().with(&[change]));
+        self
+    }
+
     fn prepared(prepare: impl FnOnce(&mut Txn<'_>)) -> Self {
         let (mut server, mut log) = (Self::default(), ChangeLog::default());
         prepare(&mut Txn::new(&mut Keyspace::new(), &mut log, Now::default()));
@@ -38,7 +46,8 @@ impl Server {
 
     fn execute(&mut self, line: &str) -> Executed {
         let arguments: Vec<Bytes> = line.split(' ').map(|argument| argument.to_owned().into()).collect();
-        let executed = execute(&mut self.keyspace, Now { wall_ms: self.wall_ms, ..Now::default() }, &arguments);
+        let now = Now { wall_ms: self.wall_ms, ..Now::default() };
+        let executed = execute_with(self.options, &mut self.keyspace, now, &arguments);
         executed.changes.iter().for_each(|change| self.keyspace.apply(change));
         executed
     }
@@ -129,6 +138,39 @@ fn approximate_trimming_removes_multiples_of_a_hundred_within_its_limit() {
         (0, "XTRIM s MINID ~ 30000", "51"),
         (0, "EXISTS s", "1"),
     ]);
+}
+
+#[test]
+fn approximate_trimming_completes_a_node_that_exact_trimming_has_begun() {
+    Server::with_entries(1000).expect(&[
+        (0, "XTRIM s MAXLEN 555", "445"),
+        (0, "XTRIM s MAXLEN ~ 501", "0"),
+        (0, "XTRIM s MAXLEN ~ 0 LIMIT 54", "0"),
+        (0, "XTRIM s MAXLEN ~ 444", "55"),
+        (0, "XTRIM s MAXLEN ~ 400", "100"),
+    ]);
+}
+
+#[test]
+fn approximate_trimming_and_its_default_limit_follow_the_entries_of_a_node() {
+    let with_nodes_of = |entries| Server::with_entries(250).configured(NodeLimits::ENTRIES_PARAMETER, entries);
+    with_nodes_of(10).expect(&[(0, "XTRIM s MAXLEN ~ 205 LIMIT 35", "30"), (0, "XTRIM s MAXLEN ~ 205 LIMIT 35", "10")]);
+    with_nodes_of(1).expect(&[(0, "XTRIM s MAXLEN ~ 1", "100"), (0, "XTRIM s MAXLEN ~ 1 LIMIT 0", "149")]);
+    for entries in [0, u64::MAX] {
+        with_nodes_of(entries).expect(&[(0, "XTRIM s MAXLEN ~ 1", "0"), (0, "XTRIM s MAXLEN ~ 0", "250")]);
+    }
+}
+
+#[test]
+fn a_capped_stream_of_large_entries_exceeds_its_length_by_less_than_a_node() {
+    let add = format!("XADD s MAXLEN ~ 5 * f {}", "v".repeat(5000));
+    let unlimited = Server::default().configured(NodeLimits::BYTES_PARAMETER, 0);
+    for (mut server, length) in [(Server::default(), "5"), (unlimited, "20")] {
+        for _ in 0..20 {
+            server.run(&add);
+        }
+        assert_eq!(server.run("XLEN s"), length);
+    }
 }
 
 #[test]

@@ -12,6 +12,7 @@ use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 use super::scripting::Scripting;
 use super::{Audience, ChangeLog};
 use crate::keyspace::{Entry, Hint, Keyspace};
+use crate::values::stream::NodeLimits;
 
 mod collections;
 mod editor;
@@ -36,6 +37,8 @@ pub struct Options {
     pub pinned: Option<Database>,
     /// The keyspace notifications that are wanted.
     pub events: KeyspaceEvents,
+    /// The steps in which `~` trims a stream.
+    pub stream_nodes: NodeLimits,
 }
 
 impl Default for Options {
@@ -45,6 +48,7 @@ impl Default for Options {
             packed_bytes: MAX_COPIED_BYTES,
             pinned: None,
             events: KeyspaceEvents::NONE,
+            stream_nodes: NodeLimits::default(),
         }
     }
 }
@@ -112,6 +116,11 @@ impl<'a> Txn<'a> {
     #[inline]
     pub fn packed_bytes(&self) -> usize {
         self.options.packed_bytes
+    }
+
+    /// See [`Options::stream_nodes`].
+    pub fn stream_nodes(&self) -> NodeLimits {
+        self.options.stream_nodes
     }
 
     /// See [`Options::pinned`].

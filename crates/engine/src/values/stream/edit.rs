@@ -1,20 +1,17 @@
 //! Changes a stream, and keeps the owner index in step with the pending entries.
 
 use super::encoding::{entry_key, prefix};
-use super::{Consumer, Fields, Group, Meta, Pending, Stream, StreamId};
+use super::{Consumer, Fields, Group, Meta, NodeLimits, Pending, Stream, StreamId};
 use crate::commands::{CommandError, Editor, Txn};
 use crate::keyspace::Kind;
-
-/// Approximate trimming removes multiples of this many entries: the default size of a node in Valkey.
-const TRIM_STEP: usize = 100;
 
 /// Which of the oldest entries to remove.
 #[derive(Clone, Copy, Debug)]
 pub struct Trim {
     /// What is to remain.
     pub target: TrimTarget,
-    /// Whether to stop short of the target at a multiple of 100 entries, unless the stream is emptied.
-    pub is_approximate: bool,
+    /// If present, trimming stops short of the target at the end of such a node, unless the stream is emptied.
+    pub whole_nodes: Option<NodeLimits>,
     /// No more entries than this are removed.
     pub limit: usize,
 }
@@ -123,8 +120,12 @@ impl<'t, 'a> StreamMut<'t, 'a> {
             TrimTarget::MinId(id) => stream.entries(id..=StreamId::MAX).len(),
         };
         let mut count = ranks.len().saturating_sub(kept).min(trim.limit);
-        if trim.is_approximate && count < ranks.len() {
-            count -= count % TRIM_STEP;
+        if let Some(nodes) = trim.whole_nodes
+            && (1..ranks.len()).contains(&count)
+            && let Some(oldest) = stream.entry_at(ranks.start)
+        {
+            let removed = stream.meta().entries_added.saturating_sub(ranks.len() as u64);
+            count = nodes.whole_nodes(count, removed, oldest.fields);
         }
         self.0.remove_range(ranks.start..ranks.start + count);
         self.notify_if(count > 0, "xtrim");

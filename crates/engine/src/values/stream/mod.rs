@@ -28,6 +28,7 @@ mod edit;
 mod encoding;
 mod id;
 mod lag;
+mod nodes;
 mod snapshot;
 mod view;
 
@@ -38,6 +39,7 @@ pub use edit::{StreamMut, Trim, TrimTarget};
 pub use encoding::Fields;
 pub use id::StreamId;
 pub use lag::Extent;
+pub use nodes::NodeLimits;
 pub use snapshot::{ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamSnapshot};
 pub use view::{Stream, StreamEntry};
 

@@ -129,6 +129,11 @@ impl<'a> Stream<'a> {
         self.owned_ids(group, consumer, ids).filter_map(move |id| self.pending_entry(group, id))
     }
 
+    /// The entry that is the element of this rank.
+    pub(super) fn entry_at(self, rank: usize) -> Option<StreamEntry<'a>> {
+        self.0.range(rank..rank + 1).next().map(StreamEntry::of)
+    }
+
     /// The ranks of the elements whose subkeys begin with `prefix`.
     pub(super) fn ranks(self, prefix: &[u8]) -> Range<usize> {
         self.0.partition_point(|subkey, _| subkey < prefix)

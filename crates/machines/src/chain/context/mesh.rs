@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::dictionary::Dictionary;
+use keyval_engine::values::stream::NodeLimits;
 use keyval_messages::ownership::{Chain, Pause, ReplicationMode};
 use keyval_types::{NodeId, Timing, Version};
 
@@ -19,6 +20,7 @@ pub(crate) struct MeshView {
     leavers: BTreeSet<NodeId>,
     mode: ReplicationMode,
     paused: Option<Pause>,
+    stream_nodes: NodeLimits,
 }
 
 impl Default for MeshView {
@@ -32,6 +34,7 @@ impl Default for MeshView {
             leavers: BTreeSet::new(),
             mode: ReplicationMode::Value,
             paused: None,
+            stream_nodes: NodeLimits::default(),
         }
     }
 }
@@ -47,6 +50,7 @@ impl MeshView {
             leavers: dictionary.draining_nodes().collect(),
             mode: dictionary.settings.mode,
             paused: dictionary.paused,
+            stream_nodes: NodeLimits::of(&dictionary.config),
         }
     }
 
@@ -89,6 +93,12 @@ impl MeshView {
     #[inline]
     pub fn paused(&self) -> Option<Pause> {
         self.paused
+    }
+
+    /// The steps in which `~` trims a stream.
+    #[inline]
+    pub fn stream_nodes(&self) -> NodeLimits {
+        self.stream_nodes
     }
 
     pub fn is_under_replicated(&self, chain: &Chain) -> bool {

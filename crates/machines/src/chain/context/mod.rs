@@ -207,7 +207,8 @@ impl StoreContext {
         let level = self.mesh.dictionary().map_or(FeatureLevel::BASE, |dictionary| dictionary.feature_level());
         let events = self.mesh.dictionary().map(|dictionary| dictionary.config.keyspace_events);
         let events = events.filter(|events| events.is_enabled()).unwrap_or_default();
-        Options { level, events, packed_bytes: self.limits.packed_bytes, pinned: self.databases.pinned_database(range) }
+        let (pinned, stream_nodes) = (self.databases.pinned_database(range), self.mesh.stream_nodes());
+        Options { level, events, packed_bytes: self.limits.packed_bytes, pinned, stream_nodes }
     }
 }
 

@@ -32,13 +32,13 @@ const REASONS: &[(Verdict, &str, &str)] = &[
     (
         NoEquivalent,
         "acl-pubsub-default",
-        "Converted users keep their channels, but a user that you add later has none without `allchannels`.",
+        "Converted users keep their channels. For users that you add later, set it with CONFIG SET.",
     ),
-    (NoEquivalent, "acllog-max-len", "ACL LOG keeps 128 entries."),
+    (NoEquivalent, "acllog-max-len", "Set it with CONFIG SET, which is durable."),
     (
         NoEquivalent,
         "enable-*",
-        "keyval has no DEBUG or MODULE, and CONFIG SET changes no path. Use ACL rules for the rest.",
+        "keyval has no DEBUG or modules, and CONFIG SET changes no path. Use ACL rules for the rest.",
     ),
     (Unnecessary, "masterauth masteruser", "Nodes authenticate each other with mesh.secret (docs/security.md)."),
     (Unnecessary, "dbfilename", "keyval writes no dump file. Load an existing one with `keyval ctl import FILE`."),
@@ -72,9 +72,10 @@ const REASONS: &[(Verdict, &str, &str)] = &[
     (NoEquivalent, "shutdown-*", "A node always hands over and syncs its archive before it exits, within node.grace."),
     (NoEquivalent, "*cpulist oom-score-adj*", "Set this in the service manager."),
     (Unnecessary, "io-threads* prefetch-* events-per-io-thread lookahead", "keyval uses all cores: see node.workers."),
+    (Unnecessary, "stream-node-*", "It only decides the steps in which `~` trims a stream. CONFIG SET changes that."),
     (
         Unnecessary,
-        "*-max-listpack-* set-max-intset-entries list-compress-depth hll-sparse-max-bytes stream-node-*",
+        "*-max-listpack-* set-max-intset-entries list-compress-depth hll-sparse-max-bytes",
         "keyval chooses its own encodings.",
     ),
     (
