@@ -16,6 +16,7 @@ mod chaos;
 mod client;
 mod client_control;
 mod collections;
+mod compatibility;
 mod console;
 mod container;
 mod cross_range;

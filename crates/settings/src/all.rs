@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{Container, Key, Settings, SocketPermissions, keys};
+use crate::{Container, Discovery, Key, Settings, SocketPermissions, keys};
 
 /// The released [`Settings`], whose shape is fixed, and all later ones. It dereferences to the former, so that code reads any setting
 /// as `settings.section.key`. The `keyval` crate does not export this type.
