@@ -35,3 +35,4 @@ pub mod server;
 pub mod stats;
 pub mod tls;
 pub mod users;
+pub mod view;

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use keyval_commands::connection::{self as connection_commands, Need};
-use keyval_commands::view::{ConnectionState, Identity, NodeStats, PortKind, View, headed_ranges};
+use keyval_commands::view::{ConnectionState, PortKind, View, headed_ranges};
 use keyval_commands::{KeyMap, Layout, Planner, Reach, Spec, sentinel};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
@@ -12,14 +11,12 @@ use keyval_engine::resp::{Limits, Protocol};
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_pipeline::{Ordering, keeps_keys_together, planning_dictionary};
-use keyval_settings::{MultiKey, Settings};
+use keyval_settings::MultiKey;
 use keyval_types::{Database, NodeId, RangeId, Version};
 
-use crate::actors::runtime::sync::lock;
 use crate::actors::state::clients::Client;
-use crate::actors::state::info;
 use crate::actors::state::node::Node;
-use crate::actors::state::sentinel::discovery_state;
+use crate::actors::state::view::view_for;
 
 /// The state of a connection that commands depend on.
 #[derive(Clone)]
@@ -109,46 +106,12 @@ impl Connection {
     }
 
     pub(super) fn view(&self, node: &Node, spec: &Spec) -> View {
-        let need = connection_commands::need(spec);
-        View {
-            me: if need == Some(Need::Settings) { Arc::new(self.identity(node)) } else { node.identity.clone() },
-            published: if sentinel::is_discovery(spec) { discovery_state(node) } else { self.published.clone() },
-            door: self.port,
-            now: node.now(),
-            clients: match need {
-                Some(Need::Clients) => node.clients.list(..),
-                Some(Need::Client) => node.clients.list(self.state.id..=self.state.id),
-                _ => Vec::new(),
-            },
-            facts: need.filter(|need| !matches!(need, Need::Clients | Need::Client)).map(|need| self.facts(node, need)),
-        }
-    }
-
-    fn facts(&self, node: &Node, need: Need) -> Arc<NodeStats> {
-        let mut facts = info::facts_since_reset(node, need);
-        if let (Need::Statistics, Some(published)) = (need, &self.published) {
-            lock(&node.activity.key_counts).apply(&mut facts, published, self.only_head(node));
-        }
-        Arc::new(facts)
+        view_for(node, spec, self.state.id, self.port, self.published.as_ref())
     }
 
     /// This node's id on the cluster port, where commands without keys cover only the ranges that it heads. `None` on the client port.
     pub(super) fn only_head(&self, node: &Node) -> Option<NodeId> {
         (!self.forwards()).then_some(node.me.id)
-    }
-
-    /// The node's identity, with the mesh-wide settings in place of its own.
-    fn identity(&self, node: &Node) -> Identity {
-        let mut identity = (*node.identity).clone();
-        identity
-            .settings
-            .extend(node.effective_settings().entries().into_iter().map(|(key, value)| (key.into(), value)));
-        identity.settings.extend(node.script_limits().parameters().map(|(name, value)| (name.into(), value)));
-        if let Some(published) = &self.published {
-            let of_mesh = Settings::mesh_entries(&published.dictionary.settings).into_iter();
-            identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
-        }
-        identity
     }
 
     pub(super) fn layout(&self, node: &Node) -> Layout {

@@ -6,22 +6,20 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use keyval_acl::User;
-use keyval_commands::connection::{self, Need};
 use keyval_commands::pubsub::Command;
-use keyval_commands::view::{ConnectionState, PortKind, View};
-use keyval_commands::{Flags, Spec, Work, acl, resolve};
+use keyval_commands::view::{ConnectionState, PortKind};
+use keyval_commands::{Flags, Work, acl, resolve};
 use keyval_engine::commands::Args;
 use keyval_engine::commands::scripting::{Server, Sha};
 use keyval_machines::broker::Scope;
 use keyval_machines::dictionary::scripts::EvictionRisk;
 use keyval_messages::client::Reply;
 use keyval_messages::scripts::{Script, Scripts};
-use keyval_settings::Settings;
 use keyval_types::{Database, FeatureLevel};
 
 use crate::actors::runtime::sync::lock;
-use crate::actors::state::info;
 use crate::actors::state::node::Node;
+use crate::actors::state::view::view_for;
 
 /// Once `TIME` is this far ahead of the clock, a coordinator also uses the microseconds of other nodes.
 const MAX_LEAD_US: u64 = 10_000;
@@ -63,26 +61,6 @@ impl ScriptServer {
             *risk = (scripts.revision, EvictionRisk::of(scripts));
         }
         risk.1.threatens(script)
-    }
-
-    /// What a new connection to the client port would see.
-    fn view(&self, spec: &Spec) -> View {
-        let (node, published, need) = (&*self.node, self.node.observed(), connection::need(spec));
-        let mut me = node.identity.clone();
-        if let (Some(Need::Settings), Some(published)) = (need, &published) {
-            let settings = &mut Arc::make_mut(&mut me).settings;
-            settings.extend(node.effective_settings().entries().into_iter().map(|(key, value)| (key.into(), value)));
-            let of_mesh = Settings::mesh_entries(&published.dictionary.settings).into_iter();
-            settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
-        }
-        let facts = need.map(|need| {
-            let mut facts = info::facts_since_reset(node, need);
-            if let (Need::Statistics, Some(published)) = (need, &published) {
-                lock(&node.activity.key_counts).apply(&mut facts, published, None);
-            }
-            Arc::new(facts)
-        });
-        View { me, published, door: PortKind::Plain, now: node.now(), clients: Vec::new(), facts }
     }
 }
 
@@ -129,10 +107,12 @@ impl Server for ScriptServer {
             Work::PubSub(Command::Query(query)) => {
                 Some(self.node.pubsub.with(|broker, _| query(broker, Scope::Mesh, &arguments)))
             }
-            Work::Connection(run) => {
+            Work::Connection(_) => {
+                // A script sees what a new connection to the client port would.
+                let view = view_for(&self.node, spec, 0, PortKind::Plain, self.node.observed().as_ref());
                 let mut state = ConnectionState::new(0, false);
                 state.database = database;
-                let outcome = run(&mut state, &self.view(spec), &arguments);
+                let outcome = self.node.clients.run(&mut state, &view, spec, &arguments);
                 // A script may run several times, and an action could not be rolled back.
                 outcome.action.is_none().then_some(outcome.reply)
             }

@@ -1,0 +1,54 @@
+//! Builds what a connection command sees of its node, for sessions and for scripts.
+
+use std::sync::Arc;
+
+use keyval_commands::connection::{self, Need};
+use keyval_commands::view::{Identity, NodeStats, PortKind, View};
+use keyval_commands::{Spec, sentinel};
+use keyval_machines::election::Published;
+use keyval_settings::Settings;
+
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::info;
+use crate::actors::state::node::Node;
+use crate::actors::state::sentinel::discovery_state;
+
+/// The view for a command of the client with this id. `published` is the caller's snapshot of the mesh.
+pub fn view_for(node: &Node, spec: &Spec, client: u64, port: PortKind, published: Option<&Arc<Published>>) -> View {
+    let need = connection::need(spec);
+    let facts_need = need.filter(|need| !matches!(need, Need::Clients | Need::Client));
+    View {
+        me: if need == Some(Need::Settings) { Arc::new(identity(node, published)) } else { node.identity.clone() },
+        published: if sentinel::is_discovery(spec) { discovery_state(node) } else { published.cloned() },
+        door: port,
+        now: node.now(),
+        clients: match need {
+            Some(Need::Clients) => node.clients.list(..),
+            Some(Need::Client) => node.clients.list(client..=client),
+            _ => Vec::new(),
+        },
+        facts: facts_need.map(|need| facts(node, need, port, published)),
+    }
+}
+
+/// On the cluster port, the key counts cover only the ranges that this node heads.
+fn facts(node: &Node, need: Need, port: PortKind, published: Option<&Arc<Published>>) -> Arc<NodeStats> {
+    let mut facts = info::facts_since_reset(node, need);
+    if let (Need::Statistics, Some(published)) = (need, published) {
+        let only_head = (port != PortKind::Plain).then_some(node.me.id);
+        lock(&node.activity.key_counts).apply(&mut facts, published, only_head);
+    }
+    Arc::new(facts)
+}
+
+/// The node's identity, with the mesh-wide settings in place of its own.
+fn identity(node: &Node, published: Option<&Arc<Published>>) -> Identity {
+    let mut identity = (*node.identity).clone();
+    identity.settings.extend(node.effective_settings().entries().into_iter().map(|(key, value)| (key.into(), value)));
+    identity.settings.extend(node.script_limits().parameters().map(|(name, value)| (name.into(), value)));
+    if let Some(published) = published {
+        let of_mesh = Settings::mesh_entries(&published.dictionary.settings).into_iter();
+        identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
+    }
+    identity
+}
