@@ -1,6 +1,7 @@
 //! The filters of `CLIENT LIST` and `CLIENT KILL`.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use keyval_engine::resp;
@@ -10,7 +11,7 @@ use keyval_types::Database;
 use super::cluster::host_and_port;
 use super::errors;
 use super::state::Mode;
-use super::view::{ClientInfo, ConnectionState, View};
+use super::view::{ClientInfo, View};
 
 /// The letters that Valkey knows in the `flags` field.
 const FLAG_LETTERS: &[u8] = b"AbBcdeEiIMNOPrRStTuUx";
@@ -87,8 +88,8 @@ impl Condition<'_> {
         match self {
             Self::Ids(ids) => ids.contains(&client.state.id),
             Self::Text(field, text) => field(client).as_bytes() == *text,
-            Self::Flags(letters) => letters.is_subset(&flags(&client.state).bytes().collect()),
-            Self::Subscribed(is_subscribed) => flags(&client.state).contains('P') == *is_subscribed,
+            Self::Flags(letters) => letters.is_subset(&flags(client).bytes().collect()),
+            Self::Subscribed(is_subscribed) => client.state.subscriptions.any() == *is_subscribed,
             Self::Database(database) => client.state.database == *database,
             Self::MinAgeSeconds(seconds) => seconds_since(client.since_ms) >= *seconds,
             Self::MinIdleSeconds(seconds) => seconds_since(client.active_ms) >= *seconds,
@@ -160,7 +161,8 @@ fn yes_or_no(value: &[u8]) -> Result<bool, Reply> {
 }
 
 /// The `flags` field of `CLIENT LIST`.
-pub(super) fn flags(state: &ConnectionState) -> String {
+pub(super) fn flags(client: &ClientInfo) -> String {
+    let state = &client.state;
     let tracking = state.tracking.as_deref();
     let all = [
         (state.is_monitor, 'O'),
@@ -170,6 +172,7 @@ pub(super) fn flags(state: &ConnectionState) -> String {
         (tracking.is_some(), 't'),
         (tracking.is_some_and(|it| it.is_redirect_broken), 'R'),
         (tracking.is_some_and(|it| it.mode == Mode::Broadcast), 'B'),
+        (is_on_unix_socket(client), 'U'),
         (state.readonly, 'r'),
         (state.no_evict, 'e'),
         (state.no_touch, 'T'),
@@ -178,9 +181,15 @@ pub(super) fn flags(state: &ConnectionState) -> String {
     if letters.is_empty() { "N".into() } else { letters }
 }
 
+/// The local address of such a client is `PATH:0`.
+fn is_on_unix_socket(client: &ClientInfo) -> bool {
+    client.door_address.ends_with(":0") && client.door_address.parse::<SocketAddr>().is_err()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::view::ConnectionState;
 
     #[test]
     fn a_client_is_selected_if_it_meets_every_condition() {

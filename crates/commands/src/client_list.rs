@@ -55,7 +55,7 @@ pub fn describe(client: &ClientInfo, usage: ClientUsage, wall_ms: u64) -> String
         state.name,
         seconds(client.since_ms),
         seconds(client.active_ms),
-        flags(state),
+        flags(client),
         if state.accepts_redirects { "r" } else { "" },
         state.database,
         state.subscriptions.channels,

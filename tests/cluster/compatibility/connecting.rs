@@ -66,6 +66,7 @@ fn the_socket_serves_clients_and_tools_without_tls_but_with_the_password() {
     assert_eq!(mode_of(&socket), 0o660);
     let info = client.text(&["CLIENT", "INFO"]).unwrap();
     assert!(info.contains(&format!(" addr={socket}:0 laddr={socket}:0 ")), "{info}");
+    assert!(info.contains(" flags=U "), "{info}");
     let large = "x".repeat(2 << 20);
     client.call(&["SET", "large", &large]).unwrap();
     assert!(client.text(&["GET", "large"]).unwrap() == large);

@@ -138,10 +138,11 @@ fn bytes(view: &View, key: &str) -> u64 {
     values::memory(setting(view, key).replace("iB", "b").as_bytes()).unwrap_or(0)
 }
 
-/// The hard limit, the soft limit and its seconds, for each class of client.
+/// The hard limit, the soft limit and its seconds, for each class of client. A client may exceed the limit with replies for as long as
+/// it reads some every second, but not with messages.
 fn output_limits(view: &View) -> String {
     let limit = bytes(view, "client.output_limit");
-    format!("normal {limit} 0 0 slave 0 0 0 pubsub {limit} 0 0")
+    format!("normal 0 {limit} 1 slave 0 0 0 pubsub {limit} 0 0")
 }
 
 /// Unlike `replication.min_copies`, it does not count the head.
