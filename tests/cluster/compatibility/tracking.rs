@@ -118,6 +118,21 @@ fn an_invalidation_that_is_due_survives_the_end_of_tracking() {
 }
 
 #[test]
+fn a_transaction_turns_tracking_on_unless_it_reads_afterwards() {
+    let mesh = start(plan(1, 1));
+    let (mut tracker, mut other) = (Tracker::new(&mesh, 0, ""), connect(&mesh.nodes[0].client, 0));
+    tracker.exchange("MULTI\r\nCLIENT TRACKING OFF\r\nEXEC\r\nCLIENT GETREDIR", "+OK +QUEUED *1 +OK :-1");
+    tracker.exchange("MULTI\r\nCLIENT TRACKING ON\r\nINCR k\r\nEXEC", "+OK +QUEUED +QUEUED *2 +OK :1");
+    tracker.exchange("EXISTS k", ":1");
+    assert_eq!(ask(&mut other, "DEL k"), "1");
+    tracker.receive(&invalidation("k"));
+
+    assert_eq!(["MULTI", "CLIENT TRACKING ON"].map(|line| ask(&mut other, line)), ["OK", "QUEUED"]);
+    assert!(ask(&mut other, "GET k").starts_with("-ERR a transaction cannot read after CLIENT TRACKING ON"));
+    assert!(ask(&mut other, "EXEC").starts_with("-EXECABORT"));
+}
+
+#[test]
 fn a_redirection_is_broken_once_its_target_has_quit() {
     let mesh = start(plan(1, 1));
     let [mut target, mut writer] = [(); 2].map(|()| connect(&mesh.nodes[0].client, 0));

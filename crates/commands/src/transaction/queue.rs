@@ -12,7 +12,7 @@ use keyval_types::{Database, RangeId, Slot};
 
 use super::Routing;
 use crate::errors;
-use crate::spec::{Route, Spec, Work, keys};
+use crate::spec::{Flags, Route, Spec, Work, keys};
 use crate::work::Command;
 
 /// The limit on the memory that a transaction takes while it runs, which includes an overhead for each argument. It also bounds the one
@@ -28,6 +28,8 @@ pub(super) struct Queue {
     pub selected: Option<Database>,
     /// The sources of the queued `SCRIPT LOAD` commands.
     pub scripts: BTreeMap<Sha, Bytes>,
+    /// Whether a `CLIENT TRACKING ON` is queued. It runs after the data commands, so it could not track the reads that follow it.
+    starts_tracking: bool,
     arguments: usize,
     bytes: usize,
 }
@@ -47,6 +49,9 @@ impl Queue {
 
     pub fn push(&mut self, spec: &'static Spec, arguments: CommandArgsVec, routing: &Routing<'_>) -> Result<(), Reply> {
         check(spec, &arguments, routing)?;
+        if self.starts_tracking && may_be_tracked(spec) {
+            return Err(Reply::error("ERR a transaction cannot read after CLIENT TRACKING ON; send that before MULTI"));
+        }
         if self.is_aborted {
             return Ok(());
         }
@@ -60,6 +65,7 @@ impl Queue {
         self.selected = selection(spec, &arguments).or(self.selected);
         match spec.name {
             "script|load" => drop(self.scripts.insert(Sha::of(&arguments[2]), arguments[2].clone())),
+            "client|tracking" => self.starts_tracking |= arguments[2].eq_ignore_ascii_case(b"ON"),
             "script|flush" => self.scripts.clear(),
             _ => {}
         }
@@ -75,8 +81,14 @@ pub(super) fn is_local(spec: &Spec) -> bool {
 
 /// Whether the session may have to wait for the commander or for other nodes when it runs a queued command.
 pub(super) fn may_wait(spec: &Spec) -> bool {
-    matches!(spec.work, Work::Scripting(_) | Work::PubSub(Command::Subscribe(_) | Command::Unsubscribe(_)))
-        || spec.name == "config|set"
+    matches!(
+        spec.work,
+        Work::Scripting(_) | Work::PubSub(Command::Subscribe(_) | Command::Unsubscribe(_) | Command::Tracking)
+    ) || spec.name == "config|set"
+}
+
+fn may_be_tracked(spec: &Spec) -> bool {
+    matches!(spec.work, Work::Data(_, command) if command.work.is_compound || spec.flags.has(Flags::READONLY))
 }
 
 fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), Reply> {

@@ -1,4 +1,5 @@
-//! Finishes an `EXEC` whose queued commands wait for other nodes: `SCRIPT`, `FUNCTION`, `CONFIG SET` and the subscription commands.
+//! Finishes an `EXEC` whose queued commands wait for other nodes: `SCRIPT`, `FUNCTION`, `CONFIG SET`, `CLIENT TRACKING` and the
+//! subscription commands.
 //!
 //! The connection commands run one after the other, once the data commands have run and the earlier replies are written. Meanwhile the
 //! `EXEC` is the only command of its batch, which is sealed, so no later command starts and no push is written.
@@ -95,6 +96,10 @@ impl Session {
                 Work::PubSub(Command::Subscribe(topic)) => self.subscribe_queued(true, (topic, &arguments[1..]), tail),
                 Work::PubSub(Command::Unsubscribe(topic)) => {
                     self.subscribe_queued(false, (topic, &arguments[1..]), tail)
+                }
+                Work::PubSub(Command::Tracking) => {
+                    tail.is_unconfirmed = true;
+                    self.apply_tracking(&arguments).err().unwrap_or_else(Reply::ok)
                 }
                 _ if spec.name == "config|set" => return Some(self.configure_queued(spec, &arguments)),
                 _ => self.run_locally(spec, &arguments),

@@ -141,6 +141,18 @@ impl Session {
         if self.connection.state.reply_mode == ReplyMode::On && !self.is_suspended_mute {
             self.encode_pushes(usize::MAX);
         }
+        self.apply_tracking(arguments)?;
+        let node = self.node.clone();
+        let confirmed = async move {
+            confirmation(&node).await;
+            Resume::Reply(Reply::ok())
+        };
+        self.suspend(confirmed, context);
+        Ok(())
+    }
+
+    /// Applies the options of `CLIENT TRACKING`. The other nodes have yet to confirm them.
+    pub(super) fn apply_tracking(&mut self, arguments: &[Bytes]) -> Result<(), Reply> {
         let exists = |id| self.node.clients.find(id).is_some();
         let tracking = tracking::configure(self.connection.state.tracking.as_deref(), arguments, exists)?;
         self.register();
@@ -158,12 +170,6 @@ impl Session {
         })?;
         self.connection.state.tracking = tracking.map(Box::new);
         self.connection.record_activity(&self.client, self.node.now().wall_ms);
-        let node = self.node.clone();
-        let confirmed = async move {
-            confirmation(&node).await;
-            Resume::Reply(Reply::ok())
-        };
-        self.suspend(confirmed, context);
         Ok(())
     }
 
