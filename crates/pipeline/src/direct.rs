@@ -97,7 +97,10 @@ impl<H: Host> Direct<'_, '_, H> {
     #[inline(always)]
     fn execute_call<'a>(&mut self, call: DirectCall<'a>, raw: &[u8], group: &mut H::Group<'a>) -> bool {
         let access = access_of(call.call, call.range());
+        let holds_others = call.call.command.work.is_compound && self.is_dedicated(access.range);
+        // A direct script is resent ahead of all requests, and would overtake the earlier ones if it then escaped.
         if !self.may_start(call.call, access)
+            || holds_others && self.batch.has_requests()
             || !self.context.host.allows(call.call)
             || !obeys_slots(self.context.client, self.context.store, || call.call.keys())
         {
@@ -123,11 +126,18 @@ impl<H: Host> Direct<'_, '_, H> {
             Execution::Waiting => {
                 host.waits(command, place, group);
                 self.await_write(access, id.as_ref(), |kept| kept.extend_from_slice(raw));
+                if holds_others {
+                    self.batch.hold_behind_script(access.range);
+                }
             }
             Execution::Declined => return false,
         }
         (self.turn.last_command, self.turn.commands) = (call.call.command.name, self.turn.commands + 1);
         true
+    }
+
+    fn is_dedicated(&self, range: RangeId) -> bool {
+        self.context.store.locator(self.context.client.database).is_some_and(|locator| locator.is_dedicated(range))
     }
 
     #[inline(always)]

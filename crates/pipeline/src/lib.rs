@@ -34,7 +34,6 @@ pub use batch::{Batch, Known};
 pub use bundle::{Bundle, Cost, Meter, PeerBundles, divide};
 pub use forwarded::{CHECK_INTERVAL, Forwarded, Returned, sender_of};
 pub use host::{Client, Host, Observed, Summary};
-pub use keyval_engine::commands::cross_range::keeps_keys_together;
 pub use order::{Level, Ordering};
 pub use pipeline::{Context, MAX_UNREAD_BYTES, Pipeline, Step, Turn};
 pub use round::{Replies, Sent, Unpacked};

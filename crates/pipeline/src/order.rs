@@ -2,6 +2,9 @@
 //!
 //! Each unfinished command has a *stage*, and a stage starts when all earlier ones are answered. A command is never in an earlier
 //! stage than one before it for the same range. Within one stage, the routes keep the order of each range.
+//!
+//! A script may escape, and then runs later and on any range. Its head hands back the commands behind it (guard K2), but other heads
+//! cannot. So behind a script for a key group or a pinned database, only the commands for that range share its stage (guard K7).
 
 use keyval_faults::planted::{self, Bug};
 use keyval_types::RangeId;
@@ -70,6 +73,8 @@ pub(crate) struct Stages {
     writes: [Option<LastWrites>; 2],
     /// The last stage of each range that has commands beyond stage 0.
     late: Vec<(RangeId, u16)>,
+    /// The range and the stage of the last script that the commands for other ranges wait for.
+    script: Option<(RangeId, u16)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -102,12 +107,25 @@ impl Stages {
     /// The earliest stage for the next command.
     #[inline]
     pub fn stage_of(&self, access: Access) -> u16 {
-        match (self.last, self.ordering) {
-            (None, _) | (_, Ordering::Slot) => 0,
-            (Some(last), Ordering::Strict) => last.saturating_add(1),
-            (Some(0), Ordering::Causal) if access.level == Level::Value => 0,
-            (Some(_), Ordering::Causal) => self.causal_stage(access),
-        }
+        let Some(last) = self.last else { return 0 };
+        let stage = match self.ordering {
+            Ordering::Slot => 0,
+            Ordering::Strict => last.saturating_add(1),
+            Ordering::Causal if last == 0 && access.level == Level::Value => 0,
+            Ordering::Causal => self.causal_stage(access),
+        };
+        stage.max(self.behind_script(access.range))
+    }
+
+    /// The earliest stage in which a command for this range cannot overtake a script.
+    #[inline]
+    fn behind_script(&self, range: RangeId) -> u16 {
+        self.script.map_or(0, |(own, stage)| stage.saturating_add(u16::from(own != range)))
+    }
+
+    /// Whether the commands for some ranges wait for a script.
+    pub fn has_script(&self) -> bool {
+        self.script.is_some()
     }
 
     /// The earliest stage for a next command that may use any range.
@@ -144,6 +162,11 @@ impl Stages {
                 None => self.late.push((range, stage)),
             }
         }
+    }
+
+    /// Makes later commands for other ranges wait for the script that was just added, unless all commands have finished.
+    pub fn hold_behind_script(&mut self, range: RangeId, stage: u16) {
+        self.script = self.last.map(|_| (range, stage.max(self.behind_script(range))));
     }
 
     /// Records that all commands have finished.

@@ -176,7 +176,11 @@ impl Coordinator {
             it.range.spanned_database().is_none() && *place == first + requests.len() as u32
         }) {
             let is_script = pipeline.routing.0 && may_escape(&request.words);
-            let is_last = is_script && !self.links.config.confinement.is_confined(Args(&arg_list(&request.words)));
+            let is_last = is_script
+                && self.links.dictionary.as_ref().is_none_or(|known| {
+                    let locator = known.locator(known.database_of(request.range));
+                    !self.links.config.confinement.is_confined(Args(&arg_list(&request.words)), locator)
+                });
             requests.push(match pipeline.ids.remove(&place) {
                 Some(id) => Request { words: id.prefix(&request.words), ..request },
                 None => request,

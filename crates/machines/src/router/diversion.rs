@@ -12,9 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_engine::commands::cross_range::{
-    Confinement, is_escape, is_oversized_reply, keeps_keys_together, may_escape, widen,
-};
+use keyval_engine::commands::cross_range::{Confinement, is_escape, is_oversized_reply, may_escape, widen};
 use keyval_engine::commands::groups::{is_relocated, is_stale, split_version, stale};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, arg_list, errors};
@@ -123,16 +121,12 @@ impl Router {
         self.diversions.confinement.is_some() && can_be_transaction(&self.request(command).words)
     }
 
-    /// A run on keys that are spread says nothing about the runs of the same script on keys that are kept together.
     fn record_confinement(&self, command: CommandId, reply: &Reply) {
         let Request { range, words, .. } = self.request(command);
         if may_escape(words)
             && let (Some(confinement), Some(known)) = (&self.diversions.confinement, self.dictionary())
         {
-            let args = arg_list(words);
-            if keeps_keys_together(Args(&args), known.locator(known.database_of(*range))) {
-                confinement.record(Args(&args), reply);
-            }
+            confinement.record(Args(&arg_list(words)), known.locator(known.database_of(*range)), reply);
         }
     }
 

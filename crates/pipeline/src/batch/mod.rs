@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use keyval_commands::key_walk::{KeyWalk, Step};
 use keyval_commands::{Merge, Spec, errors, transaction};
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::resp::{self, Protocol};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
@@ -341,6 +342,11 @@ impl Batch {
         place
     }
 
+    /// Makes later commands for other ranges wait for the direct or resent script that was just added. It may escape at a new head.
+    pub(crate) fn hold_behind_script(&mut self, range: RangeId) {
+        self.stages.hold_behind_script(range, 0);
+    }
+
     /// The position that the next command will have.
     pub fn next_place(&self) -> u32 {
         (self.written + self.slots.len()) as u32
@@ -363,22 +369,35 @@ impl Batch {
 
     /// Adds a command with one request. If it may touch keys of any range, no more commands are accepted until the batch is done.
     /// `is_confined` tells whether a script is expected to use only the keys of its range.
-    pub fn add_request(&mut self, protocol: Protocol, request: Request, is_confined: impl FnOnce(&Request) -> bool) {
-        let is_barrier = request.range.spanned_database().is_some()
+    pub fn add_request(
+        &mut self,
+        protocol: Protocol,
+        request: Request,
+        locator: Locator<'_>,
+        is_confined: impl FnOnce(&Request) -> bool,
+    ) {
+        let (range, is_script) = (request.range, may_escape(&request.words));
+        let is_barrier = range.spanned_database().is_some()
             || may_be_oversized(&request.words)
-            || may_escape(&request.words) && !is_confined(&request);
-        self.add_one(protocol, request, is_barrier);
+            || is_script && !is_confined(&request);
+        let holds_others = is_script && locator.is_dedicated(range);
+        let stage = self.add_one(protocol, request, is_barrier || holds_others);
+        if holds_others {
+            self.stages.hold_behind_script(range, stage);
+        }
         if is_barrier {
             (self.is_sealed, self.has_open_series) = (true, false);
         }
     }
 
-    fn add_one(&mut self, protocol: Protocol, request: Request, is_barrier: bool) {
+    /// Returns the command's stage.
+    fn add_one(&mut self, protocol: Protocol, request: Request, is_barrier: bool) -> u16 {
         let access = access_of(&request);
         let stage = if is_barrier { self.stages.stage_of_barrier(access) } else { self.stages.stage_of(access) };
         self.queue(request, (self.next_place(), 0), stage);
         let write = access.writes.then_some(access.level);
         self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
+        stage
     }
 
     fn queue(&mut self, request: Request, part: Part, stage: u16) {

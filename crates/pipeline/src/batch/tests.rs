@@ -1,11 +1,14 @@
 //! The order of replies, the size of the output, and the stages and refusals of requests.
 
+use keyval_engine::commands::KeyMap;
+use keyval_engine::commands::groups::group_range;
+
 use super::requests::MAX_SUBMITTED_ARGUMENTS;
 use super::*;
 
 impl Batch {
     fn add_single_range(&mut self, protocol: Protocol, request: Request) {
-        self.add_request(protocol, request, |_| true);
+        self.add_request(protocol, request, KeyMap::Sharded(16).into(), |_| true);
     }
 }
 
@@ -286,4 +289,52 @@ fn input_is_buffered_again_if_the_error_has_waited_behind_another_reply() {
     batch.on_input_buffered();
     batch.answer(0, Reply::Null);
     assert!(batch.has_new_failure());
+}
+
+fn script(range: RangeId) -> Request {
+    Request { range, words: vec!["EVAL".into(), "return 1".into(), "1".into(), "key".into()].into(), ..request(true) }
+}
+
+/// The requests of each submission, if each is answered before the next.
+fn submissions(ordering: Ordering, requests: &[Request]) -> Vec<Vec<Request>> {
+    let (mut batch, mut all) = (Batch::new(ordering), Vec::new());
+    for request in requests {
+        batch.add_single_range(Protocol::Resp2, request.clone());
+    }
+    while let Some(submitted) = batch.take_requests() {
+        (0..submitted.len() as u32).for_each(|place| batch.answer(place, Reply::ok()));
+        all.push(submitted);
+    }
+    all
+}
+
+#[test]
+fn only_the_commands_for_its_own_range_are_in_flight_behind_a_script_for_a_group() {
+    let group = group_range(16, 0);
+    let requests = [script(group), script(group), write("SET", group.0), request(false), script(group), request(false)];
+    for ordering in [Ordering::Causal, Ordering::Slot] {
+        assert_eq!(submissions(ordering, &requests), [&requests[..3], &requests[3..5], &requests[5..]]);
+    }
+}
+
+#[test]
+fn a_script_for_a_group_starts_no_sooner_than_any_earlier_command() {
+    let group = group_range(16, 0);
+    let requests = [write("SET", group.0), write("DEL", 1), script(group)];
+    assert_eq!(submissions(Ordering::Causal, &requests), [&requests[..1], &requests[1..]]);
+}
+
+#[test]
+fn confined_scripts_for_sharded_ranges_are_in_flight_together() {
+    let requests = [script(RangeId(1)), script(RangeId(2)), request(false)];
+    assert_eq!(submissions(Ordering::Causal, &requests), [&requests[..]]);
+}
+
+#[test]
+fn a_command_for_another_range_waits_for_a_resent_script() {
+    let (mut batch, group) = (Batch::new(Ordering::Causal), group_range(16, 0));
+    batch.add_resent(Protocol::Resp2, Level::Signal, script(group));
+    batch.hold_behind_script(group);
+    batch.add_single_range(Protocol::Resp2, request(false));
+    assert_eq!(batch.take_requests(), Some(vec![script(group)]));
 }

@@ -254,7 +254,7 @@ mod tests {
     fn with_groups_a_count_starts_after_the_earlier_commands() {
         let mut batch = Batch::new(Ordering::Slot);
         let write = Request { range: RangeId(0), words: vec!["SET".into()].into(), write: true, session: 0 };
-        batch.add_request(Protocol::Resp2, write, |_| true);
+        batch.add_request(Protocol::Resp2, write, keyval_engine::commands::KeyMap::Sharded(16).into(), |_| true);
         add(&mut batch, "DBSIZE", Some(&table(RuleState::Settled)));
         answer(&mut batch, vec![Reply::ok()]);
         answer(&mut batch, vec![Reply::Integer(1); 3]);

@@ -193,8 +193,9 @@ impl<H: Host> Assembly<'_, H> {
         {
             return None;
         }
+        let holds_others = is_script && self.locator.is_dedicated(access.range);
         // Only the batch can start a command behind requests. And a split read is repeated with all that follows it, in one stage.
-        let stage = self.stages.stage_of(access);
+        let stage = if holds_others { self.stages.stage_of_barrier(access) } else { self.stages.stage_of(access) };
         if stage > 0 && (self.batch.has_requests() || self.has_per_key_read) {
             return None;
         }
@@ -209,6 +210,9 @@ impl<H: Host> Assembly<'_, H> {
             return None;
         }
         self.stages.add(access, stage);
+        if holds_others {
+            self.stages.hold_behind_script(access.range, stage);
+        }
         self.has_reads |= !access.writes;
         let range = access.range;
         Some(self.add((stage, route), access.writes, |index, position| Source::Bundle { index, position, range, sent }))
@@ -218,7 +222,8 @@ impl<H: Host> Assembly<'_, H> {
     fn may_split(&self, call: Call<'_>) -> bool {
         let is_atomic =
             !self.client.splits_reads && self.dictionary.feature_level() >= FeatureLevel::LARGE_TRANSACTIONS;
-        let is_first_stage = self.stages.ordering() != Ordering::Strict && !self.stages.has_several();
+        let is_first_stage =
+            self.stages.ordering() != Ordering::Strict && !self.stages.has_several() && !self.stages.has_script();
         !is_atomic && is_first_stage && !self.batch.refuses(Level::Value) && runs_per_key(call, self.client, self.host)
     }
 

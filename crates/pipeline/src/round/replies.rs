@@ -153,7 +153,12 @@ impl Replies {
         {
             let request = self.round.routing.resend(id, (range, writes), self.bytes_of(sent));
             let level = Level::of(sent.command.name.as_bytes());
-            return Err(Unpacked::Resent(sent, batch.add_resent(self.round.client.protocol, level, request)));
+            let place = batch.add_resent(self.round.client.protocol, level, request);
+            let locator = self.round.routing.dictionary.locator(self.round.client.database);
+            if sent.command.work.is_compound && locator.is_dedicated(range) {
+                batch.hold_behind_script(range);
+            }
+            return Err(Unpacked::Resent(sent, place));
         }
         let (is_numbered, destination) = (share.numbering.is_some(), share.destination);
         let reply = match (answer, loss) {

@@ -17,7 +17,6 @@ use keyval_machines::store::Store;
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_pipeline::{
     Client, Context, Host, Observed, Ordering, Pipeline, Replies, Summary, Turn, Unpacked, WorkerState,
-    keeps_keys_together,
 };
 use keyval_types::{Database, Instant, RangeId};
 
@@ -48,8 +47,7 @@ impl Dispatch {
 
     /// Whether a script is expected to stay within its range.
     fn is_confined(&self, script: Args<'_>, locator: Locator<'_>) -> bool {
-        self.view.door == PortKind::Cluster
-            || self.confinement.is_confined(script) && keeps_keys_together(script, locator)
+        self.view.door == PortKind::Cluster || self.confinement.is_confined(script, locator)
     }
 }
 
@@ -221,8 +219,9 @@ impl Session {
     }
 
     fn add_request(&mut self, request: Request, node: &Dispatch) {
-        let is_confined = |script: &Request| node.is_confined(Args(&arg_list(&script.words)), node.planner().locator());
-        self.pipeline.batch.add_request(self.client.protocol, request, is_confined);
+        let locator = node.planner().locator();
+        let is_confined = |script: &Request| node.is_confined(Args(&arg_list(&script.words)), locator);
+        self.pipeline.batch.add_request(self.client.protocol, request, locator, is_confined);
     }
 }
 

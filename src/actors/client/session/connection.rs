@@ -10,7 +10,7 @@ use keyval_engine::commands::{Args, Call};
 use keyval_engine::resp::{Limits, Protocol};
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
-use keyval_pipeline::{Ordering, keeps_keys_together, planning_dictionary};
+use keyval_pipeline::{Ordering, planning_dictionary};
 use keyval_settings::MultiKey;
 use keyval_types::{Database, NodeId, RangeId, Version};
 
@@ -158,7 +158,7 @@ impl Connection {
 
     /// Whether a script is expected to use only the keys of its range.
     pub(super) fn is_confined(&self, node: &Node, script: Args<'_>, locator: Locator<'_>) -> bool {
-        !self.forwards() || node.scripts.confinement.is_confined(script) && keeps_keys_together(script, locator)
+        !self.forwards() || node.scripts.confinement.is_confined(script, locator)
     }
 
     /// Whether a script may be sent together with later commands: the node knows it, and expects it to stay within its range.

@@ -62,11 +62,10 @@ impl Session {
 
     /// Adds a single-request command to the batch.
     pub(super) fn add_request(&mut self, request: Request) {
-        let is_confined = |script: &Request| {
-            let locator = self.connection.planner(&self.node).locator();
-            self.connection.is_confined(&self.node, Args(&arg_list(&script.words)), locator)
-        };
-        self.pipeline.batch.add_request(self.connection.protocol(), request, is_confined);
+        let locator = self.connection.planner(&self.node).locator();
+        let is_confined =
+            |script: &Request| self.connection.is_confined(&self.node, Args(&arg_list(&script.words)), locator);
+        self.pipeline.batch.add_request(self.connection.protocol(), request, locator, is_confined);
     }
 
     pub(super) fn replan_after(pause: Duration, context: &mut Context<Self>) {

@@ -49,7 +49,7 @@ pub use pages::Page;
 pub use parts::{Part, blocking_parts, with_first_keys};
 pub use placeholders::apply;
 pub use protocol::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
-pub use reach::{Confinement, Footprint, exec_request, is_escape, keeps_keys_together, may_escape, widen};
+pub use reach::{Confinement, Footprint, exec_request, is_escape, may_escape, widen};
 pub use split::SplitCommand;
 pub use staging::{Garbage, release_staged};
 

@@ -152,17 +152,17 @@ impl Footprint {
     }
 }
 
-/// Whether the earlier runs of a script show that it stays within its range (see [`Locator::keeps_together`]).
-pub fn keeps_keys_together(script: Args<'_>, locator: Locator<'_>) -> bool {
-    locator.is_pinned() || Call::new(script).and_then(Call::first_key).is_some_and(|key| locator.keeps_together(key))
-}
-
 /// Remembers which scripts have stayed within their range. Only those may be sent together with later commands of their pipeline.
+///
+/// Only runs on keys that are [kept together](Locator::keeps_together) count. Those on grouped keys have the second half of the entries,
+/// because only their escapes may be forgotten: a wrong guess lets later commands overtake a script with a hash tag, but never one
+/// for a group (guard K7 in docs/protocol.md).
 ///
 /// It is a cache of fixed size that the workers of a node share. A script that it has lost counts as unknown, which is only slower.
 #[derive(Debug)]
 pub struct Confinement(Box<[AtomicU64]>);
 
+/// The number of entries in each half.
 const ENTRIES: usize = 4096;
 
 /// The bit of an entry that marks a script which has escaped. The other bits are its hash.
@@ -170,19 +170,19 @@ const HAS_ESCAPED: u64 = 1;
 
 impl Default for Confinement {
     fn default() -> Self {
-        Self(std::iter::repeat_with(AtomicU64::default).take(ENTRIES).collect())
+        Self(std::iter::repeat_with(AtomicU64::default).take(2 * ENTRIES).collect())
     }
 }
 
 impl Confinement {
     /// Whether this is a script that has run before and never escaped. An `EXEC` never is.
-    pub fn is_confined(&self, args: Args<'_>) -> bool {
-        self.entry(args).is_some_and(|(entry, hash)| entry.load(Ordering::Relaxed) == hash)
+    pub fn is_confined(&self, args: Args<'_>, locator: Locator<'_>) -> bool {
+        self.entry(args, locator).is_some_and(|(entry, hash)| entry.load(Ordering::Relaxed) == hash)
     }
 
     /// Records the reply of a script's head.
-    pub fn record(&self, args: Args<'_>, reply: &Reply) {
-        let Some((entry, hash)) = self.entry(args) else { return };
+    pub fn record(&self, args: Args<'_>, locator: Locator<'_>, reply: &Reply) {
+        let Some((entry, hash)) = self.entry(args, locator) else { return };
         if is_escape(reply) {
             entry.store(hash | HAS_ESCAPED, Ordering::Relaxed);
         } else if !matches!(reply, Reply::Error(_)) && entry.load(Ordering::Relaxed) & !HAS_ESCAPED != hash {
@@ -190,20 +190,25 @@ impl Confinement {
         }
     }
 
-    /// Makes the scripts that have escaped unknown again, because other key groups may keep their keys together.
+    /// Makes the scripts that have escaped from a group unknown again, because other key groups may keep their keys together.
     pub fn forget_escapes(&self) {
-        for entry in self.0.iter().filter(|entry| entry.load(Ordering::Relaxed) & HAS_ESCAPED != 0) {
+        for entry in self.0[ENTRIES..].iter().filter(|entry| entry.load(Ordering::Relaxed) & HAS_ESCAPED != 0) {
             entry.store(0, Ordering::Relaxed);
         }
     }
 
-    fn entry(&self, args: Args<'_>) -> Option<(&AtomicU64, u64)> {
-        let name = match ScriptKind::of(Call::new(args)?.command)? {
+    fn entry(&self, args: Args<'_>, locator: Locator<'_>) -> Option<(&AtomicU64, u64)> {
+        let call = Call::new(args)?;
+        let name = match ScriptKind::of(call.command)? {
             ScriptKind::Source => args[1],
             // A session may have appended the revision of its scripts.
             ScriptKind::Sha | ScriptKind::Function => args[1].split(|byte| *byte == b'@').next()?,
         };
+        let is_grouped = !locator.is_pinned() && {
+            let key = call.first_key().filter(|key| locator.keeps_together(key))?;
+            locator.is_dedicated(locator.range_of(key))
+        };
         let hash = XxHash3_64::oneshot(name);
-        Some((&self.0[(hash >> 32) as usize % ENTRIES], hash & !HAS_ESCAPED))
+        Some((&self.0[usize::from(is_grouped) * ENTRIES + (hash >> 32) as usize % ENTRIES], hash & !HAS_ESCAPED))
     }
 }

@@ -102,6 +102,12 @@ impl<'a> Locator<'a> {
         }
     }
 
+    /// Whether a range of this database is a group's or the pinned one, rather than one of the sharded ranges.
+    #[inline]
+    pub fn is_dedicated(self, range: RangeId) -> bool {
+        self.is_pinned() || !self.map.ids().contains(&range.0)
+    }
+
     /// All ranges that may have keys of the database, in ascending order.
     pub fn ranges(self) -> impl Iterator<Item = RangeId> + use<'a> {
         self.map.ranges().chain(self.groups.into_iter().flat_map(GroupTable::groups).map(|group| group.range))

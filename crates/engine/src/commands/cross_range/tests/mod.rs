@@ -319,16 +319,40 @@ fn a_flush_keeps_the_ledger() {
 
 #[test]
 fn a_script_is_confined_only_after_a_run_and_never_after_an_escape() {
-    let (confinement, script) = (Confinement::default(), Args(&[b"EVALSHA", b"abc", b"0"]));
-    assert!(!confinement.is_confined(script));
-    confinement.record(Args(&[b"EVALSHA", b"abc@7", b"0"]), &Reply::ok());
-    assert!(confinement.is_confined(script));
-    confinement.record(script, &Reply::error(ESCAPE));
-    confinement.record(script, &Reply::ok());
-    assert!(!confinement.is_confined(script));
+    let (confinement, script) = (Confinement::default(), Args(&[b"EVALSHA", b"abc", b"1", b"{a}"]));
+    let locator = crate::commands::KeyMap::Sharded(16).into();
+    assert!(!confinement.is_confined(script, locator));
+    confinement.record(Args(&[b"EVALSHA", b"abc@7", b"1", b"{b}"]), locator, &Reply::ok());
+    assert!(confinement.is_confined(script, locator));
+    assert!(!confinement.is_confined(Args(&[b"EVALSHA", b"abc", b"1", b"a"]), locator));
+    confinement.record(script, locator, &Reply::error(ESCAPE));
     confinement.forget_escapes();
-    assert!(!confinement.is_confined(script));
-    confinement.record(script, &Reply::ok());
+    confinement.record(script, locator, &Reply::ok());
+    assert!(!confinement.is_confined(script, locator));
+}
+
+#[test]
+fn an_escape_from_a_group_counts_until_it_is_forgotten() {
+    use crate::commands::groups::{Group, GroupOrigin, GroupTable, Locator, Pattern, Rule, RuleState, group_range};
+
+    let rules = vec![Rule { pattern: Pattern::Prefix("q:".into()), state: RuleState::Settled, since: 0 }];
+    let group = Group {
+        name: "q".into(),
+        range: group_range(16, 0),
+        rules,
+        origin: GroupOrigin::Operator,
+        reason: String::new(),
+    };
+    let table = GroupTable::default().with_groups(vec![group]);
+    let locator = Locator::new(crate::commands::KeyMap::Sharded(16), &table);
+    let (confinement, script) = (Confinement::default(), Args(&[b"EVALSHA", b"abc", b"1", b"q:1"]));
+    confinement.record(script, locator, &Reply::error(ESCAPE));
+    confinement.record(script, locator, &Reply::ok());
+    assert!(!confinement.is_confined(script, locator));
     confinement.forget_escapes();
-    assert!(confinement.is_confined(script), "until its escape is forgotten");
+    assert!(!confinement.is_confined(script, locator));
+    confinement.record(script, locator, &Reply::ok());
+    confinement.forget_escapes();
+    assert!(confinement.is_confined(script, locator));
+    assert!(!confinement.is_confined(Args(&[b"EVALSHA", b"abc", b"1", b"{a}"]), locator));
 }
