@@ -73,6 +73,7 @@ bugs! {
     ReadNotNumbered "read-not-numbered" "G28: a read is repeated behind a later write of its pipeline",
     StageSkipped "stage-skipped" "G31: a reference starts before the values ahead of it are acknowledged",
     FailureForgotten "failure-forgotten" "G31: a reference runs although a value ahead of it has failed",
+    TermsAtOnce "terms-at-once" "G32: a new failure timeout or replication factor applies at once, without a transition",
     WindowSlides "window-slides" "write-behind: the flush window restarts with each range that changes",
     ThroughUnsynced "through-unsynced" "write-through: a write is acknowledged before the archive has it",
     ElementsNotCopied "elements-not-copied" "G8: a copy ends after the keys, without the elements of large collections",

@@ -74,7 +74,9 @@ impl Heartbeat {
         self.update_clocks(now);
         let timing = self.node.timing();
         let timeout = timing.failure_timeout * 2;
-        let interval = (timing.failure_timeout / 2).max(Duration::from_millis(100));
+        // The checks must already be frequent enough when a shorter failure timeout takes effect.
+        let pace = self.node.published().map_or(timing, |published| published.dictionary.holder_timing());
+        let interval = (pace.failure_timeout / 2).max(Duration::from_millis(100));
         self.report_long_steps(now, interval);
         let archive_problem = self.node.archive_problem();
         // Give up ranges only for a failing local archive. Moving them does not help if all nodes share the same database.

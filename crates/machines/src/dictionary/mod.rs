@@ -6,8 +6,8 @@
 //! design follows the configuration manager of PacificA (Microsoft, 2008).
 //!
 //! `roster` has the rules for nodes, `chains` those for chain changes (guards G1, G2, G5, G18, G19, G22 and G23 in
-//! docs/protocol.md, as far as replicated state can check them), `settings` those for mesh-wide settings, `groups` those for
-//! key groups, and `snapshot` the encoding. The `ownership` state machine decides what to change and when, and
+//! docs/protocol.md, as far as replicated state can check them), `settings` and `lease_terms` those for mesh-wide settings,
+//! `groups` those for key groups, and `snapshot` the encoding. The `ownership` state machine decides what to change and when, and
 //! `placement` decides where ranges belong.
 
 mod chains;
@@ -15,6 +15,7 @@ mod config;
 mod databases;
 mod feature_level;
 mod groups;
+mod lease_terms;
 mod memory_rules;
 mod peer_key;
 mod roster;
@@ -30,6 +31,7 @@ mod users;
 
 pub use feature_level::FeatureLevelTooLow;
 pub(crate) use feature_level::{ReportedLevels, check_supported};
+pub(crate) use lease_terms::Transition;
 pub use roster::{check_placement_overrides, describe_weight_and_zone};
 pub use snapshot::{decode_snapshot, encode_snapshot};
 
@@ -53,6 +55,7 @@ use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId,
 pub use crate::deprecated::dictionary::*;
 use crate::groups::Footprints;
 use crate::memory_rules::MemoryRules;
+use lease_terms::LeaseTerms;
 
 /// The mesh's replicated metadata. It is identical on all nodes at the same version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +92,8 @@ pub struct Dictionary {
     footprints: Arc<Footprints>,
     /// The policies and limits of single databases and key groups.
     memory_rules: Arc<MemoryRules>,
+    /// What leases must respect because the failure timeout or the replication factor has changed.
+    lease_terms: LeaseTerms,
     /// Derived from `chains` and updated with each change, so that queries need no scan.
     counts: Counts,
     /// The committed feature level. It never falls.
@@ -194,6 +199,7 @@ impl Dictionary {
             groups: Arc::default(),
             footprints: Arc::default(),
             memory_rules: Arc::default(),
+            lease_terms: LeaseTerms::default(),
             feature_level,
             reported: ReportedLevels::default(),
         }
@@ -228,6 +234,7 @@ impl Dictionary {
             groups: Arc::default(),
             footprints: Arc::default(),
             memory_rules: Arc::default(),
+            lease_terms: LeaseTerms::default(),
             feature_level,
             reported,
         }

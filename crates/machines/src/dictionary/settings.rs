@@ -1,14 +1,15 @@
 //! Applies changes to mesh-wide settings, and pauses of client writes.
 //!
-//! The number of ranges and the timing are fixed when the mesh is founded, because the mapping of keys and running leases depend
-//! on them.
+//! The number of ranges and the clock drift are fixed when the mesh is founded. Changes that running leases depend on take two
+//! commands (`lease_terms`).
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::dictionary::Dictionary;
+use crate::dictionary::{Dictionary, Transition};
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::ownership::{GiveUp, MeshSettings, OnTotalLoss, Pause, ReplicationMode};
-use keyval_types::{FeatureLevel, Version};
+use keyval_messages::ownership::{Chain, GiveUp, Member, MeshSettings, OnTotalLoss, Pause, Replica, ReplicationMode};
+use keyval_types::{FeatureLevel, Timing, Version};
 
 /// The largest `replication.factor`.
 pub const MAX_FACTOR: u8 = 9;
@@ -19,18 +20,68 @@ pub const MAX_VOTERS: u8 = 15;
 /// The longest duration setting. Small multiples of it must not overflow when added to an instant.
 const MAX_DURATION: Duration = Duration::from_secs(10 * 366 * 86_400);
 
+const FAILURE_TIMEOUT: &str = "failure_timeout";
+
+/// The failure timeouts with which a node starts. Its other checks of the timing are ratios, which hold for any timeout.
+const FAILURE_TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(60);
+
+/// The settings that only nodes of feature level 9 can change safely.
+const LEVEL_9_SETTINGS: [&str; 4] =
+    [FAILURE_TIMEOUT, "replication.factor", "replication.min_copies", "replication.read_any"];
+
 impl Dictionary {
     pub(super) fn configure(&mut self, key: &str, value: &str) -> Result<Vec<Event>, String> {
         if let Some(change) = self.group_change(key, value) {
             return self.change_groups(&change?);
         }
-        let changed = with_setting(&self.settings, self.version.next(), key, value)?;
-        if changed == self.settings {
+        if key == Transition::KEY {
+            return self.end_transition(value);
+        }
+        let changed = self.changed_settings(key, value)?;
+        if changed == self.wanted_settings() {
             return Err(format!("{key} is {value} already"));
         }
-        let event = self.event(EventKind::SettingChanged, None, Vec::new(), format!("{key} is {value} now"));
-        self.settings = changed;
-        Ok(vec![event])
+        self.replace_settings(changed);
+        let text = match key {
+            FAILURE_TIMEOUT => format!("{key} is changing to {value}"),
+            _ => format!("{key} is {value} now"),
+        };
+        Ok(vec![self.event(EventKind::SettingChanged, None, Vec::new(), text)])
+    }
+
+    /// The wanted settings with this change. They must also be consistent with the timeout that is still in effect.
+    fn changed_settings(&self, key: &str, value: &str) -> Result<MeshSettings, String> {
+        if key == FAILURE_TIMEOUT {
+            self.require_feature_level(FeatureLevel::KEY_GROUPS).map_err(|why| format!("changing {key} {why}"))?;
+        }
+        let changed = with_setting(&self.wanted_settings(), self.version.next(), key, value)?;
+        check_consistent(&MeshSettings { timing: self.settings.timing, ..changed.clone() })?;
+        Ok(changed)
+    }
+
+    /// Refuses more replicas than the mesh can have now. Fewer than before are always allowed.
+    fn check_attainable(&self, changed: &MeshSettings) -> Result<(), String> {
+        let (factor, min_copies) = (changed.factor, changed.min_copies);
+        let drones = self.drones().filter(|member| !member.drains).count();
+        if factor > self.settings.factor && usize::from(factor) > drones {
+            return Err(format!(
+                "replication.factor {factor} needs {factor} drones, but the mesh has {drones}; add nodes first"
+            ));
+        }
+        if min_copies <= self.settings.min_copies {
+            return Ok(());
+        }
+        let is_up = |replica: &&Replica| {
+            !self.is_dead(replica.node, replica.incarnation) && self.member(replica.node).is_some_and(Member::serves)
+        };
+        let lacks_replicas = |chain: &Chain| chain.serving().filter(is_up).count() < usize::from(min_copies);
+        match self.chains.iter().filter(|chain| lacks_replicas(chain)).count() {
+            0 => Ok(()),
+            ranges => Err(format!(
+                "replication.min_copies {min_copies} would stop the writes to {ranges} ranges, which have fewer replicas now; \
+                 try again once `keyval ctl status` shows that they are repaired"
+            )),
+        }
     }
 
     /// Whether setting `key` to `value` would change anything.
@@ -41,7 +92,11 @@ impl Dictionary {
         if let Some(change) = self.group_change(key, value) {
             return self.would_change_groups(&change?);
         }
-        let changed = with_setting(&self.settings, self.version.next(), key, value)?;
+        if LEVEL_9_SETTINGS.contains(&key) {
+            self.require_feature_level(FeatureLevel::KEY_GROUPS).map_err(|why| format!("changing {key} {why}"))?;
+        }
+        let changed = self.changed_settings(key, value)?;
+        self.check_attainable(&changed)?;
         if changed.pin_zero {
             self.require_feature_level(FeatureLevel::TRANSACTIONS).map_err(|why| format!("{key} {why}"))?;
         }
@@ -50,13 +105,20 @@ impl Dictionary {
             let (minutes, months) = (value.replace('M', "m"), value.replace('M', "month"));
             return Err(format!("{key}: the unit M is ambiguous: write {minutes} for minutes or {months} for months"));
         }
-        Ok(changed != self.settings)
+        Ok(changed != self.wanted_settings())
     }
 
     /// The reply to an operator whose change of a setting is in this dictionary.
     pub(crate) fn describe_setting(&self, key: &str, value: &str) -> Vec<String> {
         match self.group_change(key, value) {
             Some(Ok(change)) => self.describe_group_change(&change),
+            _ if key == FAILURE_TIMEOUT && self.settings != self.wanted_settings() => vec![
+                format!("{key} is changing to {value}"),
+                format!(
+                    "it stays {} until every node that holds ranges has learnt of the change, and the old leases have expired",
+                    humantime::format_duration(self.settings.timing.failure_timeout)
+                ),
+            ],
             _ => vec![format!("{key} is {value}")],
         }
     }
@@ -130,7 +192,8 @@ fn with_setting(settings: &MeshSettings, version: Version, key: &str, value: &st
         "election.voters" => new.voters = number(key, value, 1..=MAX_VOTERS)?,
         "node_expiry" => new.node_expiry = span(key, value)?,
         "archive.wait_for_members" => new.wait_for_members = span(key, value)?,
-        "failure_timeout" | "clock_drift" | "ranges" => {
+        FAILURE_TIMEOUT => new.timing = Timing { failure_timeout: failure_timeout(value)?, ..new.timing },
+        "clock_drift" | "ranges" => {
             return Err(format!("{key} is fixed when the mesh is founded"));
         }
         _ => return Err(format!("{key} is not a mesh-wide setting")),
@@ -161,9 +224,14 @@ fn check_consistent(settings: &MeshSettings) -> Result<(), String> {
     Ok(())
 }
 
-fn number(key: &str, value: &str, allowed: std::ops::RangeInclusive<u8>) -> Result<u8, String> {
+fn number(key: &str, value: &str, allowed: RangeInclusive<u8>) -> Result<u8, String> {
     let number = value.parse().ok().filter(|number| allowed.contains(number));
     number.ok_or_else(|| format!("{key} must be a number from {} to {}, not {value}", allowed.start(), allowed.end()))
+}
+
+fn failure_timeout(value: &str) -> Result<Duration, String> {
+    let timeout = humantime::parse_duration(value).ok().filter(|timeout| FAILURE_TIMEOUTS.contains(timeout));
+    timeout.ok_or_else(|| format!("{FAILURE_TIMEOUT} must be a duration from 100ms to 60s, not {value}"))
 }
 
 fn span(key: &str, value: &str) -> Result<Duration, String> {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::dictionary::chains::well_formed;
 use crate::dictionary::groups::check_table;
+use crate::dictionary::lease_terms::LeaseTerms;
 use crate::dictionary::memory_rules::check_rules;
 use crate::dictionary::{Counts, Dictionary, RemovedNode, ReportedLevels, check_supported};
 use crate::groups::Footprints;
@@ -72,6 +73,9 @@ pub(super) struct Snapshot {
     /// Present while a database or key group has a memory rule, which needs feature level 9.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     memory_rules: Vec<(Scope, MemoryRule)>,
+    /// Present once the lease terms have changed, which needs feature level 9.
+    #[serde(default, skip_serializing_if = "LeaseTerms::is_unused")]
+    lease_terms: LeaseTerms,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -150,6 +154,7 @@ impl From<Dictionary> for Snapshot {
             groups: dictionary.groups,
             footprints: dictionary.footprints,
             memory_rules: dictionary.memory_rules.iter().collect(),
+            lease_terms: dictionary.lease_terms,
             history: None,
             incarnations: incarnations.list,
             causes,
@@ -182,6 +187,9 @@ impl TryFrom<Snapshot> for Dictionary {
             return Err("the memory rules contradict the feature level".into());
         }
         check_rules(&memory_rules, &snapshot.groups)?;
+        if feature_level < FeatureLevel::KEY_GROUPS && !snapshot.lease_terms.is_unused() {
+            return Err("the lease terms contradict the feature level".into());
+        }
         if !(sharded..=sharded + pinned + grouped).contains(&snapshot.chains.len()) {
             return Err(format!("{} chains for {} ranges", snapshot.chains.len(), snapshot.settings.ranges));
         }
@@ -213,6 +221,7 @@ impl TryFrom<Snapshot> for Dictionary {
             groups: snapshot.groups,
             footprints: snapshot.footprints,
             memory_rules: Arc::new(memory_rules),
+            lease_terms: snapshot.lease_terms,
         })
     }
 }

@@ -319,7 +319,8 @@ fn valid_settings_are_applied_and_invalid_ones_refused() {
         ("node_expiry", "1s"),
         ("node_expiry", "8s"),
         ("replication.repair_after", "18446744073709551615s"),
-        ("failure_timeout", "1s"),
+        ("failure_timeout", "3s"),
+        ("clock_drift", "1%"),
         ("colour", "blue"),
         ("election.voters", "3"),
     ] {

@@ -77,7 +77,7 @@ impl Election {
             removals: Vec::new(),
             removed_members: BTreeMap::new(),
             transfer: None,
-            next_heartbeat: now + self.timing().heartbeat_interval(),
+            next_heartbeat: now + self.pace().heartbeat_interval(),
             // raft-rs broadcasts an append as soon as it wins the election.
             last_broadcast: now,
             step_down_reason: None,
@@ -112,11 +112,11 @@ impl Election {
     }
 
     pub(super) fn run_leader_duties(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        let timing = self.timing();
+        let (timing, pace) = (self.timing(), self.pace());
         let Some(leader_state) = &mut self.leader_state else { return };
-        leader_state.rounds.expire(now, &timing, effects);
+        leader_state.rounds.expire(now, &pace, effects);
         if now >= leader_state.next_heartbeat {
-            leader_state.next_heartbeat = now + timing.heartbeat_interval();
+            leader_state.next_heartbeat = now + pace.heartbeat_interval();
             self.on_heartbeat(now, &timing, effects);
         }
         let Some(leader_state) = &mut self.leader_state else { return };
@@ -124,7 +124,7 @@ impl Election {
             self.release_removals(effects);
             self.advance_membership(now, &timing, effects);
         }
-        self.begin_round(now, &timing);
+        self.begin_round(now, &pace);
     }
 
     fn begin_round(&mut self, now: Instant, timing: &Timing) {
@@ -151,9 +151,10 @@ impl Election {
         self.hand_over_if_witness(now, timing, effects);
         self.end_hand_over(now, effects);
         self.propose_observations();
+        let pace = self.pace();
         let Some(leader_state) = &mut self.leader_state else { return };
         leader_state.replan = true;
-        if now.since(leader_state.last_broadcast) >= timing.heartbeat_interval() / 2 {
+        if now.since(leader_state.last_broadcast) >= pace.heartbeat_interval() / 2 {
             leader_state.last_broadcast = now;
             self.node.ping();
         }

@@ -397,6 +397,11 @@ impl Election {
         self.dictionary().map_or(self.config.timing, |dictionary| dictionary.settings.timing)
     }
 
+    /// The timing of heartbeats and leadership confirmations. While the failure timeout changes, it has the shorter one.
+    fn pace(&self) -> Timing {
+        self.dictionary().map_or(self.config.timing, |dictionary| dictionary.holder_timing())
+    }
+
     fn roster_size(&self) -> usize {
         self.dictionary().map_or(1, |dictionary| dictionary.roster.len())
     }
@@ -601,7 +606,7 @@ impl Election {
         }
         let timing = self.timing();
         let own = match &self.leader_state {
-            Some(leader_state) if self.is_leader() => Some(leader_state.deadline(&timing)),
+            Some(leader_state) if self.is_leader() => Some(leader_state.deadline(&self.pace())),
             // A node that waits for the disk needs no timer: `Input::Persisted` triggers the next step.
             _ => self.needs_election_timer().then(|| {
                 let left = self.timeout_ticks().saturating_sub(self.node.raft.election_elapsed as u64);

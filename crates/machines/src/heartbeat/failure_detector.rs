@@ -215,17 +215,6 @@ impl Heartbeat {
         }
     }
 
-    /// Records the dictionary version that shortened `replication.give_up`, the silence after which a node is presumed dead. The
-    /// shorter limit is safe only for nodes that have adopted that version; a longer one needs no care.
-    pub(super) fn record_give_up_change(&mut self, known: Option<&Published>, published: &Published) {
-        let Some(known) = known else { return };
-        let before = known.dictionary.settings.give_up_after().unwrap_or(Duration::MAX);
-        let after = published.dictionary.settings.give_up_after().unwrap_or(Duration::MAX);
-        if after < before {
-            self.give_up_shortened_in = Some(published.dictionary.version);
-        }
-    }
-
     pub(super) fn announce_self_alive(&self, effects: &mut Vec<Effect>) {
         effects.push(Effect::Alive {
             node: self.me,
@@ -519,15 +508,12 @@ impl Heartbeat {
     /// depends on the node: it is then never presumed dead, and may return without restarting.
     fn give_up_at(&self, node: NodeId) -> Option<Instant> {
         let dictionary = &self.published.as_ref()?.dictionary;
-        let settings = &dictionary.settings;
-        let span = settings.timing.for_grantor(settings.give_up_after()?);
+        let span = dictionary.settings.timing.for_grantor(dictionary.presumed_dead_after()?);
         let peer = self.peers.get(&node)?;
         let present = self.roster_incarnation(node)?;
         let counts =
             dictionary.is_in_any_chain(node, present) || self.topology.former_replicas.contains(&(node, present));
-        let predates_change = peer.last_seen >= self.commander_since
-            && self.give_up_shortened_in.is_some_and(|version| peer.version < version);
-        let settled = predates_change || dictionary.is_dead(node, present) || self.is_given_up((node, present));
+        let settled = dictionary.is_dead(node, present) || self.is_given_up((node, present));
         (counts && !settled).then(|| peer.silent_since() + span)
     }
 }

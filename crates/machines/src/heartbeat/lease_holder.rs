@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Lease, Leases};
+use crate::dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::heartbeat::{Grant, LeaseRequestId};
-use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
 /// The most lease requests whose send times are remembered. Each heartbeat is a request, and the longest lease spans about twenty
@@ -36,6 +36,9 @@ pub(super) struct LeaseHolder {
     members: BTreeMap<NodeId, Vec<Lease>>,
     /// The send time of the newest lease request that a commander has granted. `replication.give_up` counts from here (guard G24).
     commander_contact: Option<Instant>,
+    /// When this node stops serving by the previous lease terms, and the version that changed them. The commander may have given
+    /// the node up by those terms, so they hold until it grants a lease at that version or a later one (guard G32).
+    previous_fence: Option<(Instant, Version)>,
 }
 
 impl LeaseHolder {
@@ -47,6 +50,7 @@ impl LeaseHolder {
             commander: Vec::new(),
             members: BTreeMap::new(),
             commander_contact: None,
+            previous_fence: None,
         }
     }
 
@@ -66,8 +70,15 @@ impl LeaseHolder {
     }
 
     /// Records the lease that a peer has granted. Returns false if the grant yields no lease, as when its request is unknown.
-    pub fn on_grant(&mut self, now: Instant, grantor: (NodeId, Incarnation), grant: &Grant, timing: &Timing) -> bool {
+    pub fn on_grant(
+        &mut self,
+        now: Instant,
+        grantor: (NodeId, Incarnation),
+        grant: &Grant,
+        dictionary: &Dictionary,
+    ) -> bool {
         let Some(sent_at) = self.requests.get(&grant.ask).copied() else { return false };
+        let timing = &dictionary.timing_of_grant(grant.version);
         let sent_at = if planted::is(Bug::LeaseFromArrival) { now } else { sent_at };
         let lease = |until| Lease { giver: grantor.1, version: grant.version, until };
         if grant.as_member {
@@ -77,14 +88,30 @@ impl LeaseHolder {
                 .push(lease(sent_at + timing.for_lease_holder(member_lease(timing))));
         }
         if grant.commanding.is_some() {
-            self.commander.push(lease(sent_at + timing.for_lease_holder(timing.sole_lease())));
+            let until = sent_at + timing.for_lease_holder(timing.sole_lease());
+            // The stores get only the lease that lasts longest. One from before a shorter timeout must not hide the newest.
+            if self.commander_contact <= Some(sent_at) {
+                self.commander.iter_mut().for_each(|older| older.until = older.until.min(until));
+            }
+            self.commander.push(lease(until));
+            self.previous_fence = self.previous_fence.filter(|(_, changed)| grant.version < *changed);
             self.commander_contact = self.commander_contact.max(Some(sent_at));
         }
         grant.as_member || grant.commanding.is_some()
     }
 
-    /// Prunes the leases and returns the rest, given the dictionary version that this node has adopted.
-    pub fn leases(&mut self, now: Instant, adopted: Version, settings: &MeshSettings) -> Leases {
+    /// Moves on from the dictionary `known` to one whose lease terms changed in version `changed`. Leases of later versions than
+    /// `known` are dropped, because they were counted by terms that their grantors may not have had (guard G32).
+    pub fn on_new_terms(&mut self, known: &Dictionary, changed: Version) {
+        self.previous_fence = self.silent_after(known).map(|at| (at, changed));
+        for leases in self.members.values_mut().chain([&mut self.commander]) {
+            leases.retain(|lease| lease.version <= known.version);
+        }
+    }
+
+    /// Prunes the leases and returns the rest, given the dictionary that this node has adopted.
+    pub fn leases(&mut self, now: Instant, dictionary: &Dictionary) -> Leases {
+        let adopted = dictionary.version;
         prune(&mut self.commander, now, adopted);
         self.members.retain(|_, leases| {
             prune(leases, now, adopted);
@@ -94,14 +121,17 @@ impl LeaseHolder {
             // A lease granted at a version that is not adopted yet cannot be used, so the previous lease still applies.
             commander: self.commander.iter().filter(|lease| lease.version <= adopted).max_by_key(|l| l.until).copied(),
             members: self.members.clone(),
-            silent_after: self.silent_after(settings),
+            silent_after: self.silent_after(dictionary),
         }
     }
 
     /// When this node must stop serving and granting leases unless the commander grants it a new lease (guard G24). None if
     /// `replication.give_up` sets no limit. Before the first grant from a commander, the instant is in the past.
-    pub fn silent_after(&self, settings: &MeshSettings) -> Option<Instant> {
-        let span = settings.timing.for_lease_holder(settings.give_up_after()?);
+    pub fn silent_after(&self, dictionary: &Dictionary) -> Option<Instant> {
+        if let Some((at, _)) = self.previous_fence {
+            return Some(at);
+        }
+        let span = dictionary.settings.timing.for_lease_holder(dictionary.fenced_after()?);
         Some(self.commander_contact.map_or(Instant(0), |contact| contact + span))
     }
 

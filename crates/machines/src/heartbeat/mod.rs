@@ -271,9 +271,6 @@ pub struct Heartbeat {
     last_probe_id: u64,
     /// When this node became commander in the current term. None if it is not the commander.
     commander_since: Option<Instant>,
-    /// The dictionary version that last shortened `replication.give_up`. A node that has not adopted it keeps serving without a
-    /// commander for the old, longer time.
-    give_up_shortened_in: Option<Version>,
     /// Whether this node last reported that it has stopped serving, because no commander has renewed its lease in time (guard G24).
     is_fenced: bool,
     /// When `step` last ran. A long gap means that this process was paused.
@@ -313,7 +310,7 @@ impl Machine for Heartbeat {
         let settings = &published.dictionary.settings;
         let stops = self
             .lease_holder
-            .silent_after(settings)
+            .silent_after(&published.dictionary)
             .filter(|_| !self.is_fenced && self.lease_holder.commander_contact().is_some());
         [
             Some(self.next_heartbeat),
@@ -354,7 +351,6 @@ impl Heartbeat {
             next_heartbeat: Instant(0),
             last_probe_id: 0,
             commander_since: None,
-            give_up_shortened_in: None,
             is_fenced: false,
             last_step: Instant(0),
             wall_ms: 0,
@@ -380,11 +376,12 @@ impl Heartbeat {
 
     fn on_heartbeat_interval(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
         // Heartbeats that were missed while this process was paused are skipped, not sent in a burst.
-        let next = self.next_heartbeat + timing.heartbeat_interval();
-        self.next_heartbeat = if next <= now { now + timing.heartbeat_interval() } else { next };
+        let pace = self.published.as_ref().map_or(*timing, |published| published.dictionary.holder_timing());
+        let next = self.next_heartbeat + pace.heartbeat_interval();
+        self.next_heartbeat = if next <= now { now + pace.heartbeat_interval() } else { next };
         self.update_progress(now, effects);
         self.review_contact(now, timing);
-        self.watch_links(now, timing, effects);
+        self.watch_links(now, &pace, effects);
         if !sites::fires(Site::NoBeacon) {
             let targets = self.targets.clone();
             self.send_heartbeats(now, &targets, effects);
@@ -465,7 +462,10 @@ impl Heartbeat {
         if heartbeat.ask.life != from.1 {
             return;
         }
+        let terms = self.published.as_ref().map_or(Version(0), |published| published.dictionary.lease_terms_changed());
         let peer = self.peers.get_mut(&from.0).expect("the sender is a known peer");
+        // The sender's last lease may be much shorter than the new interval between leadership confirmations.
+        let has_new_terms = peer.version < terms && terms <= heartbeat.version;
         peer.last_request = Some((heartbeat.ask, now));
         peer.version = heartbeat.version;
         peer.health_problems.clone_from(&heartbeat.ailing);
@@ -474,7 +474,11 @@ impl Heartbeat {
         self.on_peer_progress(from.0, heartbeat.streamed, heartbeat.progress, effects);
         self.grant_as_member(now, from, heartbeat.ask, effects);
         if self.commander_since.is_some() && !self.is_given_up(from) {
-            self.grantor.on_request(from.0, LeaseRequest { incarnation: from.1, id: heartbeat.ask });
+            let request = LeaseRequest { incarnation: from.1, id: heartbeat.ask };
+            match has_new_terms {
+                true => self.grantor.on_urgent_request(from.0, request),
+                false => self.grantor.on_request(from.0, request),
+            }
             let timing = self.timing().expect("a commander has a dictionary");
             self.grantor.on_timer(now, &timing, effects);
         }
@@ -492,8 +496,7 @@ impl Heartbeat {
         effects: &mut Vec<Effect>,
     ) {
         let Some(published) = &self.published else { return };
-        let settings = &published.dictionary.settings;
-        let is_fenced = self.lease_holder.silent_after(settings).is_some_and(|after| after <= now);
+        let is_fenced = self.lease_holder.silent_after(&published.dictionary).is_some_and(|after| after <= now);
         if is_fenced || !self.topology.grantees.contains(&to) {
             return;
         }
@@ -519,8 +522,8 @@ impl Heartbeat {
     }
 
     fn on_grant(&mut self, now: Instant, from: (NodeId, Incarnation), grant: &Grant, effects: &mut Vec<Effect>) {
-        let Some(timing) = self.timing().filter(|_| !sites::fires(Site::GrantUnheard)) else { return };
-        if self.lease_holder.on_grant(now, from, grant, &timing) {
+        let Some(published) = self.published.as_ref().filter(|_| !sites::fires(Site::GrantUnheard)) else { return };
+        if self.lease_holder.on_grant(now, from, grant, &published.dictionary) {
             self.publish_leases(now, effects);
             self.report_fencing(now, effects);
         }
@@ -528,7 +531,7 @@ impl Heartbeat {
 
     fn publish_leases(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
-        let leases = self.lease_holder.leases(now, published.dictionary.version, &published.dictionary.settings);
+        let leases = self.lease_holder.leases(now, &published.dictionary);
         if leases != *self.held_leases {
             self.held_leases = Arc::new(leases);
             effects.push(Effect::Leases(Arc::clone(&self.held_leases)));
@@ -552,13 +555,19 @@ impl Heartbeat {
         if known.is_none() {
             // Stagger the heartbeats of nodes that started together across one interval.
             self.next_heartbeat =
-                now + published.dictionary.settings.timing.heartbeat_interval().mul_f64(self.rng.gen_range(0.0..1.0));
+                now + published.dictionary.holder_timing().heartbeat_interval().mul_f64(self.rng.gen_range(0.0..1.0));
+        }
+        let terms = published.dictionary.lease_terms_changed();
+        if let Some(known) = known.as_ref().filter(|known| known.dictionary.lease_terms_changed() != terms) {
+            self.lease_holder.on_new_terms(&known.dictionary, terms);
+            // The stores must lose the dropped leases before they get the dictionary that would make them valid (guard G32).
+            self.publish_leases(now, effects);
+            self.next_heartbeat = now;
         }
         let changed = known.is_none() || version < published.dictionary.version;
         if changed {
             let (before, me) = (self.topology.neighbours.clone(), (self.me, self.incarnation));
             self.topology.update(known.as_deref().map(|known| &*known.dictionary), &published.dictionary, me);
-            self.record_give_up_change(known.as_deref(), &published);
             self.sync_roster(now, &before);
             self.forget_unrelated_full_nodes(effects);
         }
@@ -628,8 +637,7 @@ impl Heartbeat {
     fn report_fencing(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = &self.published else { return };
         let Some(contact) = self.lease_holder.commander_contact() else { return };
-        let is_fenced =
-            self.lease_holder.silent_after(&published.dictionary.settings).is_some_and(|after| after <= now);
+        let is_fenced = self.lease_holder.silent_after(&published.dictionary).is_some_and(|after| after <= now);
         if is_fenced == self.is_fenced {
             return;
         }

@@ -16,6 +16,7 @@ use keyval_messages::ownership::{Cause, Chain, Command, OwnershipMessage, SetCha
 use keyval_types::{Epoch, Instant, NodeId, RangeId, Term};
 
 use super::Effect;
+use super::lease_terms::Adoptions;
 use super::liveness::Liveness;
 use super::node_changes::NodeChange;
 use super::pacing::{HandOverRounds, Pacer};
@@ -55,6 +56,8 @@ pub(super) struct LeaderState {
     pub requests: PendingRequests,
     /// The nodes that have announced a restart.
     pub restarting: PlannedRestarts,
+    /// Which nodes have adopted a change of the lease terms.
+    pub adoptions: Adoptions,
     /// The highest range id that a router has asked to create for a pinned (single-range) database.
     pub wanted_range: Option<RangeId>,
     /// The Raft proposal in flight about anything other than existing chains, such as the roster or settings.
@@ -179,6 +182,7 @@ impl LeaderState {
             reports: ReplicaReports::default(),
             requests: PendingRequests::default(),
             restarting: PlannedRestarts::default(),
+            adoptions: Adoptions::default(),
             wanted_range: None,
             nodes: ProposalSlot::default(),
             chains: ProposalSlot::default(),
@@ -252,6 +256,9 @@ impl LeaderState {
         for (requester, result) in self.restarting.settle(now, dictionary, &self.liveness) {
             self.requests.reply(requester, result);
         }
+        if let Some(end) = self.adoptions.update(now, self.me, dictionary).filter(|end| now < *end) {
+            self.review_by(end);
+        }
         self.review_roster(now, dictionary, last_id, effects);
         if self.settled {
             return;
@@ -266,9 +273,8 @@ impl LeaderState {
         if !self.nodes.is_free(now, dictionary.version) {
             return;
         }
-        if let Some(command) =
-            self.requests.next(now, dictionary, &self.liveness).or_else(|| self.create_ranges(now, dictionary))
-        {
+        let command = self.requests.next(now, dictionary, &self.liveness).or_else(|| self.adoptions.next(now));
+        if let Some(command) = command.or_else(|| self.create_ranges(now, dictionary)) {
             self.nodes.propose(now, last_id, command, effects);
         }
     }
@@ -567,6 +573,7 @@ impl LeaderState {
             lines.push(format!("{parked} ranges: the head is handing over"));
         }
         lines.extend(self.requests.activity(dictionary));
+        lines.extend(self.adoptions.activity(self.me, dictionary));
         lines
     }
 }
@@ -612,7 +619,7 @@ fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
             dictionary.name_of(one),
             dictionary.name_of(other)
         ),
-        WaitReason::Silent(node) => match dictionary.settings.give_up_after() {
+        WaitReason::Silent(node) => match dictionary.presumed_dead_after() {
             Some(span) => {
                 let span = dictionary.settings.timing.for_grantor(span);
                 format!(

@@ -23,6 +23,7 @@
 //! | `roster`, `node_changes`, `drain`, `restarts` | admission, removal, drains and planned restarts of nodes |
 //! | `forwarding`, `orders` | sending orders to the commander, and dispatching them there |
 //! | `settings`, `config`, `scripts`, `users`, `databases` | other changes of the dictionary |
+//! | `lease_terms` | ending a change of the failure timeout or of giving up replicas |
 //! | `verify` | comparing the replicas of ranges, on any node |
 //!
 //! Failure detection is in `heartbeat`, the placement algorithm in `placement`, the effect of each command in `dictionary`, and
@@ -36,6 +37,7 @@ mod drain;
 mod forwarding;
 mod homes;
 mod leader;
+mod lease_terms;
 mod liveness;
 mod node_changes;
 mod orders;
@@ -63,6 +65,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::Machine;
+use crate::dictionary::Transition;
 use crate::election::Published;
 use crate::heartbeat::Adoption;
 use keyval_messages::chain::ReplicaDigest;
@@ -76,11 +79,14 @@ pub use contract::{Effect, Input};
 pub(crate) use drain::describe_moves;
 use forwarding::OrderForwarder;
 use leader::LeaderState;
+use lease_terms::{AdoptionReporter, REPORT_ID};
 use liveness::FailureReport;
 pub(crate) use orders::may_step_down;
 use pacing::Pacer;
 pub(crate) use plan::{current_replicas, place};
 use reports::NodeIncarnation;
+#[doc(hidden)]
+pub use settings::CHANGEABLE;
 use verify::Verifications;
 
 /// The most queries from commanders that are remembered so that the stores' replies can be relayed.
@@ -118,6 +124,8 @@ pub struct Ownership {
     announce_at: Instant,
     /// Whether this node has already reported that its incarnation was declared dead, or that another process has its id.
     reported_dead: bool,
+    /// Tells the commander that this node has adopted a change of the lease terms.
+    adoption_reporter: AdoptionReporter,
 }
 
 impl Ownership {
@@ -140,6 +148,7 @@ impl Ownership {
             relayed_queries: BTreeMap::new(),
             announce_at: Instant(0),
             reported_dead: false,
+            adoption_reporter: AdoptionReporter::default(),
         }
     }
 
@@ -270,6 +279,16 @@ impl Ownership {
     fn on_peer(&mut self, now: Instant, from: NodeIncarnation, message: OwnershipMessage, effects: &mut Vec<Effect>) {
         match message {
             OwnershipMessage::Present(candidate) => self.on_announcement(now, from, candidate),
+            OwnershipMessage::Order { id: REPORT_ID, order: Order::Configure { key, value } }
+                if key == Transition::KEY =>
+            {
+                let review_delay = self.review_delay();
+                if let Some(leader) = &mut self.leader
+                    && leader.adoptions.on_report(from, &value)
+                {
+                    leader.schedule_review(now, review_delay);
+                }
+            }
             OwnershipMessage::Order { id, order } => self.on_order(now, (from.node, id), order, effects),
             OwnershipMessage::Ordered { id, result } => self.forwarder.finish(id, result, effects),
             OwnershipMessage::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
@@ -455,6 +474,9 @@ impl Ownership {
     fn advance(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
         self.forward_orders(now, &published, effects);
+        if let Some(report) = self.adoption_reporter.run(now, &published.dictionary) {
+            self.send_to_commander(report, effects);
+        }
         if !self.verifications.is_empty() {
             self.verifications.run(now, self.me.id, &published.dictionary, &mut self.last_id, effects);
         }
@@ -597,6 +619,6 @@ impl Machine for Ownership {
         let forwarder = (!self.forwarder.is_empty()).then(|| self.forwarder.next(self.beat()));
         let announce = self.needs_announce.then_some(self.announce_at);
         let verify = self.verifications.deadline(published.dictionary.settings.timing.failure_timeout);
-        [leader, forwarder, announce, verify].into_iter().flatten().min()
+        [leader, forwarder, announce, verify, self.adoption_reporter.deadline()].into_iter().flatten().min()
     }
 }

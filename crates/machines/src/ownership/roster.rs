@@ -412,9 +412,8 @@ fn is_id_in_use(candidate: &NodeDescriptor, dictionary: &Dictionary, liveness: &
 }
 
 /// Declares an incarnation dead after a long silence (guard G24 in docs/protocol.md), but only if ranges depend on it. Otherwise it
-/// may still return.
+/// may still return. The verdict outlasts a change of the settings, because the commander grants that incarnation no further lease.
 fn declare_expired_dead(dictionary: &Dictionary, liveness: &Liveness) -> Option<Command> {
-    dictionary.settings.give_up_after()?;
     let counts = |member: &&Member| {
         let (node, incarnation) = (member.node.id, member.node.incarnation);
         !member.is_dead()

@@ -8,12 +8,16 @@ use keyval_messages::ownership::Command;
 
 use super::roster::{Reply, Requester};
 
-/// The settings that can change at runtime. No chain or lease depends on them for safety.
-const CHANGEABLE: [&str; 5] = [
+/// The settings that can change at runtime. Guards G26 and G32 in docs/protocol.md cover those that leases depend on.
+pub const CHANGEABLE: &[&str] = &[
     "archive.wait_for_members",
     "databases.pin_zero",
+    "failure_timeout",
     "node_expiry",
+    "replication.factor",
+    "replication.min_copies",
     "replication.on_total_loss",
+    "replication.read_any",
     "replication.repair_after",
 ];
 

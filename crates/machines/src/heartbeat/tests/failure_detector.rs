@@ -84,20 +84,6 @@ fn a_commander_that_was_paused_restarts_its_timeouts() {
     assert!(!effects.iter().any(blamed), "{effects:?}");
 }
 
-#[test]
-fn a_shorter_give_up_time_is_not_applied_to_a_node_that_reported_an_older_version() {
-    let mut node = Node::new(ONE);
-    let chains = [chain(&[TWO], 1), chain(&[THREE], 1)];
-    node.publish(published(1, &chains, Some(ONE), ONE));
-    node.receive(TWO, heartbeat(1));
-    let span = Some(Duration::from_secs(2));
-    node.publish(with_give_up(published(2, &chains, Some(ONE), ONE), span));
-    let seen = without_times(node.until(ms(20_000)));
-    let expired = |whom| move |effect: &Effect| matches!(effect, Effect::Expired { node, .. } if *node == whom);
-    assert!(!seen.iter().any(expired(TWO)), "node 2 last reported a version before the change");
-    assert!(seen.iter().any(expired(THREE)), "node 3 has sent nothing in this term");
-}
-
 // Tests of when the commander suspects a node.
 
 #[test]

@@ -4,6 +4,7 @@ mod clocks;
 mod contact;
 mod failure_detector;
 mod heartbeats;
+mod lease_terms;
 mod leases;
 mod progress;
 

@@ -5,6 +5,7 @@ mod failed_archives;
 pub(crate) mod groups;
 mod homes;
 mod large;
+mod settings;
 mod successor;
 pub(in crate::ownership) mod test_mesh;
 
