@@ -11,7 +11,7 @@ use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::{Cause, Chain, Replica};
-use keyval_types::{Incarnation, NodeId, RangeId};
+use keyval_types::{Incarnation, NodeId, RangeId, Version};
 
 /// Checks that a range is declared lost and restarted only after every process that served it has exited.
 #[derive(Debug, Default)]
@@ -43,7 +43,13 @@ impl Losses {
         if chain.generation <= old.generation || dictionary.settings.give_up_after().is_some() {
             return Ok(());
         }
-        let is_running = |replica: &Replica| self.alive.contains(&(replica.node, replica.incarnation));
+        // A replica may have been given up just before the replication factor rose.
+        let was_given_up = |replica: &Replica| {
+            let has_other_terms = dictionary.lease_terms_changed() > Version(0);
+            has_other_terms && dictionary.is_dead(replica.node, replica.incarnation)
+        };
+        let is_running =
+            |replica: &Replica| self.alive.contains(&(replica.node, replica.incarnation)) && !was_given_up(replica);
         if matches!(chain.cause, Cause::Recalled { .. })
             && chain.epoch == old.epoch.next()
             && old.serving().all(is_running)
@@ -55,7 +61,7 @@ impl Losses {
         let Cause::BegunAnew { lost, .. } = &chain.cause else { return Ok(()) };
         // The checker may have missed versions of the chain, so it takes the last serving replicas from the chain's own `lost` list.
         let mut served = old.holders.iter().filter(|replica| lost.contains(&replica.node));
-        match served.find(|replica| self.alive.contains(&(replica.node, replica.incarnation))) {
+        match served.find(|replica| is_running(replica)) {
             Some(alive) => Err(format!(
                 "range {range} got a new generation while {:?} still runs as incarnation {}: {old:?} was followed by {chain:?}",
                 alive.node, alive.incarnation

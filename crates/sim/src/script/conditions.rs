@@ -24,7 +24,7 @@ pub(super) fn parse(words: &[String]) -> Result<Condition, Box<dyn Error>> {
         ["commander" | "served" | "agreed" | "balanced" | "whole" | "changing" | "equal" | "swept" | "unlocked"] => {
             true
         }
-        ["settled" | "moving"] => true,
+        ["settled" | "moving" | "reconfiguring" | "configured"] => true,
         ["commander", _] | ["commander", "not", _] => true,
         ["term" | "version", "same" | "higher"] => true,
         ["settled" | "roster" | "learners" | "level", count] => count.parse::<usize>().is_ok(),
@@ -84,6 +84,8 @@ impl Condition {
             ["version", how] => compare(how, Summary::of(world).version, remembered.version),
             ["settled"] => world.are_groups_settled() && is_agreed(world),
             ["moving"] => world.group_table().is_some_and(|table| table.is_moving()),
+            ["reconfiguring"] => world.newest_dictionary().is_some_and(Dictionary::is_changing_lease_terms),
+            ["configured"] => world.newest_dictionary().is_some_and(|it| !it.is_changing_lease_terms()),
             ["served"] => world.is_served(),
             ["agreed"] => is_agreed(world),
             ["balanced"] => world.newest_dictionary().is_some_and(|it| find_imbalance(it).is_none()),

@@ -92,6 +92,10 @@ pub const CONDITIONS: &[(&str, &str)] = &[
     ("swept", "no serving replica has elements of deleted collections"),
     ("unlocked", "no key is held by a lock or an intent of a cross-range transaction"),
     ("moving, settled", "the keys of some group are moving; none are, and all running nodes know that"),
+    (
+        "reconfiguring, configured",
+        "a change of the failure timeout, or to or from one replica, is in progress; none is",
+    ),
     ("level 2", "the mesh has committed this feature level"),
     ("changing", "a change of voters is in progress"),
     (

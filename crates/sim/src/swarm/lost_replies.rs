@@ -170,7 +170,7 @@ impl Nemesis {
     }
 
     fn await_new_head(&mut self, world: &mut World, range: RangeId, old: Host) {
-        let within = world.settings.timing.failure_timeout * 4;
+        let within = world.current_settings().timing.failure_timeout * 4;
         self.wait_until(world, within, |world| {
             let mut heads = world.active_heads(range).into_iter();
             heads.any(|node| world.find_host(node) != Some(old))

@@ -16,6 +16,7 @@ mod nemesis;
 mod operators;
 mod pressure;
 mod recovery;
+mod settings;
 mod targeted;
 mod transactions;
 
@@ -38,6 +39,7 @@ use keyval_messages::ownership::{GiveUp, MeshSettings, Role};
 use keyval_types::{Database, Eviction, Timing, Version};
 use nemesis::Nemesis;
 pub use nemesis::{Fault, all_faults};
+use settings::SettingChanges;
 
 pub use crate::deprecated::swarm::*;
 
@@ -72,6 +74,9 @@ const MIN_FAULT_TIME_FOR_GROUPS: Duration = Duration::from_secs(10);
 /// Runs with a shorter fault phase have no memory pressure unless it is asked for, so that the seeds in `tests/regress` still reproduce
 /// their runs.
 const MIN_FAULT_TIME_FOR_PRESSURE: Duration = Duration::from_secs(10);
+
+/// Runs with a shorter fault phase change no settings, because few changes would complete in them.
+const MIN_FAULT_TIME_FOR_SETTINGS: Duration = Duration::from_secs(60);
 
 /// The initial mesh sizes to draw from. Repeated entries are more likely.
 const NODES: [usize; 15] = [3, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 6, 7, 8, 9];
@@ -299,7 +304,11 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options, h
         nemesis.aim_at_pipelines(options.faults.as_deref());
     }
     let until = world.now() + options.harm;
+    let mut changes = (changes_settings(seed, options) && !has_pressure).then(|| SettingChanges::new(seed, options));
     while world.now() < until && world.checkers.violation().is_none() {
+        if let Some(changes) = &mut changes {
+            changes.act(world, nemesis);
+        }
         nemesis.act(world);
     }
     world.stop_group_changes();
@@ -439,6 +448,11 @@ fn has_pipelines(seed: u64, options: &Options) -> bool {
 fn has_groups(seed: u64, options: &Options) -> bool {
     let is_possible = database(seed) == Database::ZERO && memory(seed) == usize::MAX;
     is_possible && options.clients > 0 && options.harm >= MIN_FAULT_TIME_FOR_GROUPS && one_in(2, seed ^ 0x6209)
+}
+
+/// Whether an operator changes settings, as in one run in four. A mesh that fills up has none, because it would refuse a further replica.
+fn changes_settings(seed: u64, options: &Options) -> bool {
+    memory(seed) == usize::MAX && options.harm >= MIN_FAULT_TIME_FOR_SETTINGS && one_in(3, seed ^ 0x5E7)
 }
 
 /// True for one seed in `count`. It uses a separate generator, which keeps the run's other draws unchanged.

@@ -47,7 +47,7 @@ impl Nemesis {
         let commander = world.commander()?.host;
         let others = world.hosts().filter(|host| *host != commander && world.places[host.0].runs());
         let host = others.choose(&mut self.random)?;
-        let span = world.settings.timing.failure_timeout.mul_f64(self.random.gen_range(0.3..3.0));
+        let span = world.current_settings().timing.failure_timeout.mul_f64(self.random.gen_range(0.3..3.0));
         let change = world.draw_group_change()?;
         world.stall(host, MachineId::Election, span);
         world.order_group_change(&change);

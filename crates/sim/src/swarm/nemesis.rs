@@ -326,11 +326,15 @@ impl Nemesis {
             self.inject(world, fault).map(|()| fault.name())
         };
         if let Some(name) = injected {
-            *self.counts.entry(name).or_default() += 1;
+            self.count(name);
         }
         let pause = if fault == Fault::Transaction { self.pause.min(MAX_TRANSACTION_PAUSE) } else { self.pause };
         let until = world.now() + between(&mut self.random, (Duration::ZERO, pause * 2));
         self.wait(world, until);
+    }
+
+    pub(super) fn count(&mut self, name: &'static str) {
+        *self.counts.entry(name).or_default() += 1;
     }
 
     /// Advances the time to `until`, and runs the undo actions that fall due.
@@ -537,7 +541,7 @@ impl Nemesis {
         self.undo_later(world, Undo::Heal(from, to), Duration::from_secs(40));
     }
 
-    fn partition(&mut self, world: &mut World, side: &[Host]) {
+    pub(super) fn partition(&mut self, world: &mut World, side: &[Host]) {
         let others: Vec<Host> = world.hosts().filter(|host| !side.contains(host)).collect();
         let before = self.undo.len();
         for (host, other) in side.iter().flat_map(|host| others.iter().map(move |other| (*host, *other))) {

@@ -20,9 +20,8 @@ impl Nemesis {
     /// waits for their archives.
     pub(super) fn drop_lost_nodes(&mut self, world: &mut World) {
         let archives = world.places.iter().any(|place| place.spec.limits.archiving != Archiving::Off);
-        if world.settings.give_up_after().is_some() && !archives
-            || world.now() < self.last_drop_order + ORDER_RETRY_INTERVAL
-        {
+        let gives_up = world.newest_dictionary().map_or(world.settings.give_up_after(), |it| it.presumed_dead_after());
+        if gives_up.is_some() && !archives || world.now() < self.last_drop_order + ORDER_RETRY_INTERVAL {
             return;
         }
         self.last_drop_order = world.now();

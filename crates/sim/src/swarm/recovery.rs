@@ -63,7 +63,7 @@ fn await_recovery(world: &mut World, nemesis: &mut Nemesis) {
 
 /// Waits until the mesh is balanced, fully replicated and done draining. Returns false if it misses the deadline.
 fn await_balance(world: &mut World, nemesis: &mut Nemesis) -> bool {
-    let within = world.settings.timing.failure_timeout * BALANCED_WITHIN_TIMEOUTS;
+    let within = world.current_settings().timing.failure_timeout * BALANCED_WITHIN_TIMEOUTS;
     let imbalance = |world: &World| {
         let newest = world.newest_dictionary()?;
         find_imbalance(newest).or_else(|| under_replicated(newest)).or_else(|| leaving(newest))
@@ -110,7 +110,7 @@ pub(super) fn run_quiet_phase(world: &mut World, nemesis: &mut Nemesis) {
 /// Checks that an idle mesh has converged. It waits a little first: if replicas serve reads, they mark writes as fully replicated up to
 /// one lease late after a chain has changed (guard G26 in docs/protocol.md).
 fn check_quiet(world: &mut World, nemesis: &mut Nemesis) {
-    let until = world.now() + world.settings.timing.failure_timeout * 4;
+    let until = world.now() + world.current_settings().timing.failure_timeout * 4;
     let is_unsettled =
         |world: &World| find_divergence(&world.views_with_digests()).or_else(|| unswept(world)).is_some();
     while await_balance(world, nemesis) && is_unsettled(world) && world.now() < until {
@@ -134,7 +134,7 @@ fn unswept(world: &World) -> Option<String> {
 
 /// Whether there are enough drones to satisfy `min_copies`.
 pub(super) fn can_write(world: &World) -> bool {
-    world.newest_dictionary().map_or(0, drones) >= usize::from(world.settings.min_copies)
+    world.newest_dictionary().map_or(0, drones) >= usize::from(world.current_settings().min_copies)
 }
 
 /// With a memory limit, every range must accept writes again once keys have been deleted. This deletes all keys, so it runs after
@@ -252,6 +252,9 @@ fn find_problem(world: &World) -> Option<String> {
     let has_replacement = seats.learners.iter().any(|learner| alive.contains(learner));
     if held < wanted || (held < seats.voters.len() && has_replacement) || !seats.outgoing.is_empty() {
         return Some(format!("{wanted} of {alive:?} should vote: {seats:?}"));
+    }
+    if dictionary.is_changing_lease_terms() {
+        return Some("a change of the settings has not ended".into());
     }
     if world.served() != dictionary.chains.len() {
         let unserved = world.unserved();

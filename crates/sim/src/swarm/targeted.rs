@@ -33,7 +33,7 @@ impl Nemesis {
     /// Pauses a process for about one to six failure timeouts, to hit the end of a lease or the decision that the node has failed.
     pub(super) fn pause_for_a_lease(&mut self, world: &mut World, host: Host) {
         let times = [1.0, 1.0, 2.0, 4.0, 6.0][self.random.gen_range(0..5)] * self.random.gen_range(0.85..1.25);
-        let span = world.settings.timing.failure_timeout.mul_f64(times);
+        let span = world.current_settings().timing.failure_timeout.mul_f64(times);
         world.pause(host);
         self.undo.push((world.now() + span, Undo::Resume(host)));
     }
@@ -129,7 +129,7 @@ impl Nemesis {
         let moment = between(&mut self.random, (Duration::ZERO, self.max_fault_delay));
         world.advance(moment);
         world.pause(host);
-        let longest = world.settings.timing.failure_timeout * 6 + world.settings.repair_after;
+        let longest = world.current_settings().timing.failure_timeout * 6 + world.settings.repair_after;
         world.until(longest, |world| {
             let replaced = |chain: &Chain| !lists(chain, &out) && chain.holders.len() > 1;
             world.checkers.violation().is_some() || world.newest_chain(range).is_some_and(|chain| replaced(chain))
@@ -150,7 +150,7 @@ impl Nemesis {
             return None;
         }
         self.cut_off(world, head, next, 6);
-        let timing = world.settings.timing;
+        let timing = world.current_settings().timing;
         let newest = |world: &World| world.newest_chain(range).cloned();
         let dropped = |world: &World| newest(world).is_some_and(|chain| !lists(&chain, &first));
         let succeeded =
@@ -171,13 +171,13 @@ impl Nemesis {
         self.cut_off(world, commander, replica, 14);
         self.cut_off(world, replica, commander, 14);
         let times = self.random.gen_range(1.0..10.0);
-        world.stall(commander, MachineId::Election, world.settings.timing.failure_timeout.mul_f64(times));
+        world.stall(commander, MachineId::Election, world.current_settings().timing.failure_timeout.mul_f64(times));
         Some(())
     }
 
     /// Partitions a node from all nodes except `but`, for `times` failure timeouts.
     pub(super) fn cut_off(&mut self, world: &mut World, host: Host, but: Host, times: u32) {
-        let at = world.now() + world.settings.timing.failure_timeout * times;
+        let at = world.now() + world.current_settings().timing.failure_timeout * times;
         for other in world.hosts().filter(|other| *other != host && *other != but).collect::<Vec<_>>() {
             world.cut(host, other);
             world.cut(other, host);

@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 impl Nemesis {
     /// Injects a fault at one step of a transaction.
     pub(super) fn disrupt_transaction(&mut self, world: &mut World) -> Option<()> {
-        let (delay, timeout) = (world.network.weather.delay.1, world.settings.timing.failure_timeout);
+        let (delay, timeout) = (world.network.weather.delay.1, world.current_settings().timing.failure_timeout);
         match self.random.gen_range(0..9) {
             0 => {
                 let step = *DELAYED_STEPS.choose(&mut self.random)?;
@@ -67,7 +67,7 @@ impl Nemesis {
     /// coordinator asks on a new connection, or it freezes and a head with an intent asks.
     fn overtake_commit(&mut self, world: &mut World) -> Option<()> {
         let (coordinator, head) = hold_next(world, "commit")?;
-        let timeout = world.settings.timing.failure_timeout;
+        let timeout = world.current_settings().timing.failure_timeout;
         if self.random.gen_ratio(2, 3) {
             world.reset(coordinator, head);
             world.network.exempt_new_connections(coordinator, head);
@@ -105,7 +105,7 @@ impl Nemesis {
             world.advance(between(&mut self.random, (Duration::ZERO, longest)));
         }
         let victim = *[coordinator, head].choose(&mut self.random).filter(|host| world.places[host.0].runs())?;
-        let span = world.settings.timing.failure_timeout.mul_f64(self.random.gen_range(0.5..6.0));
+        let span = world.current_settings().timing.failure_timeout.mul_f64(self.random.gen_range(0.5..6.0));
         match self.random.gen_range(0..12) {
             0 => self.kill(world, victim, false),
             1 => self.kill(world, victim, true),
@@ -156,7 +156,7 @@ fn overtake_prepare(world: &mut World) -> Option<()> {
     let (coordinator, head) = hold_next(world, "prepare")?;
     world.reset(coordinator, head);
     world.network.exempt_new_connections(coordinator, head);
-    world.advance(world.settings.timing.heartbeat_interval() * 2);
+    world.advance(world.current_settings().timing.heartbeat_interval() * 2);
     world.release(coordinator, head);
     Some(())
 }
@@ -175,7 +175,7 @@ fn lose_commit_reply(world: &mut World) -> Option<()> {
 /// decisions. Removing those takes writes, so a mesh that cannot write is excused.
 pub(super) fn check_released(world: &mut World, waits_for_decisions: bool) {
     world.until_each(POLL_INTERVAL, HEALED_WITHIN, |world| !world.tellers.iter().any(Teller::is_busy));
-    let within = world.settings.timing.failure_timeout * UNLOCKED_WITHIN;
+    let within = world.current_settings().timing.failure_timeout * UNLOCKED_WITHIN;
     check_gone(world, within, World::locks);
     if waits_for_decisions {
         check_gone(world, FORGOTTEN_WITHIN, |world| world.ledger_records(Ledger::Decisions));

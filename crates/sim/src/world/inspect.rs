@@ -9,7 +9,7 @@ use crate::node::Node;
 use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::store::Progress;
-use keyval_messages::ownership::Chain;
+use keyval_messages::ownership::{Chain, MeshSettings};
 use keyval_types::{NodeId, Now, RangeId, Term};
 
 /// Identifies the node that currently acts as commander.
@@ -39,6 +39,11 @@ impl World {
     pub fn dictionary(&self, host: Host) -> Option<&Dictionary> {
         let node = self.places[host.0].node.as_ref()?;
         node.published.as_ref().map(|published| &*published.dictionary)
+    }
+
+    /// The settings of the newest dictionary, which an operator may have changed since the founding.
+    pub(crate) fn current_settings(&self) -> &MeshSettings {
+        self.newest_dictionary().map_or(&self.settings, |newest| &newest.settings)
     }
 
     /// The newest dictionary that any node has published.
@@ -114,7 +119,9 @@ impl World {
 
     /// If replicas may serve reads: the ranges that a node can read now, as head or not, with the writes it has applied in each.
     fn reads(&self, node: &Node, heads: &[RangeId], now: Now) -> Vec<(RangeId, Progress)> {
-        if self.settings.read_any.is_none() {
+        // After replica reads are switched off, a node that has not learnt of it may still serve them.
+        let settings = self.current_settings();
+        if settings.read_any.is_none() && settings.read_any_until.is_none() {
             return Vec::new();
         }
         let reads = node
