@@ -3,6 +3,7 @@
 //! Its tasks run on the main thread, so that neither heartbeats nor clients wait for them. Any of their messages may be lost.
 
 mod commander;
+mod copies;
 mod exchange;
 mod memory;
 mod reporting;
@@ -15,6 +16,7 @@ use keyval_machines::groups::{GroupsReport, Policy};
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
+pub use copies::check_room;
 use exchange::Question;
 pub use memory::{memory_report, own_memory_report};
 pub use size::check_fit;

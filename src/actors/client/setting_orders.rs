@@ -1,0 +1,36 @@
+//! What a node does before and after it sends an operator's change of a mesh-wide setting to the commander.
+
+use std::time::Duration;
+
+use actix_rt::time::timeout;
+use keyval_messages::ownership::Order;
+
+use super::pin_zero;
+use crate::actors::control::groups::check_room;
+use crate::actors::state::node::Node;
+
+/// How long a reply waits for the change to show on this node.
+const MAX_WAIT: Duration = Duration::from_secs(2);
+
+/// Refuses what only a look at the nodes' data can rule out. The commander refuses everything else, because this node's dictionary
+/// may be behind.
+pub(super) async fn check(node: &Node, order: &Order) -> Result<(), String> {
+    pin_zero::check(node, order).await?;
+    let (Order::Configure { key, value }, Some(published)) = (order, node.published()) else { return Ok(()) };
+    let dictionary = &*published.dictionary;
+    let is_higher = |factor: &u8| key == "replication.factor" && *factor > dictionary.settings.factor;
+    match value.parse::<u8>().ok().filter(is_higher) {
+        Some(factor) if dictionary.would_configure(key, value) == Ok(true) => {
+            check_room(node, dictionary, factor).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Waits briefly until this node has adopted a committed change, so that the client's next command sees it.
+pub(super) async fn finish(node: &Node, order: &Order) {
+    let Order::Configure { key, value } = order else { return };
+    let has_change =
+        |node: &Node| node.observed().is_some_and(|known| known.dictionary.would_configure(key, value) == Ok(false));
+    let _ = timeout(MAX_WAIT, node.wait_until(has_change)).await;
+}

@@ -1,0 +1,66 @@
+//! Estimates whether the drones have the memory for further replicas of every range.
+
+use futures_util::future::join_all;
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::groups::{NodeLoad, show_bytes};
+use keyval_messages::ownership::Member;
+
+use super::exchange::{self, Question};
+use crate::actors::state::node::Node;
+
+/// Refuses a replication factor under which some drone's share would exceed its memory limit. What cannot be measured is allowed.
+pub async fn check_room(node: &Node, dictionary: &Dictionary, factor: u8) -> Result<(), String> {
+    let drones: Vec<&Member> = dictionary.drones().filter(|drone| drone.serves()).collect();
+    let asked = drones.iter().map(|drone| exchange::ask::<NodeLoad>(node, dictionary, drone.node.id, Question::Load));
+    let Some(loads) = join_all(asked).await.into_iter().collect::<Option<Vec<NodeLoad>>>() else { return Ok(()) };
+    let bytes = bytes_of_one_copy(&loads, dictionary.settings.factor);
+    let weights: Vec<u32> = drones.iter().map(|drone| if drone.drains { 0 } else { drone.weight() }).collect();
+    for ((drone, load), share) in drones.iter().zip(&loads).zip(shares(&weights, factor)) {
+        let needed = (bytes as f64 * share) as u64;
+        if load.memory_limit > 0 && needed > load.memory_limit {
+            return Err(format!(
+                "replication.factor {factor} needs about {} on {}, whose memory.max is {}; raise that limit, or add nodes",
+                show_bytes(needed),
+                drone.node.name,
+                show_bytes(load.memory_limit)
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The memory of one replica of every range. The heads' keys give too little, because replicas have overhead, and so does the
+/// memory in use while ranges lack replicas. So the larger counts.
+fn bytes_of_one_copy(loads: &[NodeLoad], factor: u8) -> u64 {
+    let headed = |load: &NodeLoad| load.sharded.bytes + load.ranges.iter().map(|range| range.bytes).sum::<u64>();
+    let used: u64 = loads.iter().map(|load| load.memory_used).sum();
+    let copies = loads.len().min(usize::from(factor)).max(1) as u64;
+    loads.iter().map(headed).sum::<u64>().max(used / copies)
+}
+
+/// The fraction of all keys that each drone holds. None holds a range twice, so what a heavy one cannot take goes to the others.
+fn shares(weights: &[u32], factor: u8) -> Vec<f64> {
+    let mut heaviest_first: Vec<usize> = (0..weights.len()).collect();
+    heaviest_first.sort_by_key(|drone| std::cmp::Reverse(weights[*drone]));
+    let mut weight_left: u64 = weights.iter().copied().map(u64::from).sum();
+    let (mut shares, mut copies_left) = (vec![0.0; weights.len()], f64::from(factor));
+    for drone in heaviest_first.into_iter().filter(|drone| weights[*drone] > 0) {
+        let share = (copies_left * f64::from(weights[drone]) / weight_left as f64).min(1.0);
+        shares[drone] = share;
+        copies_left -= share;
+        weight_left -= u64::from(weights[drone]);
+    }
+    shares
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_follow_the_weights_and_never_exceed_one_copy() {
+        assert_eq!(shares(&[100; 4], 3), [0.75; 4]);
+        assert_eq!(shares(&[100, 1_000, 100, 0], 2), [0.5, 1.0, 0.5, 0.0]);
+        assert_eq!(shares(&[50, 200], 3), [1.0; 2]);
+    }
+}
