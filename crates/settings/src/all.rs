@@ -35,6 +35,8 @@ pub struct AllSettings {
     pub scripts: ScriptSettings,
     /// The memory limit that the settings were fitted into, if there is one. It is no setting.
     pub container: Option<Container>,
+    /// The keys that were set explicitly. It is no setting.
+    pub given: crate::GivenKeys,
 }
 
 impl AllSettings {

@@ -18,6 +18,7 @@ pub mod deprecated;
 mod environment;
 mod error;
 mod file;
+mod given;
 mod keys;
 mod load;
 mod log_level;
@@ -41,6 +42,7 @@ pub use all::{AllSettings, GroupSettings, ListScope, MultiKey, Ordering, ScriptS
 pub use check::MIN_MEMORY;
 pub use container::{Container, MemoryWarning};
 pub use error::SettingsError;
+pub use given::GivenKeys;
 pub use keys::{Key, Scope, keys};
 pub use keys::{check_value, normalize};
 pub use load::{Sources, load_with_log_format, load_with_warnings};

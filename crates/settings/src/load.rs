@@ -77,6 +77,7 @@ fn from_written(
     if let Some(container) = container {
         container.fit(&mut settings, &said);
     }
+    settings.given.0 = said;
     Ok(settings)
 }
 

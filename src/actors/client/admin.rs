@@ -16,7 +16,7 @@ use keyval_types::RangeId;
 use tokio::sync::oneshot;
 
 use crate::actors::archive::reader;
-use crate::actors::client::{group_orders, pin_zero};
+use crate::actors::client::{group_orders, setting_orders};
 use crate::actors::control::{groups, reports};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
@@ -89,19 +89,23 @@ async fn send_order(node: Arc<Node>, order: Order) -> Reply {
     let change = group_orders::change_of(&node, &order);
     let checked = match &change {
         Some(change) => group_orders::check(&node, change).await,
-        None => pin_zero::check(&node, &order).await,
+        None => setting_orders::check(&node, &order).await,
     };
     if let Err(why) = checked {
         return mesh::order_reply(Err(why));
     }
     let (answer, result) = oneshot::channel();
-    if !offer(&node.actors().orders, OrderRequest { order, answer }) {
+    if !offer(&node.actors().orders, OrderRequest { order: order.clone(), answer }) {
         return mesh::order_reply(Err("this node is overloaded; try again".into()));
     }
     match timeout(ORDER_TIMEOUT, result).await {
         Ok(Ok(result)) => mesh::order_reply(match (result, &change) {
             (Ok(lines), Some(change)) => Ok(group_orders::finish(&node, change, lines).await),
-            (result, _) => result,
+            (Ok(lines), None) => {
+                setting_orders::finish(&node, &order).await;
+                Ok(lines)
+            }
+            (refusal, _) => refusal,
         }),
         Ok(Err(_)) => mesh::order_reply(Err("this node cannot send the order to a commander".into())),
         Err(_) => Reply::error(format!(

@@ -13,4 +13,5 @@ pub mod script_orders;
 mod sentinel;
 mod server_actions;
 mod session;
+mod setting_orders;
 mod slot_map_delay;

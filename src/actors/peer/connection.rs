@@ -158,12 +158,17 @@ struct InFlight {
 }
 
 async fn write(writer: &mut Writer, lane: Lane, node: &Node, outbox: &Outbox, in_flight: &mut InFlight) -> CloseReason {
-    let mut is_patient = false;
+    let (mut is_patient, mut ack_timeout) = (false, node.peer_ack_timeout());
     loop {
         let taken = outbox.take(&mut in_flight.frames).await;
         in_flight.written = 0;
         if taken == Taken::Broken {
             return CloseReason::Overflow;
+        }
+        // The failure timeout may change while a connection is open.
+        if ack_timeout != node.peer_ack_timeout() {
+            ack_timeout = node.peer_ack_timeout();
+            writer.set_ack_timeout(ack_timeout + if is_patient { MAX_ALLOWANCE } else { Duration::ZERO });
         }
         while in_flight.written < in_flight.frames.bytes().len() {
             match writer.write(&in_flight.frames.bytes()[in_flight.written..]).await {

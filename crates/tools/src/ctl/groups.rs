@@ -86,9 +86,9 @@ impl Patterns {
 
 #[derive(Debug, Args)]
 pub(super) struct Wait {
-    /// Do not wait, and show no progress, until the keys have moved. They move either way.
+    /// Do not wait, and show no progress, until the change is complete. It goes on either way.
     #[arg(long)]
-    no_wait: bool,
+    pub(super) no_wait: bool,
 }
 
 pub(super) fn run(session: &mut Session<'_>, action: &Action) -> Result<bool, ClientError> {

@@ -4,6 +4,7 @@
 //! `render` formats the replies. The exit code is 1 if something is wrong.
 
 mod archives;
+mod config;
 mod confirm;
 mod groups;
 mod hotkeys;
@@ -75,9 +76,15 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Config {
+    /// Show the settings in effect. Without a key, it shows the mesh-wide ones.
+    Get {
+        /// A key, or a pattern such as 'replication.*'. For a setting of each node, the value is that of the asked node.
+        key: Option<String>,
+    },
     /// Change a mesh-wide setting, overriding the nodes' own settings.
     Set {
-        /// archive.wait_for_members, databases.pin_zero, node_expiry, replication.on_total_loss or replication.repair_after.
+        /// archive.wait_for_members, databases.pin_zero, failure_timeout, node_expiry, replication.factor, replication.min_copies,
+        /// replication.on_total_loss, replication.read_any or replication.repair_after.
         key: String,
         /// The value as in config/default.toml, without quotes.
         value: String,
@@ -168,7 +175,7 @@ enum Verb {
         #[arg(value_name = "NAME|none|own")]
         zone: String,
     },
-    /// Change mesh-wide settings.
+    /// Show or change mesh-wide settings.
     #[command(subcommand)]
     Config(Config),
     /// List or change the key groups: keys of database 0 that work together, and so live in one range.
@@ -326,9 +333,10 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Config(Config::Set { key, value, wait }) if key == groups::PIN_ZERO => {
             groups::pin(&mut asked, &keyval_settings::normalize(key, value), wait)
         }
-        Verb::Config(Config::Set { key, value, .. }) => {
-            asked.order(&["CONFIGURE", key, &keyval_settings::normalize(key, value)], false)
+        Verb::Config(Config::Set { key, value, wait }) => {
+            config::set(&mut asked, key, &keyval_settings::normalize(key, value), !wait.no_wait)
         }
+        Verb::Config(Config::Get { key }) => config::get(&mut asked, key.as_deref()),
         Verb::Rebalance { dry_run } => asked.order(&["REBALANCE"], *dry_run),
         Verb::Recover { known: None, .. } => {
             let survivors = recover::list(asked.client, password)?;

@@ -45,15 +45,25 @@ impl Node {
         let previous = write(&self.view.published).replace(published.clone());
         if let Some(previous) = &previous {
             self.mesh_counters.count(previous, published);
-        } else {
-            for (key, local, effective) in self.settings.overridden_by_mesh(&published.dictionary.settings) {
-                tracing::warn!(
-                    "{key} = {local} has no effect: the mesh uses {effective}, set by its founding node or by an operator"
-                );
-            }
         }
+        self.warn_of_ignored_settings(previous.as_deref(), published);
         self.follow_users();
         self.view.changed.notify_waiters();
+    }
+
+    /// Warns when one of this node's own settings begins to differ from the mesh's. After a restart, the first dictionary may be older
+    /// than the change.
+    fn warn_of_ignored_settings(&self, previous: Option<&Published>, published: &Published) {
+        let (before, now) = (previous.map(|previous| &previous.dictionary.settings), &published.dictionary.settings);
+        if before == Some(now) {
+            return;
+        }
+        let known = before.map(|before| self.settings.ignored_in(before)).unwrap_or_default();
+        for (key, local, effective) in self.settings.ignored_in(now).into_iter().filter(|it| !known.contains(it)) {
+            tracing::warn!(
+                "{key} = {local} has no effect: the mesh uses {effective}, set by its founding node or by an operator"
+            );
+        }
     }
 
     /// The latest committed state that this node knows.
