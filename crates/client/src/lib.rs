@@ -13,7 +13,7 @@ mod user;
 
 pub use address::{Endpoint, password_variable, with_default_port};
 pub use connection::{Client, ClientError, command};
-pub use secret::{password_from_environment, password_or_file, read_secret};
+pub use secret::{password_from_environment, password_or_file, read_optional_secret, read_secret};
 pub use slot_map::{ConnectOptions, SlotMap, cluster_addresses, with_brackets};
 pub use tls::TlsArguments;
 pub use user::{USER_VARIABLE, log_in_as, user_in_url};

@@ -2,7 +2,7 @@
 
 use std::env;
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::Path;
 
 use crate::password_variable;
@@ -14,15 +14,27 @@ const MAX_SECRET_BYTES: u64 = 64 << 10;
 /// # Errors
 /// When the file is unreadable, too large, not UTF-8, or empty. An empty secret would silently turn protection off.
 pub fn read_secret(path: &Path) -> Result<String, String> {
+    let secret = read_text(path).map_err(|error| error.to_string())?;
+    if secret.is_empty() { Err("the file is empty".into()) } else { Ok(secret) }
+}
+
+/// Like [`read_secret`], but a missing or empty file gives an empty text.
+///
+/// # Errors
+/// When the file is unreadable, too large or not UTF-8.
+pub fn read_optional_secret(path: &Path) -> Result<String, String> {
+    match read_text(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(|error| error.to_string()),
+    }
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
     let mut text = String::new();
-    let read = File::open(path).and_then(|file| file.take(MAX_SECRET_BYTES + 1).read_to_string(&mut text));
-    if read.map_err(|error| error.to_string())? as u64 > MAX_SECRET_BYTES {
-        return Err("the file is larger than 64 KiB".into());
+    if File::open(path)?.take(MAX_SECRET_BYTES + 1).read_to_string(&mut text)? as u64 > MAX_SECRET_BYTES {
+        return Err(io::Error::other("the file is larger than 64 KiB"));
     }
-    match text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']) {
-        "" => Err("the file is empty".into()),
-        secret => Ok(secret.to_owned()),
-    }
+    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// `password`, or else the contents of the file that `KEYVAL__CLIENT__PASSWORD_FILE` names.

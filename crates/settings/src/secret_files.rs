@@ -2,18 +2,27 @@
 
 use std::path::Path;
 
-use super::{Secret, Settings, SettingsError};
+use keyval_client::{read_optional_secret, read_secret};
 
-pub(super) fn read(settings: &mut Settings) -> Result<(), SettingsError> {
-    let Settings { client, mesh, archive, .. } = settings;
-    fill("client.password", &mut client.password, client.password_file.as_deref())?;
-    fill("mesh.secret", &mut mesh.secret, mesh.secret_file.as_deref())?;
-    fill("archive.url", &mut archive.url, archive.url_file.as_deref())?;
+use super::{AllSettings, Secret, Settings, SettingsError};
+
+pub(super) fn read(settings: &mut AllSettings) -> Result<(), SettingsError> {
+    let Settings { client, mesh, archive, .. } = &mut settings.released;
+    fill("client.password", &mut client.password, client.password_file.as_deref(), read_secret)?;
+    fill("mesh.secret", &mut mesh.secret, mesh.secret_file.as_deref(), read_secret)?;
+    fill("archive.url", &mut archive.url, archive.url_file.as_deref(), read_secret)?;
     archive.url.0 = archive.url.0.trim().to_owned();
-    Ok(())
+    let (next, previous) = (settings.mesh_next_secret_file.as_deref(), settings.mesh_previous_secret_file.as_deref());
+    fill("mesh.next_secret", &mut settings.mesh_next_secret, next, read_optional_secret)?;
+    fill("mesh.previous_secret", &mut settings.mesh_previous_secret, previous, read_optional_secret)
 }
 
-fn fill(key: &str, secret: &mut Secret, file: Option<&Path>) -> Result<(), SettingsError> {
+fn fill(
+    key: &str,
+    secret: &mut Secret,
+    file: Option<&Path>,
+    read: fn(&Path) -> Result<String, String>,
+) -> Result<(), SettingsError> {
     let Some(file) = file else { return Ok(()) };
     if secret.is_set() {
         return Err(SettingsError::Inconsistent {
@@ -22,6 +31,6 @@ fn fill(key: &str, secret: &mut Secret, file: Option<&Path>) -> Result<(), Setti
         });
     }
     let unusable = |why| SettingsError::File { path: format!("{key}_file {}", file.display()), why };
-    secret.0 = keyval_client::read_secret(file).map_err(unusable)?;
+    secret.0 = read(file).map_err(unusable)?;
     Ok(())
 }

@@ -126,7 +126,7 @@ fn is_final(error: &ConnectError) -> bool {
 }
 
 async fn ask(node: &Arc<Node>, target: SocketAddr) -> Result<JoinAnswer, ConnectError> {
-    let Established { peer, mut stream, mut input } = connect_to_address(node, target, None, Lane::Control).await?;
+    let Established { peer, mut stream, mut input, .. } = connect_to_address(node, target, None, Lane::Control).await?;
     if node.lacks_password(&peer) {
         return Err(std::io::Error::other("that node does not have this node's client.password").into());
     }

@@ -55,6 +55,8 @@ pub enum CloseReason {
     Superseded,
     #[error("the peer has proved no key, which the mesh now requires")]
     NoKey,
+    #[error("the peer has proved only a mesh secret that this node no longer accepts")]
+    SecretRemoved,
     #[error("idle")]
     Idle,
     /// The mailbox of the actor that should receive a message stayed full for too long.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use actix_rt::time::timeout;
 use bytes::BytesMut;
 use keyval_messages::peer::{HandshakeReply, Lane, MAGIC, PeerRefusal};
+use keyval_settings::Secret;
 use keyval_types::NodeId;
 use keyval_wire::frame;
 use keyval_wire::handshake::{Called, Caller, LocalState, Peer, Refused, Side, TIME_LIMIT};
@@ -18,6 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::lookup_host;
 
 use crate::actors::state::node::Node;
+use crate::actors::state::secrets::Authentication;
 use crate::actors::state::tls::Port;
 use crate::io::streams::Stream;
 
@@ -56,10 +58,19 @@ impl ConnectError {
 
 /// A connection whose handshake has succeeded.
 pub struct Established {
+    /// Its `shares_key` is also set if both sides have proved a mesh secret, which takes the place of the peer keys.
     pub peer: Peer,
+    pub authentication: Authentication,
     pub stream: Stream,
     /// Bytes that were read past the end of the handshake.
     pub input: BytesMut,
+}
+
+impl Established {
+    fn new(mut peer: Peer, authentication: Authentication, stream: Stream, input: BytesMut) -> Self {
+        peer.shares_key |= authentication.secret.is_set();
+        Self { peer, authentication, stream, input }
+    }
 }
 
 /// Resolves `host:port` to sorted, distinct addresses.
@@ -93,15 +104,15 @@ pub async fn connect_to_address(
     lane: Lane,
 ) -> Result<Established, ConnectError> {
     let stream = open_stream(node, address).await?;
-    initiate_in_time(node, stream, node.known(), to, lane).await
+    initiate_in_time(node, stream, |known| known, to, lane).await
 }
 
 /// Authenticates the node at `address`, whichever mesh it belongs to, by connecting as a node without a mesh.
 pub async fn identify(node: &Arc<Node>, address: SocketAddr) -> Result<Peer, ConnectError> {
     let stream = open_stream(node, address).await?;
     // Offer every protocol version of this build, because the other mesh may use one that this node's mesh no longer allows.
-    let known = LocalState { mesh: None, versions: node.environment.versions(), ..node.known() };
-    Ok(initiate_in_time(node, stream, known, None, Lane::Control).await?.peer)
+    let without_mesh = |known: LocalState| LocalState { mesh: None, versions: node.environment.versions(), ..known };
+    Ok(initiate_in_time(node, stream, without_mesh, None, Lane::Control).await?.peer)
 }
 
 async fn open_stream(node: &Arc<Node>, address: SocketAddr) -> Result<Stream, ConnectError> {
@@ -119,11 +130,13 @@ async fn open_stream(node: &Arc<Node>, address: SocketAddr) -> Result<Stream, Co
 async fn initiate_in_time(
     node: &Arc<Node>,
     stream: Stream,
-    known: LocalState,
+    adjust: impl Fn(LocalState) -> LocalState,
     to: Option<NodeId>,
     lane: Lane,
 ) -> Result<Established, ConnectError> {
-    timeout(TIME_LIMIT, initiate(node, stream, known, to, lane)).await.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
+    timeout(TIME_LIMIT, initiate(node, stream, adjust, to, lane))
+        .await
+        .map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
 }
 
 async fn dial(node: &Node, address: SocketAddr) -> Result<Stream, ConnectError> {
@@ -137,23 +150,27 @@ async fn dial(node: &Node, address: SocketAddr) -> Result<Stream, ConnectError> 
 async fn initiate(
     node: &Arc<Node>,
     mut stream: Stream,
-    known: LocalState,
+    adjust: impl Fn(LocalState) -> LocalState,
     to: Option<NodeId>,
     lane: Lane,
 ) -> Result<Established, ConnectError> {
     let mut output = BytesMut::new();
     let mut input = BytesMut::with_capacity(512);
-    let mut caller = Caller::new(&known, to, lane, node.environment.random(), &mut output);
+    let secrets: Vec<Secret> = node.secrets.accepted();
+    let accepted: Vec<LocalState> = secrets.iter().map(|secret| adjust(node.known_under(secret))).collect();
+    let mut caller = Caller::new(&accepted[0], to, lane, node.environment.random(), &mut output);
     loop {
         stream.write_all_buf(&mut output).await?;
         if stream.read_buf(&mut input).await? == 0 {
             return Err(ConnectError::Closed);
         }
-        let result = caller.receive(&known, &mut input, &mut output);
+        let result = caller.receive_any(&accepted, &mut input, &mut output);
         if let Some(peer) = result? {
             node.note_key_demand(&peer);
             stream.write_all_buf(&mut output).await?;
-            return Ok(Established { peer, stream, input });
+            let (binding, index) = caller.binding().expect("the handshake has succeeded");
+            let authentication = Authentication { binding, secret: secrets[index].clone() };
+            return Ok(Established::new(peer, authentication, stream, input));
         }
     }
 }
@@ -180,7 +197,8 @@ async fn respond(node: &Arc<Node>, mut stream: Stream) -> Result<Established, Co
     let mut output = BytesMut::new();
     let mut input = BytesMut::with_capacity(512);
     // Read the node's state once, because both sides' authentication proofs sign the state at the start of the handshake.
-    let known = node.known();
+    let secret = node.secrets.current();
+    let known = node.known_under(&secret);
     let mut called = Called::new(node.environment.random());
     loop {
         if stream.read_buf(&mut input).await? == 0 {
@@ -190,7 +208,10 @@ async fn respond(node: &Arc<Node>, mut stream: Stream) -> Result<Established, Co
         stream.write_all_buf(&mut output).await?;
         match result {
             Ok(None) => {}
-            Ok(Some(peer)) => return Ok(Established { peer, stream, input }),
+            Ok(Some(peer)) => {
+                let binding = called.binding(&known).expect("the handshake has succeeded");
+                return Ok(Established::new(peer, Authentication { binding, secret }, stream, input));
+            }
             Err(refused) => {
                 let _ = stream.shutdown().await;
                 return Err(refused.into());

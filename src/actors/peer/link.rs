@@ -209,7 +209,7 @@ impl LinkTask {
     }
 
     async fn serve(&mut self, established: Established) {
-        let Established { peer, stream, input } = established;
+        let Established { peer, authentication, stream, input } = established;
         tracing::debug!(peer = %self.peer, lane = ?self.lane, incarnation = %peer.incarnation, "link up");
         self.logged_error = None;
         let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: self.lane };
@@ -231,6 +231,7 @@ impl LinkTask {
             () = self.address.changed_from(&self.dialled) => (CloseReason::Superseded, Vec::new()),
             () = superseded => (CloseReason::Superseded, Vec::new()),
             () = self.node.key_overdue(peer.shares_key) => (CloseReason::NoKey, Vec::new()),
+            () = self.node.secrets.revoked(peer.node, authentication) => (CloseReason::SecretRemoved, Vec::new()),
             () = self.idle() => (CloseReason::Idle, Vec::new()),
         };
         let idle = matches!(why, CloseReason::Idle);

@@ -26,6 +26,7 @@ use crate::actors::state::connections::{Inbound, LastReceived};
 use crate::actors::state::messages::JoinRequest;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{LinkState, Outbox};
+use crate::actors::state::secrets::Authentication;
 use crate::actors::store::addresses::Stores;
 use crate::io::streams::{Listener, Stream};
 
@@ -93,7 +94,7 @@ async fn on_handshake(node: Arc<Node>, stores: Stores, handshake: Result<Establi
 
 /// Answers one join request and closes the connection.
 async fn answer_join(node: &Arc<Node>, inbound: Established) -> Result<(), ConnectError> {
-    let Established { peer, mut stream, mut input } = inbound;
+    let Established { peer, mut stream, mut input, .. } = inbound;
     let accepted = || node.known().versions;
     let request = timeout(JOIN_REQUEST_TIMEOUT, read_join_request(&mut stream, &mut input))
         .await
@@ -139,11 +140,11 @@ async fn read_join_request(stream: &mut Stream, input: &mut BytesMut) -> Result<
 
 /// Serves a control connection on this thread, and any other on a worker.
 fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established) {
-    let Established { peer, stream, input } = inbound;
+    let Established { peer, authentication, stream, input } = inbound;
     let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: peer.lane };
     if remote.lane == Lane::Control {
         let dispatcher = Dispatcher::new(node.clone(), stores, None);
-        actix_rt::spawn(serve(node, dispatcher, remote, peer.shares_key, stream, input));
+        actix_rt::spawn(serve(node, dispatcher, remote, peer.shares_key, authentication, stream, input));
         return;
     }
     let stream = match stream.detach() {
@@ -155,7 +156,7 @@ fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established) {
     let dispatcher = Dispatcher::new(node.clone(), stores, Some(worker));
     threads[worker].clone().spawn(async move {
         match stream.attach() {
-            Ok(stream) => serve(node, dispatcher, remote, peer.shares_key, stream, input).await,
+            Ok(stream) => serve(node, dispatcher, remote, peer.shares_key, authentication, stream, input).await,
             Err(error) => tracing::warn!(%error, "cannot move a peer connection to a worker"),
         }
     });
@@ -166,6 +167,7 @@ async fn serve(
     dispatcher: Dispatcher,
     remote: Remote,
     shares_key: bool,
+    authentication: Authentication,
     stream: Stream,
     input: BytesMut,
 ) {
@@ -182,6 +184,7 @@ async fn serve(
         (reason, _) = connection.run(&dispatcher) => reason,
         () = superseded => CloseReason::Superseded,
         () = node.key_overdue(shares_key) => CloseReason::NoKey,
+        () = node.secrets.revoked(remote.node, authentication) => CloseReason::SecretRemoved,
     };
     replies.set_state(LinkState::Down);
     if remote.lane == Lane::Data {

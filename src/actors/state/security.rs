@@ -1,4 +1,5 @@
-//! What the log and `MESH STATUS` report about an open peer port, an unused password and the certificate.
+//! What the log and `MESH STATUS` report about an open peer port, an unused password, a rotation of the mesh secret and the
+//! certificate.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
@@ -7,9 +8,10 @@ use humantime::format_rfc3339_seconds;
 use keyval_acl::{DEFAULT_USER, PasswordHash};
 use keyval_messages::status::{Problem, TlsStatus};
 use keyval_settings::TlsMode;
-use keyval_types::FeatureLevel;
+use keyval_types::{FeatureLevel, NodeId};
 
 use crate::actors::state::node::Node;
+use crate::actors::state::secrets::Progress;
 use crate::actors::state::tls::Tls;
 
 /// Status warns this long before a certificate expires, or in the last fifth of its life if that is shorter.
@@ -17,6 +19,10 @@ const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
 pub fn problems(node: &Node) -> Vec<Problem> {
     let mut found: Vec<Problem> = open_peer_port(node).into_iter().chain(unused_password(node)).collect();
+    found.extend(secret_rotation(node));
+    found.extend(node.secrets.reload_error.get().map(|error| {
+        note("secret-reload-failed", error, "this node keeps its secrets; fix the files before it restarts")
+    }));
     let Some(tls) = &node.tls else { return found };
     found.extend(expiry(tls, SystemTime::UNIX_EPOCH + Duration::from_millis(node.now().wall_ms)));
     found.extend(tls.reload_error.get().map(|error| {
@@ -75,6 +81,55 @@ fn open_peer_port(node: &Node) -> Option<Problem> {
     );
     let doing = "set mesh.secret or client.password on every node";
     (!listen.ip().to_canonical().is_loopback()).then(|| note("peer-port-open", what, doing))
+}
+
+/// Reports the step that a rotation of the mesh secret has reached, and whether the next one is safe.
+fn secret_rotation(node: &Node) -> Option<Problem> {
+    const WAITING: &str = "secret-rotation-waiting";
+    let names = |ids: &[NodeId]| ids.iter().map(|id| node.name_of(*id)).collect::<Vec<_>>().join(", ");
+    let with_own = |ids: &[NodeId]| names(&[&[node.me.id][..], ids].concat());
+    let progress = node.secret_rotation()?;
+    if !node.can_announce_secrets() {
+        let level = FeatureLevel::KEY_GROUPS;
+        let what =
+            format!("this node accepts several mesh secrets, but cannot see its peers' before feature level {level}");
+        return Some(note(WAITING, what, "finish the upgrade before the next step of the rotation"));
+    }
+    Some(match progress {
+        Progress::NextMissing(peers) => note(
+            WAITING,
+            format!("not known to accept this node's mesh.next_secret: {}", names(&peers)),
+            "give every node the same mesh.next_secret; start or drop the nodes that are down",
+        ),
+        Progress::NextAccepted(peers) => note(
+            "secret-next-accepted",
+            format!("every node accepts mesh.next_secret; still using the old secret: {}", with_own(&peers)),
+            if node.settings.mesh.secret.is_set() {
+                "on each node, move mesh.secret to mesh.previous_secret, and mesh.next_secret to mesh.secret"
+            } else {
+                "on each node, move mesh.next_secret to mesh.secret, and set mesh.secret_optional = true"
+            },
+        ),
+        Progress::PreviousInUse(peers) => note(
+            WAITING,
+            format!("not known to use this node's mesh.secret: {}", names(&peers)),
+            "give every node the new mesh.secret before you remove the old one; start or drop the nodes that are down",
+        ),
+        Progress::PreviousUnused(peers) => note(
+            "secret-previous-unused",
+            format!("every node uses the new mesh.secret; still accepting the old one: {}", with_own(&peers)),
+            if node.settings.mesh_secret_optional {
+                "remove mesh.secret_optional on each node"
+            } else {
+                "remove mesh.previous_secret on each node"
+            },
+        ),
+        Progress::Elsewhere(peers) => note(
+            WAITING,
+            format!("accepting more mesh secrets than this node: {}", names(&peers)),
+            "take the current step of the rotation on every node; the status of those nodes names it",
+        ),
+    })
 }
 
 /// Reports a `client.password` that the mesh's default user overrides.

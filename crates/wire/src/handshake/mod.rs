@@ -12,12 +12,16 @@
 //! From feature level 6 the caller also proves each [`PeerKey`] that it has, and the called side then proves the one that they share.
 //! The caller goes first, so that an unknown caller gets nothing against which to test password guesses.
 //!
+//! During a rotation the caller accepts several secrets, and answers with the one that the called side has proved. The called side
+//! proves only one, so the messages are the same as without a rotation.
+//!
 //! Each kind of mismatch has its own refusal, which is sent to the other side and logged by both. No other message is accepted
 //! before the welcome. [`Caller`] and [`Called`] consume and produce bytes, and have no socket, clock or randomness. The actor
 //! supplies fresh nonces, enforces [`TIME_LIMIT`], and after a refusal flushes the output and closes the connection.
 //!
 //! The greeting and the answers have the same format in all protocol versions, so any two nodes can report that they share no version.
 
+mod binding;
 mod proof;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +32,8 @@ use bytes::{Buf, BytesMut};
 
 use super::codec;
 use super::frame::{self, Frames, HANDSHAKE_LIMIT};
+#[doc(hidden)]
+pub use binding::Binding;
 use keyval_messages::peer::{Credentials, Greeting, HandshakeReply, Lane, MAGIC, PeerKey, PeerRefusal, Proof};
 use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
 pub use proof::key_of_password;
@@ -137,8 +143,8 @@ pub struct Caller {
 enum CallerState {
     Magic,
     Challenge,
-    /// Waiting for the final welcome. Holds the peer's identity and the nonce from its challenge.
-    Welcome(Peer, Nonce),
+    /// Waiting for the final welcome. Holds the peer's identity, the nonce from its challenge, and the index of the secret that it proved.
+    Welcome(Peer, Nonce, usize),
 }
 
 impl Caller {
@@ -171,6 +177,18 @@ impl Caller {
         input: &mut BytesMut,
         output: &mut BytesMut,
     ) -> Result<Option<Peer>, Refused> {
+        self.receive_any(std::slice::from_ref(known), input, output)
+    }
+
+    /// Like [`Self::receive`], with one state for each secret that the peer may prove. There is at least one, and they differ only in
+    /// the secret and the keys.
+    #[doc(hidden)]
+    pub fn receive_any(
+        &mut self,
+        accepted: &[LocalState],
+        input: &mut BytesMut,
+        output: &mut BytesMut,
+    ) -> Result<Option<Peer>, Refused> {
         loop {
             match &self.state {
                 CallerState::Magic => {
@@ -181,13 +199,26 @@ impl Caller {
                 }
                 CallerState::Challenge => match take::<HandshakeReply>(input)? {
                     None => return Ok(None),
-                    Some(answer) => self.state = self.on_challenge(known, answer, output)?,
+                    Some(answer) => self.state = self.on_challenge(accepted, answer, output)?,
                 },
-                CallerState::Welcome(peer, nonce) => {
+                CallerState::Welcome(peer, nonce, index) => {
+                    let known = &accepted[*index];
                     return take(input)?.map(|answer| self.on_welcome(known, *peer, *nonce, answer)).transpose();
                 }
             }
         }
+    }
+
+    /// This end of the connection and the index of its secret, once the peer has proved one.
+    #[doc(hidden)]
+    pub fn binding(&self) -> Option<(Binding, usize)> {
+        let CallerState::Welcome(peer, nonce, index) = &self.state else { return None };
+        Some((Binding::new(&self.transcript(*peer, *nonce), true), *index))
+    }
+
+    fn transcript(&self, peer: Peer, nonce: Nonce) -> Transcript<'_> {
+        let Peer { version, mesh, node, incarnation, .. } = peer;
+        Transcript { greeting: &self.greeting, version, mesh, node, incarnation, nonce }
     }
 
     fn on_welcome(
@@ -201,9 +232,7 @@ impl Caller {
             HandshakeReply::Welcome if known.requires_key => Err(PeerRefusal::BadSecret.into()),
             HandshakeReply::Welcome => Ok(peer),
             HandshakeReply::KeyedWelcome { proof, is_required } => {
-                let Peer { version, mesh, node, incarnation, .. } = peer;
-                let transcript = Transcript { greeting: &self.greeting, version, mesh, node, incarnation, nonce };
-                transcript
+                self.transcript(peer, nonce)
                     .proven_key(&known.keys, Direction::FromCalled, &[Proof(proof)])
                     .ok_or(PeerRefusal::BadSecret)?;
                 Ok(Peer { shares_key: true, requires_key: is_required, ..peer })
@@ -215,10 +244,11 @@ impl Caller {
 
     fn on_challenge(
         &self,
-        known: &LocalState,
+        accepted: &[LocalState],
         answer: HandshakeReply,
         output: &mut BytesMut,
     ) -> Result<CallerState, Refused> {
+        let known = &accepted[0];
         let (version, mesh, node, incarnation, nonce, proof) = match answer {
             HandshakeReply::Challenge { version, mesh, node, incarnation, nonce, proof } => {
                 (version, mesh, node, incarnation, nonce, proof)
@@ -237,12 +267,11 @@ impl Caller {
         }
         known.check_incarnation(node, incarnation)?;
         let transcript = Transcript { greeting: &self.greeting, version, mesh, node, incarnation, nonce };
-        if !transcript.proves(&known.secret, Direction::FromCalled, &proof) {
-            // The peer has not authenticated itself, so it does not get this node's proof.
-            return Err(PeerRefusal::BadSecret.into());
-        }
-        send(&transcript.credentials(&known.secret, &known.keys), output);
-        Ok(CallerState::Welcome(Peer { node, incarnation, mesh, ..peer_of(&self.greeting, version) }, nonce))
+        // A peer that has not authenticated itself does not get this node's proof.
+        let is_proved = |state: &LocalState| transcript.proves(&state.secret, Direction::FromCalled, &proof);
+        let index = accepted.iter().position(is_proved).ok_or(PeerRefusal::BadSecret)?;
+        send(&transcript.credentials(&accepted[index].secret, &accepted[index].keys), output);
+        Ok(CallerState::Welcome(Peer { node, incarnation, mesh, ..peer_of(&self.greeting, version) }, nonce, index))
     }
 }
 
@@ -285,6 +314,13 @@ impl Called {
             }
         }
         result
+    }
+
+    /// This end of the connection, once the greeting has been accepted.
+    #[doc(hidden)]
+    pub fn binding(&self, known: &LocalState) -> Option<Binding> {
+        let CalledState::Proof(greeting, version) = &self.state else { return None };
+        Some(Binding::new(&self.transcript(known, greeting, *version), false))
     }
 
     fn advance(

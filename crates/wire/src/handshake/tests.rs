@@ -240,6 +240,41 @@ fn a_wrong_secret_is_refused() {
     assert_eq!(take::<HandshakeReply>(&mut output), Ok(Some(HandshakeReply::Refused(PeerRefusal::BadSecret))));
 }
 
+/// The bytes that a caller with these states sends to node B, and its result.
+fn call_with(accepted: &[LocalState], called: &LocalState) -> (Vec<u8>, HandshakeResult) {
+    let (mut outbound, mut inbound) = (BytesMut::new(), BytesMut::new());
+    let mut calling = Caller::new(&accepted[0], Some(B), Lane::Control, [1; 16], &mut outbound);
+    let (mut answering, mut sent, mut result) = (Called::new([2; 16]), Vec::new(), Ok(None));
+    while result == Ok(None) {
+        sent.extend_from_slice(&outbound);
+        let _ = answering.receive(called, &mut outbound, &mut inbound);
+        result = calling.receive_any(accepted, &mut inbound, &mut outbound);
+    }
+    sent.extend_from_slice(&outbound);
+    (sent, result)
+}
+
+#[test]
+fn a_caller_with_two_secrets_sends_what_a_caller_with_the_right_one_would() {
+    let with = |node, secret: &str| LocalState { secret: secret.as_bytes().to_vec(), ..known(node) };
+    let both = [with(A, "old"), with(A, "new")];
+    for (secret, single) in [("old", "old"), ("new", "new"), ("other", "old"), ("", "old")] {
+        let outcome = call_with(&both, &with(B, secret));
+        assert_eq!(outcome.1.is_ok(), secret == single);
+        assert_eq!(outcome, call_with(&[with(A, single)], &with(B, secret)));
+    }
+}
+
+#[test]
+fn a_caller_that_also_accepts_no_secret_still_requires_a_peer_key() {
+    let keyed =
+        |node| LocalState { secret: Vec::new(), keys: vec![PeerKey([7; 32])], requires_key: true, ..known(node) };
+    let both = [known(A), keyed(A)];
+    assert!(call_with(&both, &known(B)).1.is_ok() && call_with(&both, &keyed(B)).1.is_ok());
+    let stranger = LocalState { secret: Vec::new(), ..known(B) };
+    assert_eq!(call_with(&both, &stranger).1, Err(PeerRefusal::BadSecret.into()));
+}
+
 /// The handshake state of a node that has peer keys but no mesh secret.
 fn keyed(node: NodeId, keys: &[u8], requires_key: bool) -> LocalState {
     LocalState {

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use actix_rt::time::sleep;
 use keyval_messages::peer::PeerKey;
-use keyval_settings::Settings;
+use keyval_settings::AllSettings;
 use keyval_types::FeatureLevel;
 use keyval_wire::handshake::{Peer, key_of_password};
 
@@ -25,10 +25,10 @@ pub(super) struct PeerKeys {
 }
 
 impl PeerKeys {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(settings: &AllSettings) -> Self {
         let password = &settings.client.password;
-        let of_password =
-            (password.is_set() && !settings.mesh.secret.is_set()).then(|| key_of_password(password.bytes()));
+        let accepts_no_secret = !settings.mesh.secret.is_set() || settings.mesh_secret_optional;
+        let of_password = (password.is_set() && accepts_no_secret).then(|| key_of_password(password.bytes()));
         Self { of_password, recovered: OnceLock::new(), is_demanded: AtomicBool::new(false) }
     }
 }
@@ -49,6 +49,11 @@ impl Node {
         self.peer_keys.is_demanded.store(true, Ordering::SeqCst);
     }
 
+    /// Whether `client.password` authenticates the peers that prove no mesh secret.
+    pub fn has_password_key(&self) -> bool {
+        self.peer_keys.of_password.is_some()
+    }
+
     /// Whether the peer failed to prove this node's `client.password` although its release supports that. This node must then not
     /// join the peer's mesh.
     pub fn lacks_password(&self, peer: &Peer) -> bool {
@@ -57,11 +62,8 @@ impl Node {
             && peer.version >= FeatureLevel::SECURITY.protocol_version()
     }
 
-    /// The authentication keys that this node proves and accepts in peer handshakes. None are used if `mesh.secret` is set.
+    /// The authentication keys that this node proves and accepts in peer handshakes without a mesh secret.
     pub(super) fn peer_keys(&self) -> Vec<PeerKey> {
-        if self.settings.mesh.secret.is_set() {
-            return Vec::new();
-        }
         self.stored_peer_key().into_iter().chain(self.peer_keys.of_password).collect()
     }
 

@@ -6,6 +6,7 @@ use keyval_machines::{election, heartbeat, ownership};
 use keyval_messages::heartbeat::HeartbeatMessage;
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;
+use keyval_settings::Secret;
 use keyval_types::{Incarnation, NodeId, Version};
 use keyval_wire::handshake::LocalState;
 
@@ -16,6 +17,7 @@ use crate::actors::state::client_requests::CLIENTS_MESSAGE_ID;
 use crate::actors::state::groups::GROUPS_MESSAGE_ID;
 use crate::actors::state::messages::ReportWanted;
 use crate::actors::state::outbox::SendError;
+use crate::actors::state::secrets::SECRETS_MESSAGE_ID;
 
 impl Node {
     /// Sends a message to a node, which may be this one. After an error, no byte of the message will be sent.
@@ -58,6 +60,7 @@ impl Node {
             MonitoringMessage::Request { id, request } => {
                 offer(&self.actors().reports, ReportWanted { from, id, request })
             }
+            MonitoringMessage::Report { id: SECRETS_MESSAGE_ID, json } => self.on_secrets_announced(from, &json),
             MonitoringMessage::Report { id: GROUPS_MESSAGE_ID, json } => self.groups.offer(from, json),
             MonitoringMessage::Report { id: CLIENTS_MESSAGE_ID, json } => self.clients.requests.offer(from, json),
             MonitoringMessage::Report { id, json } => {
@@ -73,6 +76,11 @@ impl Node {
 
     /// This node's identity, secrets and roster, against which a peer handshake is checked.
     pub fn known(&self) -> LocalState {
+        self.known_under(&self.secrets.current())
+    }
+
+    /// The state for a handshake under one of the accepted secrets. Peer keys apply only under the empty one.
+    pub fn known_under(&self, secret: &Secret) -> LocalState {
         let published = self.published();
         let dictionary = published.as_ref().map(|published| &published.dictionary);
         let supported = self.environment.versions();
@@ -81,9 +89,9 @@ impl Node {
             mesh: self.mesh(),
             node: self.me.id,
             incarnation: self.me.incarnation,
-            secret: self.settings.mesh.secret.bytes().to_vec(),
-            keys: self.peer_keys(),
-            requires_key: self.requires_peer_key(),
+            secret: secret.bytes().to_vec(),
+            keys: if secret.is_set() { Vec::new() } else { self.peer_keys() },
+            requires_key: !secret.is_set() && self.requires_peer_key(),
             version: dictionary.map_or(Version(0), |dictionary| dictionary.version),
             roster: dictionary.map(|dictionary| {
                 dictionary.roster.iter().map(|(id, member)| (*id, member.node.incarnation)).collect()
