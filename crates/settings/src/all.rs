@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{Container, Discovery, Key, Settings, SocketPermissions, keys};
+use crate::{Container, Discovery, Key, Secret, Settings, SocketPermissions, keys};
 
 /// The released [`Settings`], whose shape is fixed, and all later ones. It dereferences to the former, so that code reads any setting
 /// as `settings.section.key`. The `keyval` crate does not export this type.
@@ -29,6 +29,16 @@ pub struct AllSettings {
     pub cluster_all_keyspace_events: bool,
     /// `client.list_scope`.
     pub client_list_scope: ListScope,
+    /// `mesh.next_secret`.
+    pub mesh_next_secret: Secret,
+    /// `mesh.next_secret_file`.
+    pub mesh_next_secret_file: Option<PathBuf>,
+    /// `mesh.previous_secret`.
+    pub mesh_previous_secret: Secret,
+    /// `mesh.previous_secret_file`.
+    pub mesh_previous_secret_file: Option<PathBuf>,
+    /// `mesh.secret_optional`.
+    pub mesh_secret_optional: bool,
     /// `[groups]`.
     pub groups: GroupSettings,
     /// `[scripts]`.

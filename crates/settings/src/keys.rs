@@ -52,6 +52,8 @@ macro_rules! keys {
     (@show $value:expr, $wrap:ident) => { $wrap::from($value.clone()).show() };
     (@secret client.password) => { true };
     (@secret mesh.secret) => { true };
+    (@secret mesh_next_secret) => { true };
+    (@secret mesh_previous_secret) => { true };
     (@secret archive.url) => { true };
     (@secret $($other:ident).+) => { false };
     (@list mesh.join) => { true };
@@ -112,6 +114,11 @@ keys! {
     Node "mesh.found_needs_all" mesh.found_needs_all,
     Node "mesh.secret" mesh.secret,
     Node "mesh.secret_file" mesh.secret_file,
+    Node "mesh.next_secret" mesh_next_secret,
+    Node "mesh.next_secret_file" mesh_next_secret_file,
+    Node "mesh.previous_secret" mesh_previous_secret,
+    Node "mesh.previous_secret_file" mesh_previous_secret_file,
+    Node "mesh.secret_optional" mesh_secret_optional,
     Founding "mesh.ranges" mesh.ranges,
     Mesh "replication.factor" replication.factor,
     Mesh "replication.min_copies" replication.min_copies,

@@ -12,5 +12,6 @@ mod journal_writer;
 pub mod ownership;
 pub mod recovery;
 pub mod reports;
+pub mod secret_rotation;
 pub mod tasks;
 pub mod transfer_notices;

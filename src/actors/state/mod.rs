@@ -29,6 +29,7 @@ pub mod outbox;
 pub mod pubsub;
 pub mod pushes;
 pub mod scripts;
+pub mod secrets;
 pub mod security;
 pub mod sentinel;
 pub mod server;

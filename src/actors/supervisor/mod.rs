@@ -21,7 +21,7 @@ use keyval_storage::journal::Journal;
 use keyval_types::MeshId;
 
 use crate::actors::control::joining::{Joined, Joining};
-use crate::actors::control::{discovery, founder, groups, recovery, transfer_notices};
+use crate::actors::control::{discovery, founder, groups, recovery, secret_rotation, transfer_notices};
 use crate::actors::runtime::environment::{Environment, Thread};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::state::markers::Marker;
@@ -131,6 +131,7 @@ impl Supervisor {
         startup::start_election(node, &self.control, journal, recovered);
         self.control.spawn(discovery::run(node.clone(), mesh));
         self.control.spawn(founder::run(node.clone(), mesh));
+        self.control.spawn(secret_rotation::run(node.clone()));
         self.control.spawn(transfer_notices::run(node.clone()));
         groups::start(node);
         let max_heartbeats = node.settings.chaos.commander_max_beacons;

@@ -60,7 +60,7 @@ fn a_variable_without_effect_gets_a_warning() {
 
 #[test]
 fn carriage_returns_and_quotes_change_only_passwords_and_secrets() {
-    for key in keys().iter().filter(|key| !["client.password", "mesh.secret"].contains(&key.name)) {
+    for key in keys().iter().filter(|key| !key.secret || key.name == "archive.url") {
         let default = (key.show)(&AllSettings::default());
         for written in [format!("{default}\r"), format!("\"{default}\"\r")] {
             assert_eq!(with(&[(key.name, &written)]), Ok(AllSettings::default()), "{}", key.name);

@@ -86,7 +86,8 @@ pub(super) fn restart_blockers(status: &Status) -> Vec<&Problem> {
         let capacity =
             ["few-voters", "few-drones", "address-differs", "memory-full", "archive-other-mesh", "clock-skew"];
         let security = ["peer-port-open", "tls-optional", "tls-expiring", "password-unused", "wrong-mesh"];
-        !problem.grave && capacity.iter().chain(&security).any(|code| *code == problem.code)
+        let rotation = ["secret-rotation-waiting", "secret-next-accepted", "secret-previous-unused"];
+        !problem.grave && capacity.iter().chain(&security).chain(&rotation).any(|code| *code == problem.code)
     };
     status.problems.iter().filter(|problem| !lasts(problem)).collect()
 }

@@ -15,6 +15,7 @@ pub fn encode(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Resu
     out.gauge("memory_resident_bytes", "Resident set size.", facts.rss_bytes)?;
     out.counter("cpu_seconds", "User and system CPU time.", facts.cpu_user_s + facts.cpu_system_s)?;
     clients(out, facts)?;
+    secrets(out, node)?;
     tls(out, node)
 }
 
@@ -28,6 +29,20 @@ fn clients(out: &mut Output<'_>, facts: &NodeStats) -> fmt::Result {
     out.counter("connections_refused", "Client connections refused.", facts.connections_refused)?;
     out.counter("client_bytes_in", "Bytes received from clients.", facts.bytes_in)?;
     out.counter("client_bytes_out", "Bytes sent to clients.", facts.bytes_out)
+}
+
+fn secrets(out: &mut Output<'_>, node: &Node) -> fmt::Result {
+    let secrets = &node.secrets;
+    let awaited = node.secret_rotation().map_or(0, |progress| progress.awaited()) as u64;
+    let closed = secrets.closed_links.load(Ordering::Relaxed);
+    out.flag("secret_rotating", "1 if this node accepts more than one mesh secret.", secrets.is_rotating())?;
+    out.gauge("secret_rotation_awaited_nodes", "Peers that hold back the next step of the rotation.", awaited)?;
+    out.flag(
+        "secret_reload_failed",
+        "1 if the mesh secret files cannot be used.",
+        secrets.reload_error.get().is_some(),
+    )?;
+    out.counter("secret_connections_closed", "Peer connections closed because their secret was removed.", closed)
 }
 
 fn tls(out: &mut Output<'_>, node: &Node) -> fmt::Result {

@@ -8,6 +8,7 @@ mod exit;
 mod mesh;
 mod peer_keys;
 mod peers;
+mod secrets;
 mod users;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,6 +41,7 @@ use crate::actors::state::lost_peers::LostPeers;
 use crate::actors::state::messages::{Evict, Shutdown, Unblock};
 use crate::actors::state::pubsub::PubSub;
 use crate::actors::state::scripts::NodeScripts;
+use crate::actors::state::secrets::MeshSecrets;
 use crate::actors::state::sentinel::SentinelQueries;
 use crate::actors::state::server::ServerState;
 use crate::actors::state::stats::WorkerStats;
@@ -79,6 +81,7 @@ pub struct Node {
     pub health: Health,
     /// The TLS certificate and configuration. `None` if TLS is off.
     pub tls: Option<Arc<Tls>>,
+    pub secrets: Arc<MeshSecrets>,
     /// Recent events, for operators.
     pub events: Mutex<EventLog>,
     pub event_recorded: Notify,
@@ -116,6 +119,7 @@ impl Node {
             transfers: TransferTracker::new(me.id),
             steps: (0..workers).map(|_| StepCounter::default()).collect(),
             peer_keys: PeerKeys::new(&settings),
+            secrets: MeshSecrets::open(&settings),
             activity: NodeActivity::new(workers, keyval_settings::statistics(&settings)),
             settings,
             environment,
