@@ -3,7 +3,9 @@
 #
 #   tests/programs/install.sh [python] [arq] [javascript] [browser] [linters]
 #
-# A set that is up to date is left alone. Sidekiq and Chromium come from the system: apt-get install ruby-sidekiq chromium.
+# A set that is up to date is left alone. Sidekiq, Predis and Chromium come from the system:
+#
+#   apt-get install ruby-sidekiq php-cli php-predis chromium
 set -euo pipefail
 
 sources=$(cd "$(dirname "$0")" && pwd)

@@ -4,6 +4,7 @@ mod client_list;
 mod connecting;
 mod discovery;
 mod keyspace_events;
+mod libraries;
 mod migration;
 mod parameters;
 mod scripts;
