@@ -158,6 +158,18 @@ spec:
                   name: "keyval"
                   key: "mesh-secret"
                   optional: true
+            - name: KEYVAL__MESH__NEXT_SECRET
+              valueFrom:
+                secretKeyRef:
+                  name: "keyval"
+                  key: "mesh-secret-next"
+                  optional: true
+            - name: KEYVAL__MESH__PREVIOUS_SECRET
+              valueFrom:
+                secretKeyRef:
+                  name: "keyval"
+                  key: "mesh-secret-previous"
+                  optional: true
             - {name: "KEYVAL__CLIENT__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:6234"}
             - {name: "KEYVAL__CLIENT__MEMORY_LIMIT", value: "307MiB"}
             - {name: "KEYVAL__CLUSTER__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:7234"}

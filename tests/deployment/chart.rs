@@ -210,6 +210,26 @@ fn credentials_are_random_unless_they_are_given() {
 }
 
 #[test]
+fn the_secrets_of_a_rotation_reach_the_pods_as_variables_or_as_files() {
+    let Some(helm) = Helm::find() else { return };
+    let (variables, files) = (helm.render(&json!({})), helm.render(&json!({"auth": {"reloadMeshSecret": true}})));
+    let named = |list: &Value, name: &str| items(list).iter().find(|item| item["name"] == name).expect(name).clone();
+    let volume = named(&files.pod()["volumes"], "mesh-secret");
+    let mount = named(&files.container()["volumeMounts"], "mesh-secret");
+    let environment = files.environment(0);
+    for (name, key) in [
+        ("KEYVAL__MESH__SECRET", "mesh-secret"),
+        ("KEYVAL__MESH__NEXT_SECRET", "mesh-secret-next"),
+        ("KEYVAL__MESH__PREVIOUS_SECRET", "mesh-secret-previous"),
+    ] {
+        assert_eq!(named(&variables.container()["env"], name)["valueFrom"]["secretKeyRef"]["key"], key);
+        let item = items(&volume["secret"]["items"]).iter().find(|item| item["key"] == key).expect(key);
+        let path = format!("{}/{}", text(&mount["mountPath"]), text(&item["path"]));
+        assert_eq!((environment.get(name), environment.get(&format!("{name}_FILE"))), (None, Some(&path)));
+    }
+}
+
+#[test]
 fn only_the_pods_of_the_mesh_reach_the_peer_port() {
     let Some(helm) = Helm::find() else { return };
     let own_pods = json!([{"podSelector": {"matchLabels": {"app": "keyval"}}}]);

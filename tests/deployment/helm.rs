@@ -64,7 +64,10 @@ impl Manifest {
             let value = match source["fieldRef"]["fieldPath"].as_str() {
                 Some("metadata.name") => format!("keyval-{ordinal}"),
                 Some("metadata.namespace") => NAMESPACE.into(),
-                _ if source.is_object() => self.secret(&source["secretKeyRef"]),
+                _ if source.is_object() => match self.secret(&source["secretKeyRef"]) {
+                    Some(value) => value,
+                    None => continue,
+                },
                 _ => expand(text(&variable["value"]), &environment),
             };
             assert_eq!(environment.insert(text(&variable["name"]).into(), value), None, "{variable} is set twice");
@@ -72,10 +75,15 @@ impl Manifest {
         environment
     }
 
-    fn secret(&self, reference: &Value) -> String {
+    /// None if the key is optional and missing.
+    fn secret(&self, reference: &Value) -> Option<String> {
         let secret = self.find("Secret", text(&reference["name"])).expect("the chart's Secret");
-        let bytes = BASE64_STANDARD.decode(text(&secret["data"][text(&reference["key"])])).expect("base64");
-        String::from_utf8(bytes).expect("UTF-8")
+        let value = &secret["data"][text(&reference["key"])];
+        if value.is_null() && reference["optional"] == true {
+            return None;
+        }
+        let bytes = BASE64_STANDARD.decode(text(value)).expect("base64");
+        Some(String::from_utf8(bytes).expect("UTF-8"))
     }
 
     /// A pod as a local process. Only the names that resolve in every namespace lead anywhere.

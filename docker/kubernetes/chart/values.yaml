@@ -26,7 +26,11 @@ auth:
   # The Secret's key for client.password.
   passwordKey: password
   # The Secret's key for mesh.secret. If your own Secret lacks it, the password protects the peer port.
+  # For a rotation, the same key with -next and -previous holds mesh.next_secret and mesh.previous_secret.
   meshSecretKey: mesh-secret
+  # Mount these three keys as files, so that a rotation needs no restart. The Secret must then have the first. Before you turn it on
+  # for a running mesh, check that the secret does not end with a line break: that counts in a variable, but not in a file.
+  reloadMeshSecret: false
 
 tls:
   # A Secret with tls.crt and tls.key, such as cert-manager creates. Setting it turns TLS on for all ports.

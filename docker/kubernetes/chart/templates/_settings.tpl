@@ -71,7 +71,7 @@
 {{- end -}}
 
 {{- include "keyval.flatten" (dict "from" .Values.settings "into" $settings "prefix" "") -}}
-{{- range list "client.password" "client.password_file" "mesh.secret" "mesh.secret_file" -}}
+{{- range list "client.password" "client.password_file" "mesh.secret" "mesh.secret_file" "mesh.next_secret" "mesh.next_secret_file" "mesh.previous_secret" "mesh.previous_secret_file" -}}
   {{- if hasKey $settings . -}}
     {{- fail (printf "settings: %s comes from a Secret; use the auth values" .) -}}
   {{- end -}}

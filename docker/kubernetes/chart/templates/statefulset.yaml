@@ -85,12 +85,26 @@ spec:
                 secretKeyRef:
                   name: {{ include "keyval.secretName" . | quote }}
                   key: {{ quote .Values.auth.passwordKey }}
+            {{- if .Values.auth.reloadMeshSecret }}
+            - {name: KEYVAL__MESH__SECRET_FILE, value: /etc/keyval/mesh/secret}
+            - {name: KEYVAL__MESH__NEXT_SECRET_FILE, value: /etc/keyval/mesh/next}
+            - {name: KEYVAL__MESH__PREVIOUS_SECRET_FILE, value: /etc/keyval/mesh/previous}
+            {{- else }}
             - name: KEYVAL__MESH__SECRET
               valueFrom:
                 secretKeyRef:
                   name: {{ include "keyval.secretName" . | quote }}
                   key: {{ quote .Values.auth.meshSecretKey }}
                   optional: {{ not (empty .Values.auth.existingSecret) }}
+            {{- range list "next" "previous" }}
+            - name: KEYVAL__MESH__{{ upper . }}_SECRET
+              valueFrom:
+                secretKeyRef:
+                  name: {{ include "keyval.secretName" $ | quote }}
+                  key: {{ print $.Values.auth.meshSecretKey "-" . | quote }}
+                  optional: true
+            {{- end }}
+            {{- end }}
             {{- range $key, $value := $settings }}
             - {name: {{ print "KEYVAL__" ($key | replace "." "__" | upper) | quote }}, value: {{ quote $value }}}
             {{- end }}
@@ -129,6 +143,9 @@ spec:
             - {name: data, mountPath: /var/lib/keyval}
             - {name: run, mountPath: /run/keyval}
             - {name: tmp, mountPath: /var/tmp}
+            {{- if .Values.auth.reloadMeshSecret }}
+            - {name: mesh-secret, mountPath: /etc/keyval/mesh, readOnly: true}
+            {{- end }}
             {{- if .Values.tls.existingSecret }}
             - {name: tls, mountPath: /etc/keyval/tls, readOnly: true}
             {{- end }}
@@ -137,6 +154,18 @@ spec:
         - {name: run, emptyDir: {}}
         # Backups to S3 are staged here.
         - {name: tmp, emptyDir: {}}
+        {{- if .Values.auth.reloadMeshSecret }}
+        - name: mesh-secret
+          secret:
+            secretName: {{ include "keyval.secretName" . | quote }}
+            defaultMode: 288 # 0440
+            # Two of the keys exist only during a rotation.
+            optional: true
+            items:
+              - {key: {{ quote .Values.auth.meshSecretKey }}, path: secret}
+              - {key: {{ print .Values.auth.meshSecretKey "-next" | quote }}, path: next}
+              - {key: {{ print .Values.auth.meshSecretKey "-previous" | quote }}, path: previous}
+        {{- end }}
         {{- with .Values.tls.existingSecret }}
         - name: tls
           secret: {secretName: {{ quote . }}, defaultMode: 288} # 0440
