@@ -48,6 +48,19 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "More than 1 % of the commands to {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} get TRYAGAIN, CLUSTERDOWN or UNCERTAIN."
+      # A node that is cut off does not learn of new backups, so the node with the best view counts.
+      - alert: KeyvalBackupFailing
+        expr: min by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (keyval_backup_failing) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The scheduled backup of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} fails. keyval ctl status shows why."
+      - alert: KeyvalBackupOverdue
+        expr: min by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (keyval_backup_overdue) == 1
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "A scheduled backup of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} is overdue. Run keyval ctl status."
 
   - name: keyval-node
     rules:

@@ -15,6 +15,26 @@ tests:
           - exp_labels: { severity: critical, job: mesh }
             exp_annotations: { summary: 12 ranges of mesh are not served. Run keyval ctl status. }
 
+  - name: a failing backup is reported once per mesh, and a node that is cut off does not make one overdue
+    interval: 1m
+    input_series:
+      - { series: 'keyval_backup_failing{job="mesh", instance="a"}', values: "1x40" }
+      - { series: 'keyval_backup_failing{job="mesh", instance="b"}', values: "1x40" }
+      - { series: 'keyval_backup_overdue{job="mesh", instance="a"}', values: "0x19 1x20" }
+      - { series: 'keyval_backup_overdue{job="mesh", instance="b"}', values: "1x40" }
+    alert_rule_test:
+      - { eval_time: 18m, alertname: KeyvalBackupOverdue }
+      - eval_time: 18m
+        alertname: KeyvalBackupFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: mesh }
+            exp_annotations: { summary: The scheduled backup of mesh fails. keyval ctl status shows why. }
+      - eval_time: 38m
+        alertname: KeyvalBackupOverdue
+        exp_alerts:
+          - exp_labels: { severity: critical, job: mesh }
+            exp_annotations: { summary: A scheduled backup of mesh is overdue. Run keyval ctl status. }
+
   - name: only a node that would refuse writes is nearly full
     interval: 1m
     input_series:

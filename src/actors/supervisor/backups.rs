@@ -1,0 +1,143 @@
+//! Drives the backup scheduler: sends its changes to the commander, and starts and stops the thread that takes a backup.
+
+use std::future::pending;
+use std::sync::Arc;
+
+use actix::Addr;
+use actix_rt::time::sleep;
+use keyval_machines::Machine;
+use keyval_machines::backups::{BackupChange, Effect, Input, Plan, Scheduler};
+use keyval_messages::ownership::Role;
+use keyval_types::Instant;
+use tokio::sync::mpsc::{self, UnboundedSender};
+use tokio::task::spawn_blocking;
+
+use super::shutdown::order;
+use crate::actors::client::gateway::{self, Gateway};
+use crate::actors::state::node::Node;
+use crate::backup_job::{self, Cancellation, Ending, Request};
+
+/// The node's backup thread. There is at most one, so attempts that hang or panic do not pile up.
+enum Job {
+    Idle,
+    /// The thread has not ended yet, though it may have been cancelled.
+    Running(Cancellation),
+    Panicked,
+}
+
+struct Runner {
+    node: Arc<Node>,
+    gateways: Vec<Addr<Gateway>>,
+    plan: Option<Plan>,
+    job: Job,
+    endings: UnboundedSender<Ending>,
+}
+
+/// Runs until the node closes its client ports. An attempt that this cuts short is repeated by the next runner.
+pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>) {
+    discard_staged(&node).await;
+    // A witness is sized for no data, and often shares the drones' settings.
+    let plan = node.settings.backup.plan().filter(|_| node.me.role == Role::Drone);
+    let mut scheduler = Scheduler::new((node.me.id, node.me.incarnation), plan.clone());
+    let (endings, mut ended) = mpsc::unbounded_channel();
+    let mut runner = Runner { node: node.clone(), gateways, plan, job: Job::Idle, endings };
+    let mut input = Input::Timer;
+    while !node.is_closing() {
+        let changed = node.changed();
+        let mesh =
+            node.published().map(|it| Input::Mesh { dictionary: it.dictionary.clone(), commander: it.commander });
+        let mut effects = Vec::new();
+        for input in mesh.into_iter().chain([input]) {
+            scheduler.step(node.now(), input, &mut effects);
+        }
+        let mut refusal = None;
+        for effect in effects {
+            refusal = runner.perform(effect).await.or(refusal);
+        }
+        input = match refusal {
+            Some(refusal) => refusal,
+            None => tokio::select! {
+                biased;
+                Some(ending) = ended.recv() => runner.on_ending(ending),
+                () = changed => Input::Timer,
+                () = reach(&node, scheduler.deadline()) => Input::Timer,
+            },
+        };
+    }
+    runner.cancel();
+}
+
+/// Deletes the partial backup that an earlier process may have left, because this node may never make another attempt.
+async fn discard_staged(node: &Node) {
+    let folder = backup_job::staging_folder(&node.settings.node.data_dir);
+    if folder.exists() {
+        let _ = spawn_blocking(move || std::fs::remove_dir_all(folder)).await;
+    }
+}
+
+async fn reach(node: &Node, deadline: Option<Instant>) {
+    let Some(deadline) = deadline else { return pending().await };
+    sleep(deadline.since(node.now().instant)).await; // deliberate delay: until the scheduler's deadline
+}
+
+impl Runner {
+    /// Returns the failure of an attempt that could not start.
+    async fn perform(&mut self, effect: Effect) -> Option<Input> {
+        match effect {
+            Effect::Propose(change) => self.propose(&change).await,
+            Effect::Take { number, scheduled_ms } => {
+                return self.take(number, scheduled_ms).err().map(|why| Input::Finished { number, result: Err(why) });
+            }
+            Effect::Cancel => self.cancel(),
+        }
+        None
+    }
+
+    async fn propose(&self, change: &BackupChange) {
+        if let BackupChange::Fail { failure, .. } = change {
+            tracing::warn!("the scheduled backup failed on {}: {}", failure.node, failure.error);
+        }
+        if let Err(why) = order(&self.node, change.to_order()).await {
+            tracing::debug!("the state of the scheduled backups is not committed yet: {why}");
+        }
+    }
+
+    fn take(&mut self, number: u64, scheduled_ms: u64) -> Result<(), String> {
+        match self.job {
+            Job::Idle => {}
+            Job::Running(_) => {
+                return Err("an earlier attempt on this node has not ended; does the target hang?".into());
+            }
+            Job::Panicked => return Err("an earlier attempt hit an internal error; restart this node".into()),
+        }
+        let (Some(plan), Some(published)) = (self.plan.clone(), self.node.published()) else {
+            return Err("this node has no backup.schedule".into());
+        };
+        let (node, gateways, dictionary) = (self.node.clone(), self.gateways.clone(), &published.dictionary);
+        let name = dictionary.name_of(node.me.id);
+        let request = Request {
+            number,
+            scheduled_ms,
+            plan,
+            mesh: dictionary.mesh,
+            data_dir: node.settings.node.data_dir.clone(),
+            foreign: dictionary.backups().last().filter(|last| last.node != name).cloned(),
+            connect: Arc::new(move || gateway::connect_internal(&node, &gateways)),
+        };
+        tracing::info!("starting a scheduled backup to {}", request.plan.target);
+        let started = backup_job::start(request, self.endings.clone());
+        self.job = Job::Running(started.map_err(|error| format!("cannot start a thread: {error}"))?);
+        Ok(())
+    }
+
+    fn on_ending(&mut self, Ending { number, result, has_panicked }: Ending) -> Input {
+        self.job = if has_panicked { Job::Panicked } else { Job::Idle };
+        Input::Finished { number, result }
+    }
+
+    fn cancel(&self) {
+        if let Job::Running(cancellation) = &self.job {
+            cancellation.cancel();
+        }
+    }
+}
