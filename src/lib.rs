@@ -55,6 +55,7 @@ pub mod settings {
 
 pub mod actors;
 
+mod backup_job;
 mod deprecated;
 
 #[cfg(test)]

@@ -127,9 +127,10 @@ fn fit_clients_to_file_limit(settings: &mut Settings) {
     }
 }
 
-/// Logs a panic on any thread and aborts, in debug builds as well.
+/// Logs a panic and aborts, in debug builds as well. The panic of a scheduled backup only fails that backup.
 fn abort_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
+        crate::backup_job::contain_panic(panic);
         tracing::error!("exiting on an internal error: {panic}");
         std::process::abort();
     }));

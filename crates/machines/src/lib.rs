@@ -8,6 +8,8 @@
 use keyval_types::{Instant, Now};
 
 pub mod availability;
+#[doc(hidden)]
+pub mod backups;
 pub mod broker;
 pub mod chain;
 pub mod coordinator;
@@ -32,6 +34,7 @@ pub mod placement;
 pub mod preview;
 pub mod router;
 pub mod scripts;
+mod setting_value;
 pub mod store;
 
 /// The fast path, on which a client session executes commands directly on its worker's store, bypassing the router.

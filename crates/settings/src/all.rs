@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{Container, Discovery, Key, Secret, Settings, SocketPermissions, keys};
+use crate::{BackupSettings, Container, Discovery, Key, Secret, Settings, SocketPermissions, keys};
 
 /// The released [`Settings`], whose shape is fixed, and all later ones. It dereferences to the former, so that code reads any setting
 /// as `settings.section.key`. The `keyval` crate does not export this type.
@@ -43,6 +43,8 @@ pub struct AllSettings {
     pub groups: GroupSettings,
     /// `[scripts]`.
     pub scripts: ScriptSettings,
+    /// `[backup]`.
+    pub backup: BackupSettings,
     /// The memory limit that the settings were fitted into, if there is one. It is no setting.
     pub container: Option<Container>,
     /// The keys that were set explicitly. It is no setting.

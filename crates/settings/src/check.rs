@@ -37,6 +37,7 @@ pub(super) fn check(settings: &AllSettings, explicit: &[&str]) -> Verdict {
     check_clients(settings)?;
     check_groups(settings)?;
     check_scripts(settings)?;
+    check_backup(settings)?;
     check_tls(settings)?;
     check_ports(settings)
 }
@@ -171,6 +172,10 @@ fn check_scripts(settings: &AllSettings) -> Verdict {
     require(settings, scripts.memory_limit >= ScriptSettings::MIN_MEMORY, &["scripts.memory_limit"], || {
         "must be at least 16MiB".into()
     })
+}
+
+fn check_backup(settings: &AllSettings) -> Verdict {
+    settings.backup.fault().map_or(Ok(()), |(key, why)| require(settings, false, &[key], || why))
 }
 
 fn check_ports(settings: &AllSettings) -> Verdict {

@@ -12,6 +12,7 @@
 
 mod address;
 mod all;
+mod backup;
 mod check;
 mod container;
 pub mod deprecated;
@@ -39,6 +40,7 @@ use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_types::{Incarnation, NodeId, Timing, Version};
 
 pub use all::{AllSettings, GroupSettings, ListScope, MultiKey, Ordering, ScriptSettings};
+pub use backup::BackupSettings;
 pub use check::MIN_MEMORY;
 pub use container::{Container, MemoryWarning};
 pub use error::SettingsError;

@@ -20,6 +20,7 @@ use crate::actors::client::{group_orders, setting_orders};
 use crate::actors::control::{groups, reports};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::backups;
 use crate::actors::state::messages::{OrderRequest, VerifyRequest};
 use crate::actors::state::node::Node;
 use crate::actors::state::security;
@@ -60,6 +61,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
     if let Some(own) = node.mesh() {
         node_problems.extend(node.health.other_meshes.problems(own));
     }
+    node_problems.extend(backups::unscheduled(node));
     let settings = node.effective_settings();
     node_problems.extend(settings.memory_warning().map(|warning| keyval_messages::status::Problem {
         code: "memory-overcommitted".into(),

@@ -270,6 +270,25 @@ pub fn connect_in_process(
     Ok(ours)
 }
 
+/// Starts a session for the node's own work, and returns the blocking end of its connection. The session needs no login, may run
+/// every command, and is exempt from `client.max_clients` and `client.idle_timeout`.
+///
+/// # Errors
+/// When the node is shutting down, or has no free file descriptors.
+pub fn connect_internal(node: &Node, gateways: &[Addr<Gateway>]) -> io::Result<std::os::unix::net::UnixStream> {
+    if node.is_closing() {
+        return Err(io::Error::other("it is shutting down"));
+    }
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+    theirs.set_nonblocking(true)?;
+    let stream = DetachedStream::Socket(OwnedFd::from(theirs).into());
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let client = node.clients.register(node.me.id, address, address, PortKind::Plain, node.now().wall_ms);
+    node.clients.mark_internal(&client);
+    deliver(for_client(gateways, client.id), Accepted { stream, client, is_unix: true });
+    Ok(ours)
+}
+
 /// The error with which to reject a new connection, if any.
 fn refusal(node: &Node, from: SocketAddr) -> Option<Reply> {
     if node.clients.count() >= node.server.max_clients() {

@@ -49,6 +49,8 @@ pub struct Client {
     deadline: AtomicU64,
     /// Set by `CLIENT KILL`, before the session has ended.
     killed: AtomicBool,
+    /// Whether the node has opened this session for its own work.
+    internal: AtomicBool,
     /// Why the client is blocked, if it is.
     wait: Mutex<Option<Wait>>,
     /// The number of the node's clients that watch a key.
@@ -110,6 +112,10 @@ impl Client {
         self.killed.load(Ordering::Relaxed)
     }
 
+    pub fn is_internal(&self) -> bool {
+        self.internal.load(Ordering::Relaxed)
+    }
+
     /// Whether the client is in a blocking command.
     pub fn waits_for_keys(&self) -> bool {
         matches!(*lock(&self.wait), Some(Wait::Keys { .. }))
@@ -167,6 +173,7 @@ impl Clients {
             deadline,
             meter: ClientMeter::default(),
             killed: AtomicBool::new(false),
+            internal: AtomicBool::new(false),
             wait: Mutex::default(),
             watching: self.watching.clone(),
             latest,
@@ -176,10 +183,16 @@ impl Clients {
         client
     }
 
+    /// Marks a client, before its session starts, as the node's own. It takes no place of `client.max_clients`.
+    pub fn mark_internal(&self, client: &Client) {
+        client.internal.store(true, Ordering::Relaxed);
+        self.count.fetch_sub(1, Ordering::Relaxed);
+    }
+
     pub fn unregister(&self, id: u64) {
         self.buffers.forget(id);
         let Some(client) = lock(&self.all).remove(&id) else { return };
-        self.count.fetch_sub(1, Ordering::Relaxed);
+        self.count.fetch_sub(usize::from(!client.is_internal()), Ordering::Relaxed);
         self.set_wait(&client, None);
         if lock(&client.latest).0.watched_keys > 0 {
             self.watching.fetch_sub(1, Ordering::Relaxed);

@@ -6,6 +6,7 @@
 pub mod activity;
 pub mod addresses;
 pub mod archive;
+pub mod backups;
 pub mod client_ids;
 pub mod client_memory;
 pub mod client_meter;

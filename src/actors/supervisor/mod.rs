@@ -1,5 +1,6 @@
 //! The root of the actor tree. Starts the other actors, takes the node into a mesh, and exits the process.
 
+mod backups;
 mod failover_drill;
 #[cfg(test)]
 mod fault_handlers;

@@ -9,7 +9,7 @@ use keyval_settings::{ArchiveMode, Buffers};
 use keyval_storage::archive::Archive;
 use keyval_storage::journal::Journal;
 
-use super::Listeners;
+use super::{Listeners, backups};
 use crate::actors::archive::{monitor, reader, writer};
 use crate::actors::client::gateway::Gateway;
 use crate::actors::client::router::Router;
@@ -78,6 +78,9 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
     start(node, &stores, control, |node, stores| PeerListener::new(node, stores, peer));
     let gateways = Gateway::start_all(node, &routers, client, cluster, socket);
     Console::new(node.clone(), console, gateways.clone()).start();
+    if node.environment.has_files() {
+        actix_rt::spawn(backups::run(node.clone(), gateways.clone()));
+    }
 
     #[cfg(test)]
     {

@@ -20,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
+use keyval_machines::backups::{BackupChange, BackupStatus, FullStatus};
 use keyval_machines::election::Published;
 use keyval_machines::event_log::EventLog;
 use keyval_machines::groups::GroupChange;
@@ -176,7 +177,7 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
     let name = words.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let arguments = words.get(2..).unwrap_or_default();
     match (&name[..], arguments) {
-        (b"STATUS", []) => json(&status(view)),
+        (b"STATUS", []) => json(&FullStatus { status: status(view), backup: backup_status(view) }),
         (b"NODES", []) => json(&nodes(view)),
         (b"MAP", []) => or_refusal(describe::map_with_groups(view)),
         (b"LOCATE", [key]) => or_refusal(explain::locate_with_group(view, key)),
@@ -213,6 +214,7 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
         (b"MEMORY", [action, rest @ ..]) => memory::answer(view, action, rest),
         (b"CONFIGURE", [key, value]) => match (text(key), text(value)) {
             (Ok(GroupChange::KEY), _) => refusal("REFUSED that is no setting; MESH GROUP changes the key groups"),
+            (Ok(BackupChange::KEY), _) => refusal("REFUSED that is no setting"),
             (Ok(key), Ok(value)) => Answer::Order(Order::Configure { key: key.into(), value: value.into() }),
             (Err(why), _) | (_, Err(why)) => refusal(&why),
         },
@@ -265,6 +267,10 @@ pub fn status(view: &View<'_>) -> Status {
         feature_level: view.published.map(|published| describe::feature_level(&published.dictionary)),
         tls: view.tls.cloned(),
     }
+}
+
+fn backup_status(view: &View<'_>) -> Option<BackupStatus> {
+    BackupStatus::of(view.published?, view.now.wall_ms)
 }
 
 /// The reply for the result of an order.

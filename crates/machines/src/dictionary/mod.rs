@@ -10,6 +10,7 @@
 //! `groups` those for key groups, and `snapshot` the encoding. The `ownership` state machine decides what to change and when, and
 //! `placement` decides where ranges belong.
 
+mod backups;
 mod chains;
 mod config;
 mod databases;
@@ -52,6 +53,7 @@ use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, RangeId, Term, Version};
 
+use crate::backups::Backups;
 pub use crate::deprecated::dictionary::*;
 use crate::groups::Footprints;
 use crate::memory_rules::MemoryRules;
@@ -94,6 +96,8 @@ pub struct Dictionary {
     memory_rules: Arc<MemoryRules>,
     /// What leases must respect because the failure timeout or the replication factor has changed.
     lease_terms: LeaseTerms,
+    /// The plans and outcomes of the scheduled backups.
+    backups: Arc<Backups>,
     /// Derived from `chains` and updated with each change, so that queries need no scan.
     counts: Counts,
     /// The committed feature level. It never falls.
@@ -200,6 +204,7 @@ impl Dictionary {
             footprints: Arc::default(),
             memory_rules: Arc::default(),
             lease_terms: LeaseTerms::default(),
+            backups: Arc::default(),
             feature_level,
             reported: ReportedLevels::default(),
         }
@@ -235,6 +240,7 @@ impl Dictionary {
             footprints: Arc::default(),
             memory_rules: Arc::default(),
             lease_terms: LeaseTerms::default(),
+            backups: Arc::default(),
             feature_level,
             reported,
         }

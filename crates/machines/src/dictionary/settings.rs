@@ -6,6 +6,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use crate::backups::BackupChange;
 use crate::dictionary::{Dictionary, Transition};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Chain, GiveUp, Member, MeshSettings, OnTotalLoss, Pause, Replica, ReplicationMode};
@@ -31,6 +32,9 @@ const LEVEL_9_SETTINGS: [&str; 4] =
 
 impl Dictionary {
     pub(super) fn configure(&mut self, key: &str, value: &str) -> Result<Vec<Event>, String> {
+        if key == BackupChange::KEY {
+            return self.change_backups(value);
+        }
         if let Some(change) = self.group_change(key, value) {
             return self.change_groups(&change?);
         }
@@ -89,6 +93,9 @@ impl Dictionary {
     /// # Errors
     /// The reason for the operator, if the key or value is invalid.
     pub fn would_configure(&self, key: &str, value: &str) -> Result<bool, String> {
+        if key == BackupChange::KEY {
+            return self.would_change_backups(value);
+        }
         if let Some(change) = self.group_change(key, value) {
             return self.would_change_groups(&change?);
         }

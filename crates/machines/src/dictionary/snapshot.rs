@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backups::Backups;
 use crate::dictionary::chains::well_formed;
 use crate::dictionary::groups::check_table;
 use crate::dictionary::lease_terms::LeaseTerms;
@@ -76,6 +77,9 @@ pub(super) struct Snapshot {
     /// Present once the lease terms have changed, which needs feature level 9.
     #[serde(default, skip_serializing_if = "LeaseTerms::is_unused")]
     lease_terms: LeaseTerms,
+    /// Present once a node has had a backup schedule, which needs feature level 9.
+    #[serde(default, skip_serializing_if = "Backups::is_unused")]
+    backups: Arc<Backups>,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -155,6 +159,7 @@ impl From<Dictionary> for Snapshot {
             footprints: dictionary.footprints,
             memory_rules: dictionary.memory_rules.iter().collect(),
             lease_terms: dictionary.lease_terms,
+            backups: dictionary.backups,
             history: None,
             incarnations: incarnations.list,
             causes,
@@ -222,6 +227,7 @@ impl TryFrom<Snapshot> for Dictionary {
             footprints: snapshot.footprints,
             memory_rules: Arc::new(memory_rules),
             lease_terms: snapshot.lease_terms,
+            backups: snapshot.backups,
         })
     }
 }

@@ -2,11 +2,11 @@
 
 use keyval_engine::commands::groups::{GroupOrigin, Pattern};
 use keyval_messages::ownership::{Command, Order};
-use keyval_wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::Footprints;
 use crate::memory_rules::RuleEdit;
+use crate::setting_value;
 
 /// A change to the table of key groups. The variants are numbered in the Raft log, so new ones go last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,16 +68,11 @@ impl GroupChange {
 
     /// CBOR in hexadecimal.
     fn to_value(&self) -> String {
-        codec::encode(self)
-            .iter()
-            .flat_map(|byte| [byte >> 4, byte & 15])
-            .filter_map(|digit| char::from_digit(digit.into(), 16))
-            .collect()
+        setting_value::encode(self)
     }
 
     /// The change in the value of [`GroupChange::KEY`]. None if the value is malformed.
     pub fn from_value(value: &str) -> Option<Self> {
-        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-        codec::decode(&value.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?).ok()
+        setting_value::decode(value)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::backups::BackupChange;
 use crate::dictionary::Dictionary;
 use crate::groups::GroupChange;
 use keyval_messages::ownership::Command;
@@ -36,7 +37,7 @@ impl Change {
     /// The answer to the operator's request. None while the change still has to be committed.
     fn outcome(&self, dictionary: &Dictionary) -> Option<Result<Vec<String>, String>> {
         let Self { key, value, .. } = self;
-        if key != GroupChange::KEY && !CHANGEABLE.contains(&key.as_str()) {
+        if key != GroupChange::KEY && key != BackupChange::KEY && !CHANGEABLE.contains(&key.as_str()) {
             return Some(Err(format!("{key} cannot be changed at runtime; only {} can", CHANGEABLE.join(", "))));
         }
         let changes = dictionary.would_configure(key, value);

@@ -4,6 +4,7 @@
 //! `render` formats the replies. The exit code is 1 if something is wrong.
 
 mod archives;
+mod backup_status;
 mod config;
 mod confirm;
 mod groups;
@@ -25,6 +26,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use keyval_client::{Client, ClientError, TlsArguments};
+use keyval_machines::backups::FullStatus;
 use keyval_messages::status::{Explanation, Location, OrderDone, Status, Verification, WatchReply};
 use keyval_os::output::{complain, say, say_to};
 use serde::Serialize;
@@ -289,7 +291,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
     let mut client = Client::connect(at, password, patience)?;
     let mut asked = Session { client: &mut client, json, output };
     let is_healthy = match &arguments.verb {
-        Verb::Status => asked.query(&["MESH", "STATUS"], render::status, |status: &Status| status.well),
+        Verb::Status => asked.query(&["MESH", "STATUS"], backup_status::render, |full: &FullStatus| full.status.well),
         Verb::Nodes => {
             let (listed, report) = nodes::fetch(asked.client)?;
             let roster = nodes::Roster::new(&listed, &report);

@@ -87,7 +87,9 @@ pub(super) fn restart_blockers(status: &Status) -> Vec<&Problem> {
             ["few-voters", "few-drones", "address-differs", "memory-full", "archive-other-mesh", "clock-skew"];
         let security = ["peer-port-open", "tls-optional", "tls-expiring", "password-unused", "wrong-mesh"];
         let rotation = ["secret-rotation-waiting", "secret-next-accepted", "secret-previous-unused"];
-        !problem.grave && capacity.iter().chain(&security).chain(&rotation).any(|code| *code == problem.code)
+        let is_about_backups = problem.code.starts_with("backup-");
+        is_about_backups
+            || !problem.grave && capacity.iter().chain(&security).chain(&rotation).any(|code| *code == problem.code)
     };
     status.problems.iter().filter(|problem| !lasts(problem)).collect()
 }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use actix::{Context, Handler};
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
-use keyval_acl::User;
 use keyval_acl::log::Refusal;
+use keyval_acl::{User, Users};
 use keyval_commands::{Spec, Work, acl, errors, mesh, resolve};
 use keyval_engine::commands::permissions::{Denial, FastPermissions};
 use keyval_engine::commands::scripting::{caller_argument, with_reads_request};
@@ -42,6 +42,8 @@ pub(super) struct Login {
     user: Arc<User>,
     /// The user's permissions in a form that is quick to check. `None` if the user may do everything.
     restrictions: Option<Arc<FastPermissions>>,
+    /// Whether the session is the node's own, to which the mesh's users do not apply.
+    is_internal: bool,
     /// Failed logins on this connection.
     failures: u32,
     /// The deadline of the last wait for this node to join the mesh and learn its users.
@@ -50,8 +52,9 @@ pub(super) struct Login {
 
 impl Login {
     /// The login of a new connection, which is authenticated at once if the default user needs no password.
-    pub fn new(node: &Node, connection: &mut Connection) -> Self {
-        let mut login = Self::default();
+    pub fn new(node: &Node, connection: &mut Connection, is_internal: bool) -> Self {
+        let mut login = Self { is_internal, ..Self::default() };
+        connection.state.no_evict = is_internal;
         login.refresh(node, connection);
         connection.state.authenticated = login.user.is_open();
         login
@@ -80,7 +83,7 @@ impl Login {
     fn copy_user(&mut self, node: &Node, connection: &Connection) -> bool {
         let users = connection.published.as_ref().map(|it| it.dictionary.users.clone()).unwrap_or_default();
         let name = connection.state.user_name();
-        let found = users.get(name, node.password());
+        let found = if self.is_internal { Users::default().get(name, None) } else { users.get(name, node.password()) };
         (self.revision, self.user) = (users.revision(), found.clone().unwrap_or_default());
         self.restrictions = (!self.user.is_unrestricted()).then(|| node.users.permissions(name, &self.user));
         found.is_some()

@@ -192,7 +192,7 @@ impl Session {
     ) -> Self {
         let (reader, writer) = stream.split();
         let mut connection = Connection::new(&client);
-        let login = Login::new(&node, &mut connection);
+        let login = Login::new(&node, &mut connection, client.is_internal());
         let parser = Parser::new(connection.limits());
         let pipeline = Pipeline::new(connection.ordering(&node));
         let statistics = Statistics::new(node.clone(), worker.clone(), client.from);
@@ -359,7 +359,8 @@ impl Session {
     #[inline]
     fn idle_timeout(&self) -> Option<Duration> {
         let state = &self.connection.state;
-        if state.subscriptions.any() || state.is_monitor { None } else { self.node.server.idle_timeout() }
+        let timeout = self.node.server.idle_timeout()?;
+        (!state.subscriptions.any() && !state.is_monitor && !self.client.is_internal()).then_some(timeout)
     }
 
     fn set_timeout(&self, timeout: Option<Duration>) {

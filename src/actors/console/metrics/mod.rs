@@ -2,6 +2,7 @@
 //!
 //! The counters live with the workers that update them. A scrape reads them once, and encodes them.
 
+mod backups;
 mod commands;
 mod groups;
 mod mesh;
@@ -39,6 +40,7 @@ impl Collector for NodeCollector {
         transactions::encode(out, node)?;
         groups::encode(out, node)?;
         scopes::encode(out, node)?;
+        backups::encode(out, node)?;
         mesh::encode(out, node, &facts)
     }
 }

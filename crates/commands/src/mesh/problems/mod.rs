@@ -46,6 +46,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     found.extend(outages::broken_links(view));
     unhealthy_nodes(view, &mut found);
     found.extend(view.idle_meshes.iter().map(idle_mesh));
+    found.extend(super::backup_status(view).iter().flat_map(|backup| backup.problems()));
     found.extend_from_slice(view.security_problems);
     found.sort_by_key(|problem| !problem.grave);
     found
