@@ -28,6 +28,7 @@ pub const ALL: &[Asset] = assets![
     "lib/resource.js",
     "main.js",
     "parts/actions.js",
+    "parts/backup.js",
     "parts/chart.js",
     "parts/dialog.js",
     "parts/explanation.js",

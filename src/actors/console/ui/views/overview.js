@@ -4,6 +4,7 @@ import { h } from "../lib/dom.js";
 import * as format from "../lib/format.js";
 import { activity, mesh, nodeColor, nodeMarks } from "../lib/mesh.js";
 import { adminButton, cancelDrain, changeWeight, drain, stepDown } from "../parts/actions.js";
+import { backupCard } from "../parts/backup.js";
 import { chart } from "../parts/chart.js";
 import { assess, moveProgress, problemList } from "../parts/health.js";
 import { icon } from "../parts/icons.js";
@@ -19,6 +20,7 @@ export function overview() {
     tiles(activity.data),
     charts(activity.data?.history ?? []),
     card("Nodes", null, nodeTable()),
+    backupCard(mesh.data.status),
   ];
 }
 
