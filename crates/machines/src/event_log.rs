@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::history::{History, Topic};
+use crate::incidents::Incidents;
 use keyval_messages::events::Event;
 use keyval_types::{Instant, NodeId, Now};
 
@@ -99,6 +100,11 @@ impl EventLog {
     /// All numbered events that are kept, oldest first.
     pub fn events(&self) -> impl DoubleEndedIterator<Item = &RecordedEvent> {
         self.history.as_ref().map_or(&self.events, |history| history.events()).iter().map(Arc::as_ref)
+    }
+
+    /// None while the log is local.
+    pub(crate) fn incidents(&self) -> Option<&Incidents> {
+        self.history.as_deref().map(History::incidents)
     }
 
     /// The events with a number greater than `number`, oldest first.

@@ -6,6 +6,7 @@
 //! - Every node gives an event the same number, time and text.
 //! - Each [`Topic`] has its own size limit, so a flood of one topic does not displace another.
 //! - An observation is recorded at most once, however often it is sent.
+//! - From feature level 9 it also holds the incidents that the events form.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,9 +16,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::dictionary::Dictionary;
 use crate::event_log::RecordedEvent;
+use crate::incidents::Incidents;
 use keyval_messages::events::{Event, EventKind, Observations};
 use keyval_messages::ownership::{Cause, Chain, Command, Replica};
-use keyval_types::{Incarnation, NodeId};
+use keyval_types::{FeatureLevel, Incarnation, NodeId, Term};
 
 /// Longer event texts are truncated.
 const MAX_TEXT_BYTES: usize = 1024;
@@ -115,6 +117,9 @@ pub struct History {
     bytes: BTreeMap<Topic, usize>,
     /// For each node, the incarnation and sequence number of the newest event recorded from it. Used to ignore resent events.
     observed: BTreeMap<NodeId, (Incarnation, u64)>,
+    /// Empty below feature level 9, where a snapshot may come from a node that does not keep them.
+    #[serde(default, skip_serializing_if = "Incidents::is_empty")]
+    incidents: Incidents,
 }
 
 impl History {
@@ -126,6 +131,12 @@ impl History {
     /// The events that are kept, oldest first. Their numbers have gaps where older events of a topic were dropped.
     pub fn events(&self) -> &VecDeque<Arc<RecordedEvent>> {
         &self.events
+    }
+
+    /// The failures and planned changes that the events form.
+    #[doc(hidden)]
+    pub fn incidents(&self) -> &Incidents {
+        &self.incidents
     }
 
     /// Whether the history has already recorded the event that `observer` sent with this sequence number, or a later one from that
@@ -160,6 +171,30 @@ impl History {
                 let event = attributed(observation.event.clone(), &dictionary.name_of(observer));
                 self.push(wall_ms.saturating_sub(observation.age_ms), Topic::of(event.kind), event);
             }
+        }
+    }
+
+    /// As [`History::record_applied`], and updates the incidents. `dictionary` is the result of the command.
+    pub(crate) fn track_applied(&mut self, wall_ms: u64, command: &Command, events: &[Event], dictionary: &Dictionary) {
+        let first = self.last + 1;
+        self.record_applied(wall_ms, command, events);
+        if dictionary.feature_level() >= FeatureLevel::KEY_GROUPS {
+            self.incidents.on_applied(wall_ms, command, first, events, dictionary);
+        }
+    }
+
+    /// As [`History::record_observed`] for an entry of `term`, and updates the incidents.
+    pub(crate) fn track_observed(
+        &mut self,
+        wall_ms: u64,
+        term: Term,
+        batches: &[Observations],
+        dictionary: &Dictionary,
+    ) {
+        let first = self.last + 1;
+        self.record_observed(wall_ms, batches, dictionary);
+        if dictionary.feature_level() >= FeatureLevel::KEY_GROUPS {
+            self.incidents.on_observed(wall_ms, term, first, &self.events, dictionary);
         }
     }
 
@@ -211,7 +246,7 @@ mod tests {
     use crate::dictionary::tests::candidate;
     use keyval_messages::events::Observation;
     use keyval_messages::ownership::{MeshSettings, SetChain};
-    use keyval_types::{Epoch, MeshId, RangeId, Term, Version};
+    use keyval_types::{Epoch, MeshId, RangeId, Version};
 
     fn event(kind: EventKind, text: &str) -> Event {
         let (node, ranges) = (Some(NodeId(9)), vec![RangeId(3)]);

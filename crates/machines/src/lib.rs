@@ -22,6 +22,8 @@ pub mod founding;
 pub mod groups;
 pub mod heartbeat;
 pub mod history;
+#[doc(hidden)]
+pub mod incidents;
 pub mod joining;
 pub mod large_transfers;
 pub mod links;

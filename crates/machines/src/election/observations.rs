@@ -13,7 +13,7 @@ use crate::event_log::{RecordedEvent, UnrecordedEvent};
 use crate::history::{self, History};
 use keyval_messages::events::{Event, Observation, Observations};
 use keyval_messages::ownership::Command;
-use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now};
+use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, Term};
 use keyval_wire::codec;
 
 /// The most events that a node queues while no commander adds them to the history. Beyond that, a new event replaces the newest,
@@ -162,12 +162,12 @@ impl Election {
     }
 
     /// Adds to the history the events that nodes observed and that a committed log entry carries.
-    pub(super) fn record_observations(&mut self, command: &Command) {
+    pub(super) fn record_observations(&mut self, term: u64, command: &Command) {
         if let Command::Timed { wall_ms, observations, .. } = command
             && !observations.is_empty()
             && let Some(dictionary) = self.dictionary().cloned()
         {
-            self.node.mut_store().history_mut().record_observed(*wall_ms, observations, &dictionary);
+            self.node.mut_store().history_mut().track_observed(*wall_ms, Term(term), observations, &dictionary);
         }
     }
 
@@ -177,7 +177,8 @@ impl Election {
         match command {
             _ if events.is_empty() => {}
             Command::Timed { wall_ms, .. } => {
-                self.node.mut_store().history_mut().record_applied(*wall_ms, command, events)
+                let Some(dictionary) = self.dictionary().cloned() else { return };
+                self.node.mut_store().history_mut().track_applied(*wall_ms, command, events, &dictionary);
             }
             _ if self.leads_in(term) => events.iter().for_each(|event| self.observe(event)),
             _ => {}

@@ -270,7 +270,7 @@ impl Election {
         if self.exit_reason.is_some() {
             return;
         }
-        self.record_observations(&command);
+        self.record_observations(entry.term, &command);
         // The entry carries only events. Return before `dictionary_mut`, which would copy the dictionary and send the copy to all
         // stores.
         if command.untimed().is_none() {

@@ -1,4 +1,4 @@
-//! Nodes that have applied the mesh's event history up to the same event number hold the same events.
+//! Nodes that have applied the mesh's event history up to the same event number hold the same events and incidents.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use crate::clock::Time;
 use keyval_machines::dictionary::TAKE_OVER_JUMP;
 use keyval_machines::event_log::RecordedEvent;
 use keyval_machines::history::History;
+use keyval_machines::incidents::Incidents;
 use keyval_types::NodeId;
 use keyval_wire::codec;
 
@@ -20,8 +21,8 @@ const MAX_STATES: usize = 256;
 /// number of takeovers are compared.
 #[derive(Debug, Default)]
 pub struct SameHistory {
-    /// The first node that had each version of the history, and the digest of its events.
-    first: BTreeMap<(u64, u64), (NodeId, u64)>,
+    /// The first node that had each version of the history, the digest of its events, and its incidents.
+    first: BTreeMap<(u64, u64), (NodeId, u64, Incidents)>,
     /// The events of each node's latest history, with their digests. The next history shares nearly all of them.
     digests: BTreeMap<NodeId, Vec<(Arc<RecordedEvent>, u64)>>,
 }
@@ -50,9 +51,13 @@ impl Checker for SameHistory {
         let Fact::History { node, version, history } = fact else { return Ok(()) };
         let state = (version.0 / TAKE_OVER_JUMP, history.last());
         let digest = self.digest(*node, history);
-        let (first, known) = *self.first.entry(state).or_insert((*node, digest));
-        if known != digest {
+        let (first, known, incidents) =
+            &*self.first.entry(state).or_insert_with(|| (*node, digest, history.incidents().clone()));
+        if *known != digest {
             return Err(format!("{first:?} and {node:?} have different events up to number {}", history.last()));
+        }
+        if incidents != history.incidents() {
+            return Err(format!("{first:?} and {node:?} have different incidents up to event {}", history.last()));
         }
         if self.first.len() > MAX_STATES {
             self.first.pop_first();
