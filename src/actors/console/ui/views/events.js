@@ -1,4 +1,4 @@
-// The timeline of events, and the explanation of the selected one.
+// The incidents or the timeline of events, and the explanation of the selected event.
 
 import { h } from "../lib/dom.js";
 import * as format from "../lib/format.js";
@@ -7,8 +7,16 @@ import { link, redraw, setParameters } from "../lib/page.js";
 import { classify, currentState, explain, history } from "../parts/explanation.js";
 import { icon } from "../parts/icons.js";
 import { button, card, details, empty, facts, itemList, loaded, placeholder, segmented } from "../parts/widgets.js";
+import { expandedIncident, incidentList } from "./incidents.js";
 
-const FILTERS = { all: "All", failures: "Failures", nodes: "Nodes", commander: "Commander", ranges: "Ranges" };
+const FILTERS = {
+  incidents: "Incidents",
+  all: "All",
+  failures: "Failures",
+  nodes: "Nodes",
+  commander: "Commander",
+  ranges: "Ranges",
+};
 const MATCHERS = {
   all: () => true,
   failures: (event) => ["warn", "bad"].includes(classify(event)[0]),
@@ -23,26 +31,36 @@ const expanded = new Set();
 let limit = PAGE_SIZE;
 
 export function timeline(parameters) {
-  const filter = Object.hasOwn(FILTERS, parameters.show) ? parameters.show : "all";
+  const fallback = parameters.event && !parameters.incident ? "all" : "incidents";
+  const filter = Object.hasOwn(FILTERS, parameters.show) ? parameters.show : fallback;
   return loaded(events, ({ events: all }) => {
-    const selected = all.find((event) => String(event.number) === parameters.event);
-    const rows = timelineRows(all.filter(MATCHERS[filter]), selected);
-    const showMore = () => {
-      limit += PAGE_SIZE;
-      redraw();
-    };
+    const showsIncidents = filter === "incidents";
+    const listed = showsIncidents ? (expandedIncident(parameters)?.data?.events ?? []) : all;
+    const selected = listed.find((event) => String(event.number) === parameters.event);
+    const rowsOf = (list) => runsOf(list).flatMap((run) => runRows(run, selected, "nested"));
     const main = card(
       "Timeline",
       segmented("Show", FILTERS, filter, (show) => setParameters({ show })),
-      rows.length > 0 ? itemList("Events", rows.slice(0, limit)) : empty("No such events."),
-      rows.length > limit && button("Show older events", showMore),
+      showsIncidents ? incidentList(parameters, rowsOf) : eventList(all.filter(MATCHERS[filter]), selected),
     );
-    const hint = "Select an event to see what led to it.";
-    return h("div.split.even", {}, main, selected ? eventDetails(selected, all) : placeholder("events", hint));
+    const hint = `${showsIncidents ? "Expand an incident, and select" : "Select"} an event to see what led to it.`;
+    return h("div.split.even", {}, main, selected ? eventDetails(selected, listed) : placeholder("events", hint));
   });
 }
 
-/** A repair changes replicas in many steps, so consecutive changes form one run. Newest first. */
+function eventList(list, selected) {
+  const rows = timelineRows(list, selected);
+  const showMore = () => {
+    limit += PAGE_SIZE;
+    redraw();
+  };
+  return [
+    rows.length > 0 ? itemList("Events", rows.slice(0, limit)) : empty("No such events."),
+    rows.length > limit && button("Show older events", showMore),
+  ];
+}
+
+/** A repair changes replicas in many steps, so consecutive changes form one run. */
 function runsOf(list) {
   const runs = [];
   for (const event of list) {
@@ -50,39 +68,40 @@ function runsOf(list) {
     if (continues) runs.at(-1).push(event);
     else runs.push([event]);
   }
-  return runs.reverse();
+  return runs;
 }
 
+/** Newest first. */
 function timelineRows(list, selected) {
   let lastDay = null;
-  return runsOf(list).flatMap((run) => {
-    const [first, ...later] = run;
-    const day = format.date(first.wall_ms);
+  const runs = runsOf(list).reverse();
+  return runs.flatMap((run) => {
+    const day = format.date(run[0].wall_ms);
     const heading = day === lastDay ? [] : [h("h3", { key: day }, day)];
     lastDay = day;
-    // A run is listed under its first event, so that a growing run does not replace the row that has the focus.
-    const isFolded = !expanded.has(first.number);
-    const shown = isFolded ? later.filter((event) => event === selected) : later;
-    const toggle = later.length > 0 ? [runToggle(first, later.length, isFolded)] : [];
-    return [
-      ...heading,
-      eventRow(first, selected),
-      ...toggle,
-      ...shown.map((event) => eventRow(event, selected, "step")),
-    ];
+    return [...heading, ...runRows(run, selected)];
   });
 }
 
-function runToggle(first, hidden, isFolded) {
+// A run is listed under its first event, so that a growing run does not replace the row that has the focus.
+function runRows([first, ...later], selected, kind = "") {
+  const isFolded = !expanded.has(first.number);
+  const shown = isFolded ? later.filter((event) => event === selected) : later;
+  const toggle = later.length > 0 ? [runToggle(first, later.length, isFolded, kind)] : [];
+  const steps = shown.map((event) => eventRow(event, selected, `step ${kind}`));
+  return [eventRow(first, selected, kind), ...toggle, ...steps];
+}
+
+function runToggle(first, hidden, isFolded, kind) {
   const toggle = () => {
     if (!expanded.delete(first.number)) expanded.add(first.number);
     redraw();
   };
   const label = `${isFolded ? "Show" : "Hide"} ${format.plural(hidden, "later change")}`;
-  return button(label, toggle, { key: `run ${first.number}`, class: "item run", "aria-expanded": !isFolded });
+  return button(label, toggle, { key: `run ${first.number}`, class: `item run ${kind}`, "aria-expanded": !isFolded });
 }
 
-function eventRow(event, selected, kind = "") {
+function eventRow(event, selected, kind) {
   const [tone, title] = classify(event);
   const content = [h("time", {}, format.time(event.wall_ms)), icon(tone), h("b", {}, title), h("span", {}, event.text)];
   const properties = { key: event.number, class: `item event ${tone} ${kind}`, "aria-current": event === selected };

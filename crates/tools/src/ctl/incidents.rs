@@ -1,0 +1,75 @@
+//! `keyval ctl incidents`: each failure with its cause, duration and repair, and each planned change as one line.
+
+use std::time::{Duration, SystemTime};
+
+use keyval_client::ClientError;
+use keyval_machines::incidents::{IncidentDetails, IncidentList, IncidentStatus, Kind, State, span};
+use keyval_os::output::escape_field;
+
+use super::{Session, render};
+
+pub(super) fn run(session: &mut Session<'_>, id: Option<u64>) -> Result<bool, ClientError> {
+    let Some(id) = id else {
+        return session
+            .query(&["MESH", "INCIDENTS"], list, |it: &IncidentList| !it.incidents.iter().any(is_open_failure));
+    };
+    session
+        .query(&["MESH", "INCIDENTS", &id.to_string()], details, |it: &IncidentDetails| !is_open_failure(&it.incident))
+}
+
+fn is_open_failure(incident: &IncidentStatus) -> bool {
+    incident.kind == Kind::Failure && incident.state == State::Open
+}
+
+fn list(list: &IncidentList) -> String {
+    let mut lines = Vec::new();
+    for incident in &list.incidents {
+        lines.push(heading(incident));
+        if incident.kind == Kind::Failure {
+            lines.extend(facts(incident));
+        }
+    }
+    if !list.recording {
+        lines.push(
+            "incidents are recorded once every node is upgraded; keyval ctl watch --once lists the events".into(),
+        );
+    } else if lines.is_empty() {
+        lines.push("no incidents".into());
+    }
+    lines.join("\n")
+}
+
+fn details(IncidentDetails { incident, events, missed }: &IncidentDetails) -> String {
+    let mut lines = vec![heading(incident)];
+    lines.extend(facts(incident));
+    let observed = incident.nodes.iter().filter(|node| !node.evidence.is_empty());
+    lines.extend(observed.map(|node| fact("seen", &format!("{}: {}", node.name, node.evidence))));
+    lines.push(if *missed == 0 { "events:".into() } else { format!("events ({missed} more are no longer kept):") });
+    lines.extend(events.iter().map(|event| format!("  {}", render::event(event))));
+    lines.join("\n")
+}
+
+fn heading(incident: &IncidentStatus) -> String {
+    let began = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_millis(incident.began_ms));
+    let kind = if incident.kind == Kind::Failure { "failure" } else { "change " };
+    let duration = span(incident.duration_ms);
+    let state = match incident.state {
+        State::Open => format!("open for {duration}"),
+        State::Mitigated => format!("mitigated, began {duration} ago"),
+        State::Closed => format!("closed after {duration}"),
+    };
+    format!("{began}  {kind} {}: {} ({state})", incident.id, escape_field(&incident.title))
+}
+
+fn facts(incident: &IncidentStatus) -> [String; 4] {
+    [
+        fact("cause", &incident.cause),
+        fact("impact", &incident.impact),
+        fact("repair", &incident.repair),
+        fact("data", &incident.data_text),
+    ]
+}
+
+fn fact(name: &str, text: &str) -> String {
+    format!("  {name:7} {}", escape_field(text))
+}
