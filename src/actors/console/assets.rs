@@ -43,6 +43,7 @@ pub const ALL: &[Asset] = assets![
     "views/events.js",
     "views/groups.js",
     "views/hotspots.js",
+    "views/incidents.js",
     "views/key-details.js",
     "views/key-labels.js",
     "views/key-value.js",

@@ -54,7 +54,7 @@ fn a_user_has_its_own_permissions_and_only_an_admin_changes_anything() {
     let [wrong, monitor, shop, operator] =
         ["shop:x", "monitor:p", "shop:p", "operator:p"].map(|it| anonymous.logged_in(it));
     assert_eq!([anonymous.get("/api/status").status, wrong.get("/api/status").status], [401, 401]);
-    for path in ["/api/status", "/api/events", "/api/keys", "/api/value?key=shop:1"] {
+    for path in ["/api/status", "/api/events", "/api/incidents", "/api/keys", "/api/value?key=shop:1"] {
         monitor.get(path).assert_error(403, "NOPERM");
     }
 

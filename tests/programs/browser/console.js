@@ -2,6 +2,7 @@
 
 const assert = require("node:assert/strict");
 const { chromium } = require("playwright-core");
+const { readIncident } = require("./incidents.js");
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 const FLAGS = [
@@ -60,7 +61,8 @@ async function seeFailureAndRepair(page) {
 }
 
 async function readExplanation(page) {
-  await open(page, "Events");
+  await readIncident(page);
+  await press(page, /^All$/);
   await press(page, /Node (suspect|lost).*node-4/);
   await see(details(page), "What led to it");
   await see(details(page), /^suspect, not the commander/);

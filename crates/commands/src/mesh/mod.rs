@@ -8,6 +8,7 @@
 mod describe;
 mod explain;
 mod groups;
+mod incidents;
 mod memory;
 mod problems;
 mod reports;
@@ -163,6 +164,8 @@ const HELP: &[&str] = &[
     "    Return the last write of each range, and whether its writes are paused.",
     "WATCH [<after>]",
     "    Return the events after this event number. Waits up to a second for one.",
+    "INCIDENTS [<id>]",
+    "    Return each failure or planned change with its cause, duration and repair, or one of them with its events.",
     "TOP",
     "    Return every node's counters: commands, errors, hits, latency, clients, memory, CPU and traffic.",
     "SLOWLOG [<count>]",
@@ -233,6 +236,8 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
             Some(after) => watch(view, after),
             None => refusal("ERR value is not an integer or out of range"),
         },
+        (b"INCIDENTS", []) => or_refusal(incidents::list(view)),
+        (b"INCIDENTS", [id]) => or_refusal(incidents::details(view, id)),
         (b"TOP", []) => Answer::Collect(ReportRequest::Activity),
         (b"SLOWLOG", [] | [_]) => reports::slow_commands(arguments),
         (b"HOTKEYS", [] | [_] | [_, _]) => reports::keys(arguments),

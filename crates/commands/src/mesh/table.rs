@@ -48,6 +48,12 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
             ..ORDER
         },
         Spec { name: "mesh|watch", summary: "Returns new events.", ..QUERY },
+        Spec {
+            name: "mesh|incidents",
+            since: "0.3.0",
+            summary: "Returns the failures and planned changes, or one of them with its events.",
+            ..QUERY
+        },
         Spec { name: "mesh|top", arity: 2, since: "0.2.0", summary: "Returns the counters of every node.", ..QUERY },
         Spec { name: "mesh|slowlog", summary: "Returns the slow log of every node.", ..REVEALING },
         Spec {

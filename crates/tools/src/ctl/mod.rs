@@ -9,6 +9,7 @@ mod config;
 mod confirm;
 mod groups;
 mod hotkeys;
+mod incidents;
 mod memory;
 mod nodes;
 mod placement;
@@ -246,6 +247,11 @@ enum Verb {
     Top(top::Options),
     /// List the most used and the largest keys of the mesh. Exits with 1 if a node does not answer.
     Hotkeys(hotkeys::Options),
+    /// List the failures and planned changes, each with its cause, duration and repair. Exits with 1 if a listed failure is open.
+    Incidents {
+        /// Show only this incident, with its events.
+        id: Option<u64>,
+    },
     /// Print the mesh's event history, then follow new events.
     Watch {
         /// Start after this event number.
@@ -358,6 +364,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Top(options) => top::run(asked.client, options, json, asked.output),
         Verb::Hotkeys(options) => hotkeys::run(asked.client, options, json, asked.output),
         Verb::Ready => asked.query(&["MESH", "STATUS"], ready::render, |status| ready::obstacles(status).is_empty()),
+        Verb::Incidents { id } => incidents::run(&mut asked, *id),
         Verb::Watch { after, once } => asked.watch(*after, *once),
         Verb::Backup { target } => return backup::back_up(at, password, target, json, asked.output).map(|()| true),
         Verb::Export { file, options } => {

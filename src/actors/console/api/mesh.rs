@@ -19,6 +19,11 @@ pub struct Events {
 }
 
 #[derive(Deserialize)]
+pub struct Incident {
+    id: Option<u64>,
+}
+
+#[derive(Deserialize)]
 pub struct Subject {
     what: String,
 }
@@ -60,6 +65,12 @@ pub async fn memory(caller: Caller) -> ApiResult<HttpResponse> {
 
 pub async fn events(caller: Caller, query: Query<Events>) -> ApiResult<HttpResponse> {
     json_response(caller.inspect(command!["MESH", "WATCH", query.after.to_string()]).await?)
+}
+
+pub async fn incidents(caller: Caller, query: Query<Incident>) -> ApiResult<HttpResponse> {
+    let mut command: Command = command!["MESH", "INCIDENTS"];
+    command.extend(query.id.map(|id| id.to_string().into()));
+    json_response(caller.inspect(command).await?)
 }
 
 pub async fn explain(caller: Caller, query: Query<Subject>) -> ApiResult<HttpResponse> {

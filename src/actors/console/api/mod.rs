@@ -59,6 +59,7 @@ pub fn configure(config: &mut ServiceConfig) {
         .service(readable("/groups", mesh::groups))
         .service(readable("/memory", mesh::memory))
         .service(readable("/events", mesh::events))
+        .service(readable("/incidents", mesh::incidents))
         .service(readable("/explain", mesh::explain))
         .service(readable("/activity", mesh::activity))
         .service(readable("/slowlog", mesh::slow_log))
