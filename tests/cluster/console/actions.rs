@@ -67,11 +67,27 @@ fn an_impossible_action_is_refused_in_the_preview_too() {
         (json!({ "action": "weight", "node": "node-1", "weight": 0 }), 409, "from 1 to 10000"),
         (json!({ "action": "weight", "node": "node-1" }), 400, "missing field"),
         (json!({ "action": "cancel-drain", "node": "absent" }), 400, "no node on the roster"),
-        (json!({ "action": "drop", "node": "node-1" }), 400, "unknown variant"),
+        (json!({ "action": "drop", "node": "node-1" }), 409, "is the commander"),
+        (json!({ "action": "drop", "node": "absent" }), 400, "no node on the roster"),
+        (json!({ "action": "explode", "node": "node-1" }), 400, "unknown variant"),
     ];
     for (action, status, reason) in &refusals {
         for path in ["/api/actions/preview", "/api/actions/apply"] {
             Http::of(&mesh, 0).post(path, action).assert_error(*status, reason);
         }
     }
+}
+
+#[test]
+fn a_running_node_is_dropped_only_after_its_warning_is_accepted() {
+    let mesh = start(plan(3));
+    let commander = mesh.commander(&[0, 1, 2]).0;
+    let (http, name) = (Http::of(&mesh, commander), &mesh.nodes[mesh.others(commander)[0]].name);
+    let action = json!({ "action": "drop", "node": name });
+    let preview = http.post("/api/actions/preview", &action).json();
+    assert!(preview["warning"].as_str().expect("a warning").contains("discards its replicas"), "{preview}");
+    http.post("/api/actions/apply", &action).assert_error(409, "discards its replicas");
+    assert_eq!(mesh.roster_size(commander), Some(3));
+    http.post("/api/actions/apply", &json!({ "action": "drop", "node": name, "yes": true })).json();
+    until("the node is off the roster", PATIENCE, || mesh.roster_size(commander) == Some(2));
 }

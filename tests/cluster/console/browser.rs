@@ -8,7 +8,7 @@ use crate::programs::process::Program;
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
 
 #[test]
-fn a_browser_shows_a_failure_and_its_repair_drains_a_node_and_keeps_markup_as_text() {
+fn a_browser_shows_a_failure_and_its_history_drains_and_drops_nodes_and_keeps_markup_as_text() {
     let Some(program) = Program::find("browser/console.js") else { return };
     let mesh = start(plan(4));
     assert_eq!(mesh.ask(0, &["HSET", MARKUP, MARKUP, MARKUP]).expect("a reply"), Reply::Integer(1));

@@ -3,6 +3,7 @@
 mod access;
 mod actions;
 mod browser;
+mod history;
 mod keys;
 mod server;
 

@@ -1,6 +1,8 @@
 // Uses the web console of a four-node mesh as an operator would. It prints "kill NODE" when the test is to kill a node.
+// If KEYVAL_SCREENSHOTS is the absolute path of a folder, it saves pictures of the pages there.
 
 const assert = require("node:assert/strict");
+const path = require("node:path");
 const { chromium } = require("playwright-core");
 const { readIncident } = require("./incidents.js");
 
@@ -13,12 +15,19 @@ const FLAGS = [
   "--no-first-run",
 ];
 
+const LOOKS = {
+  light: ["light", { width: 1280, height: 720 }],
+  dark: ["dark", { width: 1280, height: 720 }],
+  phone: ["light", { width: 390, height: 844 }],
+};
+
 const [, , url] = process.argv;
 
 const see = (scope, text) => scope.getByText(text).first().waitFor();
 const press = (scope, name) => scope.getByRole("button", { name }).first().press("Enter");
 const open = (page, name) => page.getByRole("link", { name, exact: true }).press("Enter");
 const details = (page) => page.getByRole("complementary", { name: "Details" });
+const region = (page, name) => page.getByRole("region", { name, exact: true });
 const legend = (page, text) =>
   page.getByRole("list", { name: "Legend" }).getByRole("listitem").filter({ hasText: text });
 
@@ -36,6 +45,48 @@ function watchForProblems(page) {
     if (message.type() === "error" && !isExpected) problems.push(`${source}: ${message.text()}`);
   });
   return problems;
+}
+
+/** Checks that the page fits a phone, and saves it in each look if screenshots are wanted. */
+async function inspect(page, name) {
+  const folder = process.env.KEYVAL_SCREENSHOTS;
+  const usual = page.viewportSize();
+  for (const [look, [colorScheme, size]] of Object.entries(LOOKS)) {
+    await page.emulateMedia({ colorScheme });
+    await page.setViewportSize(size);
+    const width = await page.evaluate(() => document.documentElement.scrollWidth);
+    assert.ok(width <= size.width, `${name} is ${width} pixels wide in the ${look} look`);
+    if (!folder) continue;
+    const fullPage = (await page.getByRole("dialog").count()) === 0;
+    await page.screenshot({ path: path.join(folder, `${name}-${look}.png`), fullPage, caret: "initial" });
+  }
+  await page.setViewportSize(usual);
+}
+
+/** Runs `use` while `change` edits the replies of an API path. */
+async function withReplies(page, apiPath, change, use) {
+  await page.route(`**/api/${apiPath}*`, async (route) => {
+    const json = await (await route.fetch()).json();
+    change(json);
+    await route.fulfill({ json });
+  });
+  await use();
+  await page.unrouteAll({ behavior: "wait" });
+}
+
+async function seeNodePage(page) {
+  await open(page, "node-4");
+  await see(region(page, "Node"), "node-4");
+  await see(region(page, "Disk"), /\d [KMGT]iB/);
+  await see(region(page, "Archive"), /^(behind|through|This node has no archive\.)$/);
+  await see(region(page, "Clients"), /^\d+ of [\d,]+$/);
+  await see(region(page, "Memory"), /^peak [\d.]+ MiB$/);
+  assert.equal(await page.getByRole("button", { name: /^Drop/ }).count(), 0);
+  await open(page, "All nodes");
+  await open(page, "node-1");
+  await region(page, "Commands").getByRole("cell", { name: "hset", exact: true }).waitFor();
+  await inspect(page, "node");
+  await open(page, "All nodes");
 }
 
 async function seeFailureAndRepair(page) {
@@ -124,6 +175,83 @@ async function seeHotSpots(page) {
   await see(details(page), "20,003 bytes");
 }
 
+async function seeHistoryOfDeadNode(page) {
+  // A page that is opened after the failure shows the time before it.
+  await open(page, "Overview");
+  await page.reload();
+  await see(region(page, "Memory"), "node-4");
+  await page
+    .getByRole("list", { name: "Incidents in this period" })
+    .getByRole("link", { name: /node-4/ })
+    .first()
+    .waitFor();
+  await region(page, "Throughput").locator(".incident-band.bad").first().waitFor({ state: "attached" });
+  await inspect(page, "overview");
+
+  await open(page, "node-4");
+  await see(page, "There are no current figures");
+  // The chart has a peak, but no last value.
+  await region(page, "Memory")
+    .getByRole("listitem")
+    .filter({ hasText: /^Resident–peak [\d.]+ MiB$/ })
+    .waitFor();
+  assert.match(await region(page, "Memory").locator(".gap").getAttribute("d"), /H450V100H\d+z$/);
+  await inspect(page, "dead-node");
+}
+
+async function choosePeriod(page) {
+  const bar = region(page, "Period");
+  for (const [window, step] of Object.entries({ "1 h": "10 s", "6 h": "1 min", "24 h": "3 min" })) {
+    await press(bar, new RegExp(`^${window}$`));
+    await see(bar, `One point is ${step}.`);
+    await see(region(page, "Memory"), /^peak [\d.]+ MiB$/);
+  }
+  await region(page, "Memory").locator(".plot").click();
+  await page.waitForURL(/window=1h&end=\d+/);
+  await see(bar, "One point is 1 min.");
+  assert.equal(await region(page, "Memory").getByText(/^peak/).count(), 0);
+  await press(bar, "Now");
+  await see(bar, "One point is 10 s.");
+  await open(page, "All nodes");
+  await bar.getByRole("button", { name: "1 h", pressed: true }).waitFor();
+}
+
+async function keepNamesAsText(page) {
+  const rename = (history) => history.nodes.push({ id: "1", name: MARKUP, last_ms: 0, memory_used_bytes: [] });
+  await withReplies(page, "history", rename, async () => {
+    await see(region(page, "Memory"), MARKUP);
+    await see(region(page, "Nodes"), MARKUP);
+    assert.equal(await page.locator("main img").count(), 0);
+  });
+  await page.goto(`${url}#/node?id=${encodeURIComponent(MARKUP)}`);
+  await see(page, "Cannot show this node");
+  await open(page, "All nodes");
+}
+
+async function dropDeadNode(page) {
+  const dialog = page.getByRole("dialog");
+  const confirm = dialog.getByRole("button", { name: "Drop" });
+  const warn = (preview) => Object.assign(preview, { warning: MARKUP });
+  await withReplies(page, "actions/preview", warn, async () => {
+    await press(page, "Drop: node-4");
+    await see(dialog.getByRole("alert"), MARKUP);
+    assert.equal(await confirm.isDisabled(), true);
+    await inspect(page, "drop");
+    await dialog.getByRole("checkbox").check();
+    await confirm.click({ trial: true });
+  });
+  // The real preview has no warning, because every range is served.
+  await dialog.getByRole("checkbox").waitFor({ state: "detached" });
+  await confirm.click();
+  await see(page, "is off the roster");
+  await page.getByRole("row", { name: /node-4/ }).waitFor({ state: "detached" });
+  await region(page, "Nodes")
+    .getByRole("link", { name: /node-4.*until/ })
+    .click();
+  await see(region(page, "Node"), "no longer in the mesh");
+  await see(region(page, "Memory"), /^peak [\d.]+ MiB$/);
+}
+
 async function loseNode(page) {
   console.log("kill node-1");
   await see(page, "Lost contact with node-1");
@@ -137,7 +265,9 @@ async function main() {
   const problems = watchForProblems(page);
   try {
     await page.goto(url);
-    for (const step of [seeFailureAndRepair, readExplanation, drainNode, browseKeys, seeHotSpots, loseNode]) {
+    const steps = [seeNodePage, seeFailureAndRepair, readExplanation, drainNode, browseKeys, seeHotSpots];
+    steps.push(seeHistoryOfDeadNode, choosePeriod, keepNamesAsText, dropDeadNode, loseNode);
+    for (const step of steps) {
       await step(page);
       assert.deepEqual(problems, [], step.name);
     }

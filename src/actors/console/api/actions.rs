@@ -10,6 +10,7 @@ use keyval_types::Database;
 use serde::Deserialize;
 
 use super::caller::Caller;
+use super::drop_node;
 use super::error::{ApiError, ApiResult};
 use super::mesh::json_response;
 use super::session::{Command, command};
@@ -24,6 +25,12 @@ pub enum Action {
     },
     CancelDrain {
         node: String,
+    },
+    Drop {
+        node: String,
+        /// Accepts the warning of the preview, like `keyval ctl drop --yes`.
+        #[serde(default)]
+        yes: bool,
     },
     StepDown {
         to: Option<String>,
@@ -42,6 +49,7 @@ impl Action {
         match self {
             Self::Drain { node } => command!["MESH", "DRAIN", node],
             Self::CancelDrain { node } => command!["MESH", "ABORT", node],
+            Self::Drop { node, .. } => command!["MESH", "DROP", node],
             Self::StepDown { to: Some(node) } => command!["MESH", "STEPDOWN", node],
             Self::StepDown { to: None } => command!["MESH", "STEPDOWN"],
             Self::Weight { node, weight } => {
@@ -55,13 +63,19 @@ pub async fn preview(caller: Caller, action: Json<Action>) -> ApiResult<HttpResp
     caller.require_admin()?;
     match &*action {
         Action::Drain { node } => run(&caller, command!["MESH", "DRAIN", node, "DRYRUN"]).await,
+        Action::Drop { .. } => Ok(HttpResponse::Ok().json(drop_node::preview(&caller, &action.command()).await?)),
         _ => json_response(preview_locally(&caller, &action.command())?),
     }
 }
 
 pub async fn apply(caller: Caller, action: Json<Action>) -> ApiResult<HttpResponse> {
     caller.require_admin()?;
-    run(&caller, action.command()).await
+    match &*action {
+        Action::Drop { yes: false, .. } => {
+            run(&caller, drop_node::if_harmless(&caller, &action.command()).await?).await
+        }
+        _ => run(&caller, action.command()).await,
+    }
 }
 
 async fn run(caller: &Caller, command: Command) -> ApiResult<HttpResponse> {

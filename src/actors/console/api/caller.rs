@@ -83,6 +83,11 @@ impl Caller {
         self.check(command, database).is_ok()
     }
 
+    /// Fails with the client port's error unless the user's rules allow a command.
+    pub fn require(&self, command: &[Bytes]) -> ApiResult<()> {
+        Ok(self.check(command, Database::ZERO)?)
+    }
+
     fn check(&self, command: &[Bytes], database: Database) -> Result<(), Reply> {
         let args = arg_list(command);
         acl::check(&self.user, resolve(command)?, Args(&args), database).map_err(|why| acl::denied(why, self.name()))

@@ -2,7 +2,9 @@
 
 mod actions;
 mod caller;
+mod drop_node;
 mod error;
+mod history;
 mod keys;
 mod mesh;
 mod session;
@@ -62,6 +64,8 @@ pub fn configure(config: &mut ServiceConfig) {
         .service(readable("/incidents", mesh::incidents))
         .service(readable("/explain", mesh::explain))
         .service(readable("/activity", mesh::activity))
+        .service(readable("/history", history::chart))
+        .service(readable("/node", history::node))
         .service(readable("/slowlog", mesh::slow_log))
         .service(readable("/hotkeys", mesh::hot_keys))
         .service(readable("/keys", keys::search))

@@ -14,6 +14,7 @@ import { groups } from "./views/groups.js";
 import { hotspots } from "./views/hotspots.js";
 import { keys } from "./views/keys.js";
 import { memory } from "./views/memory.js";
+import { nodePage } from "./views/node.js";
 import { overview } from "./views/overview.js";
 import { ranges } from "./views/ranges.js";
 
@@ -25,18 +26,19 @@ const VIEWS = {
   events: { title: "Events", describe: timeline },
   hotspots: { title: "Hot spots", describe: hotspots },
   keys: { title: "Keys", describe: keys },
+  node: { title: "Node", describe: nodePage, parent: "overview" },
 };
 
 function page() {
   const { view, parameters } = route();
   const name = Object.hasOwn(VIEWS, view) ? view : "overview";
-  const { title, describe } = VIEWS[name];
+  const { title, describe, parent } = VIEWS[name];
   const [tone, word] = condition();
   document.title = `${title} · ${word} · keyval`;
   const content = mesh.data ? describe(parameters) : !mesh.error && empty("Loading…");
   return [
     button("Skip to the content", () => document.querySelector("main").focus(), { class: "skip" }),
-    sidebar(name),
+    sidebar(parent ?? name),
     h(
       "main",
       { tabindex: -1 },
@@ -63,12 +65,13 @@ function condition() {
 function sidebar(current) {
   const entry = ([name, { title }]) =>
     h("a", { href: link(name), "aria-current": name === current ? "page" : null }, icon(name), title);
+  const listed = Object.entries(VIEWS).filter(([, view]) => !view.parent);
   const { status, info } = mesh.data ?? {};
   return h(
     "div.sidebar",
     {},
     h("div.brand", {}, h("img", { src: "ui/icon.svg", alt: "" }), "keyval"),
-    h("nav", { "aria-label": "Views" }, Object.entries(VIEWS).map(entry)),
+    h("nav", { "aria-label": "Views" }, listed.map(entry)),
     status &&
       h(
         "footer",

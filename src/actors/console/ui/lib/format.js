@@ -5,6 +5,7 @@ const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const precise = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 const clock = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
+const weekday = new Intl.DateTimeFormat("en", { weekday: "short" });
 const calendar = new Intl.DateTimeFormat("en", { dateStyle: "full" });
 
 const orMissing = (format) => (value) => (Number.isFinite(value) ? format(value) : MISSING);
@@ -21,6 +22,7 @@ export const percent = orMissing((share) => `${precise.format(share * 100)}%`);
 export const bytes = orMissing((value) => scaled(value, 1024, ["B", "KiB", "MiB", "GiB", "TiB"]));
 export const microseconds = orMissing((value) => scaled(value, 1000, ["µs", "ms", "s"]));
 export const time = orMissing((ms) => clock.format(ms));
+export const dayAndTime = orMissing((ms) => `${weekday.format(ms)} ${clock.format(ms)}`);
 export const date = orMissing((ms) => calendar.format(ms));
 
 /** The two largest units, as in "3 h 5 min". */

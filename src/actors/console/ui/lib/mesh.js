@@ -8,11 +8,10 @@ const POLL_MS = 1000;
 const STATUS_TIMEOUT_MS = 4000;
 const MAX_EVENTS = 5000;
 const NODE_COLORS = 8;
-export const HISTORY_MS = 5 * 60_000;
 
 /** The replies of /api/status, /api/nodes and /api/info. */
 export const mesh = new Resource();
-/** The latest sample of all nodes, and the points of the charts. */
+/** The latest sample of all nodes. */
 export const activity = new Resource();
 /** The events so far, oldest first. */
 export const events = new Resource();
@@ -40,9 +39,7 @@ async function loadMesh() {
 }
 
 async function loadActivity() {
-  const latest = sample(activity.data, await get("activity"));
-  const recent = (activity.data?.history ?? []).filter((point) => point.time > latest.point.time - HISTORY_MS);
-  return { ...latest, history: [...recent, latest.point] };
+  return sample(activity.data, await get("activity"));
 }
 
 async function loadEvents() {

@@ -10,7 +10,6 @@ function interval(before, after) {
   const ranges = growth(before.ranges, after.ranges, "range", "commands");
   return {
     commands: rate("commands"),
-    errors: rate("errors"),
     hits: rate("hits"),
     misses: rate("misses"),
     cpu: rate("cpu_ms") / 1000,
@@ -35,7 +34,7 @@ function percentile(buckets, share) {
   return buckets.at(-1)[0];
 }
 
-/** One point of the charts, from the previous point and a reply of /api/activity. */
+/** The current figures, from the previous ones and a reply of /api/activity. */
 export function sample(previous, reply) {
   const nodes = new Map();
   for (const { id, report } of reply.nodes.filter((node) => node.report)) {
@@ -45,13 +44,9 @@ export function sample(previous, reply) {
   const total = (name) => (rates.length > 0 ? sum(rates, (rate) => rate[name]) : null);
   const latency = rates.flatMap((rate) => rate.latency).sort(([a], [b]) => a - b);
   const point = {
-    time: Date.now(),
     commands: total("commands"),
-    errors: total("errors"),
     hitRate: total("hits") / (total("hits") + total("misses")),
-    p50: percentile(latency, 0.5),
     p99: percentile(latency, 0.99),
-    memory: new Map([...nodes].map(([id, { report }]) => [id, report.memory_used_bytes])),
   };
   return { nodes, point, load: smoothLoad(previous?.load, rates) };
 }

@@ -2,11 +2,12 @@
 
 import { post } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { mesh } from "../lib/mesh.js";
+import { mesh, tick } from "../lib/mesh.js";
 import { redraw } from "../lib/page.js";
 import { Resource } from "../lib/resource.js";
 import { openDialog } from "./dialog.js";
-import { button, loaded, select } from "./widgets.js";
+import { withCode } from "./health.js";
+import { button, loaded, notice, select } from "./widgets.js";
 
 /** A button for a change, which only an administrator can press. */
 export function adminButton(label, onclick, properties = {}) {
@@ -14,7 +15,20 @@ export function adminButton(label, onclick, properties = {}) {
   return button(label, onclick, { ...properties, ...restriction });
 }
 
-export function drain({ id, name }) {
+/** The buttons for what can be done to a node in its state. */
+export function nodeActions(node) {
+  const action = (label, open) => adminButton(label, () => open(node), { "aria-label": `${label}: ${node.name}` });
+  return h(
+    "div.row",
+    {},
+    node.commander && action("Step down", stepDown),
+    node.role === "drone" && action("Weight", changeWeight),
+    node.state === "draining" ? action("Cancel drain", cancelDrain) : action("Drain", drain),
+    node.state === "suspect" && action("Drop", drop),
+  );
+}
+
+function drain({ id, name }) {
   confirmAction({
     title: `Drain ${name}`,
     text: "Its ranges move to the other drones while clients keep working. The node then leaves the mesh and exits.",
@@ -24,7 +38,7 @@ export function drain({ id, name }) {
   });
 }
 
-export function cancelDrain({ id, name }) {
+function cancelDrain({ id, name }) {
   confirmAction({
     title: `Cancel the drain of ${name}`,
     text: "The node stays in the mesh, and takes back its share of the ranges.",
@@ -33,7 +47,38 @@ export function cancelDrain({ id, name }) {
   });
 }
 
-export function stepDown({ name }) {
+/** The preview stays current, because the node may return or another may fail. A changed warning must be accepted again. */
+function drop({ id, name }) {
+  const [action, preview] = [{ action: "drop", node: id }, new Resource()];
+  let accepted = null;
+  const acceptance = (warning) => {
+    const onchange = ({ target }) => {
+      accepted = target.checked ? warning : null;
+      redraw();
+    };
+    const box = h("input", { type: "checkbox", key: warning, checked: accepted === warning && "", onchange });
+    return [notice("bad", withCode(warning)), h("label.check", {}, box, "Drop it anyway")];
+  };
+  const outcome = (data) => [moves(data), data.warning && acceptance(data.warning)];
+  const content = () => {
+    preview.follow(id, () => post("actions/preview", action), tick());
+    return [
+      h("p.muted", {}, "Drop a node only if it has stopped for good. It can return only as a new, empty node."),
+      h("div.preview", { "aria-live": "polite" }, loaded(preview, outcome)),
+    ];
+  };
+  const isAccepted = () => accepted !== null && accepted === preview.data.warning;
+  openDialog({
+    title: `Drop ${name}`,
+    confirmLabel: "Drop",
+    isDangerous: true,
+    content,
+    confirm: async () => (await post("actions/apply", { ...action, yes: isAccepted() })).lines.join("\n"),
+    isReady: () => preview.data !== null && !preview.error && (!preview.data.warning || isAccepted()),
+  });
+}
+
+function stepDown({ name }) {
   const voters = mesh.data.nodes.filter((it) => it.seat === "voter" && it.role === "drone" && it.state === "up");
   const options = [
     ["", "The most suitable voter"],
@@ -51,7 +96,7 @@ export function stepDown({ name }) {
   });
 }
 
-export function changeWeight({ id, name, weight }) {
+function changeWeight({ id, name, weight }) {
   confirmAction({
     title: `Change the weight of ${name}`,
     text: "A drone's share of the data is proportional to its weight. Leave the field empty to use the node's own setting.",

@@ -32,7 +32,7 @@ export function assess({ status, nodes }) {
 }
 
 /** The node puts commands between backticks. */
-function withCode(text) {
+export function withCode(text) {
   return text.split("`").map((part, index) => (index % 2 === 1 ? h("code", {}, part) : part));
 }
 

@@ -4,6 +4,8 @@ import { h } from "../lib/dom.js";
 import { nodeColor } from "../lib/mesh.js";
 import { icon } from "./icons.js";
 
+const STATE_TONES = { up: "good", suspect: "bad", draining: "busy", joining: "busy" };
+
 export function button(label, onclick, properties = {}) {
   return h("button", { type: "button", onclick, ...properties }, label);
 }
@@ -15,6 +17,10 @@ export function card(title, tools, ...content) {
 /** The tone is good, busy, warn, bad or note. Each has an icon besides its colour. */
 export function badge(tone, text) {
   return h("span.badge", { class: tone }, icon(tone), text);
+}
+
+export function stateBadge(state) {
+  return badge(STATE_TONES[state] ?? "note", state);
 }
 
 export function notice(tone, ...content) {
@@ -35,6 +41,12 @@ export function nodeLabel({ id, name }, mark) {
 
 export function meter(share) {
   return h("span.meter", { style: { "--share": `${Math.min(100, share * 100 || 0)}%` }, "aria-hidden": true });
+}
+
+/** A row of key figures. `figures` maps names to values. */
+export function tileRow(figures) {
+  const tile = ([name, value]) => h("div.card", {}, h("dt", {}, name), h("dd", {}, value));
+  return h("dl.tiles", {}, Object.entries(figures).map(tile));
 }
 
 /** Shows a resource's data, its error, or that it is loading. Old data stays while the node cannot be reached. */

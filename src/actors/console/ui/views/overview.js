@@ -2,24 +2,26 @@
 
 import { h } from "../lib/dom.js";
 import * as format from "../lib/format.js";
+import { followHistory, nodeLink } from "../lib/history.js";
 import { activity, mesh, nodeColor, nodeMarks } from "../lib/mesh.js";
-import { adminButton, cancelDrain, changeWeight, drain, stepDown } from "../parts/actions.js";
+import { nodeActions } from "../parts/actions.js";
 import { backupCard } from "../parts/backup.js";
-import { chart } from "../parts/chart.js";
+import { chart, latencyChart, throughputChart } from "../parts/chart.js";
 import { assess, moveProgress, problemList } from "../parts/health.js";
 import { icon } from "../parts/icons.js";
-import { badge, card, meter, nodeLabel, notice, table } from "../parts/widgets.js";
-
-const STATE_TONES = { up: "good", suspect: "bad", draining: "busy", joining: "busy" };
+import { periodBar } from "../parts/period.js";
+import { card, meter, nodeLabel, notice, stateBadge, table, tileRow } from "../parts/widgets.js";
 
 export function overview() {
+  const history = followHistory();
   const isRefused = activity.error?.status > 0;
   return [
     summary(mesh.data),
     isRefused && notice("warn", `Traffic figures are not available: ${activity.error.message}`),
     tiles(activity.data),
-    charts(activity.data?.history ?? []),
-    card("Nodes", null, nodeTable()),
+    periodBar(history),
+    charts(history.data),
+    card("Nodes", null, nodeTable(), formerNodes(history.data)),
     backupCard(mesh.data.status),
   ];
 }
@@ -53,23 +55,29 @@ function tiles(sample) {
     Memory: format.bytes(total("memory_used_bytes")),
     Clients: format.count(total("clients")),
   };
-  const tile = ([name, value]) => h("div.card", {}, h("dt", {}, name), h("dd", {}, value));
-  return h("dl.tiles", {}, Object.entries(figures).map(tile));
+  return tileRow(figures);
 }
 
 function charts(history) {
-  const line = (name, field, color, isDashed) => ({ name, color, isDashed, value: (point) => point[field] });
-  const memory = ({ id, name }) => ({ name, color: nodeColor(id), value: (point) => point.memory.get(id) });
-  const throughput = [line("Commands/s", "commands", "var(--accent)"), line("Errors/s", "errors", "var(--bad)", true)];
-  const latency = [line("p99", "p99", "var(--accent)"), line("Median", "p50", "var(--good)", true)];
-  const drones = mesh.data.nodes.filter((node) => node.role === "drone");
+  const nodes = (history?.nodes ?? []).toSorted((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  const lines = nodes
+    .filter((node) => node.memory_used_bytes)
+    .map(({ id, name, memory_used_bytes }) => ({ name, color: nodeColor(id), values: memory_used_bytes }));
+  const title = lines.length < nodes.length ? "Memory of the fullest nodes" : "Memory";
   return h(
     "div.charts",
     {},
-    chart({ title: "Throughput", history, series: throughput, formatValue: format.compact }),
-    chart({ title: "Latency", history, series: latency, formatValue: format.microseconds }),
-    chart({ title: "Memory", history, series: drones.map(memory), formatValue: format.bytes, base: 2 }),
+    throughputChart(history),
+    latencyChart(history, "Latency of the slowest node"),
+    chart({ title, history, lines, formatValue: format.bytes, base: 2 }),
   );
+}
+
+function formerNodes(history) {
+  const former = (history?.nodes ?? []).filter(({ id }) => !mesh.data.nodes.some((node) => node.id === id));
+  const entry = ({ id, name, last_ms }) =>
+    h("a", { key: id, href: nodeLink(id) }, h("bdi", {}, name), ` (until ${format.dayAndTime(last_ms)})`);
+  return former.length > 0 && h("p.row.muted", {}, "No longer in the mesh:", former.map(entry));
 }
 
 function nodeTable() {
@@ -77,21 +85,22 @@ function nodeTable() {
   const rows = mesh.data.nodes.map((node) => ({ ...node, ...activity.data?.nodes.get(node.id) }));
   const columns = [
     { title: "Node", class: "lead", cell: (node) => identity(node, marks.get(node.id)) },
-    { title: "State", cell: (node) => badge(STATE_TONES[node.state] ?? "note", node.state) },
+    { title: "State", cell: (node) => stateBadge(node.state) },
     { title: "Heads / holds", class: "number", cell: (it) => `${format.count(it.heads)} / ${format.count(it.holds)}` },
     { title: "Commands/s", class: "number", cell: (node) => format.compact(node.rates?.commands) },
     { title: "CPU", class: "number", cell: (node) => format.percent(Math.round(node.rates?.cpu * 100) / 100) },
     { title: "Memory", class: "number", cell: (node) => memoryUse(node.report) },
     { title: "Weight", class: "number", cell: (node) => node.weight },
-    { title: "Actions", class: "actions", cell: actions },
+    { title: "Actions", class: "actions", cell: nodeActions },
   ];
   return table(columns, rows, (node) => node.id);
 }
 
 function identity(node, mark) {
   const notes = [node.client, node.zone, node.role === "witness" && "witness", node.seat === "voter" && "voter"];
+  const label = h("a.node-link", { href: nodeLink(node.id) }, nodeLabel(node, mark));
   return [
-    h("div.row", {}, nodeLabel(node, mark), node.commander && h("span.tag.accent", {}, "commander")),
+    h("div.row", {}, label, node.commander && h("span.tag.accent", {}, "commander")),
     h("small.muted", {}, notes.filter(Boolean).join(" · ")),
   ];
 }
@@ -100,15 +109,4 @@ function memoryUse(report) {
   const [used, limit] = [report?.memory_used_bytes, report?.memory_max_bytes];
   const size = (bytes) => format.bytes(bytes).replace(" ", "\u00a0");
   return limit > 0 ? [`${size(used)} of ${size(limit)}`, meter(used / limit)] : size(used);
-}
-
-function actions(node) {
-  const action = (label, open) => adminButton(label, () => open(node), { "aria-label": `${label}: ${node.name}` });
-  return h(
-    "div.row",
-    {},
-    node.commander && action("Step down", stepDown),
-    node.role === "drone" && action("Weight", changeWeight),
-    node.state === "draining" ? action("Cancel drain", cancelDrain) : action("Drain", drain),
-  );
 }
