@@ -6,6 +6,7 @@
 //! does the waiting for `MESH WATCH`.
 
 mod describe;
+mod dropping;
 mod explain;
 mod groups;
 mod incidents;
@@ -34,6 +35,8 @@ use keyval_messages::status::{ArchiveCheck, Problem, Status, TlsStatus, Verifica
 use keyval_types::{MeshId, NodeId, Now, RangeId, Version};
 
 pub use describe::{locate, map, nodes};
+#[doc(hidden)]
+pub use dropping::{MapReplicas, drop_warning};
 pub use explain::explain;
 #[doc(hidden)]
 pub use groups::{groups_reply, lists_groups};
