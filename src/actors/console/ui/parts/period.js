@@ -30,7 +30,11 @@ export function periodBar({ data, error }) {
         move("Later", last + ms / 2, end !== null),
         move("Now", null, end !== null),
       ),
-      h("span.muted", {}, data && `One point is ${format.duration(data.step_ms)}. Thin lines are peaks, and grey means no data.`),
+      h(
+        "span.muted",
+        {},
+        data && `One point is ${format.duration(data.step_ms)}. Thin lines are peaks, and grey means no data.`,
+      ),
     ),
     error?.status > 0 && notice("warn", `The history is not available: ${error.message}`),
     data?.shared === false && notice("note", "Until all nodes are upgraded, this node has only its own history."),
