@@ -1,5 +1,5 @@
 //! The control plane: the actors around the joining, election, heartbeat and ownership state machines. They share one thread,
-//! which handles no client data. The tasks of `groups` run on the main thread.
+//! which handles no client data. The tasks of `groups` and `timeseries` run on the main thread.
 
 mod archive_outage;
 pub mod discovery;
@@ -14,4 +14,5 @@ pub mod recovery;
 pub mod reports;
 pub mod secret_rotation;
 pub mod tasks;
+pub mod timeseries;
 pub mod transfer_notices;

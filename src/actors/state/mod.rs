@@ -35,6 +35,7 @@ pub mod security;
 pub mod sentinel;
 pub mod server;
 pub mod stats;
+pub mod timeseries;
 pub mod tls;
 pub mod users;
 pub mod view;

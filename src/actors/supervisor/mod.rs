@@ -22,7 +22,7 @@ use keyval_storage::journal::Journal;
 use keyval_types::MeshId;
 
 use crate::actors::control::joining::{Joined, Joining};
-use crate::actors::control::{discovery, founder, groups, recovery, secret_rotation, transfer_notices};
+use crate::actors::control::{discovery, founder, groups, recovery, secret_rotation, timeseries, transfer_notices};
 use crate::actors::runtime::environment::{Environment, Thread};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::state::markers::Marker;
@@ -135,6 +135,7 @@ impl Supervisor {
         self.control.spawn(secret_rotation::run(node.clone()));
         self.control.spawn(transfer_notices::run(node.clone()));
         groups::start(node);
+        timeseries::start(node, mesh);
         let max_heartbeats = node.settings.chaos.commander_max_beacons;
         if max_heartbeats > 0 {
             self.control.spawn(failover_drill::run(node.clone(), max_heartbeats));

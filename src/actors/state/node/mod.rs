@@ -45,6 +45,7 @@ use crate::actors::state::secrets::MeshSecrets;
 use crate::actors::state::sentinel::SentinelQueries;
 use crate::actors::state::server::ServerState;
 use crate::actors::state::stats::WorkerStats;
+use crate::actors::state::timeseries::NodeTimeseries;
 use crate::actors::state::tls::Tls;
 use crate::actors::state::users::NodeUsers;
 
@@ -78,6 +79,7 @@ pub struct Node {
     /// The key, memory and replication counters of each worker.
     pub stats: Vec<WorkerStats>,
     pub activity: NodeActivity,
+    pub timeseries: NodeTimeseries,
     pub health: Health,
     /// The TLS certificate and configuration. `None` if TLS is off.
     pub tls: Option<Arc<Tls>>,
@@ -131,6 +133,7 @@ impl Node {
             clients: Clients::default(),
             users: NodeUsers::default(),
             stats: (0..workers).map(|_| WorkerStats::default()).collect(),
+            timeseries: NodeTimeseries::default(),
             health: Health::default(),
             events: Mutex::default(),
             event_recorded: Notify::new(),

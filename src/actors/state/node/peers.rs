@@ -18,6 +18,7 @@ use crate::actors::state::groups::GROUPS_MESSAGE_ID;
 use crate::actors::state::messages::ReportWanted;
 use crate::actors::state::outbox::SendError;
 use crate::actors::state::secrets::SECRETS_MESSAGE_ID;
+use crate::actors::state::timeseries::TIMESERIES_MESSAGE_ID;
 
 impl Node {
     /// Sends a message to a node, which may be this one. After an error, no byte of the message will be sent.
@@ -61,6 +62,7 @@ impl Node {
                 offer(&self.actors().reports, ReportWanted { from, id, request })
             }
             MonitoringMessage::Report { id: SECRETS_MESSAGE_ID, json } => self.on_secrets_announced(from, &json),
+            MonitoringMessage::Report { id: TIMESERIES_MESSAGE_ID, json } => self.timeseries.offer(from, json),
             MonitoringMessage::Report { id: GROUPS_MESSAGE_ID, json } => self.groups.offer(from, json),
             MonitoringMessage::Report { id: CLIENTS_MESSAGE_ID, json } => self.clients.requests.offer(from, json),
             MonitoringMessage::Report { id, json } => {
