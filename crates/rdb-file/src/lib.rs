@@ -12,9 +12,11 @@ mod tests;
 mod unsupported;
 mod writer;
 
+pub use keyval_engine::rdb::Format;
+
 pub use self::reader::{HEADER_BYTES, Key, Problem, ReadError, Reader, Record, has_magic};
 pub use self::unsupported::Unsupported;
-pub use self::writer::{Format, WriteError, Writer};
+pub use self::writer::{WriteError, Writer};
 
 /// The first bytes of the records that are not keys.
 mod opcode {

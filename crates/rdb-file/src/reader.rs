@@ -207,21 +207,29 @@ impl<R: Read> Reader<R> {
     fn read_key(&mut self, tag: u8, expires_ms: Option<u64>, has_metadata: bool) -> Result<Record, Problem> {
         let key = Key { database: self.database, name: self.decoder.string()?, expires_ms };
         self.key = Some(key.name.clone());
-        let unsupported = match tag {
+        let parts = match tag {
             tag::MODULE => return Err(Problem::Prerelease("a module value")),
-            tag::MODULE_2 => Unsupported::Module(self.skip_module()?),
-            tag::REDIS_ARRAY => unsupported::skip_array(&mut self.decoder).map(|()| Unsupported::Array)?,
-            _ => match self.read_part(Parts::new(tag, PART_BYTES))? {
-                _ if has_metadata => Unsupported::Metadata,
-                value => return Ok(Record::Key(key, value)),
-            },
+            tag::MODULE_2 => {
+                let id = self.decoder.module_id()?;
+                if id.kind().is_none() {
+                    self.decoder.skip_module_data()?;
+                    return Ok(Record::Unsupported(key, Unsupported::Module(id.name())));
+                }
+                Parts::of_module(id, PART_BYTES)
+            }
+            tag::REDIS_ARRAY => {
+                unsupported::skip_array(&mut self.decoder)?;
+                return Ok(Record::Unsupported(key, Unsupported::Array));
+            }
+            _ => Parts::new(tag, PART_BYTES),
         };
-        Ok(Record::Unsupported(key, unsupported))
+        let value = self.read_part(parts)?;
+        Ok(if has_metadata { Record::Unsupported(key, Unsupported::Metadata) } else { Record::Key(key, value) })
     }
 
     fn skip_module(&mut self) -> Result<String, DecodeError> {
-        let name = unsupported::module_name(&mut self.decoder)?;
-        unsupported::skip_module_data(&mut self.decoder).map(|()| name)
+        let id = self.decoder.module_id()?;
+        self.decoder.skip_module_data().map(|()| id.name())
     }
 
     fn skip_numbers(&mut self, count: usize) -> Result<(), DecodeError> {

@@ -2,8 +2,10 @@
 
 use std::io::{self, Read};
 
-use bytes::Bytes;
-use keyval_engine::rdb::{CRC, Field, Value};
+use keyval_engine::rdb::{CRC, Value};
+use keyval_engine::values::hash::Field;
+use keyval_engine::values::scalars::{Blob, Score};
+use keyval_engine::values::sorted_set::Member;
 use keyval_engine::values::stream::{
     ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamId, StreamSnapshot,
 };
@@ -28,8 +30,8 @@ fn stream(len: u64) -> StreamSnapshot {
 
 /// One collection of each type, with `len` elements.
 fn collections(len: u64) -> [Value; 5] {
-    let names = || (0..len).map(|number| Bytes::from(format!("n{number}")));
-    let field = |(name, number): (Bytes, u64)| Field {
+    let names = || (0..len).map(|number| Blob(format!("n{number}").into()));
+    let field = |(name, number): (Blob, u64)| Field {
         name,
         value: "v".into(),
         expires_ms: (number % 2 == 1).then_some(number),
@@ -37,9 +39,9 @@ fn collections(len: u64) -> [Value; 5] {
     [
         Value::List(names().collect()),
         Value::Set(names().collect()),
-        Value::SortedSet(names().map(|name| (name, 0.5)).collect()),
+        Value::SortedSet(names().map(|member| Member { member, score: Score(0.5) }).collect()),
         Value::Hash(names().zip(0..).map(field).collect()),
-        Value::Stream(stream(len)),
+        Value::from(stream(len)),
     ]
 }
 
@@ -130,7 +132,7 @@ fn the_portable_format_refuses_or_counts_what_it_cannot_hold() {
     let mut misread = stream(1);
     misread.entries[0].fields[0].1 = vec![0; 16_378];
     let [.., hash, stream] = collections(2);
-    for value in [hash, Value::Stream(misread)] {
+    for value in [hash, Value::from(misread)] {
         assert!(matches!(writer.key(&key(0, "k", None), value), Err(WriteError::NotPortable(_))));
     }
     writer.key(&key(0, "k", None), stream).unwrap();
@@ -139,13 +141,7 @@ fn the_portable_format_refuses_or_counts_what_it_cannot_hold() {
 
 #[test]
 fn a_large_collection_comes_in_bounded_parts() {
-    let len = |part: Value| match part {
-        Value::String(_) => 1,
-        Value::List(elements) | Value::Set(elements) => elements.len(),
-        Value::SortedSet(members) => members.len(),
-        Value::Hash(fields) => fields.len(),
-        Value::Stream(stream) => stream.entries.len(),
-    };
+    let len = |part: Value| part.length();
     let file = write(Format::Redis, &collections(20_000));
     let mut reader = Reader::new(&file[..]).unwrap();
     for _ in 0..5 {

@@ -1,4 +1,4 @@
-//! Skips the data that keyval has no type for: that of modules, and Redis's arrays.
+//! Skips the data that keyval has no type for: that of unknown modules, and Redis's arrays.
 
 use std::fmt;
 
@@ -25,32 +25,11 @@ impl fmt::Display for Unsupported {
     }
 }
 
-/// Reads the id of a module type, which is nine characters of six bits and a version of ten.
-pub fn module_name(decoder: &mut Decoder<impl Source>) -> Result<String, DecodeError> {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let id = decoder.number()?;
-    Ok((0..9).map(|index| char::from(ALPHABET[(id >> (58 - 6 * index)) as usize % 64])).collect())
-}
-
-/// Skips a module's integers, floats, doubles and strings. Each is preceded by its kind, and kind 0 ends them.
-pub fn skip_module_data(decoder: &mut Decoder<impl Source>) -> Result<(), DecodeError> {
-    loop {
-        match decoder.number()? {
-            0 => return Ok(()),
-            1 | 2 => decoder.number().map(drop),
-            3 => decoder.source().fill(&mut [0; 4]),
-            4 => decoder.source().fill(&mut [0; 8]),
-            5 => decoder.string().map(drop),
-            _ => Err(DecodeError::Corrupt),
-        }?;
-    }
-}
-
 /// Skips the metadata of a key: for each class, four bytes that name it and a module's data.
 pub fn skip_metadata(decoder: &mut Decoder<impl Source>) -> Result<(), DecodeError> {
     for _ in 0..decoder.number()? {
         decoder.source().fill(&mut [0; 4])?;
-        skip_module_data(decoder)?;
+        decoder.skip_module_data()?;
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 
 mod api;
 mod assets;
+mod data_types;
 mod health;
 mod login;
 mod metrics;

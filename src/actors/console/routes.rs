@@ -6,7 +6,7 @@ use actix_web::web::{self, Data, ServiceConfig};
 use actix_web::{FromRequest, Handler, HttpResponse, Resource, Responder};
 
 use super::api::{self, Backend};
-use super::{assets, health, metrics};
+use super::{assets, data_types, health, metrics};
 
 /// The page may load only its own files, may not be framed, and cannot turn text into markup.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
@@ -22,6 +22,7 @@ pub fn configure(config: &mut ServiceConfig, has_api: bool) {
         return;
     }
     config.service(web::scope("/api").configure(api::configure));
+    config.service(readable(data_types::PATH, data_types::respond));
     for asset in assets::ALL {
         config.service(readable(asset.path, || async { asset.response() }));
     }

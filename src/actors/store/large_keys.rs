@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
 use keyval_commands::mesh::MAX_REPORT_ENTRIES;
-use keyval_engine::keyspace::{Entry, Keyspace, Kind};
-use keyval_engine::values::stream::Stream;
-use keyval_engine::values::string::Str;
+use keyval_engine::keyspace::{Entry, Keyspace};
+use keyval_engine::values::StoredValue;
 use keyval_messages::activity::{KeyName, LargeKey};
 use keyval_types::RangeId;
 use tokio::sync::oneshot;
@@ -115,20 +114,11 @@ impl Scan {
             false => entry.key().len() + entry.data().len(),
         } as u64;
         if bytes > smallest {
-            let (key, length) = (entry.key(), length(keyspace, entry) as u64);
+            let (key, length) = (entry.key(), StoredValue::of(keyspace, entry).length() as u64);
             let (key, truncated) = (KeyName::new(&key[..key.len().min(MAX_KEY_BYTES)]), key.len() > MAX_KEY_BYTES);
             let found = LargeKey { database, key, truncated, kind: entry.kind().name().into(), bytes, length };
             self.largest.insert(self.largest.partition_point(|key| key.bytes >= bytes), found);
             self.largest.truncate(KEPT);
         }
-    }
-}
-
-/// What `STRLEN`, `XLEN`, `HLEN` and their relatives report.
-fn length(keyspace: &Keyspace, entry: Entry<'_>) -> usize {
-    match (entry.kind(), keyspace.collection(entry)) {
-        (Kind::Stream, Some(collection)) => Stream::of(collection).length(),
-        (Kind::String, blocks) | (_, blocks @ None) => Str::of(entry, blocks).len(),
-        (_, Some(collection)) => collection.len(),
     }
 }

@@ -5,13 +5,9 @@ use keyval_types::KeyspaceEvents;
 
 use super::expiry::Unit;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn};
-use crate::keyspace::{Collection, Element, Entry, Kind};
-use crate::rdb::{self, Field, Value};
+use crate::rdb;
 use crate::resp::Limits;
-use crate::values::list::ListMut;
-use crate::values::score;
-use crate::values::stream::StreamSnapshot;
-use crate::values::string::Str;
+use crate::values::StoredValue;
 
 /// A payload may expand to as much as one command could have carried.
 const MAX_RESTORED_BYTES: usize = Limits::CLIENT.command;
@@ -19,29 +15,10 @@ const MAX_RESTORED_BYTES: usize = Limits::CLIENT.command;
 /// DUMP key
 fn dump(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     match txn.read_any(args[1]) {
-        Some((entry, collection)) => reply.data(DataRef::Alone(&encode(entry, collection).into())),
+        Some((entry, elements)) => reply.data(DataRef::Alone(&StoredValue { entry, elements }.dump().into())),
         None => reply.null(),
     }
     Ok(())
-}
-
-fn encode(entry: Entry<'_>, collection: Option<Collection<'_>>) -> Vec<u8> {
-    let Some(collection) = collection else { return rdb::encode_payload(&Value::String(entry.data())) };
-    let elements = collection.iter();
-    rdb::encode_payload(&match collection.kind() {
-        Kind::String => return rdb::encode_payload(&Value::String(Str::of(entry, Some(collection)).to_bytes())),
-        Kind::List => Value::List(elements.map(|element| element.value.slice()).collect()),
-        Kind::Set => Value::Set(elements.map(|element| element.subkey).collect()),
-        Kind::SortedSet => {
-            Value::SortedSet(elements.map(|element| (element.subkey, score::decode(element.value.slice()))).collect())
-        }
-        Kind::Hash => Value::Hash(elements.map(field).collect()),
-        Kind::Stream => Value::Stream(StreamSnapshot::of(collection)),
-    })
-}
-
-fn field(element: Element<'_>) -> Field<&[u8]> {
-    Field { name: element.subkey, value: element.value.slice(), expires_ms: element.expires_ms }
 }
 
 #[derive(Default)]
@@ -90,6 +67,10 @@ fn restore(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
     let ttl: u64 = in_range(args, 2, "ERR Invalid TTL value, must be >= 0")?;
     let value = rdb::decode_payload(args[3], MAX_RESTORED_BYTES)
         .map_err(|error| CommandError::other(format!("ERR {error}")))?;
+    let level = value.kind().descriptor().level;
+    if txn.level() < level {
+        return Err(CommandError::other(format!("ERR the type {} needs feature level {level}", value.type_name())));
+    }
     let unit = if options.is_absolute { Unit::PXAT } else { Unit::PX };
     let expires_ms = (ttl > 0).then(|| unit.positive(ttl as i64, txn.wall_ms(), "restore")).transpose()?;
     let is_live = expires_ms.is_none_or(|expiry| expiry > txn.wall_ms());
@@ -97,7 +78,7 @@ fn restore(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
         // Unlike other writes, this one replaces the key instead of its value.
         txn.notify(KeyspaceEvents::NEW_KEY, "new", key);
     }
-    store(txn, key, &value, expires_ms);
+    value.store(txn, key, expires_ms);
     if is_live {
         txn.notify(KeyspaceEvents::GENERIC, "restore", key);
     }
@@ -106,46 +87,6 @@ fn restore(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
     }
     reply.ok();
     Ok(())
-}
-
-/// Overwrites `key` with a decoded value. Whatever has expired is left out.
-#[doc(hidden)]
-pub fn store(txn: &mut Txn<'_>, key: &[u8], value: &Value, expires_ms: Option<u64>) {
-    let wall_ms = txn.wall_ms();
-    let is_live = |expires_ms: Option<u64>| expires_ms.is_none_or(|expiry| expiry > wall_ms);
-    match value {
-        _ if !is_live(expires_ms) => drop(txn.delete_and_notify(key)),
-        Value::String(string) => return txn.put_owned(key, string, expires_ms),
-        Value::List(elements) => {
-            let mut list = ListMut::replace(txn, key);
-            elements.iter().for_each(|element| list.push_back(element));
-            list.save();
-        }
-        Value::Set(members) => {
-            let mut set = txn.replace(key, Kind::Set);
-            members.iter().for_each(|member| set.put_new(member, b""));
-            set.save();
-        }
-        Value::SortedSet(members) => {
-            let mut set = txn.replace(key, Kind::SortedSet);
-            members.iter().for_each(|(member, number)| set.put_new(member, &score::encode(*number)));
-            set.save();
-        }
-        Value::Hash(fields) => {
-            let mut hash = txn.replace(key, Kind::Hash);
-            for field in fields.iter().filter(|field| is_live(field.expires_ms)) {
-                match field.expires_ms {
-                    None => hash.put_new(&field.name, &field.value),
-                    expires_ms => drop(hash.put_expiring(&field.name, &field.value, expires_ms)),
-                }
-            }
-            hash.save();
-        }
-        Value::Stream(stream) => stream.store(txn, key),
-    }
-    if expires_ms.is_some() && txn.peek(key).is_some() {
-        txn.set_expiry(key, expires_ms);
-    }
 }
 
 const KEY: DataCommand =

@@ -74,8 +74,6 @@ mod tests;
 pub use args::{ArgList, Args, arg_list};
 pub use call::{Call, Executed, execute, execute_with};
 pub use change_log::{ChangeLog, Savepoint};
-#[doc(hidden)]
-pub use dump::store as store_value;
 pub use error::CommandError;
 pub use generic::database_number;
 pub use index::{NameIndex, concat, count};

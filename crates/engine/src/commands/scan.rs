@@ -25,7 +25,7 @@ pub struct Scan<'a> {
     /// How many keys to examine.
     pub count: usize,
     pattern: Option<&'a [u8]>,
-    /// The `TYPE` of the wanted keys, in lower case.
+    /// The `TYPE` of the wanted keys.
     type_name: Option<&'static str>,
 }
 
@@ -69,9 +69,9 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// The name of a type in lower case. `none` matches no key: nodes of release 0.1.0 forward it for every type but `string`.
+/// The name of a type as `TYPE` spells it. `none` matches no key: nodes of release 0.1.0 forward it for every type but `string`.
 fn type_name(argument: &[u8]) -> Result<&'static str, CommandError> {
-    let names = [Kind::String, Kind::List, Kind::Set, Kind::SortedSet, Kind::Hash, Kind::Stream].map(Kind::name);
+    let names = Kind::ALL.map(Kind::name);
     let name = names.into_iter().chain(["none"]).find(|name| argument.eq_ignore_ascii_case(name.as_bytes()));
     name.ok_or_else(|| {
         let quoted = String::from_utf8_lossy(&argument[..argument.len().min(128)]);

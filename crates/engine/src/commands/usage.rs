@@ -1,11 +1,8 @@
 //! The subcommands of `OBJECT` and `MEMORY` that inspect a key. None of them counts as an access.
 
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Route, Txn};
-use crate::keyspace::{Collection, Kind, Sample};
-use crate::resp;
-
-/// The longest string that Redis reports as `embstr`.
-const MAX_EMBSTR_BYTES: usize = 44;
+use crate::keyspace::Sample;
+use crate::values::StoredValue;
 
 /// Replies with a statistic of the key at index 2, or with null if the key is missing.
 fn statistic(
@@ -26,31 +23,9 @@ fn statistic(
 fn encoding(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     match txn.inspect(args[2]) {
         None => reply.null(),
-        Some((entry, None)) => reply.bulk(string_encoding(entry.data()).as_bytes()),
-        Some((_, Some(collection))) => reply.bulk(collection_encoding(collection).as_bytes()),
+        Some((entry, elements)) => reply.bulk(StoredValue { entry, elements }.encoding().as_bytes()),
     }
     Ok(())
-}
-
-fn string_encoding(value: &[u8]) -> &'static str {
-    match value.len() {
-        _ if resp::integer(value).is_some() => "int",
-        ..=MAX_EMBSTR_BYTES => "embstr",
-        _ => "raw",
-    }
-}
-
-/// The name of Valkey's compact encoding for a packed collection, and of its general one for a large collection.
-fn collection_encoding(collection: Collection<'_>) -> &'static str {
-    match (collection.kind(), collection.is_packed()) {
-        (Kind::String, _) => "raw",
-        (Kind::Stream, _) => "stream",
-        (Kind::Set, true) if collection.iter().all(|member| resp::integer(member.subkey).is_some()) => "intset",
-        (_, true) => "listpack",
-        (Kind::List, false) => "quicklist",
-        (Kind::SortedSet, false) => "skiplist",
-        (Kind::Hash | Kind::Set, false) => "hashtable",
-    }
 }
 
 /// MEMORY USAGE key [SAMPLES count]

@@ -12,10 +12,10 @@ const END: u8 = 0xff;
 const LONG_LENGTH: u8 = 0xfe;
 
 /// The signature that the functions of this module share.
-pub(super) type Unpack = fn(&[u8], &mut Budget, &mut Vec<Bytes>) -> Result<(), DecodeError>;
+pub(crate) type Unpack = fn(&[u8], &mut Budget, &mut Vec<Bytes>) -> Result<(), DecodeError>;
 
 /// See [`listpack`](mod@listpack).
-pub(super) fn listpack(packed: &[u8], budget: &mut Budget, strings: &mut Vec<Bytes>) -> Result<(), DecodeError> {
+pub(crate) fn listpack(packed: &[u8], budget: &mut Budget, strings: &mut Vec<Bytes>) -> Result<(), DecodeError> {
     let mut reader = listpack::Reader::new(packed)?;
     while !reader.is_done() {
         strings.push(budget.own(reader.item()?)?);
@@ -24,7 +24,7 @@ pub(super) fn listpack(packed: &[u8], budget: &mut Budget, strings: &mut Vec<Byt
 }
 
 /// An intset is a width, a count, and that many ascending integers.
-pub(super) fn intset(mut packed: &[u8], budget: &mut Budget, strings: &mut Vec<Bytes>) -> Result<(), DecodeError> {
+pub(crate) fn intset(mut packed: &[u8], budget: &mut Budget, strings: &mut Vec<Bytes>) -> Result<(), DecodeError> {
     let width = u32::from_le_bytes(packed.array()?) as usize;
     ensure(matches!(width, 2 | 4 | 8))?;
     let mut previous = None;
@@ -37,7 +37,7 @@ pub(super) fn intset(mut packed: &[u8], budget: &mut Budget, strings: &mut Vec<B
 }
 
 /// A ziplist is its size, the offset of its last item, a count and the items. Each item begins with the size of the one before.
-pub(super) fn ziplist(packed: &[u8], budget: &mut Budget, strings: &mut Vec<Bytes>) -> Result<(), DecodeError> {
+pub(crate) fn ziplist(packed: &[u8], budget: &mut Budget, strings: &mut Vec<Bytes>) -> Result<(), DecodeError> {
     let mut input = packed.strip_suffix(&[END]).ok_or(DecodeError::Corrupt)?;
     ensure(u32::from_le_bytes(input.array()?) as usize == packed.len())?;
     let last_offset = u32::from_le_bytes(input.array()?) as usize;
@@ -71,7 +71,7 @@ fn ziplist_item<'a>(input: &mut &'a [u8]) -> Result<Item<'a>, DecodeError> {
 }
 
 /// A zipmap is a count, and names and values with their lengths. A value may be followed by unused bytes.
-pub(super) fn zipmap(packed: &[u8], budget: &mut Budget, strings: &mut Vec<Bytes>) -> Result<(), DecodeError> {
+pub(crate) fn zipmap(packed: &[u8], budget: &mut Budget, strings: &mut Vec<Bytes>) -> Result<(), DecodeError> {
     let mut input = packed.strip_suffix(&[END]).ok_or(DecodeError::Corrupt)?;
     let (first, count) = (strings.len(), input.byte()?);
     while !input.is_empty() {

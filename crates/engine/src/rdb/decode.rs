@@ -1,46 +1,55 @@
-//! Decodes lengths, strings and every data type except streams.
+//! Decodes lengths and strings, and passes a value to the data type that its type byte names.
+
+use std::any::Any;
 
 use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
-use super::compact::{self, Unpack};
+use super::compact::Unpack;
 use super::source::{Budget, Item, Source, signed};
-use super::stream::EntrySummary;
-use super::{DecodeError, Field, Value, Version, ensure, lzf, tag};
-use crate::resp;
+use super::{DecodeError, ModuleId, Value, Version, ensure, lzf, tag, unsigned};
+use crate::values::Kind;
+use crate::values::scalars::Blob;
 
 /// A string grows by this much at a time, so that a false length fails before much is allocated.
 const READ_STEP_BYTES: usize = 64 << 10;
 
-/// The kinds of a quicklist's nodes.
-const PLAIN_NODE: u64 = 1;
-const PACKED_NODE: u64 = 2;
-
 /// Reads values, and the primitives that an RDB file has between them.
 #[derive(Debug)]
 pub struct Decoder<S> {
-    pub(super) source: S,
-    pub(super) budget: Budget,
-    version: Version,
+    pub(crate) source: S,
+    pub(crate) budget: Budget,
+    pub(crate) version: Version,
     max_bytes: usize,
 }
 
 /// The position within a value that is read in parts.
 #[derive(Debug)]
 pub struct Parts {
-    pub(super) tag: u8,
+    pub(crate) tag: u8,
+    /// The id of a module's value, once it is read.
+    pub(crate) module: Option<ModuleId>,
     part_bytes: usize,
     /// The elements or nodes that are left. None before their count is read, and for an encoding without one.
     remaining: Option<u64>,
-    /// The base of a hash's field expiries.
-    earliest_ms: Option<i64>,
-    pub(super) entries: EntrySummary,
+    state: Option<Box<dyn Any + Send>>,
 }
 
 impl Parts {
     /// The start of the value that `tag` announces. A part ends with the element or node that takes its charge past `part_bytes`.
     pub fn new(tag: u8, part_bytes: usize) -> Self {
-        Self { tag, part_bytes, remaining: None, earliest_ms: None, entries: EntrySummary::default() }
+        Self { tag, module: None, part_bytes, remaining: None, state: None }
+    }
+
+    /// The same for a module's value whose id has been read.
+    pub fn of_module(id: ModuleId, part_bytes: usize) -> Self {
+        Self { module: Some(id), ..Self::new(tag::MODULE_2, part_bytes) }
+    }
+
+    /// What the data type remembers from one part to the next.
+    pub(crate) fn state<T: Any + Send + Default>(&mut self) -> &mut T {
+        let state = self.state.get_or_insert_with(|| Box::<T>::default());
+        state.downcast_mut().expect("the parts of a value have one type of state")
     }
 
     /// Whether another part follows the one that was just read.
@@ -49,7 +58,7 @@ impl Parts {
     }
 
     /// Whether the value must be read in one piece, as for `RESTORE`.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(crate) fn is_whole(&self) -> bool {
         self.part_bytes == usize::MAX
     }
 }
@@ -70,19 +79,18 @@ impl<S: Source> Decoder<S> {
     }
 
     /// Reads the next part of a value, with a budget of its own. Unlike a whole value, a part may be empty, and duplicates are
-    /// noticed only within it. Every part of a stream but the last has only entries.
+    /// noticed only within it.
     ///
     /// # Errors
     /// When the part is invalid, unsupported or too large.
     pub fn part(&mut self, parts: &mut Parts) -> Result<Value, DecodeError> {
         self.budget = Budget(self.max_bytes);
-        let value = self.unchecked_part(parts)?;
-        ensure(match &value {
-            Value::String(_) | Value::List(_) | Value::Stream(_) => true,
-            Value::Set(members) => are_distinct(members),
-            Value::SortedSet(members) => are_distinct(members.iter().map(|(member, _)| member)),
-            Value::Hash(fields) => are_distinct(fields.iter().map(|field| &field.name)),
-        })?;
+        let kind = self.kind(parts)?;
+        let value = Value::decode_rdb(kind, self, parts)?;
+        if parts.module.is_some() && !parts.has_more() {
+            self.module_end()?;
+        }
+        ensure(are_distinct(value.named_items().map(|(name, _)| &name.0)))?;
         Ok(value)
     }
 
@@ -125,49 +133,23 @@ impl<S: Source> Decoder<S> {
         self.element()
     }
 
-    fn unchecked_part(&mut self, parts: &mut Parts) -> Result<Value, DecodeError> {
-        Ok(match parts.tag {
-            tag::STRING => Value::String(self.element()?),
-
-            tag::LIST => Value::List(self.items(parts, Self::element)?),
-            tag::LIST_ZIPLIST => Value::List(self.packed(compact::ziplist)?),
-            tag::LIST_QUICKLIST | tag::LIST_QUICKLIST_2 => Value::List(self.quicklist(parts)?),
-
-            tag::SET => Value::Set(self.items(parts, Self::element)?),
-            tag::SET_INTSET => Value::Set(self.packed(compact::intset)?),
-            tag::SET_LISTPACK => Value::Set(self.packed(compact::listpack)?),
-
-            tag::ZSET => Value::SortedSet(self.items(parts, |this| Ok((this.element()?, this.text_score()?)))?),
-            tag::ZSET_2 => Value::SortedSet(self.items(parts, |this| Ok((this.element()?, this.binary_score()?)))?),
-            tag::ZSET_ZIPLIST => self.packed_sorted_set(compact::ziplist)?,
-            tag::ZSET_LISTPACK => self.packed_sorted_set(compact::listpack)?,
-
-            tag::HASH => Value::Hash(self.items(parts, |this| this.field(None))?),
-            tag::HASH_ZIPMAP => self.packed_hash(compact::zipmap)?,
-            tag::HASH_ZIPLIST => self.packed_hash(compact::ziplist)?,
-            tag::HASH_LISTPACK => self.packed_hash(compact::listpack)?,
-            tag::HASH_EXPIRING if self.version.is_redis_only() => self.redis_expiring_hash(parts, 1)?,
-            tag::HASH_EXPIRING => Value::Hash(self.items(parts, Self::valkey_expiring_field)?),
-            tag::REDIS_HASH_EXPIRING => {
-                let earliest_ms = parts.earliest_ms.map_or_else(|| self.time_ms(), Ok)?;
-                parts.earliest_ms = Some(earliest_ms);
-                self.redis_expiring_hash(parts, earliest_ms)?
+    fn kind(&mut self, parts: &mut Parts) -> Result<Kind, DecodeError> {
+        match parts.tag {
+            tag::MODULE_2 => {
+                parts.module = parts.module.or_else(|| self.module_id().ok());
+                parts.module.and_then(ModuleId::kind).ok_or(DecodeError::Module)
             }
-            tag::REDIS_HASH_LISTPACK_EXPIRING_RC => self.packed_expiring_hash()?,
-            tag::REDIS_HASH_LISTPACK_EXPIRING => self.time_ms().and_then(|_earliest| self.packed_expiring_hash())?,
-
-            tag::STREAM | tag::STREAM_2 | tag::STREAM_3 | tag::REDIS_STREAM_4 | tag::REDIS_STREAM_5 => {
-                Value::Stream(self.stream(parts)?)
+            tag::MODULE | tag::REDIS_KEY_METADATA => Err(DecodeError::Module),
+            tag::REDIS_ARRAY => Err(DecodeError::Array),
+            tag => {
+                let kind = Kind::LISTED.into_iter().find(|kind| kind.descriptor().rdb_tags.contains(&tag));
+                kind.ok_or(DecodeError::Corrupt)
             }
-
-            tag::MODULE | tag::MODULE_2 | tag::REDIS_KEY_METADATA => return Err(DecodeError::Module),
-            tag::REDIS_ARRAY => return Err(DecodeError::Array),
-            _ => return Err(DecodeError::Corrupt),
-        })
+        }
     }
 
     /// Whether the current part takes another of the value's counted items. The first call reads their count.
-    pub(super) fn has_item(&mut self, parts: &mut Parts) -> Result<bool, DecodeError> {
+    pub(crate) fn has_item(&mut self, parts: &mut Parts) -> Result<bool, DecodeError> {
         let remaining = parts.remaining.map_or_else(|| self.number(), Ok)?;
         let has_item = remaining > 0 && self.max_bytes - self.budget.0 <= parts.part_bytes;
         parts.remaining = Some(remaining - u64::from(has_item));
@@ -175,7 +157,7 @@ impl<S: Source> Decoder<S> {
     }
 
     /// Reads the counted items of the current part.
-    fn items<T>(
+    pub(crate) fn items<T>(
         &mut self,
         parts: &mut Parts,
         mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
@@ -188,7 +170,7 @@ impl<S: Source> Decoder<S> {
     }
 
     /// Reads a count, and then that many items. `read` must consume input, which bounds the loop.
-    pub(super) fn repeat<T>(
+    pub(crate) fn repeat<T>(
         &mut self,
         mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
@@ -196,7 +178,7 @@ impl<S: Source> Decoder<S> {
     }
 
     /// Reads a time in Unix milliseconds, or -1 for none.
-    pub(super) fn optional_time_ms(&mut self) -> Result<Option<u64>, DecodeError> {
+    pub(crate) fn optional_time_ms(&mut self) -> Result<Option<u64>, DecodeError> {
         Some(self.time_ms()?).filter(|&time| time != -1).map(unsigned).transpose()
     }
 
@@ -211,7 +193,7 @@ impl<S: Source> Decoder<S> {
     }
 
     /// Reads a string within a value: plain, as an integer or compressed.
-    pub(super) fn element(&mut self) -> Result<Bytes, DecodeError> {
+    pub(crate) fn element(&mut self) -> Result<Bytes, DecodeError> {
         match self.byte()? {
             first @ 0xc0..=0xc2 => self.budget.own(Item::Integer(signed(&mut self.source, 1 << (first - 0xc0))?)),
             0xc3 => self.compressed(),
@@ -224,6 +206,11 @@ impl<S: Source> Decoder<S> {
         }
     }
 
+    /// Like [`Self::element`], as a value holds it.
+    pub(crate) fn blob(&mut self) -> Result<Blob, DecodeError> {
+        self.element().map(Blob)
+    }
+
     fn compressed(&mut self) -> Result<Bytes, DecodeError> {
         let (compressed_len, len) = (self.number()?, self.number()?);
         let compressed = self.bytes(compressed_len)?;
@@ -232,7 +219,7 @@ impl<S: Source> Decoder<S> {
         lzf::decompress(&compressed, len as usize).map(Bytes::from)
     }
 
-    fn bytes(&mut self, len: u64) -> Result<Vec<u8>, DecodeError> {
+    pub(crate) fn bytes(&mut self, len: u64) -> Result<Vec<u8>, DecodeError> {
         let len = usize::try_from(len).map_err(|_| DecodeError::Corrupt)?;
         let mut bytes = Vec::new();
         while bytes.len() < len {
@@ -247,20 +234,20 @@ impl<S: Source> Decoder<S> {
     }
 
     /// Reads a string that holds several others. Its bytes are refunded, because they are dropped once those are copied out.
-    pub(super) fn container(&mut self) -> Result<Bytes, DecodeError> {
+    pub(crate) fn container(&mut self) -> Result<Bytes, DecodeError> {
         let container = self.element()?;
         self.budget.0 += container.len();
         Ok(container)
     }
 
-    fn packed(&mut self, unpack: Unpack) -> Result<Vec<Bytes>, DecodeError> {
+    pub(crate) fn packed(&mut self, unpack: Unpack) -> Result<Vec<Bytes>, DecodeError> {
         let mut strings = Vec::new();
         unpack(&self.container()?, &mut self.budget, &mut strings)?;
         Ok(strings)
     }
 
     /// Reads a compact encoding whose strings come in groups of `N`.
-    fn packed_groups<const N: usize, T>(
+    pub(crate) fn packed_groups<const N: usize, T>(
         &mut self,
         unpack: Unpack,
         convert: impl Fn([Bytes; N]) -> Result<T, DecodeError>,
@@ -270,78 +257,6 @@ impl<S: Source> Decoder<S> {
         ensure(rest.is_empty())?;
         groups.iter_mut().map(|group| convert(group.each_mut().map(std::mem::take))).collect()
     }
-
-    fn quicklist(&mut self, parts: &mut Parts) -> Result<Vec<Bytes>, DecodeError> {
-        let has_ziplists = parts.tag == tag::LIST_QUICKLIST;
-        let unpack: Unpack = if has_ziplists { compact::ziplist } else { compact::listpack };
-        let mut elements = Vec::new();
-        while self.has_item(parts)? {
-            match if has_ziplists { PACKED_NODE } else { self.number()? } {
-                PLAIN_NODE => elements.push(self.element()?),
-                PACKED_NODE => unpack(&self.container()?, &mut self.budget, &mut elements)?,
-                _ => return Err(DecodeError::Corrupt),
-            }
-        }
-        Ok(elements)
-    }
-
-    fn text_score(&mut self) -> Result<f64, DecodeError> {
-        match self.byte()? {
-            0xfd => Err(DecodeError::Corrupt),
-            0xfe => Ok(f64::INFINITY),
-            0xff => Ok(f64::NEG_INFINITY),
-            len => parse_score(&self.bytes(len.into())?),
-        }
-    }
-
-    fn binary_score(&mut self) -> Result<f64, DecodeError> {
-        let score = f64::from_le_bytes(self.source.array()?);
-        ensure(!score.is_nan()).map(|()| score)
-    }
-
-    fn packed_sorted_set(&mut self, unpack: Unpack) -> Result<Value, DecodeError> {
-        self.packed_groups(unpack, |[member, score]| Ok((member, parse_score(&score)?))).map(Value::SortedSet)
-    }
-
-    fn field(&mut self, expires_ms: Option<u64>) -> Result<Field, DecodeError> {
-        Ok(Field { name: self.element()?, value: self.element()?, expires_ms })
-    }
-
-    fn packed_hash(&mut self, unpack: Unpack) -> Result<Value, DecodeError> {
-        self.packed_groups(unpack, |[name, value]| Ok(Field { name, value, expires_ms: None })).map(Value::Hash)
-    }
-
-    fn valkey_expiring_field(&mut self) -> Result<Field, DecodeError> {
-        Ok(Field { name: self.element()?, value: self.element()?, expires_ms: self.optional_time_ms()? })
-    }
-
-    /// A number precedes each field: 0 for no expiry, and otherwise the expiry on a scale where `earliest_ms` is 1.
-    fn redis_expiring_hash(&mut self, parts: &mut Parts, earliest_ms: i64) -> Result<Value, DecodeError> {
-        let expiry = |offset| earliest_ms.checked_add_unsigned(offset).ok_or(DecodeError::Corrupt).and_then(unsigned);
-        let field = |this: &mut Self| {
-            let expires_ms = this.number()?.checked_sub(1).map(expiry).transpose()?;
-            this.field(expires_ms)
-        };
-        self.items(parts, field).map(Value::Hash)
-    }
-
-    /// The expiry follows the value, and is 0 if there is none.
-    fn packed_expiring_hash(&mut self) -> Result<Value, DecodeError> {
-        let field = |[name, value, expiry]: [Bytes; 3]| {
-            let expiry = unsigned(resp::integer(&expiry).ok_or(DecodeError::Corrupt)?)?;
-            Ok(Field { name, value, expires_ms: (expiry != 0).then_some(expiry) })
-        };
-        self.packed_groups(compact::listpack, field).map(Value::Hash)
-    }
-}
-
-fn parse_score(text: &[u8]) -> Result<f64, DecodeError> {
-    let score = str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
-    score.filter(|score| !score.is_nan()).ok_or(DecodeError::Corrupt)
-}
-
-pub(super) fn unsigned(number: i64) -> Result<u64, DecodeError> {
-    u64::try_from(number).map_err(|_| DecodeError::Corrupt)
 }
 
 /// Sorts by hash first, which spares most comparisons two cache misses.

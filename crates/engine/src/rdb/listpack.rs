@@ -13,7 +13,7 @@ const END: u8 = 0xff;
 
 /// Reads and validates the items of a listpack.
 #[derive(Debug)]
-pub(super) struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     items: &'a [u8],
     /// None if there are too many items for the header to count.
     remaining: Option<u16>,
@@ -89,7 +89,7 @@ fn encode_size(size: usize) -> SmallVec<[u8; 8]> {
 
 /// Builds a listpack.
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(crate) struct Writer {
     bytes: Vec<u8>,
     count: u16,
 }

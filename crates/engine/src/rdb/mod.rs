@@ -1,7 +1,8 @@
 //! Redis's serialization format for values, as `DUMP` payloads and RDB files hold them.
 //!
 //! A payload is a type byte, the value in the encoding that this byte names, the format version in two bytes and a CRC-64 of all
-//! that. [`Decoder`] reads one value from any [`Source`] into a plain [`Value`], and knows nothing of the keyspace.
+//! that. [`Decoder`] reads one value from any [`Source`] into a plain [`Value`]. This module has what all types share.
+//! The encodings of each type are in its folder under `values`.
 //!
 //! Input is untrusted:
 //!
@@ -10,87 +11,59 @@
 //! - Every nested encoding is validated in full.
 //! - A decoded value is one that commands could have built: it is not empty (except for a stream), and has no duplicates or NaN.
 
-mod compact;
+pub(crate) mod compact;
 mod decode;
 mod encode;
 mod functions;
-mod listpack;
+pub(crate) mod listpack;
 mod lzf;
+mod module;
 mod source;
-mod stream;
 
 #[cfg(test)]
 mod tests;
 
-use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
 
 pub use self::decode::{Decoder, Parts};
 pub use self::encode::Encoder;
 pub use self::functions::{decode_libraries, encode_libraries};
+pub use self::module::ModuleId;
+pub(crate) use self::source::Budget;
 pub use self::source::Source;
-use crate::values::stream::StreamSnapshot;
+pub use crate::values::Value;
 
 /// The checksum of payloads and files.
 pub static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// A value of any data type. `S` holds the bytes of a string.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Value<S = Bytes> {
-    /// A string.
-    String(S),
-    /// The elements of a list, in order.
-    List(Vec<S>),
-    /// The members of a set.
-    Set(Vec<S>),
-    /// The members of a sorted set with their scores, in any order.
-    SortedSet(Vec<(S, f64)>),
-    /// The fields of a hash.
-    Hash(Vec<Field<S>>),
-    /// A stream with its consumer groups.
-    Stream(StreamSnapshot),
+/// Which servers load a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Version 10, for Redis from 7.0 on and every Valkey. It has no field expiry, and one idle time for a consumer instead of two.
+    Portable,
+    /// Version 12, for Redis from 7.4 on.
+    Redis,
+    /// Version 80, for Valkey from 9.0 on. `DUMP` uses its encodings.
+    Valkey,
 }
 
-impl<S> Value<S> {
-    /// Whether this is a collection that cannot exist, because it has no element. A stream can.
-    pub fn is_empty(&self) -> bool {
-        match self {
-            Self::String(_) | Self::Stream(_) => false,
-            Self::List(elements) | Self::Set(elements) => elements.is_empty(),
-            Self::SortedSet(members) => members.is_empty(),
-            Self::Hash(fields) => fields.is_empty(),
-        }
-    }
-
-    /// As the `TYPE` command replies.
-    pub fn type_name(&self) -> &'static str {
-        match self {
-            Self::String(_) => "string",
-            Self::List(_) => "list",
-            Self::Set(_) => "set",
-            Self::SortedSet(_) => "zset",
-            Self::Hash(_) => "hash",
-            Self::Stream(_) => "stream",
-        }
-    }
-}
-
-/// A field of a hash.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Field<S = Bytes> {
-    /// Its name.
-    pub name: S,
-    /// Its value.
-    pub value: S,
-    /// Its expiry in Unix milliseconds, which may have passed.
-    pub expires_ms: Option<u64>,
+/// Why a [`Format`] cannot hold a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unfit {
+    /// Only the portable format cannot, for this reason.
+    NotPortable(&'static str),
+    /// A field expires later than Redis can store.
+    LateFieldExpiry,
 }
 
 /// A version of the format. Redis and Valkey share the versions up to 11. After that, Redis counts on and Valkey starts at 80.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Version(u16);
+pub struct Version(pub(crate) u16);
 
 impl Version {
+    /// The version of Redis 2.6, which introduced `DUMP`.
+    pub(crate) const OLDEST: Self = Self(6);
+
     /// The version with this number, if Redis 8.8 or Valkey 9.1 loads it.
     pub fn new(number: u16) -> Option<Self> {
         matches!(number, 1..=14 | 80).then_some(Self(number))
@@ -101,7 +74,7 @@ impl Version {
         self.0
     }
 
-    fn is_redis_only(self) -> bool {
+    pub(crate) fn is_redis_only(self) -> bool {
         (12..80).contains(&self.0)
     }
 }
@@ -167,9 +140,9 @@ pub mod tag {
 }
 
 /// Encodes a value as a `DUMP` payload, in the lowest version that can express it.
-pub fn encode_payload<S: AsRef<[u8]>>(value: &Value<S>) -> Vec<u8> {
+pub fn encode_payload(value: &Value) -> Vec<u8> {
     let mut encoder = Encoder::default();
-    let version = encoder.value(value);
+    let version = value.encode_rdb(&mut encoder, Format::Valkey);
     add_footer(encoder.output, version.0)
 }
 
@@ -202,6 +175,10 @@ pub fn add_footer(mut body: Vec<u8>, version: u16) -> Vec<u8> {
     body
 }
 
-fn ensure(is_valid: bool) -> Result<(), DecodeError> {
+pub(crate) fn ensure(is_valid: bool) -> Result<(), DecodeError> {
     if is_valid { Ok(()) } else { Err(DecodeError::Corrupt) }
+}
+
+pub(crate) fn unsigned(number: i64) -> Result<u64, DecodeError> {
+    u64::try_from(number).map_err(|_| DecodeError::Corrupt)
 }

@@ -43,12 +43,12 @@ impl Source for &[u8] {
 }
 
 /// Splits `len` bytes off the front of `input`.
-pub(super) fn take<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8], DecodeError> {
+pub(crate) fn take<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8], DecodeError> {
     input.split_off(..len).ok_or(DecodeError::Corrupt)
 }
 
 /// Reads a signed little-endian integer of 1 to 8 bytes.
-pub(super) fn signed(input: &mut impl Source, width: usize) -> Result<i64, DecodeError> {
+pub(crate) fn signed(input: &mut impl Source, width: usize) -> Result<i64, DecodeError> {
     let mut bytes = [0; 8];
     input.fill(&mut bytes[8 - width..])?;
     Ok(i64::from_le_bytes(bytes) >> (64 - 8 * width))
@@ -56,14 +56,14 @@ pub(super) fn signed(input: &mut impl Source, width: usize) -> Result<i64, Decod
 
 /// An element of a compact encoding, which stores a string that looks like an integer as that integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Item<'a> {
+pub(crate) enum Item<'a> {
     Integer(i64),
     String(&'a [u8]),
 }
 
 /// The bytes that one value may still take when decoded.
 #[derive(Debug)]
-pub(super) struct Budget(pub usize);
+pub(crate) struct Budget(pub usize);
 
 impl Budget {
     /// Accounts for a string of `len` bytes.

@@ -4,10 +4,9 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use keyval_engine::resp::Limits;
+use keyval_engine::values::PartChecker;
 
 use super::import::EARLIEST_EXPIRY_MS;
-use super::scalars::Blob;
-use super::stream::StreamChecker;
 use super::value::{Key, Part, Value};
 
 /// The longest key, value or element that a node accepts.
@@ -20,7 +19,8 @@ pub struct Assembler {
     open: Option<Part>,
     /// The fields or members seen so far in the current key, to detect duplicates.
     names: HashSet<Bytes>,
-    stream: StreamChecker,
+    /// The checks of the current key's type.
+    checker: Option<PartChecker>,
 }
 
 impl Assembler {
@@ -41,11 +41,8 @@ impl Assembler {
             return Ok(None);
         }
         *self = Self::default();
-        match &joined.key.value {
-            Value::Stream(_) => Ok(Some(joined.key)),
-            value if value.len() == 0 => Err(format!("a {} cannot be empty", value.type_name())),
-            _ => Ok(Some(joined.key)),
-        }
+        joined.key.value.check_whole()?;
+        Ok(Some(joined.key))
     }
 
     /// Fails if a key is incomplete.
@@ -58,7 +55,7 @@ impl Assembler {
         let Part { key, number, count, database } = part;
         let Some(open) = &self.open else {
             return match (number, count) {
-                (_, 2..) if matches!(key.value, Value::String(_)) => Err("a string cannot have parts".into()),
+                (_, 2..) if !key.value.has_parts() => Err(format!("a {} cannot have parts", key.value.type_name())),
                 (1, 1..) => Ok(()),
                 _ if !(1..=*count).contains(number) => Err(format!("there is no part {number} of {count}")),
                 _ => Err(format!("part {number} of {count} does not follow part {}", number - 1)),
@@ -74,20 +71,14 @@ impl Assembler {
     }
 
     fn check_elements(&mut self, value: &Value) -> Result<(), String> {
-        match value {
-            Value::String(_) | Value::List(_) => Ok(()),
-            Value::Hash(fields) => fields.iter().try_for_each(|field| {
-                check_expiry(field.expires_ms)?;
-                self.check_unique("field", &field.field)
-            }),
-            Value::Set(members) => members.iter().try_for_each(|member| self.check_unique("member", member)),
-            Value::SortedSet(members) => members.iter().try_for_each(|one| self.check_unique("member", &one.member)),
-            Value::Stream(items) => items.iter().try_for_each(|item| self.stream.check(item)),
+        for (name, expires_ms) in value.named_items() {
+            check_expiry(expires_ms)?;
+            if !self.names.insert(name.0.clone()) {
+                return Err(format!("the {} {name} appears twice", value.kind().descriptor().view.nouns[0]));
+            }
         }
-    }
-
-    fn check_unique(&mut self, noun: &str, name: &Blob) -> Result<(), String> {
-        if self.names.insert(name.0.clone()) { Ok(()) } else { Err(format!("the {noun} {name} appears twice")) }
+        let check = self.checker.get_or_insert_with(|| Value::part_checker(value.kind()));
+        check(value)
     }
 }
 

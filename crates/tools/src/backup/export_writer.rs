@@ -9,7 +9,7 @@ use keyval_types::Database;
 
 use super::folder::{self, Sum};
 use super::import::EARLIEST_EXPIRY_MS;
-use super::value::{Key, Part, Value};
+use super::value::{Key, Part};
 use super::{Failure, extract, items, lines};
 
 /// A file that keys are written to.
@@ -76,11 +76,11 @@ impl<'a> ExportWriter<'a> {
 /// Raises expiry times to the earliest that an import accepts. An expired key, as after `SET ... PXAT 1`, may not have been
 /// deleted yet.
 fn with_importable_expiry(mut key: Key) -> Key {
-    let raise = |expires_ms: &mut Option<u64>| *expires_ms = expires_ms.map(|time| time.max(EARLIEST_EXPIRY_MS));
-    raise(&mut key.expires_ms);
-    if let Value::Hash(fields) = &mut key.value {
-        fields.iter_mut().for_each(|field| raise(&mut field.expires_ms));
-    }
+    key.expires_ms = key.expires_ms.map(|time| time.max(EARLIEST_EXPIRY_MS));
+    key.value.retain_expiring(|time| {
+        *time = EARLIEST_EXPIRY_MS.max(*time);
+        true
+    });
     key
 }
 

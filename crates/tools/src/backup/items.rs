@@ -32,12 +32,13 @@ const WITH_DATABASE: u8 = ARRAY << 5 | 7;
 
 /// Encodes a key, or one part of a large collection, as a CBOR item.
 pub fn item(Part { key, number, count, database }: &Part) -> Vec<u8> {
-    match &key.value {
-        value if *database != Database::ZERO => {
+    let value = &key.value;
+    match value.as_string() {
+        _ if *database != Database::ZERO => {
             codec::encode(&(&key.name, value, key.expires_ms, value.type_name(), number, count, database.number()))
         }
-        Value::String(string) => codec::encode(&(&key.name, string, key.expires_ms)),
-        value => codec::encode(&(&key.name, value, key.expires_ms, value.type_name(), number, count)),
+        Some(string) => codec::encode(&(&key.name, string, key.expires_ms)),
+        None => codec::encode(&(&key.name, value, key.expires_ms, value.type_name(), number, count)),
     }
 }
 

@@ -58,9 +58,12 @@ struct LibraryLine {
     library: Blob,
 }
 
-impl EncodedValue for &RawValue {
+/// The unparsed `value` of a line.
+struct LineValue<'a>(&'a RawValue);
+
+impl EncodedValue for LineValue<'_> {
     fn decode<T: DeserializeOwned>(&self) -> Result<T, String> {
-        serde_json::from_str(self.get()).map_err(|error| format!("field `value`: {}", message(&error)))
+        serde_json::from_str(self.0.get()).map_err(|error| format!("field `value`: {}", message(&error)))
     }
 }
 
@@ -69,7 +72,7 @@ pub fn line(Part { key, number, count, database }: &Part) -> String {
     let line = OutputLine {
         db: Some(database.number()).filter(|number| *number > 0),
         key: Blob(key.name.clone()),
-        type_name: (!matches!(key.value, Value::String(_))).then(|| key.value.type_name()),
+        type_name: key.value.as_string().is_none().then(|| key.value.type_name()),
         part: (*count > 1).then_some(*number),
         parts: (*count > 1).then_some(*count),
         value: &key.value,
@@ -107,7 +110,8 @@ fn parse_line(line: &str) -> Result<Part, String> {
     if type_name.is_none() && value.get().starts_with('[') {
         return Err("field `value`: an array needs a `type`, such as list; to store JSON, put it in a string".into());
     }
-    let key = Key { name, value: Value::decode(type_name.as_deref().unwrap_or("string"), &value)?, expires_ms };
+    let value = Value::decode(type_name.as_deref().unwrap_or("string"), &LineValue(value))?;
+    let key = Key { name, value, expires_ms };
     let database = database(db.unwrap_or(0))?;
     match (part, parts) {
         (None, None) => Ok(Part { database, ..Part::whole(key) }),

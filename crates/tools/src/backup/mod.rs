@@ -27,12 +27,10 @@ mod objects;
 mod ranges;
 pub(super) mod rdb;
 mod reading;
-mod rebuild;
 pub(super) mod scalars;
 mod source;
 mod spool;
 mod staging;
-mod stream;
 #[cfg(test)]
 mod tests;
 pub(super) mod value;

@@ -1,8 +1,8 @@
 //! Holds a large collection in a temporary file, so that it can be written to the mesh in bounded memory, again if a failover
 //! interrupts.
 //!
-//! The file has no name, so it goes with the process. It holds the elements as the CBOR items of an export. Only the groups of a
-//! stream stay in memory.
+//! The file has no name, so it goes with the process. It holds the elements as the CBOR items of an export. Only its trailer, such
+//! as the groups of a stream, stays in memory.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -10,53 +10,56 @@ use std::io::{self, Seek, Write};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use keyval_engine::values::Kind;
+use keyval_engine::values::rebuild::Commands;
 
 use super::import::Entry;
 use super::objects::temporary_folder;
-use super::rebuild::{self, Commands};
 use super::staging::Collection;
-use super::stream::{self, StreamItem};
 use super::value::{Key, Value};
 use super::writing::Writer;
 use super::{Failure, items};
 
 pub struct Spool {
     name: Bytes,
-    type_name: &'static str,
+    kind: Kind,
     expires_ms: Option<u64>,
     file: File,
-    /// The number of elements in the file.
-    len: usize,
-    has_field_expiry: bool,
-    /// For a stream: its state, groups, consumers and pending entries, which stay in memory.
-    stream_rest: Vec<StreamItem>,
+    /// What the type's length command replies for the whole collection.
+    length: usize,
+    is_empty: bool,
+    has_expiring_items: bool,
+    /// The items that must be known before the first is written.
+    trailer: Option<Value>,
     /// Why the file could not be read back. The collection written to the mesh then fails its length check, and never replaces the
     /// key.
     read_error: RefCell<Option<String>>,
 }
 
 impl Spool {
-    pub fn new(name: Bytes, type_name: &'static str, expires_ms: Option<u64>) -> Result<Self, Failure> {
+    pub fn new(name: Bytes, kind: Kind, expires_ms: Option<u64>) -> Result<Self, Failure> {
         let file = tempfile::tempfile_in(temporary_folder()).map_err(failure)?;
-        let (stream_rest, read_error) = Default::default();
-        Ok(Self { name, type_name, expires_ms, file, len: 0, has_field_expiry: false, stream_rest, read_error })
+        let (length, has_expiring_items, trailer, read_error) = Default::default();
+        Ok(Self { name, kind, expires_ms, file, length, is_empty: true, has_expiring_items, trailer, read_error })
     }
 
     /// Adds elements of the collection's type.
     pub fn append(&mut self, mut value: Value) -> Result<(), Failure> {
-        match &mut value {
-            Value::Hash(fields) => self.has_field_expiry |= fields.iter().any(|field| field.expires_ms.is_some()),
-            Value::Stream(items) => self.stream_rest.extend(items.split_off(stream::entries(items).count())),
-            _ => {}
+        self.length += value.length();
+        self.is_empty &= value.is_empty();
+        self.has_expiring_items |= value.expiring_items().next().is_some();
+        match (&mut self.trailer, value.split_trailer()) {
+            (Some(trailer), Some(more)) => assert!(trailer.append(more), "all parts have the same type"),
+            (trailer, Some(first)) => *trailer = Some(first),
+            (_, None) => {}
         }
-        self.len += value.len();
         let mut parts = Key { name: Bytes::new(), value, expires_ms: None }.into_parts();
         parts.try_for_each(|part| self.file.write_all(&items::item(&part))).map_err(failure)
     }
 
-    /// Whether no key can hold the collection, because it has no element and is not a stream.
+    /// Whether no key can hold the collection, because it has no element and its type needs one.
     pub fn is_empty(&self) -> bool {
-        self.len == 0 && self.stream_rest.is_empty()
+        self.is_empty
     }
 
     /// Replaces the key in the mesh.
@@ -78,12 +81,6 @@ impl Spool {
             }
         })
     }
-
-    fn stream_entries(&self) -> impl Iterator<Item = stream::Entry> {
-        let items =
-            self.parts().flat_map(|part| if let Value::Stream(items) = part.value { items } else { Vec::new() });
-        items.filter_map(|item| if let StreamItem::Entry(entry) = item { Some(entry) } else { None })
-    }
 }
 
 impl Collection for Spool {
@@ -91,8 +88,8 @@ impl Collection for Spool {
         &self.name
     }
 
-    fn type_name(&self) -> &'static str {
-        self.type_name
+    fn kind(&self) -> Kind {
+        self.kind
     }
 
     fn expires_ms(&self) -> Option<u64> {
@@ -100,16 +97,13 @@ impl Collection for Spool {
     }
 
     fn commands(&self, temporary: Bytes) -> Commands<'_> {
-        match &self.stream_rest[..] {
-            [] => Box::new(self.parts().flat_map(move |part| part.commands(temporary.clone()).collect::<Vec<_>>())),
-            rest => rebuild::build_stream(temporary, || self.stream_entries(), stream::state(rest), rest),
-        }
+        Value::rebuild_parts(self.kind, || self.parts().map(|part| part.value), self.trailer.as_ref(), temporary)
     }
 
     fn expected_length(&self, latest_ms: u64) -> RangeInclusive<usize> {
         let count_lasting = || self.parts().map(|part| *part.expected_length(latest_ms).start()).sum();
-        let lasting = self.has_field_expiry.then(count_lasting).filter(|_| self.read_error.borrow().is_none());
-        lasting.unwrap_or(self.len)..=self.len
+        let lasting = self.has_expiring_items.then(count_lasting).filter(|_| self.read_error.borrow().is_none());
+        lasting.unwrap_or(self.length)..=self.length
     }
 }
 

@@ -12,16 +12,16 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use keyval_client::{ClientError, command};
+use keyval_engine::values::Kind;
+use keyval_engine::values::rebuild::{Command, Commands};
 use keyval_messages::client::Reply;
 use keyval_os::clock::wall_ms;
 use keyval_types::{SLOTS, Slot};
 
 use super::Failure;
 use super::heads::Outcome;
-use super::rebuild::{self, Command, Commands};
 use super::scalars::Blob;
-use super::stream;
-use super::value::{Key, Value};
+use super::value::Key;
 
 /// The TTL of a temporary key, renewed with every batch.
 const TTL_MS: &[u8] = b"600000";
@@ -37,7 +37,7 @@ const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 /// A collection that can be written under a temporary key, several times if an attempt fails.
 pub trait Collection {
     fn name(&self) -> &Bytes;
-    fn type_name(&self) -> &'static str;
+    fn kind(&self) -> Kind;
     fn expires_ms(&self) -> Option<u64>;
     /// The commands that build the collection in the absent key `temporary`.
     fn commands(&self, temporary: Bytes) -> Commands<'_>;
@@ -51,8 +51,8 @@ impl Collection for Key {
         &self.name
     }
 
-    fn type_name(&self) -> &'static str {
-        self.value.type_name()
+    fn kind(&self) -> Kind {
+        self.value.kind()
     }
 
     fn expires_ms(&self) -> Option<u64> {
@@ -60,18 +60,12 @@ impl Collection for Key {
     }
 
     fn commands(&self, temporary: Bytes) -> Commands<'_> {
-        rebuild::commands(temporary, &self.value)
+        self.value.rebuild(temporary)
     }
 
     fn expected_length(&self, latest_ms: u64) -> RangeInclusive<usize> {
-        match &self.value {
-            Value::Hash(fields) => {
-                fields.iter().filter(|field| field.expires_ms.is_none_or(|time| time > latest_ms)).count()
-                    ..=fields.len()
-            }
-            Value::Stream(items) => stream::entries(items).count()..=stream::entries(items).count(),
-            value => value.len()..=value.len(),
-        }
+        let length = self.value.length();
+        length - self.value.expiring_items().filter(|(_, time)| *time <= latest_ms).count()..=length
     }
 }
 
@@ -150,7 +144,8 @@ impl<'a> Staging<'a> {
         }
         self.batch.push(command(&[b"PEXPIRE", &self.temporary[..], TTL_MS]));
         if self.unsent.peek().is_none() {
-            self.batch.push(command(&[length_command(self.key.type_name()), &self.temporary]));
+            let length_command = self.key.kind().descriptor().length_command;
+            self.batch.push(command(&[length_command.as_bytes(), &self.temporary[..]]));
             self.phase = Phase::Counting;
         }
     }
@@ -224,18 +219,8 @@ fn temporary_name(slot: Slot) -> Bytes {
     format!("keyval-staging:{{{}}}:{:016x}", TAGS[usize::from(slot.0)], rand::random::<u64>()).into()
 }
 
-fn length_command(type_name: &str) -> &'static [u8] {
-    match type_name {
-        "hash" => b"HLEN",
-        "list" => b"LLEN",
-        "set" => b"SCARD",
-        "zset" => b"ZCARD",
-        "stream" => b"XLEN",
-        _ => unreachable!("a {type_name} is not staged"),
-    }
-}
-
 fn may_have_expired(key: &dyn Collection, latest_ms: u64) -> bool {
-    let has_no_lasting_field = key.type_name() == "hash" && key.expected_length(latest_ms).contains(&0);
+    let has_no_lasting_field =
+        key.kind().descriptor().has_expiring_items && key.expected_length(latest_ms).contains(&0);
     has_no_lasting_field || key.expires_ms().is_some_and(|time| time <= latest_ms)
 }

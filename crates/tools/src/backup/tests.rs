@@ -3,6 +3,8 @@
 use bytes::{Bytes, BytesMut};
 use keyval_client::ClientError;
 use keyval_engine::keyspace::Keyspace;
+use keyval_engine::values::Kind;
+use keyval_engine::values::stream::items::StreamItem;
 use keyval_messages::client::Reply;
 use keyval_os::clock::wall_ms;
 use keyval_types::{Database, Now, Slot};
@@ -106,7 +108,7 @@ impl Engine {
     }
 
     fn keys(&self) -> Vec<Key> {
-        extract::keys(&self.0).collect()
+        extract::keys(&self.0).map(without_consumer_times).collect()
     }
 
     fn temporary_keys(&self) -> Vec<Bytes> {
@@ -114,8 +116,27 @@ impl Engine {
     }
 }
 
+/// An export has no times of consumers.
+fn without_consumer_times(mut key: Key) -> Key {
+    let Value::Stream(items) = &mut key.value else { return key };
+    for item in items {
+        if let StreamItem::Consumer(consumer) = item {
+            (consumer.seen_ms, consumer.active_ms) = (0, None);
+        }
+    }
+    key
+}
+
 fn error() -> ClientError {
     ClientError::Refused("injected".into())
+}
+
+#[test]
+fn every_type_has_a_sample() {
+    let kinds: Vec<Kind> = samples().iter().map(|key| key.value.kind()).collect();
+    for kind in Kind::ALL {
+        assert!(kinds.contains(&kind), "{kind:?}");
+    }
 }
 
 #[test]

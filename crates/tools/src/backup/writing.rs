@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keyval_client::command;
+use keyval_engine::values::rebuild::Command;
 use keyval_os::clock::wall_ms;
 use keyval_types::{Database, Slot};
 
 use super::Failure;
 use super::connection::Connection;
 use super::heads::{Heads, Outcome};
-use super::rebuild::Command;
 use super::staging::{Collection, Staging, Step};
-use super::value::{Key, Value};
+use super::value::Key;
 
 /// The queue is flushed when it reaches any of these.
 const MAX_QUEUED_KEYS: usize = 2_000;
@@ -74,7 +74,7 @@ impl<'a> Writer<'a> {
     /// As [`Self::put`].
     pub fn put_large(&mut self, key: &dyn Collection) -> Result<(), Failure> {
         self.flush()?;
-        self.complete(vec![Pending::new(key.name(), key.type_name(), Write::Staged(Box::new(Staging::new(key))))])
+        self.complete(vec![Pending::new(key.name(), key.kind().name(), Write::Staged(Box::new(Staging::new(key))))])
     }
 
     fn enqueue(&mut self, queued: Queued, elements: usize, bytes: usize) -> Result<(), Failure> {
@@ -227,7 +227,7 @@ pub enum Write<'a> {
 
 impl<'a> Write<'a> {
     pub fn new(key: &'a Key) -> Self {
-        let Value::String(string) = &key.value else { return Self::Staged(Box::new(Staging::new(key))) };
+        let Some(string) = key.value.as_string() else { return Self::Staged(Box::new(Staging::new(key))) };
         Self::Single(match key.expires_ms {
             Some(time) => command(&[b"SET", &key.name[..], string, b"PXAT", time.to_string().as_bytes()]),
             None => command(&[b"SET", &key.name[..], string]),

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use indicatif::HumanBytes;
 use keyval_acl::DEFAULT_USER;
 use keyval_client::{Client, command};
+use keyval_engine::values::Kind;
 use keyval_messages::client::Reply;
 use keyval_os::output::say;
 use serde::Serialize;
@@ -16,17 +17,6 @@ use super::source::Source;
 use super::source::info::item;
 use super::{Error, Result, libraries, users};
 use crate::backup::scalars::Blob;
-
-/// The types that keyval has. Each comes with its length command, and with how many more bytes an element of a large collection
-/// takes in keyval than in Valkey (docs/performance.md).
-const TYPES: [(&str, &str, u64); 6] = [
-    ("string", "STRLEN", 0),
-    ("list", "LLEN", 4),
-    ("set", "SCARD", 0),
-    ("hash", "HLEN", 0),
-    ("zset", "ZCARD", 4),
-    ("stream", "XLEN", 40),
-];
 
 /// keyval stores a larger collection as one record for each element, which takes more memory than a single packed value.
 const MAX_PACKED_ELEMENTS: u64 = 128;
@@ -162,13 +152,14 @@ impl Findings {
                 _ => continue,
             };
             *self.keys.entry(database).or_default() += 1;
-            let Some((_, length, element_bytes)) = TYPES.iter().find(|(name, ..)| *name == type_name) else {
+            let Some(descriptor) = Kind::named(&type_name).map(Kind::descriptor) else {
                 self.unsupported_types.entry(type_name).or_insert(Examples { keys: 0, example: Blob(key) }).keys += 1;
                 continue;
             };
             *self.types.entry(type_name).or_default() += 1;
+            let length = descriptor.length_command;
             commands_for_size.extend([command(&[&b"MEMORY"[..], b"USAGE", &key]), command(&[length.as_bytes(), &key])]);
-            element_sizes.push(*element_bytes);
+            element_sizes.push(descriptor.extra_element_bytes);
         }
         let replies = source.pipeline(primary, database, &commands_for_size)?;
         self.estimated_bytes +=

@@ -7,8 +7,7 @@ use keyval_types::Database;
 use super::source::Dump;
 use super::target::Target;
 use super::{Error, Result};
-use crate::backup::rdb::convert::from_rdb;
-use crate::backup::rdb::load::{MAX_PAYLOAD_BYTES, MAX_PAYLOAD_ELEMENTS, count_elements};
+use crate::backup::rdb::load::{MAX_PAYLOAD_BYTES, MAX_PAYLOAD_ELEMENTS};
 use crate::backup::writing::{Payload, Writer};
 use crate::backup::{Failure, value};
 
@@ -45,9 +44,9 @@ impl<'a, 'connection> Store<'a, 'connection> {
             return Ok(());
         };
         inspect(&value);
-        let (type_name, elements) = (value.type_name(), count_elements(&value));
+        let (type_name, elements) = (value.type_name(), value.restore_cost());
         if elements > MAX_PAYLOAD_ELEMENTS || payload.len() > MAX_PAYLOAD_BYTES {
-            return self.put_large(value::Key { name, value: from_rdb(value, true), expires_ms });
+            return self.put_large(value::Key { name, value, expires_ms });
         }
         self.queued_bytes += payload.len();
         self.queue.push(Payload { name, type_name, elements, expires_ms, dump: payload.into() });

@@ -3,6 +3,7 @@
 use actix_web::web::{Json, Query};
 use bytes::Bytes;
 use keyval_commands::KeyMap;
+use keyval_engine::values::Kind;
 use keyval_messages::activity::{KeyName, escape};
 use keyval_messages::client::Reply;
 use keyval_types::Database;
@@ -154,11 +155,13 @@ pub async fn describe(caller: Caller, key: Query<KeyParameters>) -> ApiResult<Js
     let summaries = summarize(&caller, &mut session, database, std::slice::from_ref(&name)).await?;
     let summary = summaries.into_iter().next().ok_or_else(no_such_key)?;
     let allowed = |command: &Command| caller.may(command, database);
-    let length = match length_command(&summary.kind).map(|length| command![length, name]).filter(allowed) {
+    let descriptor = Kind::named(&summary.kind).map(Kind::descriptor);
+    let length = match descriptor.map(|it| command![it.length_command, name]).filter(allowed) {
         Some(command) => session::count(&session.call(command).await?),
         None => None,
     };
-    let groups = match Some(command!["XINFO", "GROUPS", name]).filter(|it| summary.kind == "stream" && allowed(it)) {
+    let groups_command = descriptor.and_then(|it| it.view.groups_command);
+    let groups = match groups_command.map(|[parent, verb]| command![parent, verb, name]).filter(allowed) {
         Some(command) => Some(groups(session.call(command).await?)?),
         None => None,
     };
@@ -239,18 +242,6 @@ fn display_name(name: &[u8]) -> (String, Option<String>) {
     }
     let KeyName { text, hex } = KeyName::new(name);
     (text, Some(hex))
-}
-
-fn length_command(kind: &str) -> Option<&'static str> {
-    Some(match kind {
-        "string" => "STRLEN",
-        "hash" => "HLEN",
-        "list" => "LLEN",
-        "set" => "SCARD",
-        "zset" => "ZCARD",
-        "stream" => "XLEN",
-        _ => return None,
-    })
 }
 
 /// The reply of `XINFO GROUPS`, as objects.

@@ -259,15 +259,7 @@ impl<'t, 'a> Editor<'t, 'a> {
             return;
         }
         self.notify_if_new();
-        let class = match self.state.kind {
-            Kind::String => KeyspaceEvents::STRING,
-            Kind::Hash => KeyspaceEvents::HASH,
-            Kind::List => KeyspaceEvents::LIST,
-            Kind::Set => KeyspaceEvents::SET,
-            Kind::SortedSet => KeyspaceEvents::SORTED_SET,
-            Kind::Stream => KeyspaceEvents::STREAM,
-        };
-        self.txn.notify(class, event, self.key);
+        self.txn.notify(self.state.kind.descriptor().events, event, self.key);
     }
 
     /// The same if `condition` holds.
@@ -285,12 +277,11 @@ impl<'t, 'a> Editor<'t, 'a> {
         }
     }
 
-    /// Completes the edit. Writes nothing if nothing changed. An empty collection is deleted, unless it is a stream or a string.
+    /// Completes the edit. Writes nothing if nothing changed. An empty collection is deleted, unless its type may be empty.
     #[inline]
     pub fn save(mut self) {
         let Self { txn, state, .. } = &self;
-        let is_gone =
-            state.len == 0 && !matches!(state.kind, Kind::Stream | Kind::String) || txn.has_passed(state.expires_ms);
+        let is_gone = state.len == 0 && !state.kind.descriptor().keeps_empty || txn.has_passed(state.expires_ms);
         if self.is_changed && !is_gone {
             self.notify_if_new();
         }

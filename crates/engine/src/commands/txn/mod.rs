@@ -106,6 +106,11 @@ impl<'a> Txn<'a> {
         self.scripting
     }
 
+    /// See [`Options::level`].
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.options.level
+    }
+
     /// Whether every node can store collections. Until then, the released string commands must write plain strings.
     #[inline]
     pub fn has_data_types(&self) -> bool {

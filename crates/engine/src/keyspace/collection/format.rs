@@ -13,36 +13,11 @@
 
 use keyval_messages::chain::DataRef;
 
-use super::{Element, varint};
+use super::{Element, Kind, varint};
 
 const HEADER_BIT: u8 = 0x80;
 
-/// The data type of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    /// A plain string, or a long string that is stored as a collection of blocks.
-    String = 0,
-    /// A Redis list, as created by `LPUSH`.
-    List = 1,
-    /// A Redis set, as created by `SADD`.
-    Set = 2,
-    /// A Redis sorted set, as created by `ZADD`.
-    SortedSet = 3,
-    /// A Redis hash, as created by `HSET`.
-    Hash = 4,
-    /// A Redis stream, as created by `XADD`.
-    Stream = 5,
-}
-
 impl Kind {
-    /// Every data type, indexed by its stored code.
-    pub const ALL: [Self; 6] = [Self::String, Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream];
-
-    /// The name that `TYPE` replies with.
-    pub fn name(self) -> &'static str {
-        ["string", "list", "set", "zset", "hash", "stream"][self as usize]
-    }
-
     #[inline]
     fn from_code(code: u8) -> Self {
         Self::ALL.get(usize::from(code)).copied().unwrap_or(Self::String)

@@ -8,7 +8,7 @@ use twox_hash::XxHash3_64;
 
 use super::members::Members;
 use super::tree::{Chunk, ChunkRecord, ElementPrefetch, NewRecord, Position, Record, Tree, prefix};
-use super::{Element, Elements, KeyedElement, Kind, Source};
+use super::{Element, Elements, KeyedElement, Kind, Order, Source};
 
 /// A scan cursor is the upper 48 bits of a subkey's hash, so that it fits a JavaScript number.
 const CURSOR_SHIFT: u32 = 16;
@@ -22,7 +22,7 @@ pub(in crate::keyspace) struct Large {
 
 #[derive(Clone, Debug)]
 enum Storage {
-    /// Streams and strings sort their elements by subkey, and hashes and sets by the subkey's hash.
+    /// In the order of the subkeys, or of their hashes.
     Records {
         elements: Tree,
         /// The expiring fields of a hash, if it has any.
@@ -86,10 +86,10 @@ impl<'a> From<ChunkRecord<'a>> for KeyedElement<'a> {
 
 impl Large {
     pub fn new(kind: Kind) -> Self {
-        let storage = match kind {
-            Kind::List => Storage::List(Box::default()),
-            Kind::SortedSet => Storage::SortedSet(Box::default()),
-            _ => Storage::Records { elements: Tree::default(), by_expiry: None },
+        let storage = match kind.descriptor().order {
+            Order::Position => Storage::List(Box::default()),
+            Order::Score => Storage::SortedSet(Box::default()),
+            Order::Subkey | Order::Hash => Storage::Records { elements: Tree::default(), by_expiry: None },
         };
         Self { kind, storage, totals: Totals::default() }
     }
@@ -130,7 +130,7 @@ impl Large {
     pub fn get(&self, subkey: &[u8]) -> Option<Element<'_>> {
         match &self.storage {
             Storage::Records { elements, .. } => elements.get(position(self.kind, subkey)).map(Element::from),
-            Storage::List(list) => list.get(position(Kind::List, subkey)).map(Element::from),
+            Storage::List(list) => list.get(position(self.kind, subkey)).map(Element::from),
             Storage::SortedSet(members) => members.get(subkey),
         }
     }
@@ -155,7 +155,7 @@ impl Large {
                     totals.subtract(old.into());
                     old_expiry = old.expires_ms;
                 });
-                if *kind == Kind::Hash && (old_expiry.is_none() || !planted::is(Bug::StaleIndex)) {
+                if kind.descriptor().has_expiring_items && (old_expiry.is_none() || !planted::is(Bug::StaleIndex)) {
                     reindex(by_expiry, subkey, old_expiry, expires_ms);
                 }
             }
@@ -177,7 +177,7 @@ impl Large {
                 reindex(by_expiry, subkey, old_expiry, None);
             }
             Storage::List(list) => {
-                list.remove(position(Kind::List, subkey), |old| totals.subtract(Element { subkey, ..old.into() }))
+                list.remove(position(*kind, subkey), |old| totals.subtract(Element { subkey, ..old.into() }))
             }
             Storage::SortedSet(members) => members.remove(subkey, |old| totals.subtract(old)),
         }
@@ -290,9 +290,9 @@ impl Large {
 
 #[inline]
 fn position(kind: Kind, subkey: &[u8]) -> Position<'_> {
-    let order = match kind {
-        Kind::Hash | Kind::Set | Kind::SortedSet => XxHash3_64::oneshot(subkey),
-        Kind::List | Kind::Stream | Kind::String => prefix(subkey),
+    let order = match kind.descriptor().order {
+        Order::Hash | Order::Score => XxHash3_64::oneshot(subkey),
+        Order::Subkey | Order::Position => prefix(subkey),
     };
     Position { order, key: subkey }
 }

@@ -25,7 +25,6 @@ mod tests;
 mod tree;
 mod varint;
 
-pub use format::Kind;
 pub(crate) use format::{CollectionId, Stored};
 pub(crate) use keyed::{KeyedElement, KeyedElements};
 use large::Large;
@@ -34,6 +33,9 @@ use packed::PackedElements;
 pub(super) use table::LargeTable;
 pub use tree::ElementPrefetch;
 use tree::{Chunk, Record, Records};
+
+pub use crate::values::Kind;
+use crate::values::Order;
 
 /// One element of a collection.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -162,7 +164,8 @@ impl<'a> Collection<'a> {
     /// The predicate may also be called with removed elements, which remain as B-tree separators. Hashes and sets have no order
     /// to search.
     pub fn partition_point(self, is_before: impl Fn(&[u8], &[u8]) -> bool) -> usize {
-        let score = |element: &Element<'a>| if self.kind == Kind::SortedSet { element.value.slice() } else { &[] };
+        let has_scores = self.kind.descriptor().order == Order::Score;
+        let score = |element: &Element<'a>| if has_scores { element.value.slice() } else { &[] };
         match self.body {
             Body::Packed(_) => self.iter().take_while(|element| is_before(element.subkey, score(element))).count(),
             Body::Large(large) => large.partition_point(is_before),

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::format::{read_element, write_element};
-use super::{Element, Kind};
+use super::{Element, Kind, Order};
 
 /// A collection with more elements than this is stored as one record per element, however short they are.
 pub(crate) const MAX_PACKED_ELEMENTS: usize = 128;
@@ -96,11 +96,11 @@ pub(crate) fn put(elements: &mut Vec<u8>, kind: Kind, old: Option<Range<usize>>,
         elements.drain(old);
     }
     let start_of = |found: Option<(Element<'_>, Range<usize>)>| found.map(|(_, bytes)| bytes.start);
-    let start = match (kind, old) {
-        (Kind::SortedSet, _) => start_of(find_by(elements, |next| (next.value.slice(), next.subkey) > (value, subkey))),
+    let start = match (kind.descriptor().order, old) {
+        (Order::Score, _) => start_of(find_by(elements, |next| (next.value.slice(), next.subkey) > (value, subkey))),
         (_, Some(old)) => Some(old.start),
-        (Kind::Hash | Kind::Set, None) => None,
-        (Kind::List | Kind::Stream | Kind::String, None) => start_of(find_by(elements, |next| next.subkey > subkey)),
+        (Order::Hash, None) => None,
+        (Order::Subkey | Order::Position, None) => start_of(find_by(elements, |next| next.subkey > subkey)),
     };
     let end = elements.len();
     write_element(elements, subkey, value);

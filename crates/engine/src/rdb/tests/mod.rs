@@ -14,7 +14,12 @@ use super::source::Item;
 use super::*;
 use crate::commands::{Args, Call, ChangeLog, ReplyWriter, Txn, execute};
 use crate::keyspace::Keyspace;
-use crate::values::stream::{ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamId};
+use crate::values::hash::Field;
+use crate::values::scalars::{Blob, Score};
+use crate::values::sorted_set::Member;
+use crate::values::stream::{
+    ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamId, StreamSnapshot, to_snapshot,
+};
 
 const MAX_BYTES: usize = 1 << 20;
 const FOOTER_BYTES: usize = 10;
@@ -74,7 +79,7 @@ fn stream() -> StreamSnapshot {
 fn changed_stream(change: fn(&mut StreamSnapshot)) -> Value {
     let mut stream = stream();
     change(&mut stream);
-    Value::Stream(stream)
+    stream.into()
 }
 
 #[test]
@@ -90,8 +95,10 @@ fn the_payloads_of_real_servers_decode_to_their_values() {
 fn a_restored_value_is_dumped_unchanged() {
     for sample in samples() {
         let mut expected = decode(&sample.payload).expect("a valid payload");
-        if let Value::Stream(stream) = &mut expected {
+        if let Value::Stream(items) = &expected {
+            let mut stream = to_snapshot(items);
             stream.groups.iter_mut().for_each(|group| group.consumers.sort_by_key(|consumer| consumer.name.clone()));
+            expected = stream.into();
         }
         assert_eq!(restore_and_dump(&sample.payload, 0).as_ref().map(describe), Some(describe(&expected)));
     }
@@ -99,16 +106,17 @@ fn a_restored_value_is_dumped_unchanged() {
 
 #[test]
 fn a_string_is_encoded_as_redis_2_6_does() {
-    assert_eq!(encode_payload(&Value::String("v")), b"\x00\x01v\x06\x00\x07\xe5\xa6\x32\xec\x6d\xb6\x5d");
+    assert_eq!(encode_payload(&Value::String("v".into())), b"\x00\x01v\x06\x00\x07\xe5\xa6\x32\xec\x6d\xb6\x5d");
 }
 
 #[test]
 fn a_value_gets_the_lowest_version_that_can_express_it() {
     let hash = |expires_ms| Value::Hash(vec![Field { name: "f".into(), value: "v".into(), expires_ms }]);
+    let member = |name: &'static str, score| Member { member: name.into(), score: Score(score) };
     let cases = [
         (hash(None), 6),
         (hash(Some(7)), 80),
-        (Value::SortedSet(vec![("a".into(), 5e-324), ("b".into(), f64::MIN), ("c".into(), 0.1 + 0.2)]), 6),
+        (Value::SortedSet(vec![member("a", 5e-324), member("b", f64::MIN), member("c", 0.1 + 0.2)]), 6),
         (changed_stream(|_| ()), 9),
         (changed_stream(|stream| stream.entries_added = 3), 10),
         (changed_stream(|stream| stream.max_deleted_id = id(1)), 10),
@@ -123,7 +131,7 @@ fn a_value_gets_the_lowest_version_that_can_express_it() {
 
 #[test]
 fn a_wrong_checksum_or_an_unknown_version_is_refused() {
-    let payload = encode_payload(&Value::String("value"));
+    let payload = encode_payload(&Value::String("value".into()));
     for bit in 0..8 * payload.len() {
         let mut damaged = payload.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
@@ -214,12 +222,9 @@ fn a_small_payload_cannot_expand_beyond_the_budget() {
     let entries = (1..=600).map(entry).collect();
     let stream = StreamSnapshot { entries, last_id: id(600), entries_added: 600, ..Default::default() };
 
-    let many_empty_strings = Value::List(vec![""; MAX_BYTES / 100]);
-    let payloads = [
-        add_footer(compressed.output, 11),
-        encode_payload::<Bytes>(&Value::Stream(stream)),
-        encode_payload(&many_empty_strings),
-    ];
+    let many_empty_strings = Value::List(vec![Blob::from(""); MAX_BYTES / 100]);
+    let payloads =
+        [add_footer(compressed.output, 11), encode_payload(&Value::from(stream)), encode_payload(&many_empty_strings)];
     for payload in payloads {
         assert!(payload.len() < MAX_BYTES);
         assert_eq!(decode(&payload).err(), Some(DecodeError::TooLarge));
@@ -242,7 +247,7 @@ fn a_listpack_item_of_16383_bytes_is_read_with_either_form_of_its_size() {
 
 #[test]
 fn restore_leaves_out_expired_fields() {
-    let field = |name, expiry| Field { name, value: "v", expires_ms: Some(expiry) };
+    let field = |name: &'static str, expiry| Field { name: name.into(), value: "v".into(), expires_ms: Some(expiry) };
     let payload = encode_payload(&Value::Hash(vec![field("a", 10), field("b", 20)]));
     assert_eq!(restore_and_dump(&payload, 10).as_ref().map(describe).as_deref(), Some("hash b=v@20"));
     assert_eq!(restore_and_dump(&payload, 20), None);
@@ -250,7 +255,7 @@ fn restore_leaves_out_expired_fields() {
 
 #[test]
 fn restore_sets_the_idle_time_or_the_frequency() {
-    let payload = encode_payload(&Value::List(vec!["v"]));
+    let payload = encode_payload(&Value::List(vec!["v".into()]));
     for (option, given, expected) in
         [("IDLETIME", "1000", 1000), ("IDLETIME", "99999999999", 8_388_607), ("FREQ", "100", 100)]
     {

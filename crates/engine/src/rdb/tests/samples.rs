@@ -1,7 +1,8 @@
 //! The payloads of real servers in payloads.txt, and the notation for values that it uses.
 
-use crate::rdb::{Field, Value};
-use crate::values::stream::{GroupSnapshot, StreamSnapshot};
+use crate::values::Value;
+use crate::values::hash::Field;
+use crate::values::stream::{GroupSnapshot, StreamSnapshot, to_snapshot};
 
 pub struct Sample {
     pub title: &'static str,
@@ -24,10 +25,10 @@ pub fn describe(value: &Value) -> String {
         Value::List(elements) => ("list", elements.iter().map(|element| text(element)).collect()),
         Value::Set(members) => ("set", members.iter().map(|member| text(member)).collect()),
         Value::SortedSet(members) => {
-            ("zset", members.iter().map(|(member, score)| format!("{}={score:?}", text(member))).collect())
+            ("zset", members.iter().map(|one| format!("{}={:?}", text(&one.member), one.score.0)).collect())
         }
         Value::Hash(fields) => ("hash", fields.iter().map(field).collect()),
-        Value::Stream(snapshot) => ("stream", stream(snapshot)),
+        Value::Stream(items) => ("stream", stream(&to_snapshot(items))),
     };
     if matches!(kind, "set" | "zset" | "hash") {
         parts.sort();

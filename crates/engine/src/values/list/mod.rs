@@ -7,6 +7,7 @@
 //! positions around it are spread evenly over that window. This is the list labelling of Bender et al., "Two simplified algorithms
 //! for maintaining order in a list" (2002): it moves O(log n) elements per insertion, amortised, for any order of insertions.
 
+mod data_type;
 mod position;
 
 #[cfg(test)]
@@ -17,6 +18,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+pub use self::data_type::ListType;
 use self::position::{Position, Subkey};
 use crate::commands::{CommandError, Editor, Txn};
 use crate::keyspace::{Collection, Element, Elements, Kind};

@@ -24,17 +24,25 @@
 //!
 //! Elements from a damaged backup may break all of this. Decoding never fails: whatever is missing reads as zero or empty.
 
+mod convert;
+mod data_type;
 mod edit;
 mod encoding;
 mod id;
+pub mod items;
 mod lag;
 mod nodes;
+mod rdb;
+mod rebuild;
 mod snapshot;
 mod view;
 
 #[cfg(test)]
 mod tests;
 
+#[cfg(test)]
+pub(crate) use convert::to_snapshot;
+pub use data_type::StreamType;
 pub use edit::{StreamMut, Trim, TrimTarget};
 pub use encoding::Fields;
 pub use id::StreamId;

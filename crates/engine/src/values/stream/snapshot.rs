@@ -1,4 +1,4 @@
-//! A whole stream as plain data, for `DUMP`, `RESTORE`, export and import.
+//! A whole stream as nested plain data, in the shape of its records and of its RDB encoding.
 
 use std::collections::BTreeSet;
 
@@ -90,17 +90,20 @@ impl StreamSnapshot {
     }
 
     /// Replaces whatever the key holds with this stream, without an expiry.
-    pub fn store(&self, txn: &mut Txn<'_>, key: &[u8]) {
+    #[cfg(test)]
+    pub(crate) fn store(&self, txn: &mut Txn<'_>, key: &[u8]) {
+        crate::values::Value::from(self.clone()).store(txn, key, None);
+    }
+
+    /// Begins to replace whatever the key holds with this stream's state and groups. The caller adds the entries, and saves.
+    pub(super) fn store_state<'t, 'a>(&self, txn: &'t mut Txn<'a>, key: &'t [u8]) -> StreamMut<'t, 'a> {
         let Self { last_id, max_deleted_id, entries_added, .. } = *self;
         let mut stream = StreamMut::replace(txn, key);
         stream.set_meta(Meta { last_id, max_deleted_id, entries_added });
         for group in &self.groups {
             group.store(&mut stream);
         }
-        for entry in &self.entries {
-            stream.put_entry(entry.id, entry.fields.iter().map(|(field, value)| (&field[..], &value[..])));
-        }
-        stream.save();
+        stream
     }
 }
 

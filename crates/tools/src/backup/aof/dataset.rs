@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use keyval_engine::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, arg_list, store_value};
+use keyval_engine::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, arg_list};
 use keyval_engine::keyspace::{Amount, Keyspace};
 use keyval_engine::rdb::{self, Value};
 use keyval_messages::client::Reply;
@@ -13,7 +13,6 @@ use keyval_os::clock::wall_ms;
 use keyval_types::{Database, Now};
 
 use super::dialect;
-use crate::backup::rdb::convert::to_rdb;
 use crate::backup::{extract, libraries};
 
 /// The time at which commands run, which is before every expiry.
@@ -56,7 +55,7 @@ impl Dataset {
     pub fn put(&mut self, database: u64, key: &[u8], value: &Value, expires_ms: Option<u64>) {
         let keyspace = self.databases.entry(database).or_default();
         let now = Now { wall_ms: REPLAY_MS, ..Now::default() };
-        store_value(&mut Txn::new(keyspace, &mut self.log, now), key, value, expires_ms);
+        value.store(&mut Txn::new(keyspace, &mut self.log, now), key, expires_ms);
         commit(&mut self.log, keyspace);
     }
 
@@ -98,7 +97,7 @@ impl Dataset {
     fn copy(&mut self, (database, key): (u64, &[u8]), to: (u64, &[u8])) {
         let Some(keyspace) = self.databases.get(&database) else { return };
         let Some(entry) = keyspace.peek(key) else { return };
-        let (value, expires_ms) = (to_rdb(extract::key(keyspace, entry), keyspace), entry.expires_ms);
+        let (value, expires_ms) = (extract::key(keyspace, entry).value, entry.expires_ms);
         self.put(to.0, to.1, &value, expires_ms);
     }
 

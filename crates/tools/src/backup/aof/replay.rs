@@ -5,7 +5,6 @@ use std::fmt::Display;
 use std::io::{BufRead, Read};
 
 use bytes::Bytes;
-use keyval_engine::rdb::Value;
 use keyval_os::output::complain;
 use keyval_rdb_file::{ReadError, Reader, Record, has_magic};
 
@@ -80,7 +79,7 @@ impl Replay {
                 Record::Library(source) => self.dataset.put_library(source),
                 Record::Key(key, mut value) => {
                     while let Some(part) = reader.next_part()? {
-                        append(&mut value, part);
+                        assert!(value.append(part), "all parts have the same type");
                     }
                     self.dataset.put(key.database, &key.name, &value, key.expires_ms);
                 }
@@ -154,20 +153,5 @@ impl Replay {
                 Err(format!("cannot replay {name}{key} in database {database} ({why}); {REWRITE_ADVICE}"))
             }
         }
-    }
-}
-
-/// Adds the next part of a large value. Only the last part of a stream has its counters and groups.
-fn append(value: &mut Value, part: Value) {
-    match (value, part) {
-        (Value::List(all), Value::List(more)) | (Value::Set(all), Value::Set(more)) => all.extend(more),
-        (Value::SortedSet(all), Value::SortedSet(more)) => all.extend(more),
-        (Value::Hash(all), Value::Hash(more)) => all.extend(more),
-        (Value::Stream(all), Value::Stream(mut last)) => {
-            all.entries.append(&mut last.entries);
-            last.entries = std::mem::take(&mut all.entries);
-            *all = last;
-        }
-        _ => unreachable!("only collections have parts, and all are of one type"),
     }
 }

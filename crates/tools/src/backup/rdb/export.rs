@@ -11,7 +11,6 @@ use keyval_os::output::complain;
 use keyval_rdb_file::{Format, Key, WriteError, Writer};
 use keyval_types::RangeId;
 
-use super::convert::to_rdb;
 use crate::backup::connection::Connection;
 use crate::backup::copying::Progress;
 use crate::backup::folder::Sum;
@@ -114,7 +113,7 @@ fn write_range(
     for key in extract::keys(keyspace).filter_map(|key| key.without_expired(now)) {
         sum.add(&key);
         let header = Key { database, name: key.name.clone(), expires_ms: key.expires_ms };
-        writer.key(&header, to_rdb(key, keyspace)).map_err(|error| explain(error, header))?;
+        writer.key(&header, key.value).map_err(|error| explain(error, header))?;
     }
     Ok(())
 }

@@ -14,7 +14,6 @@ use keyval_rdb_file::{Key, ReadError, Reader, Record, Unsupported};
 use keyval_types::{Database, Slot};
 use serde::Serialize;
 
-use super::convert::from_rdb;
 use super::databases::{DatabaseError, DatabaseMap};
 use crate::backup::scalars::Blob;
 use crate::backup::spool::Spool;
@@ -223,11 +222,11 @@ impl<'a> Loader<'a> {
         writer: &mut Writer<'_>,
     ) -> Result<(), LoadError> {
         let (name, expires_ms) = (key.name.clone(), key.expires_ms);
-        if let Value::String(string) = value {
-            return Ok(writer.put(value::Key { name, value: value::Value::String(Blob(string)), expires_ms })?);
+        if value.as_string().is_some() {
+            return Ok(writer.put(value::Key { name, value, expires_ms })?);
         }
-        remove_expired_fields(&mut value);
-        let (type_name, elements) = (value.type_name(), count_elements(&value));
+        value.remove_expired(wall_ms());
+        let (type_name, elements) = (value.type_name(), value.restore_cost());
         if !reader.has_more_parts() && !value.is_empty() && elements <= MAX_PAYLOAD_ELEMENTS {
             let dump = rdb::encode_payload(&value);
             if dump.len() <= MAX_PAYLOAD_BYTES {
@@ -248,12 +247,12 @@ impl<'a> Loader<'a> {
         reader: &mut Reader<impl Read>,
         writer: &mut Writer<'_>,
     ) -> Result<(), LoadError> {
-        let mut spool = Spool::new(key.name.clone(), first_part.type_name(), key.expires_ms)?;
-        spool.append(from_rdb(first_part, !reader.has_more_parts()))?;
+        let mut spool = Spool::new(key.name.clone(), first_part.kind(), key.expires_ms)?;
+        spool.append(first_part)?;
         while let Some(mut part) = reader.next_part()? {
             self.observer.key(key, Some(&part));
-            remove_expired_fields(&mut part);
-            spool.append(from_rdb(part, !reader.has_more_parts()))?;
+            part.remove_expired(wall_ms());
+            spool.append(part)?;
             self.report_progress(reader.offset());
         }
         if spool.is_empty() {
@@ -270,23 +269,4 @@ pub fn describe(key: Key, why: &Unsupported) -> String {
 
 fn has_passed(expires_ms: Option<u64>) -> bool {
     expires_ms.is_some_and(|time| time <= wall_ms())
-}
-
-fn remove_expired_fields(value: &mut Value) {
-    if let Value::Hash(fields) = value {
-        fields.retain(|field| !has_passed(field.expires_ms));
-    }
-}
-
-pub fn count_elements(value: &Value) -> usize {
-    match value {
-        Value::String(_) => 1,
-        Value::List(elements) | Value::Set(elements) => elements.len(),
-        Value::SortedSet(members) => members.len(),
-        Value::Hash(fields) => fields.len(),
-        Value::Stream(stream) => {
-            let consumers = stream.groups.iter().flat_map(|group| &group.consumers);
-            stream.entries.len() + consumers.map(|consumer| 1 + consumer.pending.len()).sum::<usize>()
-        }
-    }
 }

@@ -72,9 +72,8 @@ impl Deadlines {
     /// Records the expiry times of a copied value. If `is_first` is false, `value` is a further part of the same key.
     pub fn record(&mut self, key: &Key, expires_ms: Option<u64>, value: &Value, is_first: bool) {
         self.field_expiry.record(key, value);
-        let fields = if let Value::Hash(fields) = value { &fields[..] } else { &[] };
         let earlier = (!is_first).then(|| self.get(key).1);
-        let of_fields = fields.iter().filter_map(|field| field.expires_ms).chain(earlier).min();
+        let of_fields = value.expiring_items().map(|(_, time)| time).chain(earlier).min();
         self.set(key, (expires_ms.unwrap_or(NEVER), of_fields.unwrap_or(NEVER)));
     }
 

@@ -26,11 +26,9 @@ impl FieldExpiry {
     /// Records the field expiry times of a copied hash. Those of fields it lacks are kept, because the copy may be newer than the
     /// commands replayed so far.
     pub fn record(&mut self, key: &Key, value: &Value) {
-        let Value::Hash(fields) = value else { return };
-        let key = self.hasher.hash_one(key);
-        for field in fields.iter().filter(|field| field.expires_ms.is_some()) {
-            self.set(key, &field.name, field.expires_ms);
-        }
+        let mut fields = value.expiring_items().peekable();
+        let Some(key) = fields.peek().map(|_| self.hasher.hash_one(key)) else { return };
+        fields.for_each(|(name, time)| self.set(key, name, Some(time)));
     }
 
     /// Records a write. Returns whether it only deletes fields that have expired by `now_ms`, or the hash that their expiry left

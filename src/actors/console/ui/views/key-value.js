@@ -2,6 +2,7 @@
 
 import { get } from "../lib/api.js";
 import { asHexDump, asJson, asText, byteLength, plainText } from "../lib/bytes.js";
+import { TYPES } from "../lib/data-types.js";
 import { h } from "../lib/dom.js";
 import * as format from "../lib/format.js";
 import { redraw } from "../lib/page.js";
@@ -30,7 +31,7 @@ export function valueViewer(target, key, revision) {
   page.follow(subject, () => loadPage(position), JSON.stringify([position, revision]));
   if (page.error?.status === 413 && state.count > 1 && !page.isLoading) update({ count: 1 });
   const content = (data) => {
-    if (data.type === "string") return stringPage(data);
+    if (TYPES[data.type].columns.length === 0) return stringPage(data);
     return state.element ? element(data) : collectionPage(data);
   };
   return h("div.stack", { key: "value" }, loaded(page, content));
@@ -110,12 +111,13 @@ function cellText(excerpt, row, cell) {
   return [h("code.clamped", {}, asText(excerpt), isCut && "…"), more];
 }
 
-function streamFields({ cells, omitted }, row) {
+/** Shows the cells from `first` on as names and values. */
+function pairs({ cells, omitted }, row, first) {
   const field = (_, index) => {
-    const [name, value] = [2 * index + 1, 2 * index + 2].map((cell) => cellText(cells[cell], row, cell));
+    const [name, value] = [first + 2 * index, first + 2 * index + 1].map((cell) => cellText(cells[cell], row, cell));
     return h("div", {}, h("dt", {}, name), h("dd", {}, value));
   };
-  const fields = Array.from({ length: (cells.length - 1) / 2 }, field);
+  const fields = Array.from({ length: (cells.length - first) / 2 }, field);
   return [
     h("dl.entry", {}, fields),
     omitted > 0 && h("small.muted", {}, `and ${format.plural(omitted / 2, "more field")}`),
@@ -123,19 +125,12 @@ function streamFields({ cells, omitted }, row) {
 }
 
 function columnsOf({ type, rows }) {
-  const text = (title, cell, name = "text") => ({
-    title,
-    class: name,
-    cell: (it, row) => cellText(it.cells[cell], row, cell),
+  return TYPES[type].columns.flatMap(([title, style], cell) => {
+    if (style === "pairs") return { title, class: "text", cell: (it, row) => pairs(it, row, cell) };
+    if (style !== "duration") return { title, class: style, cell: (it, row) => cellText(it.cells[cell], row, cell) };
+    const duration = { title, class: "number", cell: ({ cells }) => format.duration(Number(cells[cell]?.text)) };
+    return rows.some((row) => row.cells[cell]) ? duration : [];
   });
-  const ttl = { title: "TTL", class: "number", cell: ({ cells }) => format.duration(Number(cells[2]?.text)) };
-  return {
-    hash: [text("Field", 0, "name"), text("Value", 1), ...(rows.some((row) => row.cells[2]) ? [ttl] : [])],
-    list: [text("Index", 0, "index"), text("Element", 1)],
-    set: [text("Member", 0)],
-    zset: [text("Rank", 0, "index"), text("Member", 1), text("Score", 2, "number")],
-    stream: [text("ID", 0, "index"), { title: "Fields", class: "text", cell: streamFields }],
-  }[type];
 }
 
 function collectionPage(data) {

@@ -1,13 +1,14 @@
 // The key browser's search form and list of results.
 
 import { get } from "../lib/api.js";
+import { TYPES } from "../lib/data-types.js";
 import { h } from "../lib/dom.js";
 import * as format from "../lib/format.js";
 import { redraw, setParameters } from "../lib/page.js";
 import { Resource } from "../lib/resource.js";
 import { button, card, empty, itemList, loaded, placeholder, select } from "../parts/widgets.js";
 import { keyDetails } from "./key-details.js";
-import { keyName, TYPES, typeTag } from "./key-labels.js";
+import { keyName, typeTag } from "./key-labels.js";
 
 const DATABASES = Array.from({ length: 16 }, (_, number) => [String(number), `Database ${number}`]);
 const TYPE_OPTIONS = [["", "All types"], ...Object.keys(TYPES).map((type) => [type, type])];

@@ -20,8 +20,8 @@ pub(super) const PAGE: usize = 2_048;
 /// A page ends early once its elements take this many bytes for each one that was asked for.
 pub(super) const BYTES_PER_ELEMENT: usize = 512;
 
-/// A reply names a type by its position here.
-const KINDS: [Kind; 6] = [Kind::String, Kind::Hash, Kind::List, Kind::Set, Kind::SortedSet, Kind::Stream];
+/// Stands for a missing key where a reply names a type.
+const NO_KIND: usize = 6;
 
 /// Asks for a page of a list, set or sorted set, and for the key's type.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -129,7 +129,7 @@ impl Member {
 
 impl Page {
     fn encode(self) -> Reply {
-        let kind = KINDS.iter().position(|kind| Some(*kind) == self.kind).unwrap_or(KINDS.len());
+        let kind = numbered_kinds().find(|(_, kind)| Some(*kind) == self.kind).map_or(NO_KIND, |(number, _)| number);
         let [kind, total, covered] = [kind, self.total, self.covered].map(|number| Reply::Integer(number as i64));
         let scores = self.members.iter().filter(|_| self.kind == Some(Kind::SortedSet)).map(|member| member.score);
         let (scores, priorities) = (pack(scores), pack(self.priorities.into_iter()));
@@ -148,7 +148,7 @@ impl Page {
         let member = |(name, score)| if let Bulk(name) = name { Ok(Member { name, score }) } else { Err(malformed()) };
         let members = names.into_iter().zip(unpack(&scores).chain(std::iter::repeat(1.0))).map(member);
         Ok(Self {
-            kind: KINDS.get(kind as usize).copied(),
+            kind: numbered_kinds().find(|(number, _)| *number == kind as usize).map(|(_, kind)| kind),
             total: usize::try_from(total).map_err(|_| malformed())?,
             covered: usize::try_from(covered).map_err(|_| malformed())?,
             members: members.collect::<Result<_, _>>()?,
@@ -157,10 +157,29 @@ impl Page {
     }
 }
 
+/// The number by which a reply names each type.
+fn numbered_kinds() -> impl Iterator<Item = (usize, Kind)> {
+    (0..).filter(|number| *number != NO_KIND).zip(Kind::LISTED)
+}
+
 fn pack(numbers: impl Iterator<Item = f64>) -> Reply {
     Reply::bulk(numbers.flat_map(f64::to_be_bytes).collect::<Vec<_>>())
 }
 
 fn unpack(bytes: &[u8]) -> impl Iterator<Item = f64> {
     bytes.as_chunks().0.iter().copied().map(f64::from_be_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_names_types_by_the_numbers_of_release_0_2_0() {
+        let numbered: Vec<_> = numbered_kinds().take(6).map(|(number, kind)| (number, kind.name())).collect();
+        assert_eq!(numbered, [(0, "string"), (1, "hash"), (2, "list"), (3, "set"), (4, "zset"), (5, "stream")]);
+        for kind in Kind::ALL.map(Some).into_iter().chain([None]) {
+            assert!(Page::decode(Page { kind, ..Page::default() }.encode()).is_ok_and(|page| page.kind == kind));
+        }
+    }
 }

@@ -1,74 +1,21 @@
-//! The commands that rebuild a collection in an absent key. Each is bounded by the batch limits of `value`, or has one element.
+//! The commands that rebuild a stream in an absent key.
 
 use std::borrow::Borrow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::iter::once;
 
 use bytes::Bytes;
-use keyval_client::command;
 
-use super::scalars::Blob;
-use super::stream::{self, Entry, Group, Id, Pending, State, StreamItem};
-use super::value::{Field, MAX_BATCH_ELEMENTS, Member, Value, batches};
-
-/// A command in RESP.
-pub type Command = Vec<u8>;
-
-pub type Commands<'a> = Box<dyn Iterator<Item = Command> + 'a>;
-
-/// The commands that build `value` in the absent `key`. They must be applied once each, in order.
-pub fn commands(key: Bytes, value: &Value) -> Commands<'_> {
-    match value {
-        Value::String(_) => unreachable!("a string is written with one SET"),
-        Value::Hash(fields) => Box::new(batches(fields).flat_map(move |fields| set_fields(&key, fields))),
-        Value::List(elements) => Box::new(batches(elements).map(move |batch| with(&[b"RPUSH", &key], batch))),
-        Value::Set(members) => Box::new(batches(members).map(move |batch| with(&[b"SADD", &key], batch))),
-        Value::SortedSet(members) => Box::new(batches(members).map(move |batch| add_scored(&key, batch))),
-        Value::Stream(items) => whole_stream(key, items),
-    }
-}
-
-fn with<'a>(start: &[&'a [u8]], arguments: impl IntoIterator<Item = &'a Blob>) -> Command {
-    let arguments = arguments.into_iter().map(|argument| &argument[..]);
-    command(&start.iter().copied().chain(arguments).collect::<Vec<_>>())
-}
-
-/// Encodes a command from the arguments in `start`, followed by the space-separated ones in `text`.
-fn with_text(start: &[&[u8]], text: &str) -> Command {
-    command(&start.iter().copied().chain(text.split(' ').map(str::as_bytes)).collect::<Vec<_>>())
-}
-
-fn add_scored(key: &[u8], members: &[Member]) -> Command {
-    let pair = |member: &Member| [Blob(format!("{:e}", member.score.0).into()), member.member.clone()];
-    with(&[b"ZADD", key], &members.iter().flat_map(pair).collect::<Vec<_>>())
-}
-
-/// The commands that set these hash fields: one for each distinct expiry among them.
-fn set_fields(key: &[u8], fields: &[Field]) -> Vec<Command> {
-    let mut by_expiry: BTreeMap<Option<u64>, Vec<&Blob>> = BTreeMap::new();
-    for field in fields {
-        by_expiry.entry(field.expires_ms).or_default().extend([&field.field, &field.value]);
-    }
-    let set = |(expires_ms, pairs): (Option<u64>, Vec<&Blob>)| match expires_ms {
-        None => with(&[b"HSET", key], pairs),
-        Some(time) => {
-            let (time, count) = (time.to_string(), (pairs.len() / 2).to_string());
-            with(&[b"HSETEX", key, b"PXAT", time.as_bytes(), b"FIELDS", count.as_bytes()], pairs)
-        }
-    };
-    by_expiry.into_iter().map(set).collect()
-}
-
-fn whole_stream(key: Bytes, items: &[StreamItem]) -> Commands<'_> {
-    let rest = &items[stream::entries(items).count()..];
-    build_stream(key, || stream::entries(items), stream::state(items), rest)
-}
+use super::StreamId;
+use super::items::{Entry, Group, Pending, State, StreamItem};
+use crate::values::content::MAX_BATCH_ITEMS;
+use crate::values::rebuild::{Command, Commands, command, with, with_text};
 
 /// The commands that build a stream. `entries` is called twice, and each result is read to its end before the next call. `rest`
 /// holds the stream's state, groups, consumers and pending entries.
 ///
 /// XCLAIM makes only an existing entry pending. So a pending entry that was deleted is added as a placeholder, and deleted again.
-pub fn build_stream<'a, I: Iterator<Item: Borrow<Entry>> + 'a>(
+pub(super) fn build_stream<'a, I: Iterator<Item: Borrow<Entry>> + 'a>(
     key: Bytes,
     entries: impl Fn() -> I,
     state: State,
@@ -93,14 +40,14 @@ fn create_empty(key: &[u8]) -> Vec<Command> {
 /// What must be known of a stream's entries before the first is added.
 struct Survey {
     entries: usize,
-    first: Option<Id>,
+    first: Option<StreamId>,
     /// The ids that are pending in a group but were deleted from the stream. Each gets a temporary entry, so that XCLAIM accepts
     /// it.
-    placeholders: BTreeSet<Id>,
+    placeholders: BTreeSet<StreamId>,
 }
 
 impl Survey {
-    fn of(ids: impl Iterator<Item = Id>, rest: &[StreamItem]) -> Self {
+    fn of(ids: impl Iterator<Item = StreamId>, rest: &[StreamItem]) -> Self {
         let pending =
             rest.iter().filter_map(|item| if let StreamItem::Pending(one) = item { Some(one.id) } else { None });
         let mut survey = Self { entries: 0, first: None, placeholders: pending.collect() };
@@ -117,7 +64,7 @@ impl Survey {
 fn add_entries(
     key: Bytes,
     entries: impl Iterator<Item: Borrow<Entry>>,
-    placeholders: BTreeSet<Id>,
+    placeholders: BTreeSet<StreamId>,
 ) -> impl Iterator<Item = Command> {
     let (mut entries, mut placeholders) = (entries.peekable(), placeholders.into_iter().peekable());
     std::iter::from_fn(move || {
@@ -155,14 +102,14 @@ fn create_groups(key: Bytes, items: &[StreamItem]) -> impl Iterator<Item = Comma
 /// Removes the temporary entries that XCLAIM needed, then restores the stream's state with XSETID. Those before the first real
 /// entry are trimmed, because XDEL raises `max_deleted_id` and XSETID cannot reset it to 0-0.
 fn remove_placeholders(key: &[u8], survey: &Survey, state: State) -> Vec<Command> {
-    let (leading, later): (Vec<Id>, Vec<Id>) =
+    let (leading, later): (Vec<StreamId>, Vec<StreamId>) =
         survey.placeholders.iter().partition(|id| survey.first.is_none_or(|first| **id < first));
     let kept = survey.entries + later.len();
-    let lengths = (kept..kept + leading.len()).step_by(MAX_BATCH_ELEMENTS).rev();
+    let lengths = (kept..kept + leading.len()).step_by(MAX_BATCH_ITEMS).rev();
     let trims = lengths.map(|length| with_text(&[b"XTRIM", key], &format!("MAXLEN {length}")));
 
-    let names = |ids: &[Id]| ids.iter().map(Id::to_string).collect::<Vec<_>>().join(" ");
-    let deletions = later.chunks(MAX_BATCH_ELEMENTS).map(|ids| with_text(&[b"XDEL", key], &names(ids)));
+    let names = |ids: &[StreamId]| ids.iter().map(StreamId::to_string).collect::<Vec<_>>().join(" ");
+    let deletions = later.chunks(MAX_BATCH_ITEMS).map(|ids| with_text(&[b"XDEL", key], &names(ids)));
 
     // XSETID refuses a last id below the current `max_deleted_id`, which XDEL may have raised. An extra XSETID then lowers that
     // first.

@@ -1,7 +1,10 @@
 //! Reads a sorted set: a collection of members whose values are encoded scores, ordered by score and then by member.
 
+mod data_type;
+
 use std::ops::{Bound, Range};
 
+pub use self::data_type::{Member, SortedSetType};
 use super::score;
 use crate::keyspace::{Collection, Element};
 

@@ -3,34 +3,38 @@
 //! The entries come first, then the state, then each group. A group is followed by its consumers, and a consumer by its pending
 //! entries. The types are also the export format: CBOR numbers their fields, so add new fields only at the end.
 
-use std::collections::HashSet;
-use std::fmt;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::scalars::Blob;
-use super::value::Element;
+use super::StreamId;
+use crate::values::Item;
+use crate::values::scalars::Blob;
 
-/// The id of an entry. In a file it is text, like `1700000000000-0`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Id(pub u64, pub u64);
-
+/// One item of a stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StreamItem {
+    /// An entry.
     Entry(Entry),
+    /// The counters, which follow the entries.
     State(State),
+    /// A consumer group.
     Group(Group),
+    /// A consumer of the preceding group.
     Consumer(Consumer),
+    /// A pending entry of the preceding consumer.
     Pending(Pending),
 }
 
+/// An entry of a stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the fields id and fields")]
 pub struct Entry {
-    pub id: Id,
+    /// Its ID.
+    pub id: StreamId,
     /// Names and values, alternating.
     pub fields: Vec<Blob>,
 }
@@ -39,90 +43,119 @@ pub struct Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the fields last_id, entries_added and max_deleted_id")]
 pub struct State {
-    pub last_id: Id,
+    /// Every new entry gets a greater ID than this.
+    pub last_id: StreamId,
+    /// The number of entries ever added.
     pub entries_added: u64,
-    pub max_deleted_id: Id,
+    /// The greatest ID that was deleted other than by trimming.
+    pub max_deleted_id: StreamId,
 }
 
+/// A consumer group.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the fields name and last_delivered_id")]
 pub struct Group {
+    /// Its name.
     pub name: Blob,
-    pub last_delivered_id: Id,
+    /// The last entry that was delivered to it.
+    pub last_delivered_id: StreamId,
+    /// How many of the entries ever added it has read, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entries_read: Option<u64>,
 }
 
-/// A consumer of a group. Its idle times are left out, because no command can restore them.
+/// A consumer of a group. Exports and digests leave out its times, because no command but `RESTORE` can set them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the field name")]
 pub struct Consumer {
+    /// Its name.
     pub name: Blob,
+    /// When it last tried to read or claim, in Unix milliseconds.
+    #[serde(skip)]
+    pub seen_ms: u64,
+    /// When it last got a pending entry.
+    #[serde(skip)]
+    pub active_ms: Option<u64>,
 }
 
 /// An entry that was delivered and not acknowledged. The entry itself may have been deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with the fields id, delivered_ms and deliveries")]
 pub struct Pending {
-    pub id: Id,
+    /// The ID of the entry.
+    pub id: StreamId,
+    /// When it was last delivered, in Unix milliseconds.
     pub delivered_ms: u64,
+    /// How often it was delivered.
     pub deliveries: u64,
 }
 
-impl fmt::Display for Id {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.0, self.1)
+impl StreamItem {
+    pub(super) fn into_entry(self) -> Option<Entry> {
+        if let Self::Entry(entry) = self { Some(entry) } else { None }
     }
 }
 
-impl Serialize for Id {
+impl Entry {
+    /// The name and value of each field.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.fields.as_chunks::<2>().0.iter().map(|[name, value]| (&name[..], &value[..]))
+    }
+}
+
+/// In a file an ID is text, like `1700000000000-0`.
+impl Serialize for StreamId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.to_string())
     }
 }
 
-impl<'de> Deserialize<'de> for Id {
+impl<'de> Deserialize<'de> for StreamId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let id = text.split_once('-').and_then(|(ms, sequence)| Some(Self(ms.parse().ok()?, sequence.parse().ok()?)));
+        let id = text
+            .split_once('-')
+            .and_then(|(ms, sequence)| Some(Self { ms: ms.parse().ok()?, seq: sequence.parse().ok()? }));
         id.ok_or_else(|| D::Error::custom(format!("`{text:.50}` is not a stream id like 1700000000000-0")))
     }
 }
 
-impl Element for StreamItem {
+impl Item for StreamItem {
     fn blobs(&self) -> impl Iterator<Item = &Blob> {
         match self {
             Self::Entry(entry) => entry.fields.iter(),
-            Self::Group(Group { name, .. }) | Self::Consumer(Consumer { name }) => std::slice::from_ref(name).iter(),
+            Self::Group(Group { name, .. }) | Self::Consumer(Consumer { name, .. }) => {
+                std::slice::from_ref(name).iter()
+            }
             Self::State(_) | Self::Pending(_) => [].iter(),
         }
     }
 }
 
 /// The entries among the items.
-pub fn entries(items: &[StreamItem]) -> impl Iterator<Item = &Entry> {
+pub(super) fn entries(items: &[StreamItem]) -> impl Iterator<Item = &Entry> {
     items.iter().map_while(|item| if let StreamItem::Entry(entry) = item { Some(entry) } else { None })
 }
 
 /// The stream's XSETID state. If an import file leaves it out, it is derived from the entries as if none was ever deleted.
-pub fn state(items: &[StreamItem]) -> State {
-    let (count, last_id) = entries(items).fold((0, Id::default()), |(count, _), entry| (count + 1, entry.id));
+pub(super) fn state(items: &[StreamItem]) -> State {
+    let (count, last_id) = entries(items).fold((0, StreamId::MIN), |(count, _), entry| (count + 1, entry.id));
     match items.get(count) {
         Some(StreamItem::State(state)) => *state,
-        _ => State { last_id, entries_added: count as u64, max_deleted_id: Id::default() },
+        _ => State { last_id, entries_added: count as u64, max_deleted_id: StreamId::MIN },
     }
 }
 
 /// Checks the items of one stream in an import file, one after the other.
 #[derive(Default)]
-pub struct StreamChecker {
+pub(super) struct StreamChecker {
     entries: u64,
-    last_entry: Id,
+    last_entry: StreamId,
     has_state: bool,
-    groups: HashSet<Bytes>,
+    groups: BTreeSet<Bytes>,
     /// The consumer names seen so far in the current group.
-    consumers: HashSet<Bytes>,
-    pending: HashSet<Id>,
+    consumers: BTreeSet<Bytes>,
+    pending: BTreeSet<StreamId>,
 }
 
 impl StreamChecker {
@@ -135,7 +168,7 @@ impl StreamChecker {
                 check_number("entries_read", entries_read.unwrap_or(0))?;
                 require(self.groups.insert(name.0.clone()), || format!("the group {name} appears twice"))
             }
-            StreamItem::Consumer(Consumer { name }) => {
+            StreamItem::Consumer(Consumer { name, .. }) => {
                 require(!self.groups.is_empty(), || format!("the consumer {name} must follow its group"))?;
                 require(self.consumers.insert(name.0.clone()), || format!("the consumer {name} appears twice"))
             }
@@ -166,7 +199,7 @@ impl StreamChecker {
 
     fn check_pending(&mut self, Pending { id, delivered_ms, deliveries }: &Pending) -> Result<(), String> {
         require(!self.consumers.is_empty(), || format!("the pending entry {id} must follow its consumer"))?;
-        require(*id > Id::default(), || "a pending entry cannot have the id 0-0".into())?;
+        require(*id > StreamId::MIN, || "a pending entry cannot have the id 0-0".into())?;
         require(self.pending.insert(*id), || format!("the pending entry {id} appears twice in its group"))?;
         check_number("delivered_ms", *delivered_ms).and(check_number("deliveries", *deliveries))
     }

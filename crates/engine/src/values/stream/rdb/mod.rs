@@ -20,7 +20,7 @@ const UNKNOWN: u64 = u64::MAX;
 
 /// What the rest of a stream's encoding depends on, of the entries that precede it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct EntrySummary {
+struct EntrySummary {
     count: u64,
     first: Option<StreamId>,
     last: StreamId,

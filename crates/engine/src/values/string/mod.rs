@@ -18,8 +18,12 @@ use crate::commands::{CommandError, Editor, Txn};
 use crate::keyspace::{Collection, Entry, Kind};
 use crate::resp::Limits;
 
+mod data_type;
+mod registers;
 #[cfg(test)]
 mod tests;
+
+pub use data_type::StringType;
 
 /// The size of a block. With its subkey, a block still fits inline in a page.
 pub const BLOCK_BYTES: usize = 896;

@@ -1,9 +1,8 @@
 //! Encodes a stream in the oldest of the three encodings that Redis and Valkey share that loses nothing.
 
 use super::{EntrySummary, SAME_FIELDS, UNKNOWN, item_count};
-use crate::rdb::encode::Encoder;
 use crate::rdb::listpack::Writer;
-use crate::rdb::{Version, tag};
+use crate::rdb::{Encoder, Version, tag};
 use crate::values::stream::{EntrySnapshot, GroupSnapshot, StreamId, StreamSnapshot};
 
 /// A server keeps the nodes that it loads, so they get the size of its own by default.
@@ -12,7 +11,7 @@ const MAX_NODE_BYTES: usize = 4096;
 
 impl Encoder {
     /// Appends a type byte and the stream. Returns the version that they need.
-    pub(in crate::rdb) fn stream(&mut self, stream: &StreamSnapshot) -> Version {
+    pub(in crate::values::stream) fn stream(&mut self, stream: &StreamSnapshot) -> Version {
         let (tag, version) = oldest_encoding(stream);
         self.output.push(tag);
         self.repeat(&nodes(&stream.entries), |this, entries| {

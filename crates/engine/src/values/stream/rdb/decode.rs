@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{DELETED, SAME_FIELDS, UNKNOWN, item_count};
-use crate::rdb::decode::unsigned;
+use super::{DELETED, EntrySummary, SAME_FIELDS, UNKNOWN, item_count};
 use crate::rdb::listpack::Reader;
-use crate::rdb::source::Budget;
-use crate::rdb::{DecodeError, Decoder, Parts, Source, ensure, tag};
+use crate::rdb::{Budget, DecodeError, Decoder, Parts, Source, ensure, tag, unsigned};
 use crate::values::stream::{
     ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamId, StreamSnapshot,
 };
@@ -15,27 +13,34 @@ use crate::values::stream::{
 type Unowned = BTreeMap<StreamId, PendingSnapshot>;
 
 impl<S: Source> Decoder<S> {
-    pub(in crate::rdb) fn stream(&mut self, parts: &mut Parts) -> Result<StreamSnapshot, DecodeError> {
+    pub(in crate::values::stream) fn stream(&mut self, parts: &mut Parts) -> Result<StreamSnapshot, DecodeError> {
         let mut stream = StreamSnapshot { entries: self.entries(parts)?, ..StreamSnapshot::default() };
+        let summary = parts.state::<EntrySummary>();
         for entry in &stream.entries {
-            ensure(entry.id > parts.entries.last)?;
-            parts.entries.add(entry.id);
+            ensure(entry.id > summary.last)?;
+            summary.add(entry.id);
         }
+        let summary = *summary;
         if !parts.has_more() {
-            self.state_and_groups(parts, &mut stream)?;
+            self.state_and_groups(parts, summary, &mut stream)?;
         }
         Ok(stream)
     }
 
-    fn state_and_groups(&mut self, parts: &Parts, stream: &mut StreamSnapshot) -> Result<(), DecodeError> {
-        let (len, entries) = (counter(self.number()?)?, parts.entries);
+    fn state_and_groups(
+        &mut self,
+        parts: &Parts,
+        entries: EntrySummary,
+        stream: &mut StreamSnapshot,
+    ) -> Result<(), DecodeError> {
+        let len = counter(self.number()?)?;
         (stream.last_id, stream.entries_added) = (self.id()?, len);
         if parts.tag >= tag::STREAM_2 {
             let _first_id = self.id()?;
             stream.max_deleted_id = self.id()?;
             stream.entries_added = counter(self.number()?)?;
         }
-        stream.groups = self.repeat(|this| this.group(parts, stream.last_id))?;
+        stream.groups = self.repeat(|this| this.group(parts, entries, stream.last_id))?;
         if parts.tag >= tag::REDIS_STREAM_4 {
             self.skip_producers()?;
         }
@@ -65,10 +70,15 @@ impl<S: Source> Decoder<S> {
         Ok(entries)
     }
 
-    fn group(&mut self, parts: &Parts, stream_last_id: StreamId) -> Result<GroupSnapshot, DecodeError> {
+    fn group(
+        &mut self,
+        parts: &Parts,
+        entries: EntrySummary,
+        stream_last_id: StreamId,
+    ) -> Result<GroupSnapshot, DecodeError> {
         let (tag, name, last_id) = (parts.tag, self.element()?.into(), self.id()?);
         let entries_read = match tag {
-            tag::STREAM => parts.entries.assumed_read(stream_last_id, last_id),
+            tag::STREAM => entries.assumed_read(stream_last_id, last_id),
             _ => Some(self.number()?).filter(|&read| read != UNKNOWN).map(counter).transpose()?,
         };
         let mut unowned = Unowned::new();

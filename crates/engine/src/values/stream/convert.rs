@@ -1,0 +1,68 @@
+//! Converts between a stream's flat items and the nested snapshot, which has the shape of its records and of its RDB encoding.
+
+use super::items::{self, Consumer, Entry, Group, Pending, State, StreamItem};
+use super::{ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamSnapshot};
+use crate::values::Value;
+use crate::values::scalars::Blob;
+
+impl From<StreamSnapshot> for Value {
+    fn from(stream: StreamSnapshot) -> Self {
+        Self::Stream(to_items(stream))
+    }
+}
+
+pub(super) fn to_items(stream: StreamSnapshot) -> Vec<StreamItem> {
+    let StreamSnapshot { entries, last_id, max_deleted_id, entries_added, groups } = stream;
+    let entries = entries.into_iter().map(|entry| {
+        let fields = entry.fields.into_iter().flat_map(|(name, value)| [Blob(name.into()), Blob(value.into())]);
+        StreamItem::Entry(Entry { id: entry.id, fields: fields.collect() })
+    });
+    let state = State { last_id, entries_added, max_deleted_id };
+    entries.chain([StreamItem::State(state)]).chain(groups.into_iter().flat_map(group_items)).collect()
+}
+
+fn group_items(snapshot: GroupSnapshot) -> impl Iterator<Item = StreamItem> {
+    let GroupSnapshot { name, last_id, entries_read, consumers } = snapshot;
+    let group = Group { name: Blob(name.into()), last_delivered_id: last_id, entries_read };
+    [StreamItem::Group(group)].into_iter().chain(consumers.into_iter().flat_map(consumer_items))
+}
+
+fn consumer_items(snapshot: ConsumerSnapshot) -> impl Iterator<Item = StreamItem> {
+    let ConsumerSnapshot { name, seen_ms, active_ms, pending } = snapshot;
+    let pending = pending.into_iter().map(|PendingSnapshot { id, delivered_ms, deliveries }| {
+        StreamItem::Pending(Pending { id, delivered_ms, deliveries })
+    });
+    [StreamItem::Consumer(Consumer { name: Blob(name.into()), seen_ms, active_ms })].into_iter().chain(pending)
+}
+
+/// The snapshot of a whole stream's items.
+pub fn to_snapshot(content: &[StreamItem]) -> StreamSnapshot {
+    let entries = items::entries(content).map(|entry| EntrySnapshot {
+        id: entry.id,
+        fields: entry.pairs().map(|(name, value)| (name.to_vec(), value.to_vec())).collect(),
+    });
+    StreamSnapshot { entries: entries.collect(), ..without_entries(content) }
+}
+
+/// The state and the groups among a whole stream's items.
+pub(super) fn without_entries(content: &[StreamItem]) -> StreamSnapshot {
+    let State { last_id, entries_added, max_deleted_id } = items::state(content);
+    let mut groups: Vec<GroupSnapshot> = Vec::new();
+    for item in content {
+        match *item {
+            StreamItem::Entry(_) | StreamItem::State(_) => {}
+            StreamItem::Group(Group { ref name, last_delivered_id: last_id, entries_read }) => {
+                groups.push(GroupSnapshot { name: name.to_vec(), last_id, entries_read, consumers: Vec::new() });
+            }
+            StreamItem::Consumer(Consumer { ref name, seen_ms, active_ms }) => {
+                let Some(group) = groups.last_mut() else { continue };
+                group.consumers.push(ConsumerSnapshot { name: name.to_vec(), seen_ms, active_ms, pending: Vec::new() });
+            }
+            StreamItem::Pending(Pending { id, delivered_ms, deliveries }) => {
+                let Some(consumer) = groups.last_mut().and_then(|group| group.consumers.last_mut()) else { continue };
+                consumer.pending.push(PendingSnapshot { id, delivered_ms, deliveries });
+            }
+        }
+    }
+    StreamSnapshot { entries: Vec::new(), last_id, max_deleted_id, entries_added, groups }
+}

@@ -1,0 +1,178 @@
+//! The descriptor of streams.
+
+use bytes::Bytes;
+use keyval_types::{FeatureLevel, KeyspaceEvents};
+
+use super::items::{self, StreamChecker, StreamItem};
+use super::rebuild::build_stream;
+use super::{Stream, StreamId, StreamSnapshot, convert};
+use crate::commands::Txn;
+use crate::rdb::{DecodeError, Decoder, Encoder, Format, Parts, Source, Unfit, Version, tag};
+use crate::values::rebuild::Commands;
+use crate::values::{Column, ColumnStyle, DataType, Descriptor, Digest, Fingerprint, Order, Pager, StoredValue, View};
+
+/// Servers disagree on how a listpack ends a string of one of these lengths, and Redis 7.0 misreads the current form.
+const AMBIGUOUS_LENGTHS: [usize; 3] = [16_378, 2_097_146, 268_435_450];
+
+/// The data type of streams.
+pub struct StreamType;
+
+impl DataType for StreamType {
+    const DESCRIPTOR: Descriptor = Descriptor {
+        name: "stream",
+        level: FeatureLevel::DATA_TYPES,
+        order: Order::Subkey,
+        keeps_empty: true,
+        has_named_items: false,
+        has_expiring_items: false,
+        events: KeyspaceEvents::STREAM,
+        rdb_tags: &[tag::STREAM, tag::STREAM_2, tag::STREAM_3, tag::REDIS_STREAM_4, tag::REDIS_STREAM_5],
+        rdb_modules: &[],
+        length_command: "XLEN",
+        extra_element_bytes: 40,
+        view: View {
+            nouns: ["entry", "entries"],
+            columns: &[Column("ID", ColumnStyle::Index), Column("Fields", ColumnStyle::Pairs)],
+            pager: Pager::Entries("XREVRANGE"),
+            groups_command: Some(["XINFO", "GROUPS"]),
+        },
+    };
+
+    type Content = Vec<StreamItem>;
+
+    fn read(stored: StoredValue<'_>) -> Self::Content {
+        convert::to_items(StreamSnapshot::of(stored.collection()))
+    }
+
+    fn store(content: &Self::Content, txn: &mut Txn<'_>, key: &[u8]) {
+        let mut stream = convert::without_entries(content).store_state(txn, key);
+        items::entries(content).for_each(|entry| stream.put_entry(entry.id, entry.pairs()));
+        stream.save();
+    }
+
+    fn encoding(_stored: StoredValue<'_>) -> &'static str {
+        "stream"
+    }
+
+    fn stored_length(stored: StoredValue<'_>) -> usize {
+        Stream::of(stored.collection()).length()
+    }
+
+    fn length(content: &Self::Content) -> usize {
+        items::entries(content).count()
+    }
+
+    fn restore_cost(content: &Self::Content) -> usize {
+        content.iter().filter(|item| !matches!(item, StreamItem::State(_) | StreamItem::Group(_))).count()
+    }
+
+    fn digest(content: &Self::Content, digest: Digest) -> Digest {
+        content.iter().fold(digest, digest_item)
+    }
+
+    fn fingerprint(content: &Self::Content) -> Fingerprint {
+        let data = content.iter().filter(|item| matches!(item, StreamItem::Entry(_) | StreamItem::State(_)));
+        Fingerprint {
+            data: data.fold(Digest(0), digest_item),
+            details: replicated_groups(content),
+            details_differ: "the consumer groups differ",
+        }
+    }
+
+    /// Every part but the last has only entries.
+    fn decode(decoder: &mut Decoder<impl Source>, parts: &mut Parts) -> Result<Self::Content, DecodeError> {
+        let mut content = convert::to_items(decoder.stream(parts)?);
+        if parts.has_more() {
+            content.truncate(Self::length(&content));
+        }
+        Ok(content)
+    }
+
+    fn encode(content: &Self::Content, encoder: &mut Encoder, _format: Format) -> Version {
+        encoder.stream(&convert::to_snapshot(content))
+    }
+
+    fn dump(stored: StoredValue<'_>, encoder: &mut Encoder) -> Version {
+        encoder.stream(&StreamSnapshot::of(stored.collection()))
+    }
+
+    /// The portable format has one idle time for a consumer instead of two.
+    fn fit(content: &mut Self::Content, format: Format) -> Result<u64, Unfit> {
+        if format != Format::Portable {
+            return Ok(0);
+        }
+        if items::entries(content).flat_map(|entry| &entry.fields).any(|text| AMBIGUOUS_LENGTHS.contains(&text.len())) {
+            return Err(Unfit::NotPortable("an entry has a string of a length that Redis 7.0 misreads"));
+        }
+        let mut approximated = 0;
+        for item in content {
+            if let StreamItem::Consumer(consumer) = item {
+                let active_ms = consumer.active_ms.replace(consumer.seen_ms);
+                approximated += u64::from(active_ms != consumer.active_ms);
+            }
+        }
+        Ok(approximated)
+    }
+
+    fn part_checker() -> impl FnMut(&Self::Content) -> Result<(), String> + 'static {
+        let mut checker = StreamChecker::default();
+        move |part: &Self::Content| part.iter().try_for_each(|item| checker.check(item))
+    }
+
+    fn rebuild(content: &Self::Content, key: Bytes) -> Commands<'_> {
+        let rest = &content[Self::length(content)..];
+        build_stream(key, || items::entries(content), items::state(content), rest)
+    }
+
+    /// The trailer is the state, and the groups with their consumers and pending entries.
+    fn split_trailer(part: &mut Self::Content) -> Option<Self::Content> {
+        let entries = Self::length(part);
+        Some(part.split_off(entries))
+    }
+
+    fn rebuild_parts<'a, I: Iterator<Item = Self::Content> + 'a>(
+        parts: impl Fn() -> I,
+        trailer: Option<&'a Self::Content>,
+        key: Bytes,
+    ) -> Commands<'a> {
+        let rest = trailer.map(Vec::as_slice).unwrap_or_default();
+        build_stream(key, || parts().flatten().filter_map(StreamItem::into_entry), items::state(rest), rest)
+    }
+}
+
+fn digest_id(digest: Digest, id: StreamId) -> Digest {
+    digest.number(id.ms).number(id.seq)
+}
+
+fn digest_item(digest: Digest, item: &StreamItem) -> Digest {
+    match item {
+        StreamItem::Entry(entry) => digest_id(digest.number(0), entry.id),
+        StreamItem::State(state) => {
+            digest_id(digest_id(digest.number(1), state.last_id).number(state.entries_added), state.max_deleted_id)
+        }
+        StreamItem::Group(group) => {
+            digest_id(digest.number(2), group.last_delivered_id).number(group.entries_read.unwrap_or(u64::MAX))
+        }
+        StreamItem::Consumer(_) => digest.number(3),
+        StreamItem::Pending(one) => digest_id(digest.number(4), one.id).number(one.delivered_ms).number(one.deliveries),
+    }
+    .blobs(item)
+}
+
+/// The digest of the consumer groups, without what Redis does not fully replicate: delivery counts and times, read counters, and
+/// consumers without pending entries.
+fn replicated_groups(content: &[StreamItem]) -> Digest {
+    let (mut group, mut consumer) = (Digest(0), Digest(0));
+    Digest(0).unordered(content.iter().filter_map(|item| match item {
+        StreamItem::Entry(_) | StreamItem::State(_) => None,
+        StreamItem::Group(one) => {
+            group = digest_id(Digest(0).bytes(&one.name), one.last_delivered_id);
+            Some(group)
+        }
+        StreamItem::Consumer(one) => {
+            consumer = group.bytes(&one.name);
+            None
+        }
+        StreamItem::Pending(one) => Some(digest_id(consumer, one.id)),
+    }))
+}
