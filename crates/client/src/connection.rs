@@ -1,6 +1,8 @@
 //! A blocking RESP connection to one node. Every wait has a timeout.
 
 use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, BytesMut};
@@ -96,6 +98,13 @@ impl Client {
             client.call(&login.iter().map(String::as_str).collect::<Vec<_>>())?;
         }
         Ok(client)
+    }
+
+    /// Uses a connected, blocking socket, without logging in. `at` names the node in errors.
+    #[doc(hidden)]
+    pub fn over(socket: UnixStream, at: &str, timeout: Duration) -> Self {
+        let stream = Transport::Plain(OwnedFd::from(socket).into());
+        Self { at: at.to_owned(), stream, input: BytesMut::new(), timeout }
     }
 
     /// Sends a command and returns its reply.

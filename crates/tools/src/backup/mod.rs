@@ -28,6 +28,7 @@ mod ranges;
 pub(super) mod rdb;
 mod reading;
 pub(super) mod scalars;
+pub mod scheduled;
 mod source;
 mod spool;
 mod staging;
@@ -109,6 +110,9 @@ pub enum Failure {
         /// What ended the last attempt.
         why: String,
     },
+    /// The caller stopped the work.
+    #[error("the backup was cancelled")]
+    Cancelled,
     /// An argument, file or line is invalid.
     #[error("{0}")]
     Input(String),
