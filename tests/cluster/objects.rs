@@ -17,14 +17,14 @@ const PROGRAM: &str = "KEYVAL_MOTO";
 const PLACE: &str = "s3://backups/mesh/monday";
 const PATIENCE: Duration = Duration::from_secs(60);
 
-struct Store {
+pub struct Store {
     process: Child,
     address: String,
 }
 
 impl Store {
     /// `None` if the server is not installed.
-    fn start() -> Option<Self> {
+    pub fn start() -> Option<Self> {
         let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
         let program = env::var(PROGRAM).unwrap_or_else(|_| "moto_server".into());
         let mut command = Command::new(program);
@@ -57,16 +57,19 @@ impl Store {
         Ok(reply)
     }
 
+    /// The variables that lead to this store.
+    pub fn environment(&self) -> [(&'static str, String); 3] {
+        [
+            ("AWS_ENDPOINT_URL", format!("http://{}", self.address)),
+            ("AWS_ACCESS_KEY_ID", "anybody".into()),
+            ("AWS_SECRET_ACCESS_KEY", "anything".into()),
+        ]
+    }
+
     /// A `keyval` command that uses this store, and `staging` for its temporary files.
     fn keyval(&self, staging: &Path, arguments: &[&str]) -> Command {
         let mut command = Command::new(binary());
-        command
-            .args(arguments)
-            .env_clear()
-            .env("AWS_ENDPOINT_URL", format!("http://{}", self.address))
-            .env("AWS_ACCESS_KEY_ID", "anybody")
-            .env("AWS_SECRET_ACCESS_KEY", "anything")
-            .env("TMPDIR", staging);
+        command.args(arguments).env_clear().envs(self.environment()).env("TMPDIR", staging);
         command
     }
 

@@ -1,5 +1,6 @@
 //! A reconnecting connection to a node's client port, for work that must outlast failovers and restarts.
 
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,16 +12,23 @@ use keyval_wire::codec;
 use serde::de::DeserializeOwned;
 
 use super::Failure;
+use super::cancellation::Cancellation;
 
 /// How long the mesh may be unavailable before the work fails. A backup can be resumed afterwards.
 const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+/// Opens a connection on which every command of a backup is allowed.
+pub type Connect = Arc<dyn Fn() -> Result<Client, ClientError> + Send + Sync>;
+
 /// A connection to one node's client port that reconnects on demand.
 pub struct Connection {
     address: String,
     connect_options: ConnectOptions,
+    /// Replaces the address and the options.
+    connector: Option<Connect>,
+    cancellation: Cancellation,
     client: Option<Client>,
     /// When the current run of failures began. `None` after a success.
     failing_since: Option<Instant>,
@@ -31,7 +39,20 @@ impl Connection {
     pub fn new(address: &str, password: Option<&str>) -> Self {
         let connect_options =
             ConnectOptions { password: password.map(str::to_owned), patience: Duration::from_secs(10) };
-        Self { address: address.to_owned(), connect_options, client: None, failing_since: None }
+        let (connector, cancellation) = (None, Cancellation::default());
+        Self {
+            address: address.to_owned(),
+            connect_options,
+            connector,
+            cancellation,
+            client: None,
+            failing_since: None,
+        }
+    }
+
+    /// Prepares a connection of a node to itself. Once cancelled, it neither copies nor retries, but can still resume client writes.
+    pub fn with_connector(connector: Connect, cancellation: Cancellation) -> Self {
+        Self { connector: Some(connector), cancellation, ..Self::new("this node", None) }
     }
 
     /// The node's address.
@@ -46,9 +67,10 @@ impl Connection {
 
     /// Pipelines the commands, and returns one reply for each, including error replies.
     fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>, ClientError> {
-        let mut client = match self.client.take() {
-            Some(client) => client,
-            None => self.connect_options.connect(&self.address)?,
+        let mut client = match (self.client.take(), &self.connector) {
+            (Some(client), _) => client,
+            (None, Some(connect)) => connect()?,
+            (None, None) => self.connect_options.connect(&self.address)?,
         };
         client.send(&commands.iter().flat_map(|args| command(args)).collect::<Vec<u8>>())?;
         let replies = commands.iter().map(|_| client.receive()).collect::<Result<_, _>>()?;
@@ -62,6 +84,7 @@ impl Connection {
     /// # Errors
     /// When the mesh has been unavailable for too long, or refuses a command permanently.
     pub fn read_all<T: DeserializeOwned>(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Option<T>>, Failure> {
+        self.cancellation.check()?;
         let replies = match self.pipeline(commands) {
             Ok(replies) => replies,
             Err(error) => {
@@ -129,6 +152,7 @@ impl Connection {
     /// # Errors
     /// Returns `cause` if there has been no progress for too long.
     pub fn wait(&mut self, cause: ClientError) -> Result<(), Failure> {
+        self.cancellation.check()?;
         if self.failing_since.get_or_insert_with(Instant::now).elapsed() > UNAVAILABLE_TIMEOUT {
             return Err(cause.into());
         }

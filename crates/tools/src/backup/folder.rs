@@ -4,6 +4,8 @@
 //! the mesh. So an interrupted backup resumes after its last complete record. The manifest describes the cut, the consistent snapshot:
 //! the file's length and each range's contents. Nothing is restored if the manifest is missing or does not match the data.
 
+mod space;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -18,8 +20,10 @@ use keyval_wire::codec;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
+use super::cancellation::Cancellation;
 use super::libraries::Libraries;
 use super::ranges::MAX_UNSHARDED;
+use super::state::StoredState;
 use super::value::Key;
 use super::{digest, extract};
 
@@ -108,6 +112,9 @@ pub struct Manifest {
     /// The function libraries, read just after the snapshot.
     #[serde(default, skip_serializing_if = "Libraries::is_empty")]
     pub libraries: Libraries,
+    /// The users, settings and key groups. They do not affect the format, because a reader may ignore them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<StoredState>,
 }
 
 /// A range's last write and the digest of its contents, as of the backup's snapshot.
@@ -165,6 +172,8 @@ pub struct Data {
     origin: Origin,
     length: u64,
     ranges: Vec<RangeIndex>,
+    /// Present if a serving node writes the file.
+    background: Option<Cancellation>,
 }
 
 /// The index of one range's records.
@@ -213,6 +222,11 @@ impl Manifest {
         self.length
     }
 
+    /// The mesh that was backed up.
+    pub fn mesh(&self) -> MeshId {
+        self.origin.mesh
+    }
+
     /// A name for the data file that is unique to this backup.
     pub fn name_of_data(&self) -> String {
         format!("{}-{}.data", self.origin.mesh, self.cut_ms)
@@ -240,8 +254,14 @@ impl Data {
         let file = private().truncate(false).open(&path).map_err(failed)?;
         file.try_lock().map_err(|_| FolderError::InUse(path.clone()))?;
         let origin = Origin { form: FORMAT, mesh, ranges: ranges as u32 };
-        let mut data =
-            Self { path: path.clone(), file, origin, length: 0, ranges: vec![RangeIndex::default(); ranges] };
+        let mut data = Self {
+            path: path.clone(),
+            file,
+            origin,
+            length: 0,
+            ranges: vec![RangeIndex::default(); ranges],
+            background: None,
+        };
         match data.scan() {
             Ok(found) if found.is_some_and(|found| found != origin) => {
                 return Err(FolderError::OtherMesh(folder.to_owned()));
@@ -284,7 +304,14 @@ impl Data {
     /// When the file is unreadable, corrupt or does not match.
     pub fn read_whole(file: File, path: PathBuf, manifest: &Manifest) -> Result<Self, FolderError> {
         let ranges = vec![RangeIndex::default(); manifest.ranges_held.len()];
-        let mut data = Self { path, file, origin: Origin { form: FORMAT, ..manifest.origin }, length: 0, ranges };
+        let mut data = Self {
+            path,
+            file,
+            origin: Origin { form: FORMAT, ..manifest.origin },
+            length: 0,
+            ranges,
+            background: None,
+        };
         match data.scan() {
             Err(ScanError::Disk(error)) => Err(data.failed(error)),
             Err(ScanError::Damage(what)) => Err(data.damaged(what)),
@@ -297,6 +324,11 @@ impl Data {
             }
             Ok(_) => Ok(data),
         }
+    }
+
+    /// Makes reads fail after a cancellation, and writes before the disk is full, because the node may have its archive there.
+    pub fn run_in_background(&mut self, cancellation: Cancellation) {
+        self.background = Some(cancellation);
     }
 
     /// Indexes the records, up to the first incomplete or corrupt one.
@@ -377,6 +409,9 @@ impl Data {
     }
 
     fn write(&mut self, payload: &[u8]) -> Result<(), FolderError> {
+        if self.background.is_some() {
+            space::check(&self.file, payload.len() as u64).map_err(|error| self.failed(error))?;
+        }
         let mut record = Vec::with_capacity(HEADER_BYTES + payload.len());
         record.extend_from_slice(&(payload.len() as u32).to_le_bytes());
         record.extend_from_slice(&checksum(payload, self.length).to_le_bytes());
@@ -393,6 +428,9 @@ impl Data {
     pub fn read(&self, range: RangeId) -> Result<Keyspace, FolderError> {
         let mut keyspace = Keyspace::new();
         for (at, length) in &self.ranges[usize::from(range.0)].records {
+            if self.background.as_ref().is_some_and(Cancellation::is_cancelled) {
+                return Err(self.failed(io::ErrorKind::Interrupted.into()));
+            }
             let mut record = vec![0; HEADER_BYTES + *length as usize];
             self.file.read_exact_at(&mut record, *at).map_err(|error| self.failed(error))?;
             let reply = check(&record[..HEADER_BYTES], &record[HEADER_BYTES..], *at).and_then(|()| {
@@ -422,7 +460,13 @@ impl Data {
     ///
     /// # Errors
     /// When the data file cannot be read, or a file cannot be written.
-    pub fn finish(&self, folder: &Path, cut_ms: u64, libraries: Libraries) -> Result<Manifest, FolderError> {
+    pub fn finish(
+        &self,
+        folder: &Path,
+        cut_ms: u64,
+        libraries: Libraries,
+        state: Option<StoredState>,
+    ) -> Result<Manifest, FolderError> {
         let (mut sum, mut ranges_held) = (Sum::default(), Vec::new());
         for range in (0..self.ranges.len()).map(|range| RangeId(range as u16)) {
             let keyspace = self.read(range)?;
@@ -431,7 +475,7 @@ impl Data {
             ranges_held.push(Cut { applied, contents: keyspace.contents(0, None) });
         }
         let origin = Origin { form: self.form(&libraries), ..self.origin };
-        let manifest = Manifest { origin, cut_ms, length: self.length, sum, ranges_held, libraries };
+        let manifest = Manifest { origin, cut_ms, length: self.length, sum, ranges_held, libraries, state };
         self.file.sync_all().map_err(|error| self.failed(error))?;
         let path = folder.join(MANIFEST);
         files::replace(&path, &manifest.written(), files::PRIVATE)

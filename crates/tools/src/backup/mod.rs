@@ -4,10 +4,15 @@
 //! `objects`). Everything else works with plain values (`value`), which `extract` takes out of a keyspace. An export (`reading`)
 //! writes them (`export_writer`) as JSON (`lines`) or CBOR (`items`). A restore or import writes them to a mesh with ordinary commands
 //! (`writing`). `rdb` does both for the files of Redis and Valkey, and `aof` imports their append-only files.
+//!
+//! A backup also has users, settings and key groups (`state`, `restore_state`). `catalog` finds the backups under a target, for `inspect`,
+//! for `restore --before` and for the retention of those that nodes take (`scheduled`).
 
 pub(super) mod aof;
 mod assembly;
 mod aws;
+mod cancellation;
+mod catalog;
 pub(super) mod connection;
 mod copying;
 mod database;
@@ -19,19 +24,23 @@ mod format;
 pub(super) mod heads;
 mod import;
 mod input;
+mod inspect;
 pub mod intents;
 mod items;
 pub(super) mod libraries;
 mod lines;
+mod moment;
 mod objects;
 mod ranges;
 pub(super) mod rdb;
 mod reading;
+mod restore_state;
 pub(super) mod scalars;
 pub mod scheduled;
 mod source;
 mod spool;
 mod staging;
+mod state;
 #[cfg(test)]
 mod tests;
 pub(super) mod value;
@@ -60,6 +69,7 @@ use self::folder::{Data, FolderError, Manifest, Sum};
 pub use self::format::{ExportFormat, ExportOptions};
 use self::import::ImportStopped;
 pub use self::import::{ImportFile, import};
+pub use self::inspect::Inspection;
 use self::libraries::Libraries;
 pub use self::objects::Target;
 pub(super) use self::objects::temporary_folder;
@@ -68,7 +78,9 @@ use self::ranges::Ranges;
 pub use self::ranges::database_of;
 pub use self::rdb::{RdbOptions, Server, export_rdb};
 use self::reading::MeshReader;
+use self::restore_state::{Parts, StateRestore};
 use self::source::{Location, Source};
+use self::state::MeshState;
 use self::writing::Writer;
 
 /// The maximum age of a staged backup that an earlier run failed to upload. A later run takes a new backup instead.
@@ -143,7 +155,13 @@ pub struct Arguments {
     /// The backup's directory, `s3://BUCKET/NAME`, or the `postgres://` URL of a lost mesh's archive.
     #[arg(value_name = "TARGET", value_parser = PathBufValueParser::new().try_map(Location::of))]
     target: Location,
-    /// The id of the lost mesh, or its first digits, if the database has several.
+    /// Restore the newest backup under TARGET from before this time: "2026-03-01 14:30" (local), 2026-03-01T14:30:00Z,
+    /// "yesterday 18:00", "2h ago" or now.
+    #[arg(long, value_name = "TIME", value_parser = moment::parse, allow_hyphen_values = true)]
+    before: Option<u64>,
+    #[command(flatten)]
+    parts: Parts,
+    /// The id of the lost mesh, or its first digits, if the database or the backups for --before have several.
     #[arg(long, value_name = "ID")]
     mesh: Option<String>,
     /// Client address of any node of the mesh to restore into, a Unix socket's path, or a redis://, rediss:// or unix:// URL.
@@ -183,17 +201,25 @@ struct Done {
     /// How many keys were skipped because they had expired.
     #[serde(skip_serializing_if = "Option::is_none")]
     over: Option<u64>,
+    /// Which of users, settings and groups were backed up or restored.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    includes: Vec<&'static str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 impl Done {
     fn print(&self, json: bool, output: &mut dyn Write) {
+        self.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
         if json {
             return say_to(output, serde_json::to_string(self).expect("plain data always has an encoding"));
         }
         let paused = self.paused_ms.map(|ms| format!("; client writes were paused for {ms} ms"));
         let over = self.over.filter(|over| *over > 0).map(|over| format!("; {over} more had already expired"));
         let (paused, over) = (paused.unwrap_or_default(), over.unwrap_or_default());
-        say_to(output, format_args!("{}, as of {}{paused}{over}", self.sum, time(self.cut_ms)));
+        let includes =
+            if self.includes.is_empty() { String::new() } else { format!("; with {}", self.includes.join(", ")) };
+        say_to(output, format_args!("{}, as of {}{includes}{paused}{over}", self.sum, time(self.cut_ms)));
     }
 }
 
@@ -274,7 +300,11 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
         }
         _ => {}
     }
-    let mut data = Source::open(&arguments.target, arguments.mesh.as_deref(), &mut connection)?;
+    let mut data = Source::open(&arguments.target, arguments.mesh.as_deref(), arguments.before, &mut connection)?;
+    let includes = arguments.parts.names();
+    let state = if includes.is_empty() { data.state().unwrap_or_default() } else { data.state()? };
+    let mut rest = StateRestore::plan(arguments.parts, &state, &mut connection)?;
+    rest.begin(&mut connection)?;
     libraries::load(&mut connection, data.libraries())?;
     let line = ProgressLine::new(data.ranges(), "restoring");
     let (mut writer, mut sum) = (Writer::new(&mut connection), Sum::default());
@@ -293,7 +323,13 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
         line.copied(range + 1, sum.bytes);
     }
     writer.flush()?;
-    Ok(Done { cut_ms: data.finish(&sum)?, sum, paused_ms: None, over: Some(writer.expired) })
+    let over = Some(writer.expired);
+    drop(writer);
+    let cut_ms = data.finish(&sum)?;
+    rest.finish(&mut connection)?;
+    let omits_users = !includes.contains(&"users") && state.users.is_some_and(|users| users.len() > 1);
+    let warnings = omits_users.then(|| "the backup's users were not restored; --users restores them".to_owned());
+    Ok(Done { cut_ms, sum, paused_ms: None, over, includes, warnings: warnings.into_iter().collect() })
 }
 
 /// The number of keys in all databases.
@@ -326,7 +362,9 @@ pub(super) fn back_up(
         Target::Objects(place) => send(&mut connection, known, place)?,
     };
     let paused_ms = paused.map(|paused| paused.as_millis() as u64);
-    Done { cut_ms: manifest.cut_ms, sum: manifest.sum, paused_ms, over: None }.print(json, output);
+    let state = MeshState::decode(manifest.state.as_ref())?;
+    let (includes, warnings) = (state.parts(), state.warnings);
+    Done { cut_ms: manifest.cut_ms, sum: manifest.sum, paused_ms, over: None, includes, warnings }.print(json, output);
     Ok(())
 }
 
@@ -336,10 +374,24 @@ type Backup = (Manifest, Option<Duration>);
 /// Copies all keys of a mesh into a folder.
 fn copy(connection: &mut Connection, (mesh, ranges): (MeshId, Ranges), folder: &Path) -> Result<Backup, Failure> {
     let mut data = Data::begin(folder, mesh, ranges.sharded)?;
+    let (manifest, paused) =
+        capture(connection, &mut data, ranges, folder, ProgressLine::new(ranges.total, "copying"))?;
+    Ok((manifest, Some(paused)))
+}
+
+/// Completes the backup that `data` has begun in `folder`. Returns its manifest, and how long client writes were paused.
+fn capture(
+    connection: &mut Connection,
+    data: &mut Data,
+    ranges: Ranges,
+    folder: &Path,
+    progress: impl Progress,
+) -> Result<(Manifest, Duration), Failure> {
     data.include(ranges.total);
-    let cut = Copier::new(connection, &mut data, ranges, ProgressLine::new(ranges.total, "copying")).run()?;
+    let cut = Copier::new(connection, data, ranges, progress).run()?;
     let libraries = Libraries(libraries::fetch(connection)?);
-    Ok((data.finish(folder, cut.wall_ms, libraries)?, Some(cut.paused)))
+    let state = MeshState::fetch(connection)?.encode();
+    Ok((data.finish(folder, cut.wall_ms, libraries, Some(state))?, cut.paused))
 }
 
 /// Like [`copy`], but stages the backup in a local directory and uploads it to an object store.

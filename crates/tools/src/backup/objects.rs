@@ -3,26 +3,36 @@
 //! Objects cannot be appended to. So a backup is first made in a local directory, where it can be resumed and is verified before the
 //! upload. A restore downloads into an unnamed temporary file, which leaves nothing behind.
 
+mod listing;
+mod publishing;
+
 use std::env;
 use std::fs::{self, DirBuilder, File};
 use std::io::{Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{FuturesOrdered, TryStreamExt};
 use keyval_os::output::complain;
 use keyval_types::MeshId;
 use object_store::aws::{AmazonS3, AmazonS3ConfigKey};
 use object_store::client::{HttpError, HttpErrorKind};
+use object_store::multipart::MultipartStore;
 use object_store::path::Path as Name;
 use object_store::{
-    ClientConfigKey, Error, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, RetryConfig, WriteMultipart,
+    ClientConfigKey, Error, MultipartId, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, RetryConfig,
 };
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::timeout;
 use twox_hash::XxHash3_64;
 
+pub use self::listing::Listing;
 use super::Failure;
 use super::aws::{Config, Variables};
+use super::cancellation::Cancellation;
 use super::folder::{self, DATA, Data, FolderError, MANIFEST, Manifest};
 
 const SCHEME: &str = "s3://";
@@ -35,6 +45,8 @@ const CONCURRENT_PARTS: usize = 4;
 const REQUEST_TIMEOUT: &str = "5m";
 /// Retries when fetching credentials and on first contact, where a failure usually means a wrong configuration.
 const QUICK_RETRIES: usize = 3;
+/// How often a request in progress checks for a cancellation.
+const CANCELLATION_POLL: Duration = Duration::from_millis(100);
 
 /// The location of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,9 +79,31 @@ impl Target {
             _ => Err("expected a directory or s3://BUCKET/NAME".into()),
         }
     }
+
+    /// The backup of this name under this directory or prefix.
+    pub(super) fn child(&self, name: &str) -> Self {
+        match self {
+            Self::Folder(folder) => Self::Folder(folder.join(name)),
+            Self::Objects(place) => Self::Objects(place.child(name)),
+        }
+    }
+}
+
+impl std::fmt::Display for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Folder(folder) => write!(f, "{}", folder.display()),
+            Self::Objects(place) => write!(f, "{place}"),
+        }
+    }
 }
 
 impl Place {
+    /// An empty name stands for this place itself.
+    fn child(&self, name: &str) -> Self {
+        Self { bucket: self.bucket.clone(), name: format!("{}/{name}", self.name).trim_end_matches('/').to_owned() }
+    }
+
     /// The prefixes that a backup here may have. New backups use the first: the name as typed, if S3 can address it.
     /// Version 0.1.0 percent-encoded characters like `~`, and its backups must still be found.
     fn prefixes(&self) -> Vec<Name> {
@@ -116,6 +150,7 @@ pub struct Objects {
     store: AmazonS3,
     place: Place,
     runtime: Runtime,
+    cancellation: Cancellation,
 }
 
 impl Objects {
@@ -124,6 +159,15 @@ impl Objects {
     /// # Errors
     /// When the AWS configuration is unusable, there are no credentials, or no connection can be made.
     pub fn new(place: &Place) -> Result<Self, Failure> {
+        Self::open(place, &Cancellation::default(), |notice| complain(notice))
+    }
+
+    /// Like [`Self::new`], but prints nothing, and every request ends at a cancellation.
+    pub fn for_job(place: &Place, cancellation: &Cancellation) -> Result<Self, Failure> {
+        Self::open(place, cancellation, |_| ())
+    }
+
+    fn open(place: &Place, cancellation: &Cancellation, notify: fn(&str)) -> Result<Self, Failure> {
         // The HTTP client uses the process-wide TLS provider, which may already be installed.
         #[expect(deprecated, reason = "the other one takes minutes to build: docs/decisions/0002-dependencies.md")]
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -135,17 +179,26 @@ impl Objects {
         let mut builder = builder.with_bucket_name(&place.bucket);
         let quick = RetryConfig { max_retries: retry.max_retries.min(QUICK_RETRIES), ..retry.clone() };
         let probe = builder.clone().with_retry(quick).build().map_err(|error| failure(place, &error))?;
-        runtime.block_on(first_contact(&probe, place, is_signed))?;
+        runtime.block_on(unless_cancelled(cancellation, first_contact(&probe, place, is_signed, notify)))??;
         if variables.get("AWS_TIMEOUT").is_none() {
             builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT);
         }
         let store = builder.with_credentials(probe.credentials().clone()).with_retry(retry).build();
-        Ok(Self { store: store.map_err(|error| failure(place, &error))?, place: place.clone(), runtime })
+        Ok(Self {
+            store: store.map_err(|error| failure(place, &error))?,
+            place: place.clone(),
+            runtime,
+            cancellation: cancellation.clone(),
+        })
+    }
+
+    fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Failure> {
+        self.runtime.block_on(unless_cancelled(&self.cancellation, work))
     }
 
     /// Runs a request to completion. Returns `None` if the object does not exist.
     fn request<T>(&self, question: impl Future<Output = Result<T, Error>>) -> Result<Option<T>, Failure> {
-        match self.runtime.block_on(question) {
+        match self.run(question)? {
             Ok(answer) => Ok(Some(answer)),
             Err(Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(failure(&self.place, &error)),
@@ -168,9 +221,17 @@ impl Objects {
                 Err(error) => return Err(failure(&self.place, &error)),
             }
         }
+        self.check_uploads().map(|()| mode)
+    }
+
+    /// Starts an upload and aborts it.
+    ///
+    /// # Errors
+    /// When the store refuses either.
+    pub fn check_uploads(&self) -> Result<(), Failure> {
         let name = self.place.object(DATA);
         let tried = self.request(async { self.store.put_multipart(&name).await?.abort().await })?;
-        tried.map(|()| mode).ok_or_else(|| Failure::Input(format!("{}: no such bucket", self.place)))
+        tried.ok_or_else(|| Failure::Input(format!("{}: no such bucket", self.place)))
     }
 
     fn exists(&self) -> Failure {
@@ -179,7 +240,7 @@ impl Objects {
 
     /// The prefix under which the backup is stored, and its manifest.
     fn find_manifest(&self) -> Result<(Name, Bytes), Failure> {
-        let mut why = "no complete backup found";
+        let mut why = "no complete backup found; if this is a prefix with several, choose one with --before TIME";
         for prefix in self.place.prefixes() {
             match self.runtime.block_on(self.get(&prefix.clone().join(MANIFEST))) {
                 Ok(text) => return Ok((prefix, text)),
@@ -209,12 +270,7 @@ impl Objects {
         mode: PutMode,
         told: impl Fn(u64, u64),
     ) -> Result<(), Failure> {
-        let path = folder.join(DATA);
-        let unread = |error| Failure::from(FolderError::Io { path: path.clone(), error });
-        let file = File::open(&path).map_err(unread)?;
-        let length = file.metadata().map_err(unread)?.len();
-        let part = PART_BYTES.max(length / MAX_PARTS);
-        let lost = |error| {
+        let lost = |error: Error| {
             let said = failure(&self.place, &error);
             Failure::Input(format!(
                 "{said}. The backup is kept in {}: run the command again to upload it",
@@ -222,21 +278,13 @@ impl Objects {
             ))
         };
         self.runtime.block_on(async {
-            let upload = self.store.put_multipart(&self.place.object(&manifest.name_of_data())).await.map_err(lost)?;
-            let mut upload = WriteMultipart::new_with_chunk_size(upload, part as usize);
-            for at in (0..length).step_by(part as usize) {
-                let mut bytes = Vec::new();
-                let read = (&file).take(part).read_to_end(&mut bytes).map_err(unread);
-                let ready = read.and(upload.wait_for_capacity(CONCURRENT_PARTS).await.map_err(lost));
-                if let Err(failure) = ready {
-                    // Abort the upload, or its parts would be billed until someone deletes them.
-                    let _ = upload.abort().await;
-                    return Err(failure);
-                }
-                upload.put(bytes.into());
-                told(at, length);
+            let data = self.place.object(&manifest.name_of_data());
+            let id = self.store.create_multipart(&data).await.map_err(lost)?;
+            if let Err(failure) = self.upload(&folder.join(DATA), &data, &id, &lost, &told).await {
+                // Abort the upload, or its parts would be billed until someone deletes them.
+                let _ = self.store.abort_multipart(&data, &id).await;
+                return Err(failure);
             }
-            upload.finish().await.map_err(lost)?;
             let (name, text) = (self.place.object(MANIFEST), manifest.written());
             match self.store.put_opts(&name, text.clone().into(), mode.into()).await {
                 // If only the reply to the first attempt was lost, the retry finds our own manifest, which is a success.
@@ -245,6 +293,35 @@ impl Objects {
                 written => written.map(drop).map_err(lost),
             }
         })
+    }
+
+    /// Sends a file as the parts of a multipart upload, and completes that.
+    async fn upload(
+        &self,
+        path: &Path,
+        name: &Name,
+        id: &MultipartId,
+        lost: &dyn Fn(Error) -> Failure,
+        told: &dyn Fn(u64, u64),
+    ) -> Result<(), Failure> {
+        let unread = |error| Failure::from(FolderError::Io { path: path.to_owned(), error });
+        let file = File::open(path).map_err(unread)?;
+        let length = file.metadata().map_err(unread)?.len();
+        let part = PART_BYTES.max(length / MAX_PARTS);
+        let (mut sending, mut sent) = (FuturesOrdered::new(), Vec::new());
+        for (index, at) in (0..length).step_by(part as usize).enumerate() {
+            let mut bytes = Vec::new();
+            (&file).take(part).read_to_end(&mut bytes).map_err(unread)?;
+            sending.push_back(self.store.put_part(name, id, index, bytes.into()));
+            if sending.len() >= CONCURRENT_PARTS {
+                sent.extend(sending.try_next().await.map_err(lost)?);
+            }
+            told(at, length);
+        }
+        while let Some(part) = sending.try_next().await.map_err(lost)? {
+            sent.push(part);
+        }
+        self.store.complete_multipart(name, id, sent).await.map(drop).map_err(lost)
     }
 
     /// Downloads a complete backup, and reports progress.
@@ -275,8 +352,18 @@ fn unnamed_file() -> Result<File, FolderError> {
     made.and_then(|file| fs::remove_file(&path).map(|()| file)).map_err(|error| FolderError::Io { path, error })
 }
 
+async fn unless_cancelled<T>(cancellation: &Cancellation, work: impl Future<Output = T>) -> Result<T, Failure> {
+    let mut work = pin!(work);
+    loop {
+        cancellation.check()?;
+        if let Ok(result) = timeout(CANCELLATION_POLL, &mut work).await {
+            return Ok(result);
+        }
+    }
+}
+
 /// Fails quickly without credentials or a connection. Any other failure is left to the requests that follow, which retry for long.
-async fn first_contact(store: &AmazonS3, place: &Place, is_signed: bool) -> Result<(), Failure> {
+async fn first_contact(store: &AmazonS3, place: &Place, is_signed: bool, notify: fn(&str)) -> Result<(), Failure> {
     if is_signed && let Err(error) = store.credentials().get_credential().await {
         let hint = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE";
         return Err(Failure::Input(format!("{place}: cannot obtain credentials ({hint}): {error}")));
@@ -288,14 +375,15 @@ async fn first_contact(store: &AmazonS3, place: &Place, is_signed: bool) -> Resu
     {
         return Err(Failure::Input(format!("{place}: {error}: {}", causes().last().unwrap_or(first))));
     }
-    complain(format_args!("{place}: {error}; retrying"));
+    notify(&format!("{place}: {error}; retrying"));
     Ok(())
 }
 
 fn failure(place: &Place, error: &Error) -> Failure {
     let hint = match error.to_string().contains("403 Forbidden") {
         true => {
-            " (check the credentials; a backup needs s3:PutObject and s3:AbortMultipartUpload, a restore s3:GetObject)"
+            " (check the credentials; a backup needs s3:PutObject and s3:AbortMultipartUpload, a restore s3:GetObject, \
+             a list s3:ListBucket, and scheduled backups all of these and s3:DeleteObject)"
         }
         false => "",
     };

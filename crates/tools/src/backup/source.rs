@@ -4,15 +4,18 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use keyval_engine::keyspace::Keyspace;
+use keyval_os::output::complain;
 use keyval_settings::Secret;
 use keyval_storage::archive::Database;
 use keyval_types::RangeId;
 
+use super::catalog;
 use super::connection::Connection;
 use super::database::LostMesh;
-use super::folder::{Data, Manifest, Sum};
+use super::folder::{Data, FolderError, Manifest, Sum};
 use super::objects::Objects;
-use super::{Failure, ProgressLine, Target, describe_mesh};
+use super::state::MeshState;
+use super::{Failure, ProgressLine, Target, describe_mesh, time};
 
 /// Where `keyval restore` reads from, as given on the command line.
 #[derive(Clone, Debug)]
@@ -38,19 +41,40 @@ pub enum Source {
 }
 
 impl Source {
-    /// Opens the data to restore. `mesh` selects a mesh in a PostgreSQL archive, and `connection` leads to the destination mesh.
-    pub fn open(location: &Location, mesh: Option<&str>, connection: &mut Connection) -> Result<Self, Failure> {
-        let (data, manifest) = match location {
-            Location::Database(url) => {
+    /// Opens the data to restore. `before_ms` selects one of several backups, and `mesh` the mesh of those or of a PostgreSQL
+    /// archive. `connection` leads to the destination mesh.
+    pub fn open(
+        location: &Location,
+        mesh: Option<&str>,
+        before_ms: Option<u64>,
+        connection: &mut Connection,
+    ) -> Result<Self, Failure> {
+        let (data, manifest) = match (location, before_ms) {
+            (Location::Database(_), Some(_)) => {
+                return Err(Failure::Input(
+                    "--before does not apply to an archive, which has only the latest data".into(),
+                ));
+            }
+            (Location::Database(url), None) => {
                 return LostMesh::open(&url.0, mesh, describe_mesh(connection)?.0).map(Self::Database);
             }
-            _ if mesh.is_some() => return Err(Failure::Input("--mesh applies only to a postgres:// URL".into())),
-            Location::Backup(Target::Folder(folder)) => Data::open(folder)?,
-            Location::Backup(Target::Objects(place)) => {
-                Objects::new(place)?.fetch(ProgressLine::of_bytes("fetching"))?
+            (Location::Backup(target), Some(before_ms)) => open_backup(&choose(target, before_ms, mesh)?)?,
+            _ if mesh.is_some() => {
+                return Err(Failure::Input("--mesh applies only to a postgres:// URL, or with --before".into()));
             }
+            (Location::Backup(target), None) => open_backup(target)?,
         };
         Ok(Self::Backup(data, manifest))
+    }
+
+    /// The users, settings and key groups.
+    pub fn state(&self) -> Result<MeshState, Failure> {
+        match self {
+            Self::Backup(_, manifest) => MeshState::decode(manifest.state.as_ref()),
+            Self::Database(_) => {
+                Ok(MeshState { warnings: vec!["an archive has only keys".into()], ..MeshState::default() })
+            }
+        }
     }
 
     pub fn ranges(&self) -> usize {
@@ -91,4 +115,31 @@ impl Source {
             Self::Database(mesh) => mesh.finish(restored),
         }
     }
+}
+
+/// Opens one complete backup, and verifies the checksums of its records.
+pub fn open_backup(target: &Target) -> Result<(Data, Manifest), Failure> {
+    match target {
+        Target::Folder(folder) => Data::open(folder).map_err(|error| match error {
+            FolderError::Io { .. } if catalog::in_folder(folder).is_ok_and(|found| !found.is_empty()) => Failure::Input(format!(
+                "{target} is a directory of backups; name one of them, or use --before TIME (--before now for the newest)"
+            )),
+            error => error.into(),
+        }),
+        Target::Objects(place) => Objects::new(place)?.fetch(ProgressLine::of_bytes("fetching")),
+    }
+}
+
+/// Finds the backup for `--before`, and tells the operator which it is.
+fn choose(target: &Target, before_ms: u64, mesh: Option<&str>) -> Result<Target, Failure> {
+    let entries = catalog::list(target)?;
+    for entry in &entries {
+        if let Some(why) = entry.condition.damage() {
+            complain(format_args!("warning: skipping {}: {why}", entry.location));
+        }
+    }
+    let chosen =
+        catalog::newest_before(&entries, before_ms, mesh).map_err(|why| Failure::Input(format!("{target}: {why}")))?;
+    complain(format_args!("restoring {}, the newest backup from before {}", chosen.location, time(before_ms)));
+    Ok(chosen.location.clone())
 }

@@ -20,6 +20,7 @@ fn the_manifest_keeps_its_released_bytes() {
         origin: Origin { form: 1, mesh: MESH, ranges: 1 },
         cut_ms: 1000,
         libraries: Libraries::default(),
+        state: None,
         length: 90,
         sum: Sum { keys: 2, bytes: 30, digest: 255 },
         ranges_held: vec![Cut { applied, contents: IntervalDigest { keys: 2, digest: 255 } }],
@@ -48,7 +49,7 @@ fn begun(folder: &Path) -> Data {
 #[test]
 fn records_are_read_back_and_a_restarted_copy_discards_earlier_ones() {
     let folder = tempfile::tempdir().unwrap();
-    let manifest = begun(folder.path()).finish(folder.path(), 5, Libraries::default()).unwrap();
+    let manifest = begun(folder.path()).finish(folder.path(), 5, Libraries::default(), None).unwrap();
     assert_eq!((manifest.sum.keys, manifest.sum.bytes), (3, 8));
     let (data, read) = Data::open(folder.path()).unwrap();
     assert_eq!(read, manifest);
@@ -60,12 +61,12 @@ fn records_are_read_back_and_a_restarted_copy_discards_earlier_ones() {
 #[test]
 fn only_a_backup_with_collections_has_format_2_and_a_later_format_is_refused() {
     let (strings, collections) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    assert_eq!(begun(strings.path()).finish(strings.path(), 5, Libraries::default()).unwrap().origin.form, 1);
+    assert_eq!(begun(strings.path()).finish(strings.path(), 5, Libraries::default(), None).unwrap().origin.form, 1);
 
     let changes = vec![Change::DeleteElement(vec![0; 32].into())];
     begun(collections.path()).add(RangeId(0), &FollowReply { changes, ..reply(3, false, "") }).unwrap();
     let resumed = Data::begin(collections.path(), MESH, 2).unwrap();
-    let mut manifest = resumed.finish(collections.path(), 5, Libraries::default()).unwrap();
+    let mut manifest = resumed.finish(collections.path(), 5, Libraries::default(), None).unwrap();
     assert_eq!(Data::open(collections.path()).unwrap().1.origin.form, 2);
 
     let released_reader = serde_json::from_slice::<Manifest>(&manifest.written());
@@ -94,7 +95,7 @@ fn an_interrupted_backup_resumes_after_its_last_complete_record() {
 #[test]
 fn whatever_byte_is_changed_or_missing_nothing_is_restored_silently() {
     let folder = tempfile::tempdir().unwrap();
-    let manifest = begun(folder.path()).finish(folder.path(), 5, Libraries::default()).unwrap();
+    let manifest = begun(folder.path()).finish(folder.path(), 5, Libraries::default(), None).unwrap();
     let path = folder.path().join(DATA);
     let good = fs::read(&path).unwrap();
     for place in 0..good.len() {
@@ -121,8 +122,21 @@ fn the_range_of_a_key_group_is_kept_when_a_backup_resumes_and_needs_no_new_forma
     data.include(usize::MAX);
     data.add(last, &reply(1, true, "grouped")).unwrap();
     drop(data);
-    Data::begin(folder.path(), MESH, 2).unwrap().finish(folder.path(), 5, Libraries::default()).unwrap();
+    Data::begin(folder.path(), MESH, 2).unwrap().finish(folder.path(), 5, Libraries::default(), None).unwrap();
     let (data, manifest) = Data::open(folder.path()).unwrap();
     assert_eq!((manifest.origin.form, data.ranges()), (FORMAT_WITH_DATABASES, 2 + MAX_UNSHARDED));
     assert!(data.read_cut(last, &manifest).unwrap().peek(b"grouped").is_some());
+}
+
+#[test]
+fn users_and_settings_are_one_more_field_and_need_no_new_format() {
+    let (plain, with_state) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let written = |folder: &Path, state| {
+        let manifest = begun(folder).finish(folder, 5, Libraries::default(), state).unwrap();
+        assert_eq!(Data::open(folder).unwrap().1, manifest);
+        serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(&manifest.written()).unwrap()
+    };
+    let mut fields = written(with_state.path(), Some(crate::backup::state::MeshState::default().encode()));
+    assert!(fields.remove("state").is_some());
+    assert_eq!(fields, written(plain.path(), None));
 }

@@ -1,34 +1,32 @@
 //! The backups that a node takes on a schedule, and their retention.
 //!
 //! The functions block, print nothing and never exit the process. Run them on a thread of their own, outside any Tokio runtime.
+//!
+//! Each attempt writes to files of its own, and one atomic step makes it the backup: a rename in a directory (`attempt`), or the creation
+//! of the manifest in S3. So two nodes that take the same backup after a failover cannot mix their data. A failed attempt removes its
+//! files, and the next one removes those of a node that died.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+mod attempt;
+mod name;
+mod retention;
+#[cfg(test)]
+mod tests;
 
-use keyval_client::{Client, ClientError};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
 use keyval_types::MeshId;
 
-use super::{Failure, Target};
-
-/// Opens a connection on which every command is allowed, for example with [`Client::over`].
-pub type Connect = Arc<dyn Fn() -> Result<Client, ClientError> + Send + Sync>;
-
-/// Stops a job from another thread. The job then fails with [`Failure::Cancelled`].
-#[derive(Clone, Debug, Default)]
-pub struct Cancellation(Arc<AtomicBool>);
-
-impl Cancellation {
-    /// Asks the job to stop, without waiting for it.
-    pub fn cancel(&self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether the job has been asked to stop.
-    pub fn is_cancelled(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
-}
+use self::attempt::Attempt;
+pub use super::cancellation::Cancellation;
+use super::catalog::{self, Condition};
+pub use super::connection::Connect;
+use super::connection::Connection;
+use super::copying::Progress;
+use super::folder::{Data, Manifest};
+use super::objects::{Objects, Place};
+use super::state::MeshState;
+use super::{Failure, Target, capture, describe_mesh};
 
 /// What [`take`] and [`prune`] work on.
 #[derive(Clone)]
@@ -70,7 +68,28 @@ pub struct Outcome {
 /// # Errors
 /// When the mesh or the target is unavailable, the target is full, or the job is cancelled.
 pub fn take(job: &Job, scheduled_ms: u64) -> Result<Outcome, Failure> {
-    todo!()
+    job.cancellation.check()?;
+    let name = name::of(job.mesh, scheduled_ms);
+    let taken = match &job.target {
+        Target::Folder(parent) => take_into_folder(job, parent, &name),
+        Target::Objects(place) => take_into_objects(job, place, &name),
+    };
+    // A cancellation can surface as any error.
+    let (condition, paused) = taken.or_else(|failure| job.cancellation.check().and(Err(failure)))?;
+    let location = job.target.child(&name).to_string();
+    let Some(manifest) = condition.complete() else {
+        let why = condition.damage().unwrap_or_else(|| "it has no manifest".into());
+        return Err(Failure::Input(format!("BackupDamaged: {location}: {why}")));
+    };
+    Ok(Outcome {
+        name,
+        location,
+        cut_ms: manifest.cut_ms,
+        keys: manifest.sum.keys,
+        bytes: manifest.length(),
+        paused_ms: paused.map(|paused| paused.as_millis() as u64),
+        warnings: MeshState::decode(manifest.state.as_ref())?.warnings,
+    })
 }
 
 /// Deletes this mesh's scheduled backups except for the newest `keep` (at least one), and the remains of interrupted attempts.
@@ -79,5 +98,69 @@ pub fn take(job: &Job, scheduled_ms: u64) -> Result<Outcome, Failure> {
 /// # Errors
 /// When the target cannot be listed or changed, or the job is cancelled.
 pub fn prune(job: &Job, keep: usize) -> Result<Vec<String>, Failure> {
-    todo!()
+    job.cancellation.check()?;
+    match &job.target {
+        Target::Folder(folder) => retention::prune_folder(job, folder, keep),
+        Target::Objects(place) => retention::prune_objects(job, &Objects::for_job(place, &job.cancellation)?, keep),
+    }
+}
+
+/// What the target has under the backup's name, and for how long this node paused writes if the backup is its own.
+type Taken = (Condition, Option<Duration>);
+
+fn take_into_folder(job: &Job, parent: &Path, name: &str) -> Result<Taken, Failure> {
+    let destination = parent.join(name);
+    let existing = || catalog::examine(&destination).filter(|condition| condition.manifest().is_some());
+    if let Some(condition) = existing() {
+        return Ok((condition, None));
+    }
+    let attempt = Attempt::begin(parent, name, job.mesh)?;
+    let published = copy(job, attempt.folder()).and_then(|(_locked, manifest, paused)| {
+        attempt.publish(&destination)?;
+        Ok((Condition::Complete(manifest), Some(paused)))
+    });
+    // Another node may have been faster.
+    published.or_else(|failure| existing().map(|condition| (condition, None)).ok_or(failure))
+}
+
+fn take_into_objects(job: &Job, place: &Place, name: &str) -> Result<Taken, Failure> {
+    let objects = Objects::for_job(place, &job.cancellation)?;
+    let stored = || objects.listing(name).map(|found| found.map_or(Condition::Unfinished, |it| it.entry.condition));
+    match stored()? {
+        Condition::Unfinished => {}
+        condition => return Ok((condition, None)),
+    }
+    // Remains that cannot be removed are no reason to go without a backup. Retention reports them.
+    let _ = retention::sweep_objects(&objects, job.mesh);
+    // Clients' writes are not paused for a store that refuses uploads.
+    objects.check_uploads()?;
+    let attempt = Attempt::begin(&job.staging, name, job.mesh)?;
+    let (_locked, manifest, paused) = copy(job, attempt.folder())?;
+    match (objects.publish(name, attempt.folder(), &manifest), stored()) {
+        (Ok(is_first), stored) => Ok((stored?, is_first.then_some(paused))),
+        (Err(_), Ok(condition @ Condition::Complete(_))) => Ok((condition, None)),
+        (Err(failure), _) => Err(failure),
+    }
+}
+
+/// Copies the mesh into a folder, and reads the result back. The data file stays locked until it is dropped.
+fn copy(job: &Job, folder: &Path) -> Result<(Data, Manifest, Duration), Failure> {
+    let mut connection = Connection::with_connector(job.connect.clone(), job.cancellation.clone());
+    let (mesh, ranges) = describe_mesh(&mut connection)?;
+    if mesh != job.mesh {
+        return Err(Failure::Input(format!("the node belongs to mesh {mesh} now, and not to {}", job.mesh)));
+    }
+    let mut data = Data::begin(folder, mesh, ranges.sharded)?;
+    data.run_in_background(job.cancellation.clone());
+    let (manifest, paused) = capture(&mut connection, &mut data, ranges, folder, Silent)?;
+    Data::open(folder)?;
+    job.cancellation.check()?;
+    Ok((data, manifest, paused))
+}
+
+struct Silent;
+
+impl Progress for Silent {
+    fn copied(&self, _: usize, _: u64) {}
+    fn notice(&self, _: &str) {}
 }

@@ -1,0 +1,134 @@
+//! `keyval ctl backup list` and `keyval ctl backup verify`. Neither needs a mesh.
+
+use std::io::Write;
+
+use clap::Subcommand;
+use indicatif::HumanBytes;
+use keyval_os::output::{escape_field, say_to, table};
+use keyval_types::RangeId;
+use serde::Serialize;
+
+use super::catalog::{self, Condition, Entry};
+use super::folder::Sum;
+use super::state::MeshState;
+use super::{Failure, ProgressLine, Target, extract, source, time};
+
+/// The subcommands of `keyval ctl backup`.
+#[derive(Debug, Subcommand)]
+pub enum Inspection {
+    /// List the backups in a directory or under an S3 prefix, the oldest first.
+    List {
+        /// A directory or `s3://BUCKET/PREFIX`, such as backup.target.
+        #[arg(value_parser = super::target())]
+        target: Target,
+    },
+    /// Read backups as a restore would, and check every checksum. Exits with 1 if one is damaged, or none is complete.
+    Verify {
+        /// One backup, or a directory or `s3://BUCKET/PREFIX` with several.
+        #[arg(value_parser = super::target())]
+        target: Target,
+    },
+}
+
+#[derive(Debug, Serialize)]
+struct Row {
+    name: String,
+    location: String,
+    /// `complete`, `verified`, `unfinished` or `damaged`.
+    state: &'static str,
+    #[serde(flatten)]
+    contents: Option<Contents>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Contents {
+    mesh: String,
+    cut_ms: u64,
+    #[serde(flatten)]
+    sum: Sum,
+    /// The length of the data file.
+    stored_bytes: u64,
+    /// What the backup has besides keys and function libraries.
+    includes: Vec<&'static str>,
+}
+
+impl Row {
+    fn of(entry: &Entry) -> Self {
+        let contents = entry.condition.manifest().map(|manifest| Contents {
+            mesh: manifest.mesh().to_string(),
+            cut_ms: manifest.cut_ms,
+            sum: manifest.sum,
+            stored_bytes: manifest.length(),
+            includes: MeshState::decode(manifest.state.as_ref()).unwrap_or_default().parts(),
+        });
+        let state = match entry.condition {
+            Condition::Complete(_) => "complete",
+            Condition::Unfinished => "unfinished",
+            Condition::Truncated(_) | Condition::Unreadable(_) => "damaged",
+        };
+        let name = if entry.name.is_empty() { ".".to_owned() } else { entry.name.clone() };
+        Self { name, location: entry.location.to_string(), state, contents, error: entry.condition.damage() }
+    }
+
+    fn verified(entry: &Entry) -> Self {
+        let row = Self::of(entry);
+        match entry.condition.complete().map(|_| verify(&entry.location)) {
+            Some(Ok(())) => Self { state: "verified", ..row },
+            Some(Err(failure)) => Self { state: "damaged", error: Some(failure.to_string()), ..row },
+            None => row,
+        }
+    }
+
+    fn cells(&self) -> Vec<String> {
+        let details = self.contents.as_ref().map_or_else(
+            || ["-"; 5].map(str::to_owned),
+            |contents| {
+                let includes = [&["keys"][..], &contents.includes[..]].concat().join(",");
+                let (taken, size) = (time(contents.cut_ms).to_string(), HumanBytes(contents.stored_bytes).to_string());
+                [taken, contents.sum.keys.to_string(), size, includes, contents.mesh.clone()]
+            },
+        );
+        [escape_field(&self.name).into_owned(), self.state.to_owned()].into_iter().chain(details).collect()
+    }
+}
+
+impl Inspection {
+    /// Runs the subcommand, and returns whether nothing is wrong.
+    pub(crate) fn run(&self, json: bool, output: &mut dyn Write) -> Result<bool, Failure> {
+        let (Self::List { target } | Self::Verify { target }) = self;
+        let verifies = matches!(self, Self::Verify { .. });
+        let row = |entry: &Entry| if verifies { Row::verified(entry) } else { Row::of(entry) };
+        let rows: Vec<Row> = catalog::list(target)?.iter().map(row).collect();
+        let text = if json { serde_json::json!({ "backups": rows }).to_string() } else { render(target, &rows) };
+        say_to(output, text);
+        let has = |state: &str| rows.iter().any(|row| row.state == state);
+        Ok(!verifies || (has("verified") && !has("damaged")))
+    }
+}
+
+fn render(target: &Target, rows: &[Row]) -> String {
+    if rows.is_empty() {
+        return format!("no backups in {target}");
+    }
+    let titles: Vec<String> = "name state time keys size includes mesh".split(' ').map(str::to_owned).collect();
+    let cells: Vec<Vec<String>> = std::iter::once(titles).chain(rows.iter().map(Row::cells)).collect();
+    let error = |row: &Row| Some(format!("{}: {}", escape_field(&row.name), escape_field(row.error.as_deref()?)));
+    std::iter::once(table(&cells)).chain(rows.iter().filter_map(error)).collect::<Vec<_>>().join("\n")
+}
+
+fn verify(location: &Target) -> Result<(), Failure> {
+    let (data, manifest) = source::open_backup(location)?;
+    MeshState::decode(manifest.state.as_ref())?;
+    let (line, mut sum) = (ProgressLine::new(data.ranges(), "verifying"), Sum::default());
+    for range in 0..data.ranges() {
+        let keyspace = data.read_cut(RangeId(range as u16), &manifest)?;
+        extract::keys(&keyspace).for_each(|key| sum.add(&key));
+        line.0.inc(1);
+    }
+    match sum == manifest.sum {
+        true => Ok(()),
+        false => Err(Failure::Input(format!("BackupDamaged: it has {sum}, but its manifest says {}", manifest.sum))),
+    }
+}

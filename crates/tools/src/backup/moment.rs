@@ -1,0 +1,116 @@
+//! Parses the point in time of `keyval restore --before`.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Local, NaiveDate, NaiveDateTime, NaiveTime, TimeZone, Utc};
+use keyval_os::clock::wall_ms;
+
+const EXPECTED: &str = "expected a time such as \"2026-03-01 14:30\" (local), 2026-03-01T14:30:00Z, 2026-03-01, 14:30, \
+                        \"yesterday 18:00\", \"2h ago\", now, or Unix seconds";
+
+/// Returns Unix milliseconds. A time without a zone is local, as for `date` and `journalctl`.
+pub fn parse(text: &str) -> Result<u64, String> {
+    parse_at(text, wall_ms(), &Local).ok_or_else(|| EXPECTED.into())
+}
+
+fn parse_at(text: &str, now_ms: u64, zone: &impl TimeZone) -> Option<u64> {
+    // In upper case, M would mean months.
+    let text = text.trim().to_ascii_lowercase();
+    if text == "now" {
+        return Some(now_ms);
+    }
+    if let Some(span) = text.strip_suffix("ago").or(text.strip_prefix('-')) {
+        return earlier(now_ms, humantime::parse_duration(span.trim()).ok()?);
+    }
+    if let Ok(number) = text.trim_start_matches('@').parse::<u64>() {
+        return unix_ms(number);
+    }
+    let absolute = with_offset(&text).or_else(|| match text.strip_suffix("utc").or(text.strip_suffix('z')) {
+        Some(text) => in_zone(text.trim(), now_ms, &Utc),
+        None => in_zone(&text, now_ms, zone),
+    });
+    absolute.or_else(|| earlier(now_ms, humantime::parse_duration(&text).ok()?))
+}
+
+fn earlier(now_ms: u64, span: Duration) -> Option<u64> {
+    now_ms.checked_sub(u64::try_from(span.as_millis()).ok()?)
+}
+
+/// Takes seconds or milliseconds by their number of digits. Any other number is more likely a date without its dashes.
+fn unix_ms(number: u64) -> Option<u64> {
+    match number.checked_ilog10()? + 1 {
+        10 => Some(number * 1000),
+        13 => Some(number),
+        _ => None,
+    }
+}
+
+fn with_offset(text: &str) -> Option<u64> {
+    let text = text.replacen('t', " ", 1);
+    let formats = ["%Y-%m-%d %H:%M:%S%.f %#z", "%Y-%m-%d %H:%M %#z"];
+    let time = formats.into_iter().find_map(|format| DateTime::parse_from_str(&text, format).ok())?;
+    u64::try_from(time.timestamp_millis()).ok()
+}
+
+fn in_zone(text: &str, now_ms: u64, zone: &impl TimeZone) -> Option<u64> {
+    let today = zone.timestamp_millis_opt(i64::try_from(now_ms).ok()?).single()?.date_naive();
+    let (date, rest) = match (text.strip_prefix("today"), text.strip_prefix("yesterday")) {
+        (Some(rest), _) => (today, rest),
+        (_, Some(rest)) => (today.pred_opt()?, rest),
+        _ => NaiveDate::parse_and_remainder(text, "%Y-%m-%d").unwrap_or((today, text)),
+    };
+    let time = match rest.trim_start_matches(['t', ' ']) {
+        "" if !text.is_empty() => NaiveTime::MIN,
+        rest => ["%H:%M:%S%.f", "%H:%M"].into_iter().find_map(|format| NaiveTime::parse_from_str(rest, format).ok())?,
+    };
+    // When clocks go back, an hour happens twice. The earlier one is before the event in either case.
+    let time = zone.from_local_datetime(&NaiveDateTime::new(date, time)).earliest()?;
+    u64::try_from(time.timestamp_millis()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use chrono::FixedOffset;
+
+    use super::*;
+
+    /// 2026-03-01T12:00:00Z.
+    const NOW_MS: u64 = 1_772_366_400_000;
+
+    fn minutes_ago(text: &str) -> Option<u64> {
+        parse_at(text, NOW_MS, &FixedOffset::east_opt(3600).unwrap()).map(|ms| (NOW_MS - ms) / 60_000)
+    }
+
+    #[test]
+    fn ordinary_spellings_are_understood() {
+        for (text, minutes) in [
+            ("now", 0),
+            ("2026-03-01T11:30:00Z", 30),
+            ("2026-03-01T11:30:00.000z", 30),
+            ("2026-03-01 11:30 UTC", 30),
+            ("2026-03-01T13:30:00+02:00", 30),
+            ("2026-03-01 06:30 -0500", 30),
+            ("2026-03-01 12:30", 30),
+            ("2026-03-01T12:30:00", 30),
+            ("12:30", 30),
+            ("2026-03-01", 13 * 60),
+            ("today", 13 * 60),
+            ("Yesterday 23:00", 14 * 60),
+            ("2 hours ago", 120),
+            ("1h 30M ago", 90),
+            ("-2h", 120),
+            ("2h", 120),
+            ("@1772366340", 1),
+            ("1772366340000", 1),
+        ] {
+            assert_eq!(minutes_ago(text), Some(minutes), "{text}");
+        }
+    }
+
+    #[test]
+    fn other_text_is_refused() {
+        for text in ["", "soon", "2026-02-30", "20260301", "25:00", "03/01/2026", "100 years ago", "1969-01-01"] {
+            assert_eq!(minutes_ago(text), None, "{text}");
+        }
+    }
+}

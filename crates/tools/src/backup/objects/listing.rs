@@ -1,0 +1,82 @@
+//! Lists the backups under a prefix of an object store.
+
+use std::path::Path;
+
+use keyval_types::MeshId;
+use object_store::path::Path as Name;
+use object_store::{ListResult, ObjectStore};
+
+use super::{Objects, Place, Target};
+use crate::backup::Failure;
+use crate::backup::catalog::{Condition, Entry};
+use crate::backup::folder::MANIFEST;
+
+/// A backup and its objects.
+pub struct Listing {
+    pub entry: Entry,
+    pub files: Vec<StoredFile>,
+}
+
+/// One object, named without its prefix.
+pub struct StoredFile {
+    pub name: String,
+    pub modified_ms: u64,
+    size: u64,
+}
+
+impl StoredFile {
+    /// The time of the backup to which this data file or claim belongs, if it is one of this mesh.
+    pub fn cut_ms(&self, mesh: MeshId) -> Option<u64> {
+        let stem = self.name.strip_suffix(".data").or(self.name.strip_suffix(".claim"))?;
+        stem.strip_prefix(&format!("{mesh}-"))?.parse().ok()
+    }
+}
+
+impl Objects {
+    /// The backup at this place, if it is one, and the backups directly under it.
+    pub fn entries(&self) -> Result<Vec<Entry>, Failure> {
+        let own = self.listing("")?;
+        Ok(own.into_iter().chain(self.listings(|_| true)?).map(|listing| listing.entry).collect())
+    }
+
+    /// The backups directly under this place whose names are wanted.
+    pub fn listings(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Listing>, Failure> {
+        let prefixes = self.list(&self.place)?.common_prefixes;
+        let names = prefixes.iter().filter_map(Name::filename).filter(|name| is_wanted(name));
+        names.filter_map(|name| self.listing(name).transpose()).collect()
+    }
+
+    /// The backup of this name under this place, or the place itself if the name is empty. None if it has no file of a backup.
+    pub fn listing(&self, name: &str) -> Result<Option<Listing>, Failure> {
+        let place = self.place.child(name);
+        let mut files = Vec::new();
+        for object in self.list(&place)?.objects {
+            let name = object.location.filename().unwrap_or_default().to_owned();
+            files.push(StoredFile {
+                name,
+                modified_ms: object.last_modified.timestamp_millis() as u64,
+                size: object.size,
+            });
+        }
+        let size_of = |name: &str| files.iter().find(|file| file.name == name).map(|file| file.size);
+        let text = match size_of(MANIFEST) {
+            Some(_) => self.request(self.get(&place.object(MANIFEST)))?,
+            None => None,
+        };
+        let path = Path::new(&place.to_string()).join(MANIFEST);
+        let condition = match text {
+            Some(text) => Condition::of(&text, &path, |manifest| size_of(&manifest.name_of_data())),
+            None if files.iter().any(|file| file.name.ends_with(".data") || file.name.ends_with(".claim")) => {
+                Condition::Unfinished
+            }
+            None => return Ok(None),
+        };
+        Ok(Some(Listing { entry: Entry { name: name.to_owned(), location: Target::Objects(place), condition }, files }))
+    }
+
+    fn list(&self, place: &Place) -> Result<ListResult, Failure> {
+        let prefix = place.prefixes().swap_remove(0);
+        let listed = self.request(self.store.list_with_delimiter(Some(&prefix)))?;
+        listed.ok_or_else(|| Failure::Input(format!("{place}: no such bucket")))
+    }
+}

@@ -1,0 +1,102 @@
+//! Decides which scheduled backups to delete, and deletes them.
+
+use std::cmp::Reverse;
+use std::path::Path;
+use std::{fs, io};
+
+use keyval_os::clock::wall_ms;
+use keyval_types::MeshId;
+
+use super::{Job, attempt, name};
+use crate::backup::catalog::{self, Entry};
+use crate::backup::folder::{DATA, Data, FolderError, MANIFEST};
+use crate::backup::objects::{Listing, Objects};
+use crate::backup::{Failure, Target};
+
+/// A backup that is dated further ahead was taken under a wrong clock. It must not count as the newest for years.
+const MAX_CLOCK_SKEW_MS: u64 = 3_600_000;
+/// The age from which an upload without a manifest is taken to be abandoned, if no later backup has proved it.
+const MAX_UPLOAD_AGE_MS: u64 = 3_600_000;
+
+/// This mesh's scheduled backups that are older than its newest `keep` complete ones, and than the newest that `is_intact` accepts.
+fn expired(entries: &[Entry], mesh: MeshId, keep: usize, is_intact: impl Fn(&Entry) -> bool) -> Vec<&Entry> {
+    let latest_ms = wall_ms() + MAX_CLOCK_SKEW_MS;
+    let is_own = |entry: &&Entry| {
+        entry.condition.manifest().is_some_and(|manifest| manifest.mesh() == mesh)
+            && name::scheduled_ms(&entry.name, mesh).is_some_and(|scheduled_ms| scheduled_ms <= latest_ms)
+    };
+    let mut own: Vec<&Entry> = entries.iter().filter(is_own).collect();
+    own.sort_by_key(|entry| Reverse(name::scheduled_ms(&entry.name, mesh)));
+    let complete: Vec<usize> = (0..own.len()).filter(|at| own[*at].condition.complete().is_some()).collect();
+    let Some(last_kept) = complete.get(keep.max(1) - 1).copied().filter(|at| at + 1 < own.len()) else {
+        return Vec::new();
+    };
+    match complete.into_iter().find(|at| is_intact(own[*at])) {
+        Some(intact) => own.split_off(last_kept.max(intact) + 1),
+        None => Vec::new(),
+    }
+}
+
+pub fn prune_folder(job: &Job, folder: &Path, keep: usize) -> Result<Vec<String>, Failure> {
+    if !folder.exists() {
+        return Ok(Vec::new());
+    }
+    let swept = attempt::sweep(folder, job.mesh);
+    let (entries, mut deleted) = (catalog::in_folder(folder)?, Vec::new());
+    let is_intact = |entry: &Entry| {
+        !job.cancellation.is_cancelled() && matches!(&entry.location, Target::Folder(path) if Data::open(path).is_ok())
+    };
+    for entry in expired(&entries, job.mesh, keep, is_intact) {
+        job.cancellation.check()?;
+        delete(&folder.join(&entry.name))?;
+        deleted.push(entry.name.clone());
+    }
+    swept?;
+    job.cancellation.check().map(|()| deleted)
+}
+
+/// The manifest goes last, because it proves to the next run that an interrupted deletion was of this mesh's backup.
+fn delete(folder: &Path) -> Result<(), FolderError> {
+    for path in [DATA, MANIFEST].map(|file| folder.join(file)) {
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(FolderError::Io { path, error }),
+            _ => {}
+        }
+    }
+    // The directory stays if someone has put other files into it.
+    let _ = fs::remove_dir(folder);
+    Ok(())
+}
+
+pub fn prune_objects(job: &Job, objects: &Objects, keep: usize) -> Result<Vec<String>, Failure> {
+    let (entries, mut deleted) = (sweep_objects(objects, job.mesh)?, Vec::new());
+    // The store checks the integrity of its objects itself.
+    for entry in expired(&entries, job.mesh, keep, |_| true) {
+        if let Some(manifest) = entry.condition.manifest() {
+            objects.delete_backup(&entry.name, manifest)?;
+            deleted.push(entry.name.clone());
+        }
+    }
+    Ok(deleted)
+}
+
+/// Removes the uploads of this mesh that no manifest names or will name. Returns the mesh's scheduled backups.
+pub fn sweep_objects(objects: &Objects, mesh: MeshId) -> Result<Vec<Entry>, Failure> {
+    let listings = objects.listings(|found| name::scheduled_ms(found, mesh).is_some())?;
+    let complete = listings.iter().filter(|listing| listing.entry.condition.complete().is_some());
+    let newest = complete.map(|listing| &listing.entry.name).max();
+    for Listing { entry, files } in &listings {
+        if entry.condition.manifest().is_none() && entry.condition.damage().is_some() {
+            continue;
+        }
+        let is_superseded = newest.is_some_and(|newest| *newest >= entry.name);
+        let in_use = entry.condition.manifest().map(|manifest| manifest.cut_ms);
+        for file in files {
+            let is_abandoned = is_superseded || wall_ms().saturating_sub(file.modified_ms) > MAX_UPLOAD_AGE_MS;
+            if is_abandoned && file.cut_ms(mesh).is_some_and(|cut_ms| Some(cut_ms) != in_use) {
+                objects.discard(&entry.name, &file.name)?;
+            }
+        }
+    }
+    Ok(listings.into_iter().map(|listing| listing.entry).collect())
+}

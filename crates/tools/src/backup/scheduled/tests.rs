@@ -1,0 +1,122 @@
+//! Retention, attempts and the choice of a backup, in a directory and without a mesh.
+
+use std::fs;
+use std::sync::Arc;
+
+use keyval_client::ClientError;
+
+use super::*;
+use crate::backup::folder::DATA;
+use crate::backup::libraries::Libraries;
+
+const MESH: MeshId = MeshId(7);
+const OTHER_MESH: MeshId = MeshId(8);
+
+fn job(parent: &Path) -> Job {
+    Job {
+        target: Target::Folder(parent.to_owned()),
+        mesh: MESH,
+        staging: parent.join("unused"),
+        connect: Arc::new(|| Err(ClientError::Refused("no mesh".into()))),
+        cancellation: Cancellation::default(),
+    }
+}
+
+fn write(folder: &Path, mesh: MeshId, cut_ms: u64) -> Data {
+    let data = Data::begin(folder, mesh, 1).unwrap();
+    data.finish(folder, cut_ms, Libraries::default(), None).unwrap();
+    data
+}
+
+/// Writes the scheduled backup of this second, and returns its name.
+fn scheduled(parent: &Path, mesh: MeshId, second: u64) -> String {
+    let name = name::of(mesh, second * 1000);
+    write(&parent.join(&name), mesh, second * 1000);
+    name
+}
+
+fn count(parent: &Path) -> usize {
+    fs::read_dir(parent).unwrap().count()
+}
+
+#[test]
+fn retention_deletes_only_the_scheduled_backups_of_this_mesh() {
+    let folder = tempfile::tempdir().unwrap();
+    let parent = folder.path();
+    let names = [3, 4, 5, 6].map(|second| scheduled(parent, MESH, second));
+    scheduled(parent, OTHER_MESH, 1);
+    write(&parent.join("monday"), MESH, 1000);
+    write(&parent.join(format!("{}-keep", names[0])), MESH, 1000);
+    write(&parent.join(name::of(MESH, 1000)), OTHER_MESH, 1000);
+    fs::write(parent.join(&names[0]).join("notes"), "mine").unwrap();
+    assert_eq!(prune(&job(parent), 2).unwrap(), [names[1].as_str(), names[0].as_str()]);
+    assert_eq!((count(parent), count(&parent.join(&names[0]))), (7, 1));
+}
+
+#[test]
+fn the_last_good_backup_stays_whatever_is_newer() {
+    let folder = tempfile::tempdir().unwrap();
+    let parent = folder.path();
+    let [old, good, flipped, truncated] = [1, 2, 3, 4].map(|second| scheduled(parent, MESH, second));
+    scheduled(parent, MESH, 100_000_000_000);
+    let path = parent.join(flipped).join(DATA);
+    let mut bytes = fs::read(&path).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(path, bytes).unwrap();
+    fs::write(parent.join(truncated).join(DATA), "").unwrap();
+    assert_eq!(prune(&job(parent), 0).unwrap(), [old]);
+    assert!(Data::open(&parent.join(good)).is_ok());
+}
+
+#[test]
+fn the_remains_of_a_dead_attempt_are_removed_and_a_running_one_is_not() {
+    let folder = tempfile::tempdir().unwrap();
+    let (parent, name) = (folder.path(), name::of(MESH, 1000));
+    let running = Attempt::begin(parent, &name, MESH).unwrap();
+    let _locked = Data::begin(running.folder(), MESH, 1).unwrap();
+    let dead = Attempt::begin(parent, &name, MESH).unwrap();
+    fs::write(dead.folder().join(DATA), "half").unwrap();
+    prune(&job(parent), 1).unwrap();
+    assert!(running.folder().exists() && !dead.folder().exists());
+}
+
+#[test]
+fn of_two_attempts_at_one_backup_the_first_stays_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    let (parent, name) = (folder.path(), name::of(MESH, 1000));
+    let [first, second] = [1001, 1002].map(|cut_ms| {
+        let attempt = Attempt::begin(parent, &name, MESH).unwrap();
+        let locked = write(attempt.folder(), MESH, cut_ms);
+        (attempt, locked)
+    });
+    first.0.publish(&parent.join(&name)).unwrap();
+    assert!(second.0.publish(&parent.join(&name)).is_err());
+    drop((first, second));
+    assert_eq!((take(&job(parent), 1000).unwrap().cut_ms, count(parent)), (1001, 1));
+}
+
+#[test]
+fn a_failed_or_cancelled_attempt_leaves_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let job = job(folder.path());
+    assert_eq!(take(&job, 1000).unwrap_err().to_string(), "no mesh");
+    job.cancellation.cancel();
+    assert!(matches!(take(&job, 2000), Err(Failure::Cancelled)));
+    assert_eq!(count(folder.path()), 0);
+}
+
+#[test]
+fn a_restore_takes_the_newest_earlier_backup_and_does_not_guess_the_mesh() {
+    let folder = tempfile::tempdir().unwrap();
+    let names = [1, 2].map(|second| scheduled(folder.path(), MESH, second));
+    scheduled(folder.path(), OTHER_MESH, 3);
+    let entries = catalog::list(&Target::Folder(folder.path().to_owned())).unwrap();
+    let choose = |before_ms: u64, mesh: Option<&str>| {
+        catalog::newest_before(&entries, before_ms, mesh).map(|entry| entry.name.clone())
+    };
+    assert!(choose(1000, None).unwrap_err().contains("the oldest is from 1970-01-01T00:00:01Z"));
+    assert_eq!(choose(2000, None).unwrap(), names[0]);
+    assert_eq!(choose(2001, None).unwrap(), names[1]);
+    assert!(choose(4000, None).unwrap_err().contains("--mesh"));
+    assert_eq!(choose(4000, Some(&MESH.to_string())).unwrap(), names[1]);
+}
