@@ -45,6 +45,16 @@ spec:
     matchLabels:
       app: keyval
 ---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: "keyval"
+  labels:
+    app: keyval
+    app.kubernetes.io/name: keyval
+    app.kubernetes.io/instance: "keyval"
+automountServiceAccountToken: false
+---
 # Gives each pod its DNS name. Pods must find each other before they are ready.
 apiVersion: v1
 kind: Service
@@ -107,6 +117,7 @@ spec:
         app.kubernetes.io/name: keyval
     spec:
       terminationGracePeriodSeconds: 30
+      serviceAccountName: "keyval"
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -170,6 +181,8 @@ spec:
                   name: "keyval"
                   key: "mesh-secret-previous"
                   optional: true
+            - name: KEYVAL__NODE__ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - {name: "KEYVAL__CLIENT__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:6234"}
             - {name: "KEYVAL__CLIENT__MEMORY_LIMIT", value: "307MiB"}
             - {name: "KEYVAL__CLUSTER__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:7234"}

@@ -31,6 +31,8 @@ fn all_options() -> Value {
         "nodeSelector": {"disk": "ssd"},
         "tolerations": [{"key": "dedicated", "operator": "Exists"}],
         "priorityClassName": "high",
+        "serviceAccount": {"annotations": {"e": "f"}},
+        "backup": {"schedule": "1h", "target": "s3://backups/shop", "keep": 3, "existingSecret": "aws"},
     })
 }
 
@@ -286,6 +288,10 @@ fn bad_values_are_refused_by_name() {
         (json!({"memory": {"dataPercent": 90}}), "memory.dataPercent"),
         (json!({"settings": {"client": {"password": "x"}}}), "client.password"),
         (json!({"settings": {"mesh.found": true}}), "mesh.found"),
+        (json!({"backup": {"schedule": "1h"}}), "backup.target"),
+        (json!({"backup": {"target": "/var/lib/keyval/backups"}}), "no shared volume"),
+        (json!({"serviceAccount": {"create": false, "annotations": {"a": "b"}}}), "serviceAccount.create"),
+        (json!({"serviceAccount": {"create": false}, "zone": {"from": "nodeLabel"}}), "serviceAccount.name"),
     ] {
         let error = helm.run(&["template", "keyval"], &values).expect_err(name);
         assert!(error.contains(name), "{error}");

@@ -64,6 +64,7 @@ impl Manifest {
             let value = match source["fieldRef"]["fieldPath"].as_str() {
                 Some("metadata.name") => format!("keyval-{ordinal}"),
                 Some("metadata.namespace") => NAMESPACE.into(),
+                Some("metadata.labels['topology.kubernetes.io/zone']") => format!("zone-{}", ordinal % 2),
                 _ if source.is_object() => match self.secret(&source["secretKeyRef"]) {
                     Some(value) => value,
                     None => continue,

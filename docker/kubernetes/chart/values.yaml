@@ -60,6 +60,20 @@ persistence:
   # Empty: the cluster's default.
   storageClass: ""
 
+# Scheduled backups (docs/backups.md). Any pod may take one, so all must reach the same target.
+backup:
+  # backup.schedule. Empty: no backups.
+  schedule: ""
+  # backup.target: s3://BUCKET/PREFIX, or a directory on a volume that all pods share. Empty: the volume of existingClaim.
+  target: ""
+  # backup.keep. Null: keyval's default.
+  keep: null
+  # A Secret whose keys become environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL.
+  # With a role for the service account, you need none.
+  existingSecret: ""
+  # A ReadWriteMany PersistentVolumeClaim, which is mounted at /var/backups/keyval.
+  existingClaim: ""
+
 # Any settings of config/default.toml, nested or with dotted keys. They override those that the chart derives. Example:
 #   settings:
 #     memory.policy: allkeys-lru
@@ -68,6 +82,18 @@ settings: {}
 
 # More environment variables, in the form of a container's `env`. Use them for settings that come from a Secret.
 extraEnv: []
+
+# More volumes, and their mounts in the keyval container, in the form of a pod's `volumes` and a container's `volumeMounts`.
+extraVolumes: []
+extraVolumeMounts: []
+
+# The pods' account. Its token is not mounted, but IRSA and the like add their own.
+serviceAccount:
+  create: true
+  # Empty: the name of the StatefulSet, or the namespace's default account if create is false.
+  name: ""
+  # For example, eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/keyval-backups
+  annotations: {}
 
 # How long a pod may take to stop. node.grace is three seconds less.
 terminationGracePeriodSeconds: 30
@@ -96,6 +122,17 @@ podDisruptionBudget:
 spread:
   hosts: preferred
   zones: preferred
+
+# How a pod learns node.zone, its host's label topology.kubernetes.io/zone. The replicas of a range then go to different zones.
+zone:
+  # "podLabel": Kubernetes 1.35 and later copy the label to the pod. On earlier versions, pods have no zone.
+  # "nodeLabel": an init container asks the Kubernetes API, on any version.
+  # "none": pods have no zone.
+  from: podLabel
+  # For "nodeLabel": an image with sh, sed and curl.
+  image: curlimages/curl:8.11.1
+  # For "nodeLabel": create the ClusterRole that lets the service account get nodes.
+  createRole: true
 
 # Needs the Prometheus Operator. Add Prometheus to networkPolicy.console if it runs in another namespace.
 serviceMonitor:

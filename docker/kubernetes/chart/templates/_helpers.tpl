@@ -18,3 +18,8 @@ app: {{ include "keyval.name" . }}
 app.kubernetes.io/name: keyval
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
+
+{{/* Empty for the namespace's default account. */}}
+{{- define "keyval.serviceAccountName" -}}
+{{- .Values.serviceAccount.name | default (.Values.serviceAccount.create | ternary (include "keyval.name" .) "") -}}
+{{- end -}}

@@ -22,6 +22,23 @@
 {{- end -}}
 {{- end -}}
 
+{{/* Refuses a schedule without a target, and a directory that would be read-only or belong to one pod. */}}
+{{- define "keyval.checkBackup" -}}
+{{- if and .Values.backup.schedule (not .target) -}}
+  {{- fail "backup.schedule needs backup.target or backup.existingClaim" -}}
+{{- end -}}
+{{- $mounts := .Values.backup.existingClaim | empty | ternary list (list (dict "mountPath" "/var/backups/keyval")) -}}
+{{- $isReachable := not (hasPrefix "/" .target) -}}
+{{- range concat $mounts .Values.extraVolumeMounts -}}
+  {{- if and (not .readOnly) (hasPrefix (print (clean .mountPath) "/") (print $.target "/")) -}}
+    {{- $isReachable = true -}}
+  {{- end -}}
+{{- end -}}
+{{- if not $isReachable -}}
+  {{- fail (printf "backup.target %s is on no shared volume; set backup.existingClaim, or add one to extraVolumeMounts" .target) -}}
+{{- end -}}
+{{- end -}}
+
 {{/* All settings of a node except its secrets, as JSON with dotted keys. */}}
 {{- define "keyval.settings" -}}
 {{- $service := printf "%s.$(NAMESPACE).svc.%s" (include "keyval.name" .) .Values.clusterDomain -}}
@@ -70,7 +87,17 @@
   {{- end -}}
 {{- end -}}
 
+{{- if .Values.backup.existingClaim -}}
+  {{- $_ := set $settings "backup.target" "/var/backups/keyval" -}}
+{{- end -}}
+{{- range $key := list "schedule" "target" "keep" -}}
+  {{- with get $.Values.backup $key -}}
+    {{- include "keyval.flatten" (dict "from" (dict $key .) "into" $settings "prefix" "backup.") -}}
+  {{- end -}}
+{{- end -}}
+
 {{- include "keyval.flatten" (dict "from" .Values.settings "into" $settings "prefix" "") -}}
+{{- include "keyval.checkBackup" (dict "target" (get $settings "backup.target") "Values" .Values) -}}
 {{- range list "client.password" "client.password_file" "mesh.secret" "mesh.secret_file" "mesh.next_secret" "mesh.next_secret_file" "mesh.previous_secret" "mesh.previous_secret_file" -}}
   {{- if hasKey $settings . -}}
     {{- fail (printf "settings: %s comes from a Secret; use the auth values" .) -}}

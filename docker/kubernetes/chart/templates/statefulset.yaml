@@ -1,4 +1,5 @@
 {{- $settings := include "keyval.settings" . | fromJson -}}
+{{- $zoneSource := include "keyval.zoneSource" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -23,6 +24,9 @@ spec:
       {{- end }}
     spec:
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      {{- with include "keyval.serviceAccountName" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -66,6 +70,10 @@ spec:
             matchLabels:
               {{- include "keyval.selector" . | nindent 14 }}
       {{- end }}
+      {{- if eq $zoneSource "nodeLabel" }}
+      initContainers:
+        {{- include "keyval.zoneContainer" . | nindent 8 }}
+      {{- end }}
       containers:
         - name: keyval
           image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
@@ -73,7 +81,7 @@ spec:
           # Only pod 0 may found a mesh. Kubernetes expands "$(POD)"; the shell expands "$POD".
           command: ["/bin/sh", "-c"]
           args:
-            - case "$POD" in *-0) export KEYVAL__MESH__FOUND=true;; esac; exec keyval node
+            - case "$POD" in *-0) export KEYVAL__MESH__FOUND=true;; esac; {{ if eq $zoneSource "nodeLabel" }}read -r zone </run/keyval/zone; export KEYVAL__NODE__ZONE="$zone"; {{ end }}exec keyval node
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -105,12 +113,20 @@ spec:
                   optional: true
             {{- end }}
             {{- end }}
+            {{- if eq $zoneSource "podLabel" }}
+            - name: KEYVAL__NODE__ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- end }}
             {{- range $key, $value := $settings }}
             - {name: {{ print "KEYVAL__" ($key | replace "." "__" | upper) | quote }}, value: {{ quote $value }}}
             {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with .Values.backup.existingSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
           ports:
             - {name: plain, containerPort: 6234}
             - {name: cluster, containerPort: 7234}
@@ -149,6 +165,12 @@ spec:
             {{- if .Values.tls.existingSecret }}
             - {name: tls, mountPath: /etc/keyval/tls, readOnly: true}
             {{- end }}
+            {{- if .Values.backup.existingClaim }}
+            - {name: backups, mountPath: /var/backups/keyval}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         # Holds node.drained_file: a drain lasts through restarts of the container, and ends with the pod.
         - {name: run, emptyDir: {}}
@@ -169,6 +191,20 @@ spec:
         {{- with .Values.tls.existingSecret }}
         - name: tls
           secret: {secretName: {{ quote . }}, defaultMode: 288} # 0440
+        {{- end }}
+        {{- with .Values.backup.existingClaim }}
+        - name: backups
+          persistentVolumeClaim: {claimName: {{ quote . }}}
+        {{- end }}
+        {{- if eq $zoneSource "nodeLabel" }}
+        - name: zone-access
+          projected:
+            sources:
+              - serviceAccountToken: {path: token, expirationSeconds: 600}
+              - configMap: {name: kube-root-ca.crt}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
