@@ -9,6 +9,8 @@ root=$(cd "$(dirname "$0")/.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
 binary=${KEYVAL_BINARY:-$target/release/keyval}
 output=${1:-$target/package}
+# A placeholder, because a package must name an address.
+maintainer=${KEYVAL_MAINTAINER:-keyval maintainers <keyval@example.org>}
 
 fail() {
     echo "packaging/build.sh: $*" >&2
@@ -26,7 +28,17 @@ install_program() {
     "$binary" completions fish >"$share/fish/vendor_completions.d/keyval.fish"
     "$binary" man "$share/man/man1" >/dev/null
     gzip -9n "$share"/man/man1/*.1
-    install -m 644 "$root"/{README.md,CHANGELOG.md,LICENSE,config/default.toml} "$share/doc/keyval"
+    install_manual "$share/doc/keyval"
+}
+
+# Keeps the layout of the checkout, so that a message's "docs/users.md" and the links between pages hold.
+install_manual() {
+    local documents=$1
+    install -m 644 "$root"/{README.md,CHANGELOG.md,ARCHITECTURE.md,SECURITY.md,LICENSE,config/default.toml} "$documents"
+    mkdir "$documents/config"
+    cp -r --no-preserve=mode "$root/docs" "$documents"
+    cp -r --no-preserve=mode "$root/config/monitoring" "$documents/config"
+    ln -s ../default.toml "$documents/config/default.toml"
 }
 
 # The tarball's folders belong under /usr/local, except for etc.
@@ -35,7 +47,7 @@ build_tarball() {
     cp -a "$work/program" "$tree"
     install -D -m 640 "$root/packaging/keyval.toml" "$tree/etc/keyval/keyval.toml"
     mkdir -p "$tree/lib/systemd/system"
-    sed 's|=/usr/bin/keyval|=/usr/local/bin/keyval|' "$root/packaging/keyval.service" >"$tree/lib/systemd/system/keyval.service"
+    sed 's|=/usr/bin/keyval|=/usr/local/bin/keyval|; s|:/usr/share/|:/usr/local/share/|' "$root/packaging/keyval.service" >"$tree/lib/systemd/system/keyval.service"
     tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c "$tarball_name" |
         gzip -n >"$output/$tarball_name.tar.gz"
 }
@@ -53,10 +65,9 @@ write_deb_metadata() {
     mkdir "$tree/DEBIAN"
     libraries=$(library_dependencies "$tree")
     control=$(<"$root/packaging/debian/control")
-    # Debian sorts a pre-release first only if it has a tilde.
-    control=${control/@VERSION@/"${version/-/\~}"}
+    control=${control/@VERSION@/"$deb_version"}
     control=${control/@ARCHITECTURE@/"$architecture"}
-    control=${control/@MAINTAINER@/"${KEYVAL_MAINTAINER:-keyval maintainers}"}
+    control=${control/@MAINTAINER@/"$maintainer"}
     control=${control/@SIZE@/"$(du -sk --apparent-size "$tree" | cut -f1)"}
     control=${control/@LIBRARIES@, /"${libraries:+$libraries, }"}
     echo "$control" >"$tree/DEBIAN/control"
@@ -65,15 +76,26 @@ write_deb_metadata() {
     (cd "$tree" && find lib usr -type f -print0 | sort -z | xargs -0 md5sum) >"$tree/DEBIAN/md5sums"
 }
 
+debian_changelog() {
+    cat <<CHANGELOG
+keyval ($deb_version) stable; urgency=medium
+
+  * Release $version. CHANGELOG.md in this directory lists the changes.
+
+ -- $maintainer  $(date -u -R -d "@$SOURCE_DATE_EPOCH")
+CHANGELOG
+}
+
 build_deb() {
     local tree=$work/deb
     local documents=$tree/usr/share/doc/keyval
     mkdir "$tree"
     cp -a "$work/program" "$tree/usr"
     mv "$tree"/usr/share/zsh/{site-functions,vendor-completions}
-    mv "$documents"/{LICENSE,copyright}
-    mv "$documents"/{CHANGELOG.md,changelog}
-    gzip -9n "$documents/changelog"
+    rm "$documents/LICENSE"
+    install -m 644 "$root/packaging/debian/copyright" "$documents"
+    debian_changelog | gzip -9n >"$documents/changelog.gz"
+    install -D -m 644 "$root/packaging/debian/lintian-overrides" "$tree/usr/share/lintian/overrides/keyval"
     install -D -m 640 "$root/packaging/keyval.toml" "$tree/etc/keyval/keyval.toml"
     install -D -m 644 "$root/packaging/keyval.service" "$tree/lib/systemd/system/keyval.service"
     write_deb_metadata "$tree"
@@ -98,6 +120,8 @@ build_tarball
 packages=("$tarball_name.tar.gz")
 if command -v dpkg-shlibdeps >/dev/null; then
     architecture=$(dpkg --print-architecture)
+    # Debian sorts a pre-release first only if it has a tilde.
+    deb_version=${version/-/\~}
     deb_name=keyval_${version}_$architecture.deb
     build_deb
     packages+=("$deb_name")

@@ -32,7 +32,7 @@ jobs:
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
-      - run: .ci/install ruby-sidekiq php-cli php-predis
+      - run: .ci/install ruby-sidekiq php-cli php-predis lintian
       - run: . .ci/environment && make test-long ONLY="$PARTS"
         shell: bash
         env:

@@ -51,6 +51,7 @@ fn assert_installation(root: &Path, prefix: &Path, installed_as: &str) {
     ] {
         assert_has_content(&prefix.join("share").join(file));
     }
+    assert_has_manual(&prefix.join("share/doc/keyval"));
     let (binary, config) = (prefix.join("bin/keyval"), root.join("etc/keyval/keyval.toml"));
     assert_eq!(fs::metadata(&config).unwrap().permissions().mode() & 0o777, 0o640);
     // The check needs the state directory to be writable.
@@ -66,6 +67,15 @@ fn assert_installation(root: &Path, prefix: &Path, installed_as: &str) {
     assert!(unit.contains(&format!("\nExecStart={installed_as} node --config /etc/keyval/keyval.toml\n")), "{unit}");
     assert!(unit.contains("\nReadWritePaths=-/etc/keyval/acl\n"), "{unit}");
     assert_local_mesh_serves(&binary);
+}
+
+/// Messages and default.toml name pages by their paths in the checkout.
+fn assert_has_manual(documents: &Path) {
+    let pages =
+        fs::read_dir(in_checkout("docs")).unwrap().map(|page| Path::new("docs").join(page.unwrap().file_name()));
+    for page in pages.filter(|page| page.extension().is_some()).chain(["config/default.toml".into()]) {
+        assert_has_content(&documents.join(page));
+    }
 }
 
 fn assert_has_content(file: &Path) {
@@ -112,6 +122,18 @@ fn both_packages_are_complete_and_serve_outside_the_checkout() {
     assert_eq!(checked.lines().count(), 2);
     check_tarball(tarball, from_tarball.path());
     check_deb(deb, from_deb.path());
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn the_deb_passes_lintian_without_warnings() {
+    if !is_installed("lintian", "apt-get install lintian") {
+        return;
+    }
+    let (output, _turn) = (tempfile::tempdir().unwrap(), take_turn());
+    let built = run(Command::new(in_checkout("packaging/build.sh")).arg(output.path()).env("KEYVAL_BINARY", BINARY));
+    let deb = built.lines().find(|file| file.ends_with(".deb")).expect("a .deb");
+    run(Command::new("lintian").args(["--fail-on", "error,warning", deb]));
 }
 
 #[test]
