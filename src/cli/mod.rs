@@ -24,9 +24,13 @@ use keyval_types::FeatureLevel;
 static VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} (feature level {})", env!("CARGO_PKG_VERSION"), FeatureLevel::HIGHEST));
 
+const MANUAL: &str = "Messages name pages of the manual, such as docs/backups.md. The packages install them in /usr/share/doc/keyval (.deb) \
+                      or share/doc/keyval (tarball).";
+
 /// An in-memory key-value mesh.
 #[derive(Debug, Parser)]
 #[command(name = "keyval", version = VERSION.as_str(), propagate_version = true, max_term_width = 110)]
+#[command(after_help = MANUAL)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -116,6 +120,9 @@ mod tests {
             "ctl health",
             "ctl verify --archive",
             "ctl backup d --at 127.0.0.1:6235 --json",
+            "ctl backup list d --json",
+            "ctl backup --json verify s3://bucket/prefix",
+            "restore d --before -2h --users --settings --groups",
             "ctl export f.jsonl",
             "dump d --json",
             "dump d --keys -",
@@ -134,6 +141,9 @@ mod tests {
         }
         for line in [
             "ctl drop",
+            "ctl backup",
+            "ctl backup list",
+            "restore d --before soon",
             "ctl conquer",
             "node --set nothing",
             "local --nodes 0",

@@ -96,6 +96,11 @@ fn get(_: &mut ConnectionState, view: &View, args: &[Bytes]) -> CommandOutcome {
     Reply::Map(found.into_values().collect()).into()
 }
 
+/// Whether `CONFIG` knows a parameter of this name.
+pub(crate) fn is_parameter(name: &str) -> bool {
+    parameters::all().any(|parameter| parameter.names().any(|known| known == name))
+}
+
 fn is_secret(name: &str) -> bool {
     name.ends_with("password") || name.ends_with("secret")
 }

@@ -13,6 +13,7 @@ mod incidents;
 mod memory;
 mod problems;
 mod reports;
+mod settings;
 mod table;
 mod watch;
 
@@ -43,6 +44,8 @@ pub use groups::{groups_reply, lists_groups};
 #[doc(hidden)]
 pub use memory::{lists_memory, memory_reply};
 pub use reports::{MAX_REPORT_ENTRIES, reports_reply};
+#[doc(hidden)]
+pub use settings::{SavedGroup, SavedRule, SettingsReport};
 pub(super) use table::COMMANDS;
 pub use watch::{has_new_events, watch_reply};
 
@@ -143,6 +146,8 @@ const HELP: &[&str] = &[
     "    Override the zone of a node. With own, the node's own setting applies again.",
     "CONFIGURE <key> <value>",
     "    Change a mesh-wide setting, if it can be changed at runtime.",
+    "SETTINGS",
+    "    Return the mesh-wide settings, memory rules and key groups that a backup includes.",
     "GROUP ADD <name> <PREFIX <prefix>|KEY <key>> [...]",
     "    Keep these keys of database 0 in one range. They move while clients are served.",
     "GROUP REMOVE <name>",
@@ -224,6 +229,7 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
             (Ok(key), Ok(value)) => Answer::Order(Order::Configure { key: key.into(), value: value.into() }),
             (Err(why), _) | (_, Err(why)) => refusal(&why),
         },
+        (b"SETTINGS", []) => or_refusal(settings::report(view)),
         (b"DEMOTE", [node]) => order(view, node, |node| Order::Demote { node }),
         (b"REBALANCE", []) => Answer::Order(Order::Rebalance),
         (b"REBALANCE", [word]) if is_dry_run(word) => Answer::Order(Order::Preview { drain: None }),

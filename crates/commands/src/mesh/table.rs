@@ -83,6 +83,14 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
         Spec { name: "mesh|zone", arity: 4, summary: "Overrides the zone of a node.", ..ORDER },
         Spec { name: "mesh|configure", arity: 4, summary: "Changes a mesh-wide setting.", ..ORDER },
         Spec {
+            name: "mesh|settings",
+            arity: 2,
+            since: "0.3.0",
+            summary: "Returns the mesh-wide settings, memory rules and key groups that a backup includes.",
+            complexity: "O(N) in the number of settings and groups",
+            ..REVEALING
+        },
+        Spec {
             name: "mesh|group",
             arity: -3,
             since: "0.3.0",

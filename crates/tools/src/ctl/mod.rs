@@ -215,13 +215,16 @@ enum Verb {
     Pause,
     /// Resume client writes.
     Resume,
-    /// Take a point-in-time backup of all keys; writes pause briefly. Run the same command again to resume an interrupted
-    /// backup.
+    /// Take a point-in-time backup of all keys, users, mesh-wide settings and key groups; writes pause briefly. Run the same command
+    /// again to resume an interrupted backup.
+    #[command(subcommand_negates_reqs = true, disable_help_subcommand = true)]
     Backup {
         /// A directory for this backup alone, or `s3://BUCKET/NAME` in an S3-compatible store. S3 is configured as for the AWS CLI
         /// (AWS_PROFILE, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL) and needs room for the whole backup in TMPDIR (or /var/tmp).
-        #[arg(value_parser = backup::target())]
-        target: Target,
+        #[arg(value_parser = backup::target(), required = true)]
+        target: Option<Target>,
+        #[command(subcommand)]
+        inspection: Option<backup::Inspection>,
     },
     /// Export all keys as JSON Lines, or as an RDB file for Redis and Valkey. Each range is read at a different point in time.
     Export {
@@ -286,6 +289,9 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 
 /// Runs the subcommand, and returns whether nothing is wrong.
 fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> {
+    if let Verb::Backup { inspection: Some(inspection), .. } = &arguments.verb {
+        return inspection.run(arguments.json, output);
+    }
     let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input)?;
     let (at, password, json) = (endpoint.address.as_str(), endpoint.password.as_deref(), arguments.json);
     let patience = match &arguments.verb {
@@ -366,7 +372,10 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Ready => asked.query(&["MESH", "STATUS"], ready::render, |status| ready::obstacles(status).is_empty()),
         Verb::Incidents { id } => incidents::run(&mut asked, *id),
         Verb::Watch { after, once } => asked.watch(*after, *once),
-        Verb::Backup { target } => return backup::back_up(at, password, target, json, asked.output).map(|()| true),
+        Verb::Backup { target, .. } => {
+            let target = target.as_ref().expect("the parser requires a target without a subcommand");
+            return backup::back_up(at, password, target, json, asked.output).map(|()| true);
+        }
         Verb::Export { file, options } => {
             let exported = match options.format(file)? {
                 ExportFormat::Rdb(server) => backup::export_rdb(at, password, file, server, json, asked.output),
