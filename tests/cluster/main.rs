@@ -50,6 +50,7 @@ mod mesh;
 mod migrate;
 mod monitoring;
 mod objects;
+mod operations;
 mod ordering;
 mod orders;
 mod outage;
