@@ -194,8 +194,13 @@ fn setting_row(name: &str, default: &str, description: &str) -> String {
 
 /// How an operator changes a setting. Unless a command can, a node's own needs a restart, and a mesh-wide one is fixed.
 fn changed_by(key: &Key) -> &'static str {
+    const ROTATED: [&str; 4] = ["mesh.secret", "mesh.next_secret", "mesh.previous_secret", "mesh.secret_optional"];
     match key.scope {
         _ if CHANGEABLE.contains(&key.name) => "`ctl config set`",
+        Scope::Node if ROTATED.contains(&key.name) => "[A rotation](security.md#rotate-the-secret)",
+        Scope::Node if key.name.strip_suffix("_file").is_some_and(|name| ROTATED.contains(&name)) => {
+            "The file's content: [a rotation](security.md#rotate-the-secret). The path: a restart of one node at a time"
+        }
         Scope::Node if is_overridden_by_config_set(key.name) => "`CONFIG SET`, or a restart of one node at a time",
         Scope::Node => "A restart of one node at a time",
         Scope::Mesh | Scope::Founding => "Fixed",
