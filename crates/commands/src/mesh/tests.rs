@@ -257,6 +257,22 @@ fn changes_in_progress_are_reported_but_not_serious() {
 }
 
 #[test]
+fn a_change_of_the_failure_timeout_names_the_silent_node_that_it_waits_for() {
+    let mut world = World::healthy();
+    let what = |world: &World| {
+        let problems = status(&world.view()).problems;
+        problems.into_iter().find(|problem| problem.code == "settings-changing").map(|problem| problem.what)
+    };
+    assert!(what(&world).is_none());
+    let change =
+        keyval_messages::ownership::Command::Configure { key: "failure_timeout".into(), value: "200ms".into() };
+    let _ = world.dictionary().apply(&change);
+    assert!(what(&world).is_some_and(|what| what.ends_with("is in progress")));
+    world.stand(3, MemberState::Suspect);
+    assert!(what(&world).is_some_and(|what| what.ends_with("waits for node-3")));
+}
+
+#[test]
 fn moves_are_reported_with_their_bytes_and_remaining_time() {
     let mut world = World::healthy();
     world.progress = Some(Progress { done: 3, left: 9, bytes: 12_300_000, rate: 4_000_000, remaining_s: Some(31) });

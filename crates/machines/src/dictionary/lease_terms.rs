@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::ownership::{Command, GiveUp, MeshSettings};
+use keyval_messages::ownership::{Command, GiveUp, Member, MemberState, MeshSettings};
 use keyval_types::{FeatureLevel, Timing, Version};
 
 /// What the dictionary keeps about changes of the lease terms. It has its default until the first one.
@@ -79,6 +79,16 @@ impl Dictionary {
     #[doc(hidden)]
     pub fn is_changing_lease_terms(&self) -> bool {
         self.lease_terms.transition.is_some()
+    }
+
+    /// The silent nodes that a transition may have to wait for, because a chain still lists them.
+    #[doc(hidden)]
+    pub fn silent_in_transition(&self) -> Vec<&Member> {
+        let holds_back = |member: &&Member| {
+            let is_silent = member.standing == MemberState::Suspect && !member.is_dead();
+            is_silent && self.is_in_any_chain(member.node.id, member.node.incarnation)
+        };
+        if self.is_changing_lease_terms() { self.roster.values().filter(holds_back).collect() } else { Vec::new() }
     }
 
     /// The version in which the lease terms last changed. Zero if they are those of the founding.

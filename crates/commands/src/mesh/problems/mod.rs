@@ -37,6 +37,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             under_replicated(published, availability, &mut found);
             found.extend(view.progress.map(moving));
             changes_in_progress(&published.dictionary, &mut found);
+            found.extend(changing_lease_terms(&published.dictionary));
             voting_problems(published, &mut found);
             addresses(view, &published.dictionary, &mut found);
             found.extend(view.skewed_clocks.iter().map(|(node, offset_ms)| clock_skew(published, *node, *offset_ms)));
@@ -252,6 +253,26 @@ fn changes_in_progress(dictionary: &Dictionary, found: &mut Vec<Problem>) {
         let what = format!("{}: a replica is about to be removed", count(&leaving));
         found.push(problem(false, "ranges-leaving", what, "another replica takes over first"));
     }
+}
+
+fn changing_lease_terms(dictionary: &Dictionary) -> Option<Problem> {
+    if !dictionary.is_changing_lease_terms() {
+        return None;
+    }
+    let silent: Vec<&str> = dictionary.silent_in_transition().into_iter().map(|member| &*member.node.name).collect();
+    let (state, doing) = if silent.is_empty() {
+        (
+            "is in progress".to_owned(),
+            "it completes once every replica has learnt of it and the old leases have expired",
+        )
+    } else {
+        (
+            format!("waits for {}", silent.join(", ")),
+            "it goes on once no silent node holds a range; bring the node back, or drop it",
+        )
+    };
+    let what = format!("a change of failure_timeout or replication.factor {state}");
+    Some(problem(false, "settings-changing", what, doing))
 }
 
 fn voting_problems(published: &Published, found: &mut Vec<Problem>) {
