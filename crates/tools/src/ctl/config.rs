@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use keyval_client::{Client, ClientError};
 use keyval_machines::ownership::CHANGEABLE;
@@ -14,6 +15,9 @@ use super::{POLL_INTERVAL, Session, render, to_json};
 
 /// A shorter value of this setting takes effect only once the leases of the longer one have expired.
 const FAILURE_TIMEOUT: &str = "failure_timeout";
+
+/// Allows for an election and for slow commits, on top of the old leases.
+const WAIT_MARGIN: Duration = Duration::from_secs(30);
 
 /// Prints the settings that match a pattern, or else the mesh-wide ones.
 pub(super) fn get(session: &mut Session<'_>, pattern: Option<&str>) -> Result<bool, ClientError> {
@@ -28,13 +32,14 @@ pub(super) fn get(session: &mut Session<'_>, pattern: Option<&str>) -> Result<bo
     Ok(true)
 }
 
-/// Changes a setting. With `waits`, it returns only once the new value is in effect.
+/// Changes a setting. With `waits`, it returns once the new value is in effect, and fails if that takes unusually long.
 pub(super) fn set(session: &mut Session<'_>, key: &str, value: &str, waits: bool) -> Result<bool, ClientError> {
     let before = if key == FAILURE_TIMEOUT && waits { Some(fetch(session.client, &[key])?) } else { None };
     let done: OrderDone = session.client.json(&["MESH", "CONFIGURE", key, value])?;
     say_to(session.output, if session.json { to_json(&done) } else { render::done(&done) });
     let Some(before) = before.filter(|_| done.lines != [format!("{key} is {value}")]) else { return Ok(true) };
-    loop {
+    let (started, limit) = (Instant::now(), wait_limit(before.get(key).map(String::as_str)));
+    while started.elapsed() < limit {
         let now = fetch(session.client, &[key])?;
         if now != before {
             if !session.json {
@@ -44,6 +49,16 @@ pub(super) fn set(session: &mut Session<'_>, key: &str, value: &str, waits: bool
         }
         thread::sleep(POLL_INTERVAL); // polling interval
     }
+    Err(ClientError::Refused(format!(
+        "{key} is still changing to {value} after {}s. The change goes on, and `keyval ctl status` shows what it waits for",
+        limit.as_secs()
+    )))
+}
+
+/// How long to wait for a change from this failure timeout. Its leases last four timeouts, plus the clock drift.
+fn wait_limit(old_timeout: Option<&str>) -> Duration {
+    let old_timeout = old_timeout.and_then(|text| humantime::parse_duration(text).ok()).unwrap_or_default();
+    old_timeout.saturating_mul(8).saturating_add(WAIT_MARGIN)
 }
 
 /// The values in effect at the asked node.
@@ -67,4 +82,14 @@ fn list(values: &BTreeMap<String, String>) -> String {
     let mut rows = vec![["SETTING", "VALUE", "SCOPE"].map(String::from).to_vec()];
     rows.extend(values.iter().map(|(name, value)| vec![name.clone(), value.clone(), scope(name).to_owned()]));
     table(&rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_outlasts_the_leases_of_the_old_timeout() {
+        assert_eq!([Some("500ms"), Some("1m"), None].map(|old| wait_limit(old).as_secs()), [34, 510, 30]);
+    }
 }
