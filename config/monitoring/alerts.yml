@@ -117,3 +117,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The TLS files of {{ $labels.instance }} are unusable, so it could not restart."
+      - alert: KeyvalSecretReloadFailed
+        expr: keyval_secret_reload_failed == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its mesh secret files, so it may not rejoin after a restart."

@@ -35,6 +35,18 @@ tests:
           - exp_labels: { severity: critical, job: mesh }
             exp_annotations: { summary: A scheduled backup of mesh is overdue. Run keyval ctl status. }
 
+  - name: only secret files that stay unusable are reported
+    interval: 1m
+    input_series:
+      - { series: 'keyval_secret_reload_failed{instance="a"}', values: "1x10" }
+      - { series: 'keyval_secret_reload_failed{instance="b"}', values: "0x6 1x3" }
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: KeyvalSecretReloadFailed
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "a cannot use its mesh secret files, so it may not rejoin after a restart." }
+
   - name: only a node that would refuse writes is nearly full
     interval: 1m
     input_series:
