@@ -10,7 +10,7 @@ use keyval_engine::commands::groups::{Group, GroupOrigin, PIN_GROUP, Pattern, Ru
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::memory_rules::{MemoryRule, Scope};
 use keyval_messages::config::RuntimeConfig;
-use keyval_messages::ownership::OnTotalLoss;
+use keyval_messages::ownership::{MeshSettings, OnTotalLoss};
 use serde::{Deserialize, Serialize};
 
 use super::View;
@@ -25,6 +25,9 @@ pub struct SettingsReport {
     pub parameters: BTreeMap<String, String>,
     /// The settings of `MESH CONFIGURE` that do not depend on the number of nodes or on the network.
     pub settings: BTreeMap<String, String>,
+    /// The other settings of `MESH CONFIGURE`. A restore only compares them, because they must suit the new mesh's nodes and network.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sizing: BTreeMap<String, String>,
     /// Whether database 0 is pinned, or will be when its keys have moved.
     pub pin_zero: bool,
     /// The memory rules of databases, by number.
@@ -66,7 +69,8 @@ pub(super) fn report(view: &View<'_>) -> Result<SettingsReport, String> {
     let is_nopass = |password| dictionary.users.get(DEFAULT_USER, password).is_some_and(|user| user.is_nopass());
     Ok(SettingsReport {
         parameters: parameters(&dictionary.config),
-        settings: settings(dictionary),
+        settings: settings(&dictionary.settings),
+        sizing: sizing(&dictionary.settings),
         pin_zero: will_be_pinned(dictionary),
         databases: databases.collect(),
         groups: dictionary.groups().groups().iter().filter_map(|group| saved_group(dictionary, group)).collect(),
@@ -88,9 +92,7 @@ fn parameters(config: &RuntimeConfig) -> BTreeMap<String, String> {
     fields.chain(config.remembered.clone().into_iter().filter(|(name, _)| is_parameter(name))).collect()
 }
 
-fn settings(dictionary: &Dictionary) -> BTreeMap<String, String> {
-    let settings = &dictionary.settings;
-    let span = |duration: Duration| humantime::format_duration(duration).to_string();
+fn settings(settings: &MeshSettings) -> BTreeMap<String, String> {
     let on_total_loss = match settings.on_total_loss {
         OnTotalLoss::Recover => "recover",
         OnTotalLoss::Wait => "wait",
@@ -99,8 +101,21 @@ fn settings(dictionary: &Dictionary) -> BTreeMap<String, String> {
         ("archive.wait_for_members".to_owned(), span(settings.wait_for_members)),
         ("node_expiry".to_owned(), span(settings.node_expiry)),
         ("replication.on_total_loss".to_owned(), on_total_loss.to_owned()),
+        ("replication.read_any".to_owned(), settings.read_any.is_some().to_string()),
         ("replication.repair_after".to_owned(), span(settings.repair_after)),
     ])
+}
+
+fn sizing(settings: &MeshSettings) -> BTreeMap<String, String> {
+    BTreeMap::from([
+        ("failure_timeout".to_owned(), span(settings.timing.failure_timeout)),
+        ("replication.factor".to_owned(), settings.factor.to_string()),
+        ("replication.min_copies".to_owned(), settings.min_copies.to_string()),
+    ])
+}
+
+fn span(duration: Duration) -> String {
+    humantime::format_duration(duration).to_string()
 }
 
 fn will_be_pinned(dictionary: &Dictionary) -> bool {
@@ -124,6 +139,18 @@ fn saved_rule(rule: MemoryRule) -> SavedRule {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_setting_that_can_change_is_reported() {
+        let mesh = MeshSettings::default();
+        let (restored, compared) = (settings(&mesh), sizing(&mesh));
+        for key in keyval_machines::ownership::CHANGEABLE {
+            assert!(
+                restored.contains_key(*key) || compared.contains_key(*key) || *key == "databases.pin_zero",
+                "{key}"
+            );
+        }
+    }
 
     #[test]
     fn only_parameters_that_were_set_are_reported() {

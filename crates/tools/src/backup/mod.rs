@@ -326,10 +326,10 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
     let over = Some(writer.expired);
     drop(writer);
     let cut_ms = data.finish(&sum)?;
-    rest.finish(&mut connection)?;
+    let mut warnings = rest.finish(&mut connection)?;
     let omits_users = !includes.contains(&"users") && state.users.is_some_and(|users| users.len() > 1);
-    let warnings = omits_users.then(|| "the backup's users were not restored; --users restores them".to_owned());
-    Ok(Done { cut_ms, sum, paused_ms: None, over, includes, warnings: warnings.into_iter().collect() })
+    warnings.extend(omits_users.then(|| "the backup's users were not restored; --users restores them".to_owned()));
+    Ok(Done { cut_ms, sum, paused_ms: None, over, includes, warnings })
 }
 
 /// The number of keys in all databases.

@@ -72,6 +72,8 @@ pub struct StateRestore {
     after_keys: Vec<Step>,
     /// What the mesh has refused so far, each with the reason.
     refused: Vec<String>,
+    /// The settings that differ from the backup's and are left to the operator.
+    warnings: Vec<String>,
 }
 
 impl StateRestore {
@@ -88,6 +90,7 @@ impl StateRestore {
         let mut plan = Self::default();
         if let Some(report) = state.settings.as_ref().filter(|_| chosen.contains(&"settings")) {
             plan.add_settings(report);
+            plan.warnings = differences(report, &current_settings(connection)?);
         }
         if let Some(report) = state.settings.as_ref().filter(|_| chosen.contains(&"groups")) {
             plan.add_groups(report);
@@ -136,15 +139,35 @@ impl StateRestore {
         Ok(())
     }
 
-    /// Runs the remaining commands. A refusal does not stop the others, and all refusals are reported together.
-    pub fn finish(mut self, connection: &mut Connection) -> Result<(), Failure> {
+    /// Runs the remaining commands. A refusal does not stop the others, and all refusals are reported together. Returns the
+    /// warnings.
+    pub fn finish(mut self, connection: &mut Connection) -> Result<Vec<String>, Failure> {
         self.refused.extend(run(&self.after_keys, connection)?);
         if self.refused.is_empty() {
-            return Ok(());
+            return Ok(self.warnings);
         }
         let refused = self.refused.join("; ");
         Err(Failure::Input(format!("RestoreIncomplete: the keys are restored, but the mesh refused {refused}")))
     }
+}
+
+/// The settings of the mesh. They are empty if it refuses to list them.
+fn current_settings(connection: &mut Connection) -> Result<SettingsReport, Failure> {
+    let Ok(Reply::Bulk(json)) = state::try_call(connection, &["MESH", "SETTINGS"])? else {
+        return Ok(SettingsReport::default());
+    };
+    serde_json::from_slice(&json).map_err(|error| Failure::BadReply(error.to_string()))
+}
+
+/// A warning for each setting that is not restored and has another value in the mesh.
+fn differences(saved: &SettingsReport, current: &SettingsReport) -> Vec<String> {
+    let difference = |(key, was): (&String, &String)| {
+        let is = current.sizing.get(key).filter(|is| *is != was)?;
+        Some(format!(
+            "{key} stays {is}, but was {was} in the backup's mesh; `keyval ctl config set {key} {was}` changes it"
+        ))
+    };
+    saved.sizing.iter().filter_map(difference).collect()
 }
 
 /// Returns the refusals.
@@ -203,6 +226,20 @@ mod tests {
             step.command[2..].iter().map(|word| String::from_utf8_lossy(word)).collect::<Vec<_>>().join(" ")
         };
         user_steps(&users, &existing, login.as_bytes(), default_has_node_password).into_iter().map(text).collect()
+    }
+
+    #[test]
+    fn another_replication_factor_is_named_and_not_restored() {
+        let report = |factor: &str| {
+            let sizing = [("replication.factor", factor), ("replication.min_copies", "1")];
+            let sizing = sizing.map(|(key, value)| (key.to_owned(), value.to_owned()));
+            SettingsReport { sizing: sizing.into(), ..SettingsReport::default() }
+        };
+        let warnings = differences(&report("3"), &report("2"));
+        assert!(warnings.len() == 1 && warnings[0].contains("config set replication.factor 3"), "{warnings:?}");
+        let mut plan = StateRestore::default();
+        plan.add_settings(&report("3"));
+        assert!(plan.after_keys.is_empty());
     }
 
     #[test]
