@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use keyval_messages::chain::Change;
+use keyval_types::Sequence;
 
 use super::collection::{CollectionId, Stored};
 use super::{Amount, Collection, Element, ElementPrefetch, Entry, Hint, Keyspace, Kind};
@@ -58,6 +59,13 @@ impl Keyspace {
     /// The memory of the elements of large collections that a key refers to. It is part of [`Keyspace::bytes`].
     pub fn element_bytes(&self) -> usize {
         self.large.live().memory
+    }
+
+    /// Records that the keyspace reflects this write, which dates the large collections that have got their keys since the last call.
+    #[doc(hidden)]
+    #[inline]
+    pub fn note_write(&mut self, sequence: Sequence) {
+        self.large.note_write(sequence.0);
     }
 
     pub(crate) fn unused_id(&self, kind: Kind) -> CollectionId {

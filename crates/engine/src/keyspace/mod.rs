@@ -37,6 +37,7 @@ mod receipts;
 mod record;
 mod records;
 mod scan;
+pub mod updates;
 
 #[cfg(test)]
 mod tests;

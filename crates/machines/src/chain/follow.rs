@@ -78,7 +78,7 @@ impl RangeReplica {
     }
 
     /// Keeps recent writes for a backup client for `FOLLOWER_TIMEOUT`, even if there is no other replica.
-    fn remember_for_follower(&mut self, ctx: &Context) {
+    pub(super) fn remember_for_follower(&mut self, ctx: &Context) {
         self.followed_until = Some(ctx.instant() + FOLLOWER_TIMEOUT);
         self.sole = false;
     }
@@ -86,7 +86,7 @@ impl RangeReplica {
     /// Stops keeping recent writes for a backup client that has timed out.
     pub(super) fn forget_follower(&mut self, ctx: &Context) {
         if self.followed_until.is_some_and(|until| ctx.instant() >= until) {
-            self.followed_until = None;
+            (self.followed_until, self.mirrored) = (None, None);
             self.sole = self.is_sole();
         }
     }

@@ -40,6 +40,7 @@ mod handover;
 mod key_count;
 mod lease;
 mod memory;
+mod mirror;
 mod prefetch;
 mod queue;
 mod reconcile;
@@ -170,6 +171,8 @@ pub(super) struct RangeReplica {
     retained_in: Option<Epoch>,
     /// Until this instant a backup may ask for recent writes.
     followed_until: Option<Instant>,
+    /// The last write that a mirror has read, until `followed_until`.
+    mirrored: Option<Sequence>,
     /// This range's next turn to delete expired keys, while it has some left over.
     expiry_turn: Option<Instant>,
     /// The number of keys with a TTL when `expiry_turn` was scheduled, or when expired keys were last deleted ahead of it.
@@ -281,6 +284,7 @@ impl RangeReplica {
             is_from_archive: false,
             retained_in: None,
             followed_until: None,
+            mirrored: None,
             expiry_turn: None,
             ttl_key_count: 0,
             sweep: Sweep::default(),

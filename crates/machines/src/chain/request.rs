@@ -16,6 +16,7 @@ use keyval_wire::codec;
 use crate::chain::cross_range::aged_read;
 use crate::chain::execute::{Handled, take_reply};
 use crate::chain::key_count::KEY_COUNT;
+use crate::chain::mirror::is_mirror_request;
 use crate::chain::script::{KILL, nothing_to_kill};
 use crate::chain::{Context, Invocation, Operation, PendingRequest, RangeReplica, ReplyTo, Status};
 
@@ -203,6 +204,7 @@ impl RangeReplica {
         let words = &pending.request.words;
         let reply = match pending.kind {
             RequestKind::Stamps => Some(self.stamps_reply(ctx)),
+            RequestKind::Follow if is_mirror_request(words) => Some(self.mirror_reply(words, ctx)),
             RequestKind::Follow => Some(self.follow_reply(words, ctx)),
             RequestKind::Watch | RequestKind::Unwatch => self.watch_reply(Args(&arg_list(words)), ctx),
             RequestKind::Kill => Some(nothing_to_kill()),

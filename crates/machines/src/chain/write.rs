@@ -86,6 +86,7 @@ impl RangeReplica {
         let alone = self.is_unreplicated(ctx);
         self.keyspace.tick(ctx.instant().seconds());
         change(self, write, ctx);
+        self.keyspace.note_write(stamp.sequence);
         self.update_memory_use(ctx.shared);
         self.archive_write(write, ctx);
         if !ctx.shared.watches.is_empty() && self.is_head() {
@@ -310,6 +311,7 @@ impl RangeReplica {
         let floor = self.transfer_floor().map_or(clean, |sent| sent.min(clean));
         let is_synced = self.successor.as_ref().filter(|successor| successor.is_synced);
         let floor = is_synced.map_or(floor, |successor| floor.min(successor.sent.sequence));
+        let floor = self.mirror_floor(bytes, ctx).map_or(floor, |read| floor.min(read));
         // The last write is kept for a running backup, which would otherwise have to restart after each value that overfills the backlog.
         let last = usize::from(self.followed_until.is_some());
         let unflushed = self.unflushed_after().filter(|after| *after < floor);

@@ -220,7 +220,18 @@ impl Large {
         }
     }
 
-    fn count_up_to(&self, subkey: &[u8]) -> usize {
+    /// Whether the storage order is that of the subkeys' bytes.
+    pub fn is_sorted_by_subkey(&self) -> bool {
+        matches!(self.kind, Kind::List | Kind::Stream | Kind::String)
+    }
+
+    /// Whether `subkey` follows `other` in storage order.
+    pub fn is_after(&self, subkey: &[u8], other: &[u8]) -> bool {
+        position(self.kind, subkey) > position(self.kind, other)
+    }
+
+    /// The number of elements that do not follow `subkey` in storage order.
+    pub fn count_up_to(&self, subkey: &[u8]) -> usize {
         let last = position(self.kind, subkey);
         match &self.storage {
             Storage::Records { elements, .. } => elements.partition_point(|position| position <= last),

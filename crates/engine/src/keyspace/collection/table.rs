@@ -30,6 +30,8 @@ pub(in crate::keyspace) struct LargeTable {
     receipts: Usage,
     /// The size of the records of cross-range transactions. They belong to no key, but must not be swept as garbage.
     ledger: Usage,
+    /// The sequence numbers of the first and the last write since the table stopped being empty. None until one is noted.
+    writes: Option<(u64, u64)>,
 }
 
 #[derive(Clone, Debug)]
@@ -37,6 +39,8 @@ struct Owned {
     large: Large,
     /// The keys whose headers refer to the collection. There are two for a moment during a rename.
     keys: SmallVec<[Box<[u8]>; 1]>,
+    /// The write by which the collection had its key. Zero if that was before the table's first noted write.
+    bound_by: u64,
 }
 
 /// The total size of a group of collections: their elements, data bytes and memory.
@@ -150,8 +154,25 @@ impl LargeTable {
             self.update(id, |owned| owned.keys.retain(|owner| **owner != *key));
         }
         if let Some(id) = new {
-            self.update(id, |owned| owned.keys.push(key.into()));
+            let bound_by = self.writes.map_or(0, |(_, last)| last + 1);
+            self.update(id, |owned| {
+                owned.keys.push(key.into());
+                owned.bound_by = bound_by;
+            });
         }
+    }
+
+    #[inline]
+    pub fn note_write(&mut self, sequence: u64) {
+        if !self.is_empty() {
+            self.writes = Some((self.writes.map_or(sequence, |(first, _)| first), sequence));
+        }
+    }
+
+    /// Whether a collection has a key, and is known to have had that key ever since this write.
+    pub fn has_kept_its_key(&self, id: CollectionId, since: u64) -> bool {
+        let owned = self.collections.get(&id).filter(|owned| !owned.keys.is_empty());
+        owned.zip(self.writes).is_some_and(|(owned, (first, _))| owned.bound_by.max(first) <= since)
     }
 
     /// Changes a collection, which is created if it is missing and removed if it ends up with neither a key nor elements.
@@ -159,11 +180,14 @@ impl LargeTable {
     fn update(&mut self, id: CollectionId, change: impl FnOnce(&mut Owned)) {
         let mut before = Summary::default();
         let entry = self.collections.entry(id).and_modify(|owned| before = owned.summary());
-        let owned = entry.or_insert_with(|| Box::new(Owned { large: Large::new(id.kind()), keys: SmallVec::new() }));
+        let owned = entry
+            .or_insert_with(|| Box::new(Owned { large: Large::new(id.kind()), keys: SmallVec::new(), bound_by: 0 }));
         change(owned);
         let mut after = owned.summary();
         if after.is_orphan && after.usage.elements == 0 {
             self.collections.remove(&id);
+            // Writes to an empty table are not noted.
+            self.writes = self.writes.filter(|_| !self.collections.is_empty());
             after = Summary::default();
         }
         self.account(id, before, after);

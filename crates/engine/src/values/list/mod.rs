@@ -108,8 +108,13 @@ impl<'t, 'a> ListMut<'t, 'a> {
 
     /// Overwrites the element at `index`, if there is one.
     pub fn set(&mut self, index: usize, value: &[u8]) {
-        if let Some(position) = self.position(index) {
-            self.editor.put(&position.encode(), value);
+        let Some(subkey) = self.position(index).map(Position::encode) else { return };
+        if self.view().is_packed() {
+            self.editor.put(&subkey, value);
+        } else if self.view().get(&subkey).is_some_and(|old| old.value.slice() != value) {
+            // The deletion lets a mirror tell an element that was overwritten from one that was inserted.
+            self.editor.remove(&subkey);
+            self.editor.put_new(&subkey, value);
         }
     }
 

@@ -150,7 +150,7 @@ fn a_small_write_to_a_large_list_changes_one_element_and_the_header() {
         assert_eq!(store.commit(|txn| assert_eq!(pop(txn, KEY, end, 1, |popped| popped.len()), Ok(Some(1)))), 2);
     }
     assert_eq!(store.edit(|list| list.insert(5_000, b"v")), 2);
-    assert_eq!(store.edit(|list| list.set(7_000, b"v")), 2);
+    assert_eq!(store.edit(|list| list.set(7_000, b"v")), 3, "the element is deleted and put");
     assert_eq!(store.edit(|list| assert_eq!(list.remove_equal(b"v", End::Back, 1), 1)), 2);
     assert_eq!(store.trim(0..9_999), 2);
     assert!(store.list().expect("a list").iter().keyed().all(|element| element.subkey.len() <= 4));

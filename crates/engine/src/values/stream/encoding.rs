@@ -188,6 +188,35 @@ impl<'a> Pending<'a> {
     }
 }
 
+/// One element of a stream, decoded without the rest of the stream.
+#[derive(Clone, Debug)]
+pub enum Record<'a> {
+    /// A group's name and position.
+    Group(&'a [u8], Group),
+    /// The names of a group and of one of its consumers.
+    Consumer(&'a [u8], &'a [u8]),
+    /// A group's name and one of its pending entries.
+    Pending(&'a [u8], Pending<'a>),
+    /// An entry.
+    Entry(StreamId, Fields<'a>),
+}
+
+impl<'a> Record<'a> {
+    /// None for an element of the owner index, which follows from the pending entries. With an empty `value`, only the names and IDs
+    /// of the result are meaningful.
+    pub fn decode(subkey: &'a [u8], value: &'a [u8]) -> Option<Self> {
+        let (tag, rest) = subkey.split_first()?;
+        let mut decoder = Decoder(rest);
+        match *tag {
+            GROUP => Some(Self::Group(rest, Group::decode(value))),
+            CONSUMER => Some(Self::Consumer(decoder.string()?, decoder.0)),
+            PENDING => Some(Self::Pending(decoder.string()?, Pending::decode(key_id(subkey), value))),
+            ENTRY => Some(Self::Entry(key_id(subkey), Fields::decode(value))),
+            _ => None,
+        }
+    }
+}
+
 /// The fields of an entry with their values, in the order in which they were added. A field may repeat.
 #[derive(Clone, Debug)]
 pub struct Fields<'a>(Decoder<'a>);

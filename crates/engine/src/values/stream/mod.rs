@@ -44,7 +44,7 @@ mod tests;
 pub(crate) use convert::to_snapshot;
 pub use data_type::StreamType;
 pub use edit::{StreamMut, Trim, TrimTarget};
-pub use encoding::Fields;
+pub use encoding::{Fields, Record};
 pub use id::StreamId;
 pub use lag::Extent;
 pub use nodes::NodeLimits;

@@ -16,6 +16,7 @@ use super::garbage::Garbage;
 use super::groups::{Cascades, Cleared, GroupView};
 use super::lease::HeldLeases;
 use super::memory::Memory;
+use super::mirror::ExtendedBacklogs;
 use super::replica_reads::ReplicaReads;
 use super::replies::SharedReplies;
 use super::script::ScriptState;
@@ -96,6 +97,8 @@ pub struct StoreContext {
     pub memory: Memory,
     /// Replaces [`Limits::backlog_bytes`] for a range that holds a whole (pinned) database or a key group.
     pub pinned_backlog_bytes: usize,
+    /// The ranges whose backlogs exceed those limits for a mirror.
+    pub(crate) extended_backlogs: ExtendedBacklogs,
     /// Counters of the keys and writes sent to other replicas.
     pub transfers: TransferCounters,
     /// Buffers for outgoing writes, which are reusable once the step's effects have been performed.
@@ -148,6 +151,7 @@ impl StoreContext {
             load: Load::default(),
             memory: Memory::default(),
             pinned_backlog_bytes: limits.backlog_bytes,
+            extended_backlogs: ExtendedBacklogs::default(),
             transfers: TransferCounters::default(),
             sent: Pool::new(SEND_BUFFER_BYTES),
             garbage: Garbage::default(),

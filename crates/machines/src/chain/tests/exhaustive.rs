@@ -373,7 +373,7 @@ impl State {
             // These fields are ignored: they are derived, are counters, or serve the archive, and in this model no key expires, no
             // script runs, no client blocks, no command is numbered and there are no key groups.
             serving: _, sole: _, range: _, epoch: _, memory: _, archive: _, expiry_turn: _, ttl_key_count: _, sweep: _, loan: _,
-            waiters: _, purge: _, unannounced: _, locks: _, times: _, replies: _, head_since: _, groups: _,
+            waiters: _, purge: _, unannounced: _, locks: _, times: _, replies: _, head_since: _, groups: _, mirrored: _,
         } = replica;
         let (quiet, held_back) = (self.ahead(leases.wait_until()), self.ahead(*clean_frozen_until));
         let _ = write!(print, "{quiet:?}{held_back:?}{role:?}{handover:?}{applied:?}{clean:?}{whole}");
