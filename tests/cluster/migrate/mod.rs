@@ -6,7 +6,7 @@ mod live;
 mod refusals;
 pub mod sources;
 pub mod tool;
-mod workload;
+pub mod workload;
 
 use self::tool::Tool;
 use crate::mesh::Mesh;

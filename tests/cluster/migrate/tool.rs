@@ -1,4 +1,4 @@
-//! Runs `keyval migrate --json` and reads what it prints.
+//! Runs `keyval migrate` or `keyval mirror` with `--json`, and reads what it prints.
 
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
@@ -17,10 +17,14 @@ pub struct Tool {
 
 impl Tool {
     pub fn start(from: &str, at: &str, flags: &[&str]) -> Self {
+        Self::spawn(&["migrate", "--json", "--from", from, "--at", at], flags)
+    }
+
+    pub fn spawn(arguments: &[&str], flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let [stdout, stderr] = ["stdout", "stderr"].map(|name| File::create(folder.path().join(name)).expect("a file"));
         let mut command = Command::new(binary());
-        command.args(["migrate", "--json", "--from", from, "--at", at]).args(flags);
+        command.args(arguments).args(flags);
         Self {
             child: command.stdin(Stdio::null()).stdout(stdout).stderr(stderr).spawn().expect("keyval starts"),
             folder,
@@ -104,7 +108,7 @@ impl Tool {
 impl Drop for Tool {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("keyval migrate: {}\n{}", self.last(), self.stderr());
+            eprintln!("the tool: {}\n{}", self.last(), self.stderr());
         }
         let _ = self.child.kill();
         let _ = self.child.wait();

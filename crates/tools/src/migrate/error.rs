@@ -9,6 +9,7 @@ use keyval_client::ClientError;
 use crate::backup::rdb::databases::DatabaseError;
 use crate::backup::scalars::Blob;
 use crate::backup::{Failure, temporary_folder};
+use crate::transfer::cut_over::CutOverError;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -41,8 +42,20 @@ pub enum Error {
         "the copy is incomplete, because the mesh evicted {0} keys; give it more memory and run again with --replace"
     )]
     Evicted(u64),
-    #[error("interrupted before the end; a migration that has written keys needs --replace to run again")]
-    Interrupted,
+}
+
+impl CutOverError for Error {
+    fn cut_over(why: String) -> Self {
+        Self::CutOver(why)
+    }
+
+    fn is_cut_over(&self) -> bool {
+        matches!(self, Self::CutOver(_))
+    }
+
+    fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Unavailable(_))
+    }
 }
 
 impl Error {

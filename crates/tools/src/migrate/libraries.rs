@@ -1,20 +1,15 @@
 //! Keeps the mesh's function libraries equal to the source's. Those of a cluster are the union over its primaries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use keyval_engine::rdb;
-use keyval_messages::client::Reply;
 use keyval_types::Database;
 
 use super::source::Source;
 use super::target::Target;
 use super::{Error, Result};
-use crate::backup::libraries::name;
 use crate::backup::scalars::Blob;
-
-/// The code of each library, by name.
-pub type Code = BTreeMap<Bytes, Bytes>;
+use crate::transfer::libraries::{Code, decode};
 
 pub struct Libraries {
     /// The libraries that the migration may overwrite and delete.
@@ -64,18 +59,12 @@ pub fn of_source(source: &mut Source) -> Result<Code> {
     for primary in source.primaries() {
         match source.call(&primary, 0, &["FUNCTION", "DUMP"]) {
             Err(Error::Source(why)) if why.starts_with("ERR unknown") => {}
-            reply => libraries.extend(decode(reply?)?),
+            reply => libraries.extend(decode(&reply?).map_err(Error::Input)?),
         }
     }
     Ok(libraries)
 }
 
 pub fn of_mesh(target: &mut Target) -> Result<Code> {
-    decode(target.call(Database::ZERO, &["FUNCTION", "DUMP"])?)
-}
-
-fn decode(reply: Reply) -> Result<Code> {
-    let sources = if let Reply::Bulk(dump) = reply { rdb::decode_libraries(&dump, usize::MAX).ok() } else { None };
-    let sources = sources.ok_or_else(|| Error::Input("a reply to FUNCTION DUMP is malformed".into()))?;
-    Ok(sources.into_iter().map(|code| (name(&code), code)).collect())
+    decode(&target.call(Database::ZERO, &["FUNCTION", "DUMP"])?).map_err(Error::Input)
 }

@@ -7,15 +7,12 @@ mod check;
 mod error;
 mod libraries;
 mod live;
-mod progress;
 mod scan;
 mod selection;
 mod server_state;
 mod source;
 mod store;
-mod summary;
 mod target;
-mod triggers;
 mod users;
 mod verify;
 
@@ -24,19 +21,21 @@ use std::time::Duration;
 
 use clap::Args;
 use keyval_client::TlsArguments;
-use keyval_os::output::{complain, say};
 
 use self::error::{Error, Result};
 use self::libraries::Libraries;
-use self::progress::Progress;
 use self::selection::Selection;
 use self::server_state::ServerState;
 use self::source::{Source, SourceArguments};
 use self::target::Target;
-use self::triggers::Triggers;
 use self::users::UserCopier;
 use super::backup::rdb::databases::DatabaseMapping;
 use super::backup::rdb::evictions::Evictions;
+use crate::transfer;
+use crate::transfer::progress::Progress;
+use crate::transfer::triggers::Triggers;
+
+const INTERRUPTED: &str = "interrupted before the end; a migration that has written keys needs --replace to run again";
 
 /// Arguments of `keyval migrate`.
 #[derive(Debug, Args)]
@@ -97,26 +96,12 @@ struct Migration {
 
 /// Runs `keyval migrate`.
 pub fn run(arguments: &Arguments) -> ExitCode {
-    match execute(arguments) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            report_failure(&error, arguments.json);
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn report_failure(error: &Error, json: bool) {
-    if json {
-        say(serde_json::json!({ "phase": "failed", "error": error.to_string() }));
-    }
-    complain(error);
+    transfer::exit_code(execute(arguments), arguments.json)
 }
 
 /// Runs the migration, check or verification. Returns false if a check or verification found a problem.
 fn execute(arguments: &Arguments) -> Result<bool> {
-    let triggers = Triggers::install(arguments.json)?;
+    let triggers = Triggers::install(arguments.json, INTERRUPTED).map_err(Error::Input)?;
     let selection = Selection::new(&arguments.databases, &arguments.patterns)?;
     let mut source = Source::connect(&arguments.source)?;
     // A user's rules would also reach the keys of other programs in a shared mesh, and name the source's database numbers.

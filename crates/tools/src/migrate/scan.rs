@@ -1,9 +1,9 @@
 //! Copies with `SCAN` and `DUMP`, for a source that forbids replication. Writes to a key after it was copied are missed.
 
-use super::progress::Phase;
 use super::store::Store;
 use super::{Migration, Result};
 use crate::backup::writing::Writer;
+use crate::transfer::progress::Phase;
 
 pub fn copy(Migration { source, target, libraries, progress }: &mut Migration) -> Result<()> {
     progress.notice("this copy is not live: it misses writes that the source takes from now on");

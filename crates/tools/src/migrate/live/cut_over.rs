@@ -1,59 +1,26 @@
-//! The end of a live migration.
-//!
-//! The cut-over succeeds when the mesh has applied everything up to the source's current replication offsets, and no client has
-//! written a selected key for [`QUIET_TIME`]. The offsets cannot show that: they keep growing with pings, messages and expiry.
-
-use std::time::{Duration, Instant};
+//! The steps of a live migration's cut-over: the mesh must have applied everything up to the source's current replication offsets.
 
 use keyval_messages::client::Reply;
 
 use super::follower::Follower;
 use crate::migrate::source::info::Position;
 use crate::migrate::{Error, Result};
+use crate::transfer::cut_over::Following;
+use crate::transfer::progress::Progress;
 
-const QUIET_TIME: Duration = Duration::from_secs(1);
+impl Following for Follower<'_> {
+    type Error = Error;
 
-impl Follower<'_> {
-    /// Waits until the source's writes have stopped and the mesh has them all. `timeout` counts from when the mesh first catches
-    /// up.
-    pub fn cut_over(&mut self, timeout: Duration) -> Result<()> {
-        let mut deadline = None;
-        loop {
-            let result = self.try_cut_over(&mut deadline, timeout);
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + timeout);
-            match result {
-                Err(Error::CutOver(_) | Error::Unavailable(_)) if Instant::now() < deadline => self.step()?,
-                Err(error @ Error::Unavailable(_)) => return Err(Error::CutOver(error.to_string())),
-                result => return result,
-            }
-        }
+    fn progress(&self) -> &Progress {
+        self.progress
     }
 
-    fn try_cut_over(&mut self, deadline: &mut Option<Instant>, timeout: Duration) -> Result<()> {
-        self.catch_up()?;
-        deadline.get_or_insert_with(|| Instant::now() + timeout);
-        let (writes, start) = (self.writes, Instant::now());
-        self.repair()?;
-        while start.elapsed() < QUIET_TIME && self.writes == writes {
-            self.step()?;
-        }
-        self.catch_up()?;
-        if self.writes != writes {
-            return Err(Error::CutOver("the source is still being written; stop all its writers".into()));
-        }
-        self.repair()?;
-        self.target.check_available()
+    fn client_writes(&self) -> u64 {
+        self.writes
     }
 
-    /// Copies every key that may be wrong in the mesh from the source again.
-    fn repair(&mut self) -> Result<()> {
-        self.settle();
-        std::mem::take(&mut self.suspects).iter().for_each(|key| self.marks.mark(key));
-        self.recopy()?;
-        match self.marks.stale_since().is_some() || self.are_libraries_stale {
-            true => Err(Error::CutOver("some keys cannot be read from the source".into())),
-            false => Ok(()),
-        }
+    fn advance(&mut self) -> Result<()> {
+        self.step()
     }
 
     /// Applies each shard's replication stream up to the offset that the source has now.
@@ -69,6 +36,23 @@ impl Follower<'_> {
         Ok(())
     }
 
+    /// Copies every key that may be wrong in the mesh from the source again.
+    fn repair(&mut self) -> Result<()> {
+        self.settle();
+        std::mem::take(&mut self.suspects).iter().for_each(|key| self.marks.mark(key));
+        self.recopy()?;
+        match self.marks.stale_since().is_some() || self.are_libraries_stale {
+            true => Err(Error::CutOver("some keys cannot be read from the source".into())),
+            false => Ok(()),
+        }
+    }
+
+    fn complete(&mut self) -> Result<()> {
+        self.target.check_available()
+    }
+}
+
+impl Follower<'_> {
     /// The current replication position of each shard. Fails unless the followed servers are primaries, and the only ones with
     /// keys.
     fn positions(&mut self) -> Result<Vec<Position>> {

@@ -8,6 +8,7 @@ use std::time::Instant;
 use super::spool::Spool;
 use crate::migrate::Error;
 use crate::migrate::source::info::Position;
+use crate::transfer::progress::{Inflow, Lag};
 
 #[derive(Clone, Default)]
 pub struct Feed(Arc<Mutex<FeedState>>);
@@ -36,6 +37,18 @@ pub struct FeedState {
 impl Feed {
     pub fn state(&self) -> MutexGuard<'_, FeedState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Inflow for Feed {
+    fn lag(&self) -> Lag {
+        let state = self.state();
+        Lag {
+            snapshot_bytes: state.snapshot_bytes,
+            bytes: state.lag_bytes(),
+            since: state.behind_since(),
+            is_disconnected: state.disconnected_since.is_some(),
+        }
     }
 }
 

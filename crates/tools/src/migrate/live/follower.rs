@@ -13,10 +13,10 @@ use super::shard::Shard;
 use super::slots::Slots;
 use crate::backup::writing::Writer;
 use crate::migrate::libraries::Libraries;
-use crate::migrate::progress::Progress;
 use crate::migrate::source::Source;
 use crate::migrate::target::{SETTLE_TIME, Target};
 use crate::migrate::{Error, Migration, Result};
+use crate::transfer::progress::Progress;
 
 /// How often the source's primaries are looked up.
 const TOPOLOGY_INTERVAL: Duration = Duration::from_secs(2);

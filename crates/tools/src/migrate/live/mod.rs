@@ -22,16 +22,16 @@ mod snapshot;
 mod spool;
 mod translate;
 
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{process, thread};
 
-pub use self::feed::Feed;
 use self::follower::Follower;
 use self::shard::Shard;
-use super::progress::Phase;
-use super::triggers::{Requester, Triggers};
 use super::{Error, Migration, Result};
 use crate::backup::writing::Writer;
+use crate::transfer::cut_over::{announce, follow};
+use crate::transfer::progress::{Inflow, Phase};
+use crate::transfer::triggers::Triggers;
 
 /// The pause when there is nothing to do.
 const POLL: Duration = Duration::from_millis(5);
@@ -83,7 +83,7 @@ impl Attempts<'_> {
         let slots = slots::Slots::new(&migration.source);
         migration.progress.update(|status| {
             (status.keys, status.loaded_bytes, status.stale_since) = (0, 0, None);
-            status.feeds = shards.iter().map(|shard| shard.feed.clone()).collect();
+            status.feeds = shards.iter().map(|shard| Box::new(shard.feed.clone()) as Box<dyn Inflow>).collect();
         });
         migration.progress.enter(Phase::Receiving);
         let snapshots = snapshot::receive(shards)?;
@@ -97,35 +97,15 @@ impl Attempts<'_> {
         let mut follower = Follower::new(migration, shards, slots, Writer::new(&mut connection));
         follower.load(snapshots)?;
         if is_first {
-            let key = if self.triggers.watch_terminal() { "type `cutover` or " } else { "" };
-            let pid = process::id();
-            follower
-                .progress
-                .notice(format_args!("to cut over, stop the source's writers, then {key}run: kill -USR1 {pid}"));
+            announce(follower.progress, self.triggers);
         }
         self.following_since = Some(Instant::now());
-        let result = self.follow(&mut follower);
+        let result = follow(&mut follower, self.triggers, self.cut_over_timeout);
         if let Err(Error::Restart(_)) = result {
             follower.settle();
             // Record the ids again, because a failover of the source changes a shard's replication id.
             self.copied = Some(data_loss::replication_ids(follower.shards));
         }
         result
-    }
-
-    fn follow(&self, follower: &mut Follower<'_>) -> Result<()> {
-        follower.progress.enter(Phase::Following);
-        loop {
-            follower.step()?;
-            let Some(requester) = self.triggers.cut_over_request() else { continue };
-            follower.progress.enter(Phase::CuttingOver);
-            match follower.cut_over(self.cut_over_timeout) {
-                Err(error @ Error::CutOver(_)) if requester == Requester::Terminal => {
-                    follower.progress.notice(format_args!("{error}; type `cutover` to try again"));
-                    follower.progress.enter(Phase::Following);
-                }
-                result => return result,
-            }
-        }
     }
 }

@@ -13,8 +13,8 @@ use super::follower::{Follower, settle};
 use super::shard::Shard;
 use crate::backup::rdb::load::{LoadError, LoadOptions, Loader, Observer};
 use crate::backup::writing::Writer;
-use crate::migrate::progress::Phase;
 use crate::migrate::{Error, Result};
+use crate::transfer::progress::Phase;
 
 /// Waits for the snapshot of every shard.
 pub fn receive(shards: &mut [Shard]) -> Result<Vec<File>> {

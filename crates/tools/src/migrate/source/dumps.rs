@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keyval_client::{Client, command, with_brackets};
-use keyval_engine::rdb::{self, Value};
 use keyval_messages::client::Reply;
 use keyval_os::clock::wall_ms;
 use keyval_types::Slot;
@@ -15,32 +14,9 @@ use keyval_types::Slot;
 use super::Source;
 use super::info::{Info, Position};
 use crate::migrate::{Error, Result};
+use crate::transfer::Dump;
 
 const MAX_REDIRECTIONS: usize = 5;
-
-/// A key as `DUMP` returns it.
-pub struct Dump {
-    pub name: Bytes,
-    /// The serialized value. `None` if the key does not exist.
-    pub payload: Option<Bytes>,
-    pub expires_ms: Option<u64>,
-}
-
-impl Dump {
-    /// Builds a dump from the replies to `DUMP` and `PEXPIRETIME`.
-    pub fn new(name: Bytes, payload: Reply, expiry: &Reply) -> Self {
-        match (payload, expiry) {
-            (Reply::Bulk(payload), Reply::Integer(time @ -1..)) => {
-                Self { name, payload: Some(payload), expires_ms: u64::try_from(*time).ok() }
-            }
-            _ => Self { name, payload: None, expires_ms: None },
-        }
-    }
-
-    pub fn decode(&self) -> Result<Option<Value>, rdb::DecodeError> {
-        self.payload.as_ref().map(|payload| rdb::decode_payload(payload, usize::MAX)).transpose()
-    }
-}
 
 /// Receives each dumped key. It also gets the replication position of the read, if that was requested and the server is a primary.
 type Visitor<'a> = &'a mut dyn FnMut(Dump, Option<&Position>) -> Result<()>;

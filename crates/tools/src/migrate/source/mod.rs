@@ -13,10 +13,10 @@ use keyval_messages::client::Reply;
 use keyval_types::{SLOTS, Slot};
 
 pub use self::access::{Access, SourceArguments, TIMEOUT};
-pub use self::dumps::Dump;
 use self::info::Info;
 use super::selection::Patterns;
 use super::{Error, Result};
+pub use crate::transfer::Dump;
 
 /// The longest chain of replicas that is followed to its primary.
 const MAX_REPLICA_DEPTH: usize = 8;

@@ -3,9 +3,9 @@
 use keyval_engine::rdb::DecodeError;
 use keyval_engine::values::Fingerprint;
 
-use super::source::Dump;
+use super::Dump;
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     type_name: &'static str,
     value: Fingerprint,
@@ -22,20 +22,14 @@ impl Summary {
         Ok((!value.is_empty()).then(|| Self { type_name, value: value.fingerprint(), expires_ms }))
     }
 
-    /// How the mesh's key differs from the source's.
-    pub fn difference(source: Option<&Self>, mesh: Option<&Self>, tolerance_ms: u64) -> Option<&'static str> {
-        let (source, mesh) = match (source, mesh) {
-            (None, None) => return None,
-            (Some(_), None) => return Some("missing in the mesh"),
-            (None, Some(_)) => return Some("only in the mesh"),
-            (Some(source), Some(mesh)) => (source, mesh),
-        };
-        let [source_expiry, mesh_expiry] = [source, mesh].map(|key| key.expires_ms.unwrap_or(u64::MAX));
+    /// How the target's key differs from this one of the source.
+    pub fn difference(&self, target: &Self, tolerance_ms: u64) -> Option<&'static str> {
+        let [source_expiry, target_expiry] = [self, target].map(|key| key.expires_ms.unwrap_or(u64::MAX));
         let checks = [
-            (source.type_name != mesh.type_name, "the types differ"),
-            (source.value.data != mesh.value.data, "the values differ"),
-            (source_expiry.abs_diff(mesh_expiry) > tolerance_ms, "the expiry times differ"),
-            (source.value.details != mesh.value.details, source.value.details_differ),
+            (self.type_name != target.type_name, "the types differ"),
+            (self.value.data != target.value.data, "the values differ"),
+            (source_expiry.abs_diff(target_expiry) > tolerance_ms, "the expiry times differ"),
+            (self.value.details != target.value.details, self.value.details_differ),
         ];
         checks.into_iter().find_map(|(differs, what)| differs.then_some(what))
     }

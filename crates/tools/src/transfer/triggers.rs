@@ -1,4 +1,4 @@
-//! What the user can do to a running migration: ask for the cut-over, or interrupt it.
+//! What the user can do to a running migration or mirror: ask for the cut-over, or interrupt it.
 
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::{fs, process, thread};
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Error, Result, report_failure};
+use super::report_failure;
 
 /// Who asked for the cut-over.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,14 +25,14 @@ pub struct Triggers {
 }
 
 impl Triggers {
-    /// From now on SIGUSR1 requests the cut-over, and SIGINT and SIGTERM end the process with a failure.
-    pub fn install(json: bool) -> Result<Self> {
+    /// From now on SIGUSR1 requests the cut-over, and SIGINT and SIGTERM end the process with the failure `interrupted`.
+    pub fn install(json: bool, interrupted: &'static str) -> Result<Self, String> {
         let triggers = Self::default();
-        triggers.clone().listen(json).map_err(|error| Error::Input(format!("cannot handle signals: {error}")))?;
+        triggers.clone().listen(json, interrupted).map_err(|error| format!("cannot handle signals: {error}"))?;
         Ok(triggers)
     }
 
-    fn listen(self, json: bool) -> io::Result<()> {
+    fn listen(self, json: bool, interrupted: &'static str) -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         let install = |kind| runtime.block_on(async { signal(kind) });
         let mut cut_over = install(SignalKind::user_defined1())?;
@@ -48,7 +48,7 @@ impl Triggers {
         };
         thread::spawn(move || {
             runtime.block_on(listen);
-            report_failure(&Error::Interrupted, json);
+            report_failure(interrupted, json);
             process::exit(1);
         });
         Ok(())
@@ -61,7 +61,7 @@ impl Triggers {
             let requested = Arc::clone(&self.by_terminal);
             thread::spawn(move || {
                 for line in io::stdin().lines().map_while(io::Result::ok) {
-                    // A stray Enter must not end the migration of a source that happens to be quiet.
+                    // A stray Enter must not end the copy of a source that happens to be quiet.
                     requested.fetch_or(line.trim().eq_ignore_ascii_case("cutover"), Ordering::Relaxed);
                 }
             });

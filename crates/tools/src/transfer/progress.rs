@@ -1,4 +1,4 @@
-//! Reports progress and lag from a thread of its own, so that the lag keeps growing on screen while the mesh stalls.
+//! Reports progress and lag from a thread of its own, so that the lag keeps growing on screen while the target stalls.
 //!
 //! A terminal gets one line that is redrawn. Otherwise a line goes to standard output every second, and for each new phase.
 
@@ -12,8 +12,6 @@ use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use keyval_os::output::{complain, say};
 use serde::Serialize;
 
-use super::live::Feed;
-
 const INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -22,11 +20,26 @@ pub enum Phase {
     #[default]
     Receiving,
     Loading,
+    Copying,
     Following,
     Reconnecting,
     CuttingOver,
     Scanning,
     Done,
+}
+
+/// How far the target is behind one stream of the source.
+pub struct Lag {
+    pub snapshot_bytes: u64,
+    pub bytes: u64,
+    /// Since when the source has had, or may have had, a write that is not applied.
+    pub since: Option<Instant>,
+    pub is_disconnected: bool,
+}
+
+/// A stream of the source that another thread receives.
+pub trait Inflow: Send {
+    fn lag(&self) -> Lag;
 }
 
 #[derive(Default)]
@@ -35,13 +48,17 @@ pub struct Status {
     /// Keys that were written from snapshots or scans.
     pub keys: u64,
     pub loaded_bytes: u64,
-    /// The number of writes read from the replication streams.
+    /// The number of writes read from the source.
     pub commands: u64,
     /// How often a key was copied again instead of replayed.
     pub recopied: u64,
-    /// Since when some key has been waiting to be copied again.
+    /// Since when some key may have been out of date, apart from the lag of `feeds`.
     pub stale_since: Option<Instant>,
-    pub feeds: Vec<Feed>,
+    pub feeds: Vec<Box<dyn Inflow>>,
+    /// How many ranges a mirror has not copied completely. None in a migration.
+    pub ranges_left: Option<usize>,
+    /// Whether a mirror cannot read its source.
+    pub is_disconnected: bool,
 }
 
 /// One line of `--json`.
@@ -56,23 +73,39 @@ struct Report {
     lag_bytes: u64,
     lag_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
+    ranges_left: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     live: Option<bool>,
 }
 
 impl Status {
     fn report(&self) -> Report {
-        let &Self { mut phase, keys, loaded_bytes, commands, recopied, .. } = self;
+        let &Self { mut phase, keys, loaded_bytes, commands, recopied, ranges_left, mut is_disconnected, .. } = self;
         let (mut snapshot_bytes, mut lag_bytes, mut behind_since) = (0, 0, self.stale_since);
-        for feed in self.feeds.iter().map(Feed::state) {
-            snapshot_bytes += feed.snapshot_bytes;
-            lag_bytes += feed.lag_bytes();
-            behind_since = behind_since.into_iter().chain(feed.behind_since()).min();
-            if feed.disconnected_since.is_some() && phase == Phase::Following {
-                phase = Phase::Reconnecting;
-            }
+        for lag in self.feeds.iter().map(|feed| feed.lag()) {
+            snapshot_bytes += lag.snapshot_bytes;
+            lag_bytes += lag.bytes;
+            behind_since = behind_since.into_iter().chain(lag.since).min();
+            is_disconnected |= lag.is_disconnected;
+        }
+        if phase == Phase::Following && is_disconnected {
+            phase = Phase::Reconnecting;
+        } else if phase == Phase::Following && ranges_left > Some(0) {
+            phase = Phase::Copying;
         }
         let lag_ms = behind_since.map_or(0, |since| since.elapsed().as_millis() as u64);
-        Report { phase, keys, snapshot_bytes, loaded_bytes, commands, recopied, lag_bytes, lag_ms, live: None }
+        Report {
+            phase,
+            keys,
+            snapshot_bytes,
+            loaded_bytes,
+            commands,
+            recopied,
+            lag_bytes,
+            lag_ms,
+            ranges_left,
+            live: None,
+        }
     }
 }
 
@@ -81,12 +114,15 @@ impl Display for Report {
         let Self { keys, commands, recopied, lag_ms, .. } = self;
         let [snapshot, loaded, lag] = [self.snapshot_bytes, self.loaded_bytes, self.lag_bytes].map(HumanBytes);
         let counts = format!("{keys} keys loaded, {commands} writes followed, {recopied} keys copied again");
+        // A mirror reads the present state of keys, so no bytes queue up for it.
+        let lag = if self.ranges_left.is_some() { format!("{lag_ms} ms") } else { format!("{lag_ms} ms, {lag}") };
         match self.phase {
+            Phase::Copying => write!(f, "copying: {} ranges left, lag {lag}; {counts}", self.ranges_left.unwrap_or(0)),
             Phase::Receiving => write!(f, "receiving the snapshot: {snapshot}"),
             Phase::Loading => write!(f, "loading the snapshot: {loaded} of {snapshot}, {keys} keys"),
-            Phase::Following => write!(f, "following: lag {lag_ms} ms, {lag}; {counts}"),
+            Phase::Following => write!(f, "following: lag {lag}; {counts}"),
             Phase::Reconnecting => write!(f, "reconnecting to the source: lag {lag_ms} ms; {counts}"),
-            Phase::CuttingOver => write!(f, "cutting over: lag {lag_ms} ms, {lag}; {counts}"),
+            Phase::CuttingOver => write!(f, "cutting over: lag {lag}; {counts}"),
             Phase::Scanning => write!(f, "scanning: {keys} keys"),
             Phase::Done if self.live == Some(true) => write!(f, "cut-over complete: {counts}. Switch the clients now."),
             Phase::Done => write!(f, "copied {keys} keys. This copy is not live: check it with --verify."),
@@ -106,7 +142,7 @@ impl Shared {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Shows the current status, or returns false once the migration has ended. Holding the lock keeps the lines in order.
+    /// Shows the current status, or returns false once the run has ended. Holding the lock keeps the lines in order.
     fn show(&self) -> bool {
         let status = self.status();
         match &self.bar {
@@ -156,7 +192,7 @@ impl Progress {
         }
     }
 
-    /// Prints the result of a migration that succeeded.
+    /// Prints the result of a run that succeeded.
     pub fn finish(&self, is_live: bool) {
         self.stop();
         let report = Report { live: Some(is_live), lag_bytes: 0, lag_ms: 0, ..self.0.status().report() };
