@@ -1,0 +1,110 @@
+//! The commands that bring one key of the target up to date, and the replies that they should get.
+
+use bytes::Bytes;
+use keyval_client::command;
+use keyval_messages::client::Reply;
+use keyval_types::RangeId;
+
+/// The most elements in one command. It is even, so that it splits no pair.
+pub const MAX_ARGUMENTS: usize = 512;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Expect {
+    Success,
+    /// Success, or an error that contains this text.
+    SuccessOr(&'static str),
+    Integer(usize),
+    /// An array that is not empty.
+    Elements,
+}
+
+impl Expect {
+    pub fn is_met_by(self, reply: &Reply) -> bool {
+        match (self, reply) {
+            (Self::SuccessOr(text), Reply::Error(why)) => why.contains(text),
+            (_, Reply::Error(_)) => false,
+            (Self::Integer(number), reply) => *reply == Reply::Integer(number as i64),
+            (Self::Elements, reply) => matches!(reply, Reply::Array(items) if !items.is_empty()),
+            (Self::Success | Self::SuccessOr(_), _) => true,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Command {
+    /// In RESP.
+    pub bytes: Vec<u8>,
+    pub expect: Expect,
+}
+
+/// What an edit relies on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Basis {
+    /// Nothing: it replaces the key, and may be repeated.
+    Nothing,
+    /// The value that the target holds.
+    Key,
+    /// A staging key, in which the value is built.
+    Staging,
+}
+
+#[derive(Debug)]
+pub struct Edit {
+    pub range: RangeId,
+    pub database: u64,
+    pub key: Bytes,
+    pub basis: Basis,
+    pub commands: Vec<Command>,
+}
+
+/// Builds commands that all name one key.
+pub struct Commands {
+    pub key: Bytes,
+    pub list: Vec<Command>,
+}
+
+impl Commands {
+    pub fn on(key: Bytes) -> Self {
+        Self { key, list: Vec::new() }
+    }
+
+    /// Adds `name key arguments...`. The name may include a subcommand.
+    pub fn push(&mut self, name: &str, arguments: &[&[u8]]) -> &mut Command {
+        let mut all: Vec<&[u8]> = name.split(' ').map(str::as_bytes).collect();
+        all.push(&self.key);
+        all.extend(arguments);
+        let bytes = command(&all);
+        self.list.push(Command { bytes, expect: Expect::Success });
+        self.list.last_mut().expect("a command was just added")
+    }
+
+    /// Like [`Self::push`], with further arguments that spaces separate in `text`.
+    pub fn push_text(&mut self, name: &str, arguments: &[&[u8]], text: &str) -> &mut Command {
+        let all: Vec<&[u8]> = arguments.iter().copied().chain(text.split(' ').map(str::as_bytes)).collect();
+        self.push(name, &all)
+    }
+
+    /// Adds as many `name key arguments... elements...` as the elements need.
+    pub fn push_batches(&mut self, name: &str, arguments: &[&[u8]], elements: &[impl AsRef<[u8]>]) {
+        for batch in elements.chunks(MAX_ARGUMENTS) {
+            let all: Vec<&[u8]> = arguments.iter().copied().chain(batch.iter().map(AsRef::as_ref)).collect();
+            self.push(name, &all);
+        }
+    }
+
+    pub fn set_expiry(&mut self, expires_ms: Option<u64>) {
+        match expires_ms {
+            Some(time) => self.push_text("PEXPIREAT", &[], &time.to_string()),
+            None => self.push("PERSIST", &[]),
+        };
+    }
+
+    /// Replaces `key` with the value that was built, and makes the following commands name `key`.
+    pub fn rename_to(&mut self, key: &Bytes) {
+        let staging = std::mem::replace(&mut self.key, key.clone());
+        self.push("UNLINK", &[]);
+        // A hash is gone if all its fields have expired.
+        let bytes = command(&[&b"RENAME"[..], &staging, key]);
+        self.list.push(Command { bytes, expect: Expect::SuccessOr("no such key") });
+    }
+}

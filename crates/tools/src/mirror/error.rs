@@ -1,0 +1,49 @@
+//! Why a mirror, or one of its rounds, ends.
+
+use bytes::Bytes;
+use keyval_types::RangeId;
+
+use super::server::Side;
+use crate::transfer::cut_over::CutOverError;
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Input(String),
+    /// A side cannot be used at the moment.
+    #[error("the {0} is unavailable: {1}")]
+    Unavailable(Side, String),
+    /// A side refused a command for good, or sent something that the mirror cannot process.
+    #[error("the {0}: {1}")]
+    Refused(Side, String),
+    /// The target's checkpoint is not the one that this process wrote last, so the mirror must continue from there.
+    #[error("the target's checkpoint has changed")]
+    Rewound,
+    #[error("another `keyval mirror` has taken over this target")]
+    TakenOver,
+    #[error("the target keeps refusing the key `{}` of database {database}: {why}", .key.escape_ascii())]
+    Key { database: u64, key: Bytes, why: String },
+    #[error(
+        "range {0} of the source has lost its data, which the target still has; to use the target run with --promote, \
+         and to delete those keys there too run with --accept-loss"
+    )]
+    Loss(RangeId),
+    #[error("the cut-over failed: {0}")]
+    CutOver(String),
+}
+
+impl CutOverError for Error {
+    fn cut_over(why: String) -> Self {
+        Self::CutOver(why)
+    }
+
+    fn is_cut_over(&self) -> bool {
+        matches!(self, Self::CutOver(_))
+    }
+
+    fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Unavailable(..))
+    }
+}

@@ -1,0 +1,433 @@
+//! The rounds of a mirror. Each asks all heads for their last write, reads the ranges that have changed, and writes the edits.
+//!
+//! A round ends before the next begins, so a later round never reads an older state. Within a round the ranges are read in no order,
+//! which matters only for a key that moves to or from a key group:
+//!
+//! - A range that does not have such a key reports it as elsewhere. It is deleted only if the source as a whole lacks it.
+//! - If two ranges report a state of the same key, both are asked for it again.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use keyval_engine::keyspace::updates::{Response, Update};
+use keyval_engine::rdb;
+use keyval_os::clock::wall_ms;
+use keyval_types::{Database, RangeId, Stamp};
+
+use super::checkpoint::{self, Checkpoint, Keys, SavedRange, is_own_key};
+use super::edit::{Basis, Edit};
+use super::range::Range;
+use super::server::{NOTICE_INTERVAL, RETRY_PAUSE, Server};
+use super::source::{Source, upstream};
+use super::sweep::Sweep;
+use super::target::{Doubt, Target};
+use super::{Error, Result};
+use crate::transfer::cut_over::{CutOverError, Following};
+use crate::transfer::libraries::Code;
+use crate::transfer::progress::Progress;
+
+/// How often the heads are asked for their last writes.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often the checkpoint's time is advanced while nothing is written.
+const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the function libraries and the addresses of the nodes are looked at.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How many ranges send a page in one round.
+const PAGES_PER_ROUND: usize = 16;
+
+/// The mirror stops if the target refuses a whole key this often.
+const MAX_REFUSALS: u32 = 3;
+
+pub struct Follower {
+    source: Source,
+    target: Target,
+    pub progress: Progress,
+    accepts_loss: bool,
+    /// Indexed by their ids.
+    ranges: Vec<Range>,
+    /// What the target had when the mirror attached to it, until the source has listed its ranges.
+    resumed: Option<Checkpoint>,
+    sweep: Option<Sweep>,
+    /// When the source last listed its ranges, in Unix milliseconds.
+    listed_ms: u64,
+    /// The Unix time up to which the target has all writes. Zero until the first copy is complete.
+    as_of_ms: u64,
+    /// As the checkpoint has them.
+    unconfirmed: Keys,
+    refusals: BTreeMap<(RangeId, Bytes), u32>,
+    /// The libraries that the target is known to have.
+    libraries: Option<Code>,
+    client_writes: u64,
+    /// Why a part of the last round failed.
+    trouble: Option<Error>,
+    timers: Timers,
+}
+
+struct Timers {
+    started: Instant,
+    next_poll: Instant,
+    next_commit: Instant,
+    next_refresh: Instant,
+    next_notice: Instant,
+}
+
+impl Follower {
+    pub fn new(source: Source, target: Target, progress: Progress, accepts_loss: bool) -> Self {
+        let (now, sharded) = (Instant::now(), source.sharded);
+        progress.update(|status| (status.ranges_left, status.stale_since) = (Some(sharded), Some(now)));
+        Self {
+            source,
+            target,
+            progress,
+            accepts_loss,
+            ranges: Vec::new(),
+            resumed: None,
+            sweep: None,
+            listed_ms: 0,
+            as_of_ms: 0,
+            unconfirmed: Keys::new(),
+            refusals: BTreeMap::new(),
+            libraries: None,
+            client_writes: 0,
+            trouble: None,
+            timers: Timers { started: now, next_poll: now, next_commit: now, next_refresh: now, next_notice: now },
+        }
+    }
+
+    /// Continues from the target's checkpoint, or starts in a target that is empty or may be emptied (`replace`).
+    pub fn attach(&mut self, replace: bool) -> Result<()> {
+        loop {
+            let resumed = self.target.load()?.filter(|saved| saved.source == self.source.mesh);
+            let emptied = if resumed.is_some() { Vec::new() } else { self.databases_to_empty(replace)? };
+            match self.target.claim(&self.source.mesh, &emptied) {
+                // The last batch of an earlier process has arrived meanwhile.
+                Err(Error::Rewound) => continue,
+                result => result?,
+            }
+            if resumed.is_some() {
+                self.progress.notice("continuing from the target's checkpoint");
+            }
+            self.as_of_ms = resumed.as_ref().map_or(0, |saved| saved.as_of_ms);
+            self.unconfirmed = resumed.as_ref().map_or_else(Keys::new, |saved| saved.unconfirmed.clone());
+            (self.listed_ms, self.resumed, self.sweep, self.libraries) = (self.as_of_ms, resumed, None, None);
+            self.ranges.clear();
+            return Ok(());
+        }
+    }
+
+    fn databases_to_empty(&mut self, replace: bool) -> Result<Vec<u64>> {
+        let (mirrored, theirs) =
+            self.source.server.retry(Duration::MAX, |server| Ok((upstream(server)?, server.libraries()?)))?;
+        if mirrored.is_some() && mirrored == self.target.server.mesh {
+            return Err(Error::Input("the source is a mirror of the target; cut that over or promote it first".into()));
+        }
+        let occupied = self.target.occupied_databases()?;
+        let ours = self.target.server.retry(Duration::MAX, Server::libraries)?;
+        let what = match occupied.first() {
+            _ if replace => return Ok(occupied),
+            Some(database) => format!("keys in database {database}"),
+            None if ours.iter().any(|(name, code)| theirs.get(name) != Some(code)) => "function libraries".into(),
+            None => return Ok(occupied),
+        };
+        Err(Error::Input(format!("the target has {what} and is not a mirror of this mesh; --replace deletes its data")))
+    }
+
+    /// Runs a round. `lists` makes it ask for changes, besides pages.
+    fn step(&mut self, lists: bool) -> Result<()> {
+        self.trouble = None;
+        let result = match self.round(lists) {
+            Err(Error::Rewound) => {
+                self.progress.notice("the target has lost recent writes, or its checkpoint");
+                self.attach(false)
+            }
+            result => result.and_then(|()| self.trouble.take().map_or(Ok(()), Err)),
+        };
+        let behind = Duration::from_millis(wall_ms().saturating_sub(self.as_of_ms));
+        let since = Instant::now().checked_sub(behind).filter(|_| self.as_of_ms > 0).unwrap_or(self.timers.started);
+        let left = self.ranges.iter().filter(|range| !range.is_copied()).count();
+        let left = if self.ranges.is_empty() { self.source.sharded } else { left };
+        self.progress.update(|status| {
+            (status.stale_since, status.ranges_left) = (Some(since), Some(left));
+            status.is_disconnected = result.is_err();
+        });
+        result
+    }
+
+    /// None if a side is unavailable, in which case the round goes on without this part.
+    fn tolerate<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(error) if error.is_unavailable() => {
+                self.trouble = Some(error);
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    fn round(&mut self, lists: bool) -> Result<()> {
+        let time_ms = wall_ms();
+        let mut heads = Vec::new();
+        if lists {
+            self.timers.next_poll = Instant::now() + POLL_INTERVAL;
+            let listed = self.source.heads();
+            heads = self.tolerate(listed)?.unwrap_or_default();
+            self.add_ranges(heads.len(), time_ms);
+        }
+        if self.ranges.is_empty() {
+            return Ok(());
+        }
+        let mut responses = self.read(lists.then_some(&heads[..]), time_ms)?;
+        let mut deleted = self.deleted_elsewhere(&mut responses)?;
+        deleted.extend(self.continue_sweep()?);
+        // Until the last batch of the round, the checkpoint has the old positions, which rely on the old list of wanted keys.
+        let mut unconfirmed: Keys = self.ranges.iter().flat_map(Range::wanted).collect();
+        let mut edits = self.apply(responses, time_ms);
+        edits.extend(deleted.iter().map(|(range, key)| self.ranges[usize::from(range.0)].deletion(key)));
+        for range in self.sweep.take_if(|sweep| sweep.is_done()).into_iter().flat_map(|sweep| sweep.ranges) {
+            self.ranges[usize::from(range.0)].finish_sweep();
+        }
+        unconfirmed.extend(self.ranges.iter().flat_map(Range::wanted));
+        self.write(&edits, unconfirmed)
+    }
+
+    fn add_ranges(&mut self, count: usize, time_ms: u64) {
+        if count == 0 {
+            return;
+        }
+        let mut resumed = self.resumed.take();
+        // The listing node may not know the newest ranges yet.
+        let known =
+            resumed.iter().flat_map(|saved| saved.ranges.keys().chain(saved.unconfirmed.iter().map(|it| &it.0)));
+        let count = known.map(|range| usize::from(range.0) + 1).fold(count, usize::max);
+        for id in (self.ranges.len()..count).map(|index| RangeId(index as u16)) {
+            // An earlier process may have written keys of a range without getting to save its position.
+            let unknown = SavedRange { position: None, needs_sweep: resumed.is_some() };
+            let saved = resumed.as_mut().and_then(|saved| saved.ranges.remove(&id)).unwrap_or(unknown);
+            let database = id.pinned_database(self.source.sharded).map_or(0, Database::number);
+            self.ranges.push(Range::new(id, database as u64, saved, self.listed_ms));
+        }
+        for (range, key) in resumed.into_iter().flat_map(|saved| saved.unconfirmed) {
+            self.recopy(range, &key);
+        }
+        self.listed_ms = time_ms;
+    }
+
+    fn recopy(&mut self, range: RangeId, key: &Bytes) {
+        self.ranges[usize::from(range.0)].want(key, self.as_of_ms);
+        self.progress.update(|status| status.recopied += 1);
+    }
+
+    /// Reads pages, and with `heads` also changes. A range that is missing in `heads` may have changed.
+    fn read(&mut self, heads: Option<&[Stamp]>, time_ms: u64) -> Result<Vec<(RangeId, Response)>> {
+        let (mut requests, mut pages) = (Vec::new(), 0);
+        for (index, range) in self.ranges.iter_mut().enumerate() {
+            let takes_page = pages < PAGES_PER_ROUND && range.needs_page();
+            pages += usize::from(takes_page);
+            if takes_page || heads.is_some_and(|heads| range.is_due(heads.get(index).copied())) {
+                requests.push((range.id, range.request(takes_page)));
+            } else if heads.is_some() {
+                range.confirm(time_ms);
+            }
+        }
+        let mut responses = Vec::with_capacity(requests.len());
+        for ((range, request), response) in requests.iter().zip(self.source.read(&requests)?) {
+            let Some(response) = self.tolerate(response)? else { continue };
+            let written = request.position.as_ref().filter(|position| position.applied.sequence.0 > 0);
+            if written.is_some_and(|position| position.begun != response.position.begun) && !self.accepts_loss {
+                return Err(Error::Loss(*range));
+            }
+            responses.push((*range, response));
+        }
+        Ok(responses)
+    }
+
+    /// The keys that are reported as elsewhere and do not exist. If that cannot be found out, their responses are dropped.
+    fn deleted_elsewhere(&mut self, responses: &mut Vec<(RangeId, Response)>) -> Result<Vec<(RangeId, Bytes)>> {
+        let mut ranges: BTreeMap<Bytes, RangeId> = BTreeMap::new();
+        for (range, response) in responses.iter() {
+            let elsewhere = response.updates.iter().filter(|(key, it)| *it == Update::Elsewhere && !is_own_key(key));
+            ranges.extend(elsewhere.map(|(key, _)| (key.clone(), *range)));
+        }
+        let absent = self.source.server.absent(0, &ranges.keys().cloned().collect::<Vec<_>>());
+        let Some(absent) = self.tolerate(absent)? else {
+            responses.retain(|(_, response)| response.updates.iter().all(|(_, update)| *update != Update::Elsewhere));
+            return Ok(Vec::new());
+        };
+        Ok(absent.into_iter().map(|key| (ranges[&key], key)).collect())
+    }
+
+    fn continue_sweep(&mut self) -> Result<Vec<(RangeId, Bytes)>> {
+        if self.sweep.is_none() {
+            self.sweep = Sweep::next(&self.ranges);
+        }
+        let Some(sweep) = &mut self.sweep else { return Ok(Vec::new()) };
+        let deleted = sweep.step(&mut self.source, &mut self.target.server);
+        Ok(self.tolerate(deleted)?.unwrap_or_default())
+    }
+
+    fn apply(&mut self, responses: Vec<(RangeId, Response)>, time_ms: u64) -> Vec<Edit> {
+        let (contested, mut edits) = (self.contested(&responses), Vec::new());
+        for (id, response) in responses {
+            let range = &mut self.ranges[usize::from(id.0)];
+            let before = range.saved.position.as_ref().map(|position| position.applied.sequence.0);
+            let writes = before.map_or(0, |before| response.position.applied.sequence.0.saturating_sub(before));
+            let keys =
+                if range.needs_page() { response.updates.iter().filter(|(_, it)| is_whole(it)).count() } else { 0 };
+            self.client_writes += response.client_writes + u64::from(response.starts_over && before.is_some());
+            if let Some(sweep) = self.sweep.as_mut().filter(|_| response.starts_over && before.is_some()) {
+                sweep.ranges.remove(&id);
+            }
+            range.apply(response, time_ms, &mut edits);
+            self.progress.update(|status| {
+                status.commands += writes;
+                status.keys += keys as u64;
+            });
+        }
+        contested.iter().for_each(|(range, key)| self.recopy(*range, key));
+        edits
+    }
+
+    /// The keys of database 0 of which several ranges report a state.
+    fn contested(&self, responses: &[(RangeId, Response)]) -> Keys {
+        let (mut contested, mut reporters) = (Keys::new(), BTreeMap::new());
+        let can_move = self.ranges.len() > usize::from(Database::ZERO.pinned_range(self.source.sharded).0);
+        let movable = responses.iter().filter(|(range, _)| can_move && self.ranges[usize::from(range.0)].database == 0);
+        for (range, response) in movable {
+            for (key, _) in response.updates.iter().filter(|(key, it)| *it != Update::Elsewhere && !is_own_key(key)) {
+                if let Some(other) = reporters.insert(key, *range).filter(|other| other != range) {
+                    contested.extend([(other, key.clone()), (*range, key.clone())]);
+                }
+            }
+        }
+        contested
+    }
+
+    fn oldest_ms(&self) -> u64 {
+        self.ranges.iter().map(Range::as_of_ms).fold(self.listed_ms, u64::min)
+    }
+
+    fn write(&mut self, edits: &[Edit], mut unconfirmed: Keys) -> Result<()> {
+        // Only the replies show whether these edits found what they rely on, and a process that continues does not have those.
+        let relying = edits.iter().filter(|edit| edit.basis != Basis::Nothing);
+        unconfirmed.extend(relying.map(|edit| (edit.range, edit.key.clone())));
+        let mut fields: Vec<_> = self.ranges.iter_mut().filter_map(Range::take_field).collect();
+        let is_idle = edits.is_empty() && fields.is_empty() && unconfirmed == self.unconfirmed;
+        if !is_idle || Instant::now() >= self.timers.next_commit {
+            fields.push(checkpoint::as_of_field(self.oldest_ms()));
+            let doubts = self.target.write(edits, checkpoint::unconfirmed_field(&unconfirmed), fields)?;
+            (self.unconfirmed, self.timers.next_commit) = (unconfirmed, Instant::now() + IDLE_COMMIT_INTERVAL);
+            doubts.into_iter().try_for_each(|doubt| self.resolve(doubt))?;
+            let bytes: usize = edits.iter().flat_map(|edit| &edit.commands).map(|command| command.bytes.len()).sum();
+            self.progress.update(|status| status.loaded_bytes += bytes as u64);
+        }
+        if !self.ranges.iter().any(Range::needs_page) {
+            self.refusals.clear();
+        }
+        self.as_of_ms = self.oldest_ms();
+        Ok(())
+    }
+
+    fn resolve(&mut self, Doubt { edit, refusal }: Doubt<'_>) -> Result<()> {
+        self.recopy(edit.range, &edit.key);
+        let Some(why) = refusal.filter(|_| edit.basis != Basis::Key) else { return Ok(()) };
+        let refusals = self.refusals.entry((edit.range, edit.key.clone())).or_default();
+        *refusals += 1;
+        if *refusals < MAX_REFUSALS {
+            return Ok(());
+        }
+        Err(Error::Key { database: edit.database, key: edit.key.clone(), why })
+    }
+
+    fn copy_libraries(&mut self) -> Result<()> {
+        let theirs = self.source.server.libraries()?;
+        if self.libraries.as_ref() != Some(&theirs) && self.target.server.libraries()? != theirs {
+            let dump = rdb::encode_libraries(theirs.values());
+            self.target.server.call(0, &[&b"FUNCTION"[..], b"RESTORE", &dump, b"FLUSH"])?;
+        }
+        self.libraries = Some(theirs);
+        Ok(())
+    }
+
+    fn notice(&mut self, error: &Error) {
+        if Instant::now() >= self.timers.next_notice {
+            self.progress.notice(format_args!("{error}; retrying"));
+            self.timers.next_notice = Instant::now() + NOTICE_INTERVAL;
+        }
+    }
+
+    fn has_pages(&self) -> bool {
+        self.ranges.iter().any(|range| range.needs_page() || range.saved.needs_sweep)
+    }
+}
+
+/// Whether an update copies a key from its start.
+fn is_whole(update: &Update) -> bool {
+    match update {
+        Update::String(_) | Update::Packed(_) => true,
+        Update::Patch(patch) => patch.is_new,
+        Update::Absent | Update::Elsewhere | Update::Expiry(_) | Update::Deferred => false,
+    }
+}
+
+impl Following for Follower {
+    type Error = Error;
+
+    fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    fn client_writes(&self) -> u64 {
+        self.client_writes
+    }
+
+    fn advance(&mut self) -> Result<()> {
+        let has_pages = self.has_pages();
+        if !has_pages {
+            thread::sleep(self.timers.next_poll.saturating_duration_since(Instant::now())); // polling interval
+        }
+        match self.step(!has_pages || Instant::now() >= self.timers.next_poll) {
+            Err(error) if error.is_unavailable() => {
+                self.notice(&error);
+                thread::sleep(RETRY_PAUSE); // deliberate delay: before a retry
+            }
+            result => result?,
+        }
+        if Instant::now() >= self.timers.next_refresh {
+            self.timers.next_refresh = Instant::now() + REFRESH_INTERVAL;
+            self.source.server.refresh_addresses();
+            self.target.server.refresh_addresses();
+            // A library that the target refuses must not stop the copy of the keys. It fails the cut-over.
+            if let Err(error) = self.copy_libraries() {
+                self.notice(&error);
+            }
+        }
+        Ok(())
+    }
+
+    fn catch_up(&mut self) -> Result<()> {
+        let start_ms = wall_ms();
+        self.step(true)?;
+        while self.as_of_ms < start_ms {
+            self.step(!self.has_pages() || Instant::now() >= self.timers.next_poll)?;
+        }
+        Ok(())
+    }
+
+    fn repair(&mut self) -> Result<()> {
+        self.libraries = None;
+        self.copy_libraries().map_err(|error| Error::CutOver(format!("cannot copy the function libraries: {error}")))
+    }
+
+    fn complete(&mut self) -> Result<()> {
+        if self.ranges.iter().any(|range| range.has_intents) {
+            return Err(Error::CutOver("the source has not finished a cross-range transaction".into()));
+        }
+        if self.has_pages() {
+            return Err(Error::CutOver("some keys are still being copied".into()));
+        }
+        self.target.release(&Checkpoint::default())
+    }
+}

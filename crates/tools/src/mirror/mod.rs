@@ -1,0 +1,173 @@
+//! `keyval mirror`: copies a mesh into another mesh, or into a Redis or Valkey server, and follows its writes.
+//!
+//! The `follower` works in rounds. It reads the present state of the changed keys from the heads of the `source`, each `range` turns
+//! that into `edit`s with the help of `types`, and the `target` applies them in a transaction that also updates the `checkpoint`. So no
+//! edit is applied twice, and the process keeps nothing that a restart needs. A `sweep` removes the keys whose deletion was missed.
+
+mod checkpoint;
+mod edit;
+mod error;
+mod follower;
+mod range;
+mod server;
+mod source;
+mod sweep;
+mod target;
+#[cfg(test)]
+mod tests;
+mod types;
+mod verify;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
+
+use clap::Args;
+use keyval_client::{ConnectOptions, TlsArguments};
+use keyval_os::output::say;
+use keyval_tls::ConnectorOptions;
+
+use self::error::{Error, Result};
+use self::follower::Follower;
+use self::server::{Server, Side};
+use self::source::Source;
+use self::target::Target;
+use crate::transfer::login::LoginFlags;
+use crate::transfer::progress::Progress;
+use crate::transfer::triggers::Triggers;
+use crate::transfer::{self, cut_over};
+
+/// A node replies well within this time even if a range has no head, so a silent one is left for another.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Long enough for the largest transaction.
+const TARGET_TIMEOUT: Duration = Duration::from_secs(60);
+
+const INTERRUPTED: &str = "interrupted; the same command continues the mirror";
+
+/// Arguments of `keyval mirror`.
+#[derive(Debug, Args)]
+#[command(after_help = "To cut over, stop the source's writers, then type `cutover` or send SIGUSR1. \
+    If the source is lost, stop the mirror and run it with --promote.")]
+pub struct Arguments {
+    /// The target: the client address of any node of a mesh, or a Redis or Valkey server, as a redis:// or rediss:// URL or HOST:PORT.
+    #[arg(long, value_name = "URL", env = "KEYVAL_TO", hide_env_values = true)]
+    to: String,
+    /// The user to log in to the target as.
+    #[arg(long, value_name = "USER", env = "KEYVAL_TO_USER", hide_env_values = true)]
+    to_user: Option<String>,
+    /// The target's password.
+    #[arg(long, value_name = "PASSWORD", env = "KEYVAL_TO_PASSWORD", hide_env_values = true)]
+    to_password: Option<String>,
+    /// Read the target's password from this file.
+    #[arg(long, value_name = "FILE", env = "KEYVAL_TO_PASSWORD_FILE", hide_env_values = true)]
+    to_password_file: Option<PathBuf>,
+    /// Trust the CA certificates in this PEM file for the target, instead of the system's. Implies TLS.
+    #[arg(long, value_name = "FILE")]
+    to_cacert: Option<PathBuf>,
+    /// Present the certificate in this PEM file to the target. Implies TLS.
+    #[arg(long, value_name = "FILE")]
+    to_cert: Option<PathBuf>,
+    /// That certificate's private key, if it is in a separate file.
+    #[arg(long, value_name = "FILE", requires = "to_cert")]
+    to_key: Option<PathBuf>,
+    /// Accept target certificates for this host name. Defaults to the host of --to.
+    #[arg(long, value_name = "HOST")]
+    to_tls_name: Option<String>,
+    /// The source: the client address of any node of the mesh, a Unix socket's path, or a redis://, rediss:// or unix:// URL.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
+    at: String,
+    /// The user to log in to the source as, instead of the default user.
+    #[arg(long, env = keyval_client::USER_VARIABLE, hide_env_values = true)]
+    user: Option<String>,
+    /// The source's client password, if one is set.
+    #[arg(long, env = keyval_client::password_variable(), hide_env_values = true)]
+    password: Option<String>,
+    #[command(flatten)]
+    tls: TlsArguments,
+    /// Only compare the keys, values and expiry times of both sides. Exits with 1 if they differ.
+    #[arg(long, group = "mode")]
+    verify: bool,
+    /// Cut over as soon as the copy has caught up, for a source whose writers are already stopped.
+    #[arg(long, group = "mode")]
+    cut_over: bool,
+    /// Only end the mirror in the target, without the source, and print the time up to which the target has all writes.
+    #[arg(long, group = "mode")]
+    promote: bool,
+    /// How long a cut-over waits for the source's writes to stop before it fails.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    cut_over_timeout: Duration,
+    /// Delete the target's keys and functions, unless it is a mirror of this source. It is none after a cut-over or --promote, so
+    /// keep this flag out of a service that restarts.
+    #[arg(long, conflicts_with_all = ["verify", "promote"])]
+    replace: bool,
+    /// If a range of the source has lost all its replicas and restarted empty, delete its keys in the target too, instead of stopping.
+    #[arg(long, conflicts_with_all = ["verify", "promote"])]
+    accept_loss: bool,
+    /// Print progress and results as JSON Lines.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Runs `keyval mirror`.
+pub fn run(arguments: &Arguments) -> ExitCode {
+    transfer::exit_code(execute(arguments), arguments.json)
+}
+
+/// Returns false if a verification found a difference.
+fn execute(arguments: &Arguments) -> Result<bool> {
+    let triggers = Triggers::install(arguments.json, INTERRUPTED).map_err(Error::Input)?;
+    let mut target = connect_to_target(arguments)?;
+    if arguments.promote {
+        return promote(Target::new(target)?, arguments.json).map(|()| true);
+    }
+    let mut source = connect_to_source(arguments)?;
+    if source.mesh.is_some() && source.mesh == target.mesh {
+        return Err(Error::Input("--to names the source itself; a mirror needs another mesh or a server".into()));
+    }
+    if arguments.verify {
+        return verify::run(&mut source, &mut target, arguments.json);
+    }
+    let (source, target) = (Source::new(source)?, Target::new(target)?);
+    let mut follower = Follower::new(source, target, Progress::start(arguments.json), arguments.accept_loss);
+    follower.attach(arguments.replace)?;
+    match arguments.cut_over {
+        true => triggers.request_cut_over(),
+        false => cut_over::announce(&follower.progress, &triggers),
+    }
+    cut_over::follow(&mut follower, &triggers, arguments.cut_over_timeout)?;
+    follower.progress.finish(true);
+    Ok(true)
+}
+
+fn connect_to_source(arguments: &Arguments) -> Result<Server> {
+    keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
+    let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Error::Input)?;
+    let options = ConnectOptions { password: endpoint.password, patience: SOURCE_TIMEOUT };
+    Server::connect(Side::Source, endpoint.address, Box::new(move |address: &str| options.connect(address)))
+}
+
+fn connect_to_target(arguments: &Arguments) -> Result<Server> {
+    let (ca, cert, key) = (arguments.to_cacert.as_deref(), arguments.to_cert.as_deref(), arguments.to_key.as_deref());
+    let flags = LoginFlags {
+        family: "to",
+        url: &arguments.to,
+        user: arguments.to_user.as_deref(),
+        password: arguments.to_password.as_deref(),
+        password_file: arguments.to_password_file.as_deref(),
+        tls: ConnectorOptions { ca, cert, key, name: arguments.to_tls_name.as_deref() },
+    };
+    let (address, login) = flags.resolve().map_err(Error::Input)?;
+    Server::connect(Side::Target, address, Box::new(move |address: &str| login.connect(address, TARGET_TIMEOUT)))
+}
+
+fn promote(mut target: Target, json: bool) -> Result<()> {
+    let checkpoint = target.load()?.ok_or_else(|| Error::Input("--to: the target is not a mirror".into()))?;
+    target.release(&checkpoint)?;
+    let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(checkpoint.as_of_ms));
+    match (json, checkpoint.as_of_ms) {
+        (true, as_of_ms) => say(serde_json::json!({ "complete": as_of_ms > 0, "as_of_ms": as_of_ms })),
+        (false, 0) => say("the target is no longer a mirror. Its first copy was not complete, so keys are missing."),
+        (false, _) => say(format_args!("the target is no longer a mirror. It has all writes up to {time}.")),
+    }
+    Ok(())
+}

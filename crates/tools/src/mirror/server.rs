@@ -1,0 +1,227 @@
+//! A connection to one side, which moves on to another node of a mesh when it fails.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+use std::{fmt, thread};
+
+use bytes::Bytes;
+use keyval_client::{Client, ClientError, command};
+use keyval_messages::client::Reply;
+use keyval_messages::status::{Map, Nodes, Status};
+use keyval_os::output::complain;
+
+use super::{Error, Result};
+use crate::transfer::libraries::{self, Code};
+use crate::transfer::login::with_flags_of;
+
+pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// How often an outage is reported while it lasts.
+pub const NOTICE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The codes of the errors that may pass without a change to the command.
+const TEMPORARY: &str = "TRYAGAIN CLUSTERDOWN UNCERTAIN LOADING BUSY MASTERDOWN READONLY OOM MISCONF NOREPLICAS";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Side {
+    Source,
+    Target,
+}
+
+impl fmt::Display for Side {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Source { "source" } else { "target" })
+    }
+}
+
+type Connect = Box<dyn Fn(&str) -> Result<Client, ClientError>>;
+
+pub struct Server {
+    side: Side,
+    connect: Connect,
+    /// The mesh's id. None for a Redis or Valkey server.
+    pub mesh: Option<String>,
+    /// The reply to `INFO` at the start.
+    info: String,
+    /// The address that the user gave, and then those of the mesh's nodes.
+    addresses: Vec<String>,
+    /// Counts failures, and so picks the address to use.
+    turn: usize,
+    /// The connection and its selected database.
+    client: Option<(Client, u64)>,
+}
+
+impl Server {
+    pub fn connect(side: Side, address: String, connect: Connect) -> Result<Self> {
+        let addresses = vec![address];
+        let mut server = Self { side, connect, mesh: None, info: String::new(), addresses, turn: 0, client: None };
+        server.info = server.attempt(0, |client| client.text(&["INFO"]))?;
+        if server.info("keyval_version").is_some() {
+            let status: Status = server.attempt(0, |client| client.json(&["MESH", "STATUS"]))?;
+            let mesh = status.mesh.ok_or_else(|| Error::Unavailable(side, "the node has not joined a mesh".into()))?;
+            server.mesh = Some(mesh);
+            server.refresh_addresses();
+        }
+        Ok(server)
+    }
+
+    /// A field of `INFO`, as it was at the start.
+    pub fn info(&self, name: &str) -> Option<&str> {
+        self.info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+    }
+
+    /// Learns which nodes the mesh has now. If that fails, the known ones stay.
+    pub fn refresh_addresses(&mut self) {
+        if self.mesh.is_some()
+            && let Ok(roster) = self.attempt(0, |client| client.json::<Nodes>(&["MESH", "NODES"]))
+        {
+            self.addresses.truncate(1);
+            self.addresses.extend(roster.nodes.into_iter().map(|node| node.client));
+        }
+    }
+
+    /// Runs `work` once. After an error the connection is dropped, because it may hold unread replies.
+    pub fn attempt<T>(&mut self, database: u64, work: impl FnOnce(&mut Client) -> Result<T, ClientError>) -> Result<T> {
+        let result = self.open(database).and_then(|mut client| {
+            let result = work(&mut client)?;
+            self.client = Some((client, database));
+            Ok(result)
+        });
+        self.turn += usize::from(result.is_err());
+        result.map_err(|error| self.classify(error))
+    }
+
+    fn open(&mut self, database: u64) -> Result<Client, ClientError> {
+        let (mut client, selected) = match self.client.take() {
+            Some(open) => open,
+            None => (self.reconnect()?, 0),
+        };
+        if selected != database {
+            client.call(&["SELECT", &database.to_string()])?;
+        }
+        Ok(client)
+    }
+
+    /// A node that was wiped may found a new mesh at the same address, and following that would empty the target.
+    fn reconnect(&self) -> Result<Client, ClientError> {
+        let address = &self.addresses[self.turn % self.addresses.len()];
+        let mut client = (self.connect)(address)?;
+        if self.mesh.is_some() && client.json::<Status>(&["MESH", "STATUS"])?.mesh != self.mesh {
+            let error = std::io::Error::other("this node is not in the same mesh any more");
+            return Err(ClientError::Io { at: address.clone(), error });
+        }
+        Ok(client)
+    }
+
+    /// The text of a [`ClientError`] speaks of keyval nodes and of `--at`, so it is not used.
+    fn classify(&self, error: ClientError) -> Error {
+        let side = self.side;
+        match error {
+            ClientError::Io { at, error } => {
+                let why = format!("{at}: {error}");
+                Error::Unavailable(side, if side == Side::Target { with_flags_of("to", &why) } else { why })
+            }
+            ClientError::Stranger { at, why } => Error::Refused(side, format!("{at} sent an unexpected reply: {why}")),
+            ClientError::Refused(why) if is_temporary(&why) => Error::Unavailable(side, why),
+            ClientError::Refused(why) if why.starts_with("NOAUTH") && side == Side::Target => {
+                Error::Refused(side, "a password is required; set KEYVAL_TO_PASSWORD".into())
+            }
+            ClientError::Refused(why) => Error::Refused(side, why),
+        }
+    }
+
+    /// Repeats `work` while the side is unavailable, for `patience` at most.
+    pub fn retry<T>(&mut self, patience: Duration, mut work: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
+        let (start, mut noticed) = (Instant::now(), None::<Instant>);
+        loop {
+            match work(self) {
+                Err(error @ Error::Unavailable(..)) if start.elapsed() < patience => {
+                    if noticed.is_none_or(|noticed| noticed.elapsed() > NOTICE_INTERVAL) {
+                        complain(format_args!("{error}; retrying"));
+                        noticed = Some(Instant::now());
+                    }
+                    thread::sleep(RETRY_PAUSE); // deliberate delay: before a retry
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Sends a command, which must succeed.
+    pub fn call(&mut self, database: u64, arguments: &[impl AsRef<[u8]>]) -> Result<Reply> {
+        self.attempt(database, |client| client.send(&command(arguments)).and_then(|()| receive(client)))
+    }
+
+    /// The databases that may have keys. Selecting another one would create it in a mesh.
+    pub fn databases(&mut self) -> Result<BTreeSet<u64>> {
+        let mut databases = BTreeSet::from([0]);
+        if self.mesh.is_some() {
+            let map: Map = self.attempt(0, |client| client.json(&["MESH", "MAP"]))?;
+            databases.extend(map.databases.iter().map(|pinned| pinned.database as u64));
+        } else {
+            let info = self.attempt(0, |client| client.text(&["INFO", "keyspace"]))?;
+            let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse::<u64>().ok();
+            databases.extend(info.lines().filter_map(number));
+        }
+        Ok(databases)
+    }
+
+    /// One page of a `SCAN`, without the mirror's own keys, and the next cursor unless this was the last page.
+    pub fn scan(&mut self, database: u64, cursor: &[u8]) -> Result<(Vec<Bytes>, Option<Bytes>)> {
+        let reply = self.call(database, &[&b"SCAN"[..], cursor, b"COUNT", b"1000"])?;
+        let Ok([Reply::Bulk(cursor), keys]) = <[Reply; 2]>::try_from(items(reply)) else {
+            return Err(Error::Refused(self.side, "a reply to SCAN is malformed".into()));
+        };
+        let keys = strings(keys).filter(|key| !super::checkpoint::is_own_key(key)).collect();
+        Ok((keys, Some(cursor).filter(|cursor| &cursor[..] != b"0")))
+    }
+
+    /// Those of `keys` that do not exist.
+    pub fn absent(&mut self, database: u64, keys: &[Bytes]) -> Result<Vec<Bytes>> {
+        let mut absent = Vec::new();
+        for keys in keys.chunks(1_000) {
+            self.attempt(database, |client| {
+                client.send(&keys.iter().flat_map(|key| command(&[&b"EXISTS"[..], key])).collect::<Vec<u8>>())?;
+                for key in keys {
+                    if receive(client)? == Reply::Integer(0) {
+                        absent.push(key.clone());
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        Ok(absent)
+    }
+
+    pub fn libraries(&mut self) -> Result<Code> {
+        let reply = self.call(0, &["FUNCTION", "DUMP"])?;
+        libraries::decode(&reply).map_err(|why| Error::Refused(self.side, why))
+    }
+}
+
+pub fn is_temporary(why: &str) -> bool {
+    let is_code = |word: &str| TEMPORARY.split(' ').any(|code| code == word);
+    match why.split(' ').next() {
+        // The reason for which `EXEC` was refused follows in its text.
+        Some("EXECABORT") => why.split(' ').any(is_code),
+        code => code.is_some_and(is_code) || why.starts_with("ERR max number of clients"),
+    }
+}
+
+/// The next reply, which must not be an error.
+pub fn receive(client: &mut Client) -> Result<Reply, ClientError> {
+    match client.receive()? {
+        Reply::Error(why) => Err(ClientError::Refused(why.into_owned())),
+        reply => Ok(reply),
+    }
+}
+
+/// The elements of an array. Any other reply has none.
+pub fn items(reply: Reply) -> Vec<Reply> {
+    if let Reply::Array(items) = reply { items } else { Vec::new() }
+}
+
+/// The strings of an array.
+pub fn strings(reply: Reply) -> impl Iterator<Item = Bytes> {
+    items(reply).into_iter().filter_map(|item| if let Reply::Bulk(bytes) = item { Some(bytes) } else { None })
+}

@@ -1,0 +1,209 @@
+//! Mirrors one keyspace into another, without a node or a connection.
+
+use bytes::{Bytes, BytesMut};
+use keyval_engine::commands::execute;
+use keyval_engine::keyspace::updates::{Changed, Cursor, Position, Reader, Response, Update};
+use keyval_engine::keyspace::{Keyspace, Kind};
+use keyval_engine::resp;
+use keyval_messages::chain::{Change, ChangeRef};
+use keyval_messages::client::Reply;
+use keyval_types::{Epoch, Now, RangeId, Sequence, Stamp};
+
+use super::checkpoint::SavedRange;
+use super::edit::{Command, Commands};
+use super::range::Range;
+use super::server::strings;
+use super::types::{Header, Translator, Whole};
+use crate::transfer::Dump;
+use crate::transfer::verify::{Comparison, Summarized};
+
+/// More than one page.
+const LARGE: usize = 9_000;
+
+fn run(keyspace: &mut Keyspace, arguments: &[Bytes]) -> (Reply, Vec<Change>) {
+    let executed = execute(keyspace, Now::default(), arguments);
+    executed.changes.iter().for_each(|change| keyspace.apply(change));
+    (executed.reply, executed.changes)
+}
+
+fn run_expecting(keyspace: &mut Keyspace, command: &Command) {
+    let arguments = resp::decode(&mut BytesMut::from(&command.bytes[..])).unwrap().unwrap();
+    let arguments: Vec<Bytes> = strings(arguments).collect();
+    let (reply, _) = run(keyspace, &arguments);
+    assert!(command.expect.is_met_by(&reply), "{reply:?} for {:?}", &arguments[..arguments.len().min(8)]);
+}
+
+fn summary(keyspace: &mut Keyspace, key: &Bytes) -> Summarized {
+    let [payload, expiry] = ["DUMP", "PEXPIRETIME"].map(|name| run(keyspace, &[name.into(), key.clone()]).0);
+    Summarized::of(&Dump::new(key.clone(), payload, &expiry), 0)
+}
+
+struct Pair {
+    source: Keyspace,
+    writes: Vec<Vec<Change>>,
+    range: Range,
+    target: Keyspace,
+}
+
+impl Pair {
+    fn new() -> Self {
+        let range = Range::new(RangeId(0), 0, SavedRange::default(), 0);
+        Self { source: Keyspace::new(), writes: Vec::new(), range, target: Keyspace::new() }
+    }
+
+    /// Runs commands that `;` separates.
+    fn write(&mut self, commands: &str) {
+        for command in commands.split(';') {
+            let arguments: Vec<Bytes> = command.split_whitespace().map(|word| word.to_owned().into()).collect();
+            let (reply, changes) = run(&mut self.source, &arguments);
+            assert!(!matches!(reply, Reply::Error(_)), "{command:.60}: {reply:?}");
+            self.writes.push(changes);
+            self.source.note_write(Sequence(self.writes.len() as u64));
+        }
+    }
+
+    fn fill(&mut self, command: &str, element: &str, count: usize) {
+        let elements: String = (0..count).map(|number| element.replace('#', &number.to_string()) + " ").collect();
+        self.write(&format!("{command} {elements}"));
+    }
+
+    fn respond(&self) -> Response {
+        let (request, applied) = (self.range.request(true), Sequence(self.writes.len() as u64));
+        let known = request.position.as_ref();
+        let since = known.map_or(applied, |position| position.applied.sequence);
+        let mut changed = Changed::new(&self.source, since);
+        for write in &self.writes[since.0 as usize..] {
+            changed.add_write(write.iter().map(ChangeRef::from));
+        }
+        let cursor = known.map_or(Cursor::Start, |position| position.cursor.clone());
+        let (updates, cursor) = Reader::new(&changed, &request, 0, &|_: &[u8]| true).read(&cursor);
+        let position = Position { begun: Epoch(1), applied: Stamp { epoch: Epoch(1), sequence: applied }, cursor };
+        let client_writes = changed.client_writes();
+        Response { starts_over: known.is_none(), updates, position, client_writes, has_intents: false }
+    }
+
+    /// Returns the size of the commands that the target gets.
+    fn round(&mut self) -> usize {
+        let (response, mut edits) = (self.respond(), Vec::new());
+        self.range.apply(response, 0, &mut edits);
+        let commands = edits.iter().flat_map(|edit| &edit.commands);
+        commands.clone().for_each(|command| run_expecting(&mut self.target, command));
+        commands.map(|command| command.bytes.len()).sum()
+    }
+
+    /// Runs rounds until the target is complete, and compares it. Returns the size of the commands.
+    #[track_caller]
+    fn sync(&mut self) -> usize {
+        let mut bytes = self.round();
+        while self.range.needs_page() {
+            bytes += self.round();
+        }
+        self.assert_same();
+        bytes
+    }
+
+    #[track_caller]
+    fn assert_same(&mut self) {
+        let keys: Vec<Bytes> = self.source.keys().chain(self.target.keys()).map(|entry| entry.to_key()).collect();
+        let mut comparison = Comparison::new(false, "the target", 0);
+        let compared = comparison.compare(0, &keys, |keys| {
+            let pairs = keys.iter().map(|key| (summary(&mut self.source, key), summary(&mut self.target, key)));
+            Ok::<_, ()>(pairs.collect())
+        });
+        assert!(compared.is_ok() && comparison.finish());
+    }
+}
+
+/// For each type: the command that fills it, one element, and groups of writes that are mirrored together.
+const TYPES: [(&str, &str, &[&str]); 5] = [
+    (
+        "RPUSH k",
+        "e#",
+        &[
+            "RPUSH k a b;LPUSH k c d;LPOP k 5;RPOP k 1",
+            "LSET k 0 x;LSET k 50 y;LSET k 51 z;LSET k -1 w",
+            "LINSERT k BEFORE e70 i;LINSERT k AFTER e70 j;LINSERT k AFTER j l;LREM k 1 e90;LREM k 1 e20",
+            "LREM k 1 e30;LINSERT k BEFORE e31 m;LINSERT k BEFORE e31 n;RPOPLPUSH k k;PEXPIREAT k 99999",
+            "LTRIM k 3 -4;PERSIST k",
+        ],
+    ),
+    ("SADD k", "m#", &["SADD k new;SREM k m7", "SADD k passing;SREM k passing m8"]),
+    ("ZADD k", "#.5 m#", &["ZADD k inf top;ZINCRBY k 0.1 m7;ZPOPMIN k 2"]),
+    ("HSET k", "f# v", &["HSET k f7 w;HDEL k f8;HPEXPIREAT k 99999 FIELDS 2 f9 f10", "HPERSIST k FIELDS 1 f9"]),
+    ("SETRANGE k 300000 x;BITFIELD k", "SET u8 1#00 7", &["SETBIT k 9 1;APPEND k y", "SETBIT k 3000000 0"]),
+];
+
+#[test]
+fn a_small_write_to_a_large_collection_sends_only_its_elements() {
+    for (command, element, writes) in TYPES {
+        let mut pair = Pair::new();
+        pair.fill(command, element, 1_000);
+        pair.sync();
+        for write in writes {
+            pair.write(write);
+            assert!(pair.sync() < 3_000, "{write}");
+        }
+        pair.write("RENAME k other;SET k string");
+        pair.sync();
+    }
+}
+
+#[test]
+fn a_collection_that_changes_during_its_copy_appears_only_when_it_is_whole() {
+    for (command, element, writes) in &TYPES[..4] {
+        let mut pair = Pair::new();
+        pair.fill(command, element, LARGE);
+        pair.round();
+        assert!(pair.range.needs_page() && pair.target.peek(b"k").is_none(), "{command}");
+        pair.write(&writes.join(";"));
+        pair.sync();
+    }
+}
+
+#[test]
+fn a_stream_keeps_its_groups_and_the_pending_entries_that_were_deleted() {
+    let mut pair = Pair::new();
+    (1..=LARGE).for_each(|number| pair.write(&format!("XADD k {number}-1 f v")));
+    pair.write("XGROUP CREATE k g 0;XREADGROUP GROUP g alice COUNT 9 STREAMS k >;XTRIM k MINID 3;XDEL k 5-1");
+    pair.write("XGROUP CREATE k late 8990;XREADGROUP GROUP late bob STREAMS k >;XDEL k 9000-1");
+    pair.round();
+    assert!(pair.range.needs_page());
+    for write in [
+        "XACK k g 1-1 4-1;XACK k late 8995-1;XTRIM k MINID 7;XADD k 9001-1 f v",
+        "XADD k 9002-1 f v;XADD k 9003-1 f v;XREADGROUP GROUP late carol STREAMS k >;XDEL k 9002-1",
+        "XCLAIM k g bob 0 8-1;XGROUP DELCONSUMER k g alice;XGROUP CREATE k new $",
+        "XGROUP DESTROY k late;XGROUP CREATE k late 5;XGROUP DESTROY k new",
+    ] {
+        pair.write(write);
+        pair.sync();
+    }
+    pair.write("XADD k MAXLEN 8000 9004-1 f v");
+    assert!(pair.sync() < 1_000);
+}
+
+#[test]
+fn a_hot_key_is_sent_once_and_deletions_are_not_taken_for_clients() {
+    let mut pair = Pair::new();
+    pair.write("SET gone 1");
+    pair.sync();
+    (0..100).for_each(|_| pair.write("INCR hot"));
+    pair.write("DEL gone");
+    let response = pair.respond();
+    assert_eq!((response.updates.len(), response.client_writes), (2, 100));
+    pair.sync();
+}
+
+#[test]
+fn the_fallback_copies_a_collection_of_any_type() {
+    for (command, element, _) in &TYPES[..4] {
+        let mut pair = Pair::new();
+        pair.fill(command, element, 500);
+        let response = pair.respond();
+        let [(key, Update::Patch(patch))] = &response.updates[..] else { panic!("{command}") };
+        let (header, mut commands) = (Header::new(&patch.header), Commands::on(key.clone()));
+        assert_ne!(header.kind(), Kind::String);
+        Whole::default().translate(patch, &header, &mut commands);
+        commands.list.iter().for_each(|command| run_expecting(&mut pair.target, command));
+        pair.assert_same();
+    }
+}
