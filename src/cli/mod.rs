@@ -17,7 +17,7 @@ use std::sync::LazyLock;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use keyval_os::output;
-use keyval_tools::{backup, config, ctl, migrate};
+use keyval_tools::{backup, config, ctl, migrate, mirror};
 use keyval_types::FeatureLevel;
 
 /// What `--version` prints after the program's name.
@@ -48,6 +48,8 @@ enum Command {
     Restore(backup::Arguments),
     /// Copy a running Redis or Valkey server or cluster into a mesh, and follow its writes until the cut-over.
     Migrate(migrate::Arguments),
+    /// Copy a mesh into another mesh, or into a Redis or Valkey server, and keep following its writes.
+    Mirror(mirror::Arguments),
     /// Show the vote, Raft log, roster and archive in a stopped node's data directory, or export its keys.
     Dump(dump::Arguments),
     /// Convert a Redis configuration to a settings file.
@@ -72,6 +74,7 @@ pub fn run() -> ExitCode {
         Command::Ctl(arguments) => ctl::run(&arguments),
         Command::Restore(arguments) => backup::run(&arguments),
         Command::Migrate(arguments) => migrate::run(&arguments),
+        Command::Mirror(arguments) => mirror::run(&arguments),
         Command::Dump(arguments) => dump::run(&arguments),
         Command::Config(arguments) => exit_code(config::run(&arguments)),
         Command::Sim(arguments) => sim::run(arguments),
@@ -128,6 +131,7 @@ mod tests {
             "dump d --keys -",
             "ctl import -",
             "restore d --at 127.0.0.1:6235 --over --json",
+            "mirror --to redis://b:6234 --at a:6234 --replace --json",
             "chaos",
             "chaos --for 5m --faults kill,pause,cut,slow --nodes 3 --copies 3 --seed 7 --json",
             "chaos --dir d --faults kill",
@@ -144,6 +148,7 @@ mod tests {
             "ctl backup",
             "ctl backup list",
             "restore d --before soon",
+            "mirror --to b --verify --replace",
             "ctl conquer",
             "node --set nothing",
             "local --nodes 0",

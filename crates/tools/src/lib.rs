@@ -4,3 +4,5 @@ pub mod backup;
 pub mod config;
 pub mod ctl;
 pub mod migrate;
+pub mod mirror;
+mod transfer;

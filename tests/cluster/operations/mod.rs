@@ -1,7 +1,8 @@
-//! Running a mesh for a long time: backups, incidents, and changes of its settings and its secret.
+//! Running a mesh for a long time: backups, a mirror, incidents, and changes of its settings and its secret.
 
 mod backups;
 mod incidents;
+mod mirror;
 mod online_settings;
 mod scheduled_backups;
 mod secret_rotation;

@@ -39,7 +39,7 @@ pub(super) mod scalars;
 pub mod scheduled;
 mod source;
 mod spool;
-mod staging;
+pub(super) mod staging;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -201,8 +201,8 @@ impl<'a> Staging<'a> {
     }
 }
 
-fn temporary_name(slot: Slot) -> Bytes {
-    /// For each slot, a number whose decimal text hashes to it. It is the hash tag that puts a temporary key into that slot.
+/// A number whose decimal text hashes to this slot. It is the hash tag that puts a temporary key there.
+pub fn tag_of(slot: Slot) -> u32 {
     static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
         let (mut tags, mut missing) = (vec![0; usize::from(SLOTS)], SLOTS);
         for number in 1u32.. {
@@ -216,7 +216,11 @@ fn temporary_name(slot: Slot) -> Bytes {
         }
         tags
     });
-    format!("keyval-staging:{{{}}}:{:016x}", TAGS[usize::from(slot.0)], rand::random::<u64>()).into()
+    TAGS[usize::from(slot.0)]
+}
+
+fn temporary_name(slot: Slot) -> Bytes {
+    format!("keyval-staging:{{{}}}:{:016x}", tag_of(slot), rand::random::<u64>()).into()
 }
 
 fn may_have_expired(key: &dyn Collection, latest_ms: u64) -> bool {
