@@ -222,7 +222,7 @@ impl Large {
 
     /// Whether the storage order is that of the subkeys' bytes.
     pub fn is_sorted_by_subkey(&self) -> bool {
-        matches!(self.kind, Kind::List | Kind::Stream | Kind::String)
+        matches!(self.kind.descriptor().order, Order::Subkey | Order::Position)
     }
 
     /// Whether `subkey` follows `other` in storage order.

@@ -8,7 +8,7 @@ use keyval_types::Sequence;
 
 use super::{Cursor, ElementUpdate, Patch, Request, Run, Update};
 use crate::keyspace::collection::CollectionId;
-use crate::keyspace::{Element, Entry, Keyspace, Kind};
+use crate::keyspace::{Element, Entry, Keyspace};
 
 /// The size of a page of keys or elements. It bounds how long a copy keeps the head from its clients.
 const PAGE_BYTES: usize = 256 << 10;
@@ -60,7 +60,8 @@ impl<'a> Changed<'a> {
                 }
                 ChangeRef::DeleteElement(key) => {
                     let id = self.add_element(key, true);
-                    follows_deleted_field = id.is_some_and(|id| !id.is_reserved() && id.kind() == Kind::Hash);
+                    follows_deleted_field =
+                        id.is_some_and(|id| !id.is_reserved() && id.kind().descriptor().has_expiring_items);
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Turns the changed elements of a large collection into commands, with one file for each data type.
 //!
-//! A type works without a file here if its line in [`translator`] names [`Whole`], which copies the key again after each change.
+//! A type needs no entry here. Without one it gets [`Whole`], which copies the key again after each change.
 
 mod hash;
 mod list;
@@ -39,6 +39,8 @@ pub fn translator(kind: Kind) -> Box<dyn Translator> {
         Kind::SortedSet => Box::new(sorted_set::SortedSet),
         Kind::Hash => Box::new(hash::Hash),
         Kind::Stream => Box::<stream::Stream>::default(),
+        #[allow(unreachable_patterns, reason = "a new data type needs no translator")]
+        _ => Box::<Whole>::default(),
     }
 }
 
