@@ -1,10 +1,12 @@
 //! A leaf of the keyspace's tree: a few dozen consecutive entries in one buffer.
 //!
-//! The buffer starts with the slots, of six bytes each: the upper half of the hash, and the record's offset from the end of the
-//! slots. The records follow in the same order without gaps, so a change of length moves the later ones, a few KiB at most. Only
-//! the end of the buffer is ever unused. It grows by an eighth to a quarter, which matches the allocator's size classes.
+//! The buffer starts with the sorted slots, of six bytes each: the upper half of the hash, and the record's distance from the end of
+//! the buffer. The records fill the buffer from its end, in any order and without gaps. So an insertion moves only slots, and a
+//! removal or a change of length moves the newer records, a few KiB at most. The free space is in the middle. The buffer grows by an
+//! eighth to a quarter, which matches the allocator's size classes.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -28,7 +30,7 @@ const _: () = assert!(4 * (SLOT_BYTES + record::MAX_OVERHEAD_BYTES + 32 + MAX_IN
 /// A leaf of the keyspace's B+-tree. Its entries are sorted by the hash of their key, and then by the key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Page {
-    /// A six-byte index entry (slot) for each key, then the keys' records, then free space.
+    /// A six-byte index entry (slot) for each key, then free space, then the keys' records.
     buffer: Box<[u8]>,
     /// The keys and values that are too long to be inline, if there are any.
     external: Option<Box<External>>,
@@ -62,16 +64,16 @@ impl Page {
             count: count as u16,
             used: used as u16,
         };
-        let (base, mut offset) = (page.records_start(), 0);
+        let mut offset = 0;
         for (slot, (hash, key, Value { data, expires_ms })) in entries[..count].iter_mut().enumerate() {
             let [key, value] = [key, data].map(|bytes| match bytes.len() {
                 ..=MAX_INLINE_BYTES => Part::Inline(bytes),
                 _ => Part::External(page.insert_external(std::mem::take(bytes))),
             });
             let record = Record { access, key, value, expires_ms: *expires_ms, is_collection: false };
-            page.set_slot(slot, upper(*hash), offset);
-            record.write(&mut page.buffer[base + offset..][..record.len()]);
             offset += record.len();
+            page.set_slot(slot, upper(*hash), offset);
+            record.write(&mut page.tail_mut(slot)[..record.len()]);
         }
         (page, count)
     }
@@ -123,12 +125,18 @@ impl Page {
 
     #[inline]
     pub fn prefetch_slots(&self) {
-        prefetch::prefix(&*self.buffer, self.records_start());
+        prefetch::prefix(&*self.buffer, self.slots_len());
     }
 
-    /// Prefetches the whole used part of the page's buffer.
+    /// Prefetches the record at index `slot`. Only the record itself has its length, so the page's average stands in for that.
+    #[inline]
+    pub fn prefetch_record(&self, slot: usize) {
+        prefetch::prefix(self.tail(slot), (self.records_len() as u32).div_ceil(u32::from(self.count)) as usize);
+    }
+
+    /// Prefetches the page's whole buffer.
     pub fn prefetch_all(&self) {
-        prefetch::prefix(&*self.buffer, self.used.into());
+        prefetch::value(&*self.buffer);
     }
 
     /// Prefetches the list of long keys and values that are stored outside the page. Returns whether the page has such a list.
@@ -161,7 +169,7 @@ impl Page {
 
     #[inline]
     fn first_at(&self, upper: u32) -> usize {
-        let (slots, _) = self.buffer[..self.records_start()].as_chunks::<SLOT_BYTES>();
+        let (slots, _) = self.buffer[..self.slots_len()].as_chunks::<SLOT_BYTES>();
         slots.partition_point(|[a, b, c, d, ..]| u32::from_le_bytes([*a, *b, *c, *d]) < upper)
     }
 
@@ -173,12 +181,12 @@ impl Page {
     /// Returns the entry at index `slot`, and records `seconds` as its last use without incrementing its LFU counter.
     #[inline(always)]
     pub fn read(&mut self, slot: usize, seconds: u32) -> Entry<'_> {
-        let span = self.span(slot);
-        let access = record::access(&self.buffer[span.clone()]);
+        let bytes = self.tail_mut(slot);
+        let access = record::access(bytes);
         if access.idle(seconds) > 0 {
-            record::set_access(&mut self.buffer[span.clone()], access.seen(seconds));
+            record::set_access(bytes, access.seen(seconds));
         }
-        self.entry_of(Record::read(&self.buffer[span]))
+        self.entry(slot)
     }
 
     #[inline(always)]
@@ -188,18 +196,18 @@ impl Page {
 
     #[inline(always)]
     pub fn key(&self, slot: usize) -> &[u8] {
-        self.resolve(record::key(self.bytes(slot))).slice()
+        self.resolve(record::key(self.tail(slot))).slice()
     }
 
     /// The entry at index `slot` as it is stored, with a long key or value left as a reference to its separate allocation.
     #[inline(always)]
     pub fn record(&self, slot: usize) -> Record<'_> {
-        Record::read(self.bytes(slot))
+        Record::read(self.tail(slot))
     }
 
     /// When an entry expires, in Unix milliseconds.
     pub fn expires_ms(&self, slot: usize) -> Option<u64> {
-        record::expires_ms(self.bytes(slot))
+        record::expires_ms(self.tail(slot))
     }
 
     /// The earliest expiry in the page, or `u64::MAX` for none.
@@ -209,13 +217,12 @@ impl Page {
 
     #[inline]
     pub fn access(&self, slot: usize) -> Access {
-        record::access(self.bytes(slot))
+        record::access(self.tail(slot))
     }
 
     /// Updates the LRU time and LFU counter of the entry at index `slot`.
     pub fn touch(&mut self, slot: usize, used: impl Fn(Access) -> Access) {
-        let at = self.records_start() + self.offset(slot);
-        let bytes = &mut self.buffer[at..];
+        let bytes = self.tail_mut(slot);
         record::set_access(bytes, used(record::access(bytes)));
     }
 
@@ -230,7 +237,7 @@ impl Page {
         inline * self.buffer.len() / usize::from(self.used) + external(key) + external(value)
     }
 
-    /// Inserts a new entry at index `slot`, shifting the later entries.
+    /// Inserts a new entry at index `slot`, shifting the later slots.
     pub fn insert(&mut self, slot: usize, hash: u64, entry: Entry<'_>, access: Access) {
         let (key, value) = (self.store(entry.key), self.store(entry.value));
         let record = Record { access, key, value, expires_ms: entry.expires_ms, is_collection: entry.is_collection };
@@ -262,14 +269,15 @@ impl Page {
     /// Overwrites a value in place if it is not shared and the new one has the same length, expiry and form. Returns whether it did.
     #[inline]
     pub fn overwrite(&mut self, slot: usize, entry: Entry<'_>, used: impl FnOnce(Access) -> Access) -> bool {
-        let span = self.span(slot);
-        let bytes = &mut self.buffer[span];
-        let Record { access, value: old, expires_ms, is_collection, .. } = Record::read(bytes);
+        let start = self.start(slot);
+        let bytes = &mut self.buffer[start..];
+        let record = Record::read(bytes);
+        let Record { access, value: old, expires_ms, is_collection, .. } = record;
         match (old, entry.value) {
             _ if (expires_ms, is_collection) != (entry.expires_ms, entry.is_collection) => return false,
             (Part::Inline(old), value) if old.len() == value.slice().len() => {
-                let from = bytes.len() - old.len();
-                bytes[from..].copy_from_slice(value.slice());
+                let (length, end) = (old.len(), record.len());
+                bytes[end - length..end].copy_from_slice(value.slice());
             }
             // A new value that has its own allocation is cheaper to share than to copy, so it is left to `replace`.
             (Part::External(index), DataRef::Among(value)) => {
@@ -296,36 +304,33 @@ impl Page {
         let (key, value, length) = (external(record.key), external(record.value), record.len());
         self.remove_external(key);
         self.remove_external(value);
-        let (base, used) = (self.records_start(), usize::from(self.used));
-        let at = base + self.offset(slot);
-        for later in slot + 1..self.count() {
-            self.set_offset(later, self.offset(later) - length);
-        }
-        self.buffer.copy_within(SLOT_BYTES * (slot + 1)..at, SLOT_BYTES * slot);
-        self.buffer.copy_within(at + length..used, at - SLOT_BYTES);
+        self.cut_record(slot, length);
+        let slots_len = self.slots_len();
+        self.buffer.copy_within(SLOT_BYTES * (slot + 1)..slots_len, SLOT_BYTES * slot);
         self.count -= 1;
-        self.used -= (SLOT_BYTES + length) as u16;
+        self.used -= SLOT_BYTES as u16;
         // Keep no spare room: it would count toward the memory limit, and cause evictions.
         self.shrink(0);
     }
 
     /// Moves the upper half of the records, by bytes, to a new page.
     pub fn split(&mut self) -> Self {
-        let half = (usize::from(self.used) - self.records_start()) / 2;
-        let at = (1..self.count() - 1).find(|slot| self.offset(*slot) >= half).unwrap_or(self.count() - 1);
+        let (half, mut at, mut kept) = (self.records_len() / 2, 1, self.record(0).len());
+        while at < self.count() - 1 && kept < half {
+            kept += self.record(at).len();
+            at += 1;
+        }
         let mut right = Self::default();
         right.append_from(self, at);
-        let cut = self.offset(at);
-        let base = self.records_start();
         for slot in at..self.count() {
             let record = self.record(slot);
             let parts = [external(record.key), external(record.value)];
             parts.into_iter().for_each(|part| self.remove_external(part));
         }
-        self.buffer.copy_within(base..base + cut, SLOT_BYTES * at);
-        self.count = at as u16;
-        self.used = (SLOT_BYTES * at + cut) as u16;
-        self.shrink(usize::from(self.used) / 8);
+        let (used, mut left) = (SLOT_BYTES * at + kept, Self { external: self.external.take(), ..Self::default() });
+        left.reallocate(capacity(used + used / 8).min(self.buffer.len()));
+        left.copy_records(self, 0..at);
+        *self = left;
         right
     }
 
@@ -336,25 +341,20 @@ impl Page {
 
     /// Appends copies of the entries of the page `from`, starting with its entry at index `slot`.
     fn append_from(&mut self, from: &Self, slot: usize) {
-        let count = from.count() - slot;
-        let bytes = &from.buffer[from.records_start() + from.offset(slot)..usize::from(from.used)];
-        let (base, used, before) = (self.records_start(), usize::from(self.used), self.count());
-        self.reserve(used + SLOT_BYTES * count + bytes.len());
-        self.buffer.copy_within(base..used, base + SLOT_BYTES * count);
-        self.count += count as u16;
-        self.used += (SLOT_BYTES * count + bytes.len()) as u16;
-        let end = usize::from(self.used);
-        self.buffer[end - bytes.len()..end].copy_from_slice(bytes);
-        let shift = used - base;
-        for index in 0..count {
-            self.set_slot(
-                before + index,
-                from.upper(slot + index),
-                from.offset(slot + index) - from.offset(slot) + shift,
-            );
-        }
+        let (before, slots) = (self.count(), slot..from.count());
+        let added: usize = slots.clone().map(|slot| SLOT_BYTES + from.record(slot).len()).sum();
+        self.reserve(usize::from(self.used) + added);
+        self.copy_records(from, slots);
         if from.external.is_some() {
-            (before..before + count).for_each(|slot| self.adopt_external(slot, from));
+            (before..self.count()).for_each(|slot| self.adopt_external(slot, from));
+        }
+    }
+
+    /// Appends records of the page `from` as they are, including their indexes of long keys and values.
+    fn copy_records(&mut self, from: &Self, slots: Range<usize>) {
+        for slot in slots {
+            let (bytes, end) = (from.bytes(slot), self.count());
+            self.make_room(end, from.upper(slot), bytes.len()).copy_from_slice(bytes);
         }
     }
 
@@ -404,8 +404,13 @@ impl Page {
     }
 
     #[inline]
-    fn records_start(&self) -> usize {
+    fn slots_len(&self) -> usize {
         SLOT_BYTES * self.count()
+    }
+
+    #[inline]
+    fn records_len(&self) -> usize {
+        usize::from(self.used) - self.slots_len()
     }
 
     #[inline]
@@ -432,49 +437,63 @@ impl Page {
     }
 
     /// The encoded record of the entry at index `slot`.
+    fn bytes(&self, slot: usize) -> &[u8] {
+        &self.tail(slot)[..self.record(slot).len()]
+    }
+
+    /// Where the record of the entry at index `slot` starts in the buffer.
     #[inline(always)]
-    pub fn bytes(&self, slot: usize) -> &[u8] {
-        &self.buffer[self.span(slot)]
+    fn start(&self, slot: usize) -> usize {
+        self.buffer.len() - self.offset(slot)
+    }
+
+    /// The buffer from the start of a record on.
+    #[inline(always)]
+    fn tail(&self, slot: usize) -> &[u8] {
+        &self.buffer[self.start(slot)..]
     }
 
     #[inline(always)]
-    fn span(&self, slot: usize) -> std::ops::Range<usize> {
-        let base = self.records_start();
-        let until = if slot + 1 < self.count() { base + self.offset(slot + 1) } else { self.used.into() };
-        base + self.offset(slot)..until
+    fn tail_mut(&mut self, slot: usize) -> &mut [u8] {
+        let start = self.start(slot);
+        &mut self.buffer[start..]
     }
 
-    /// Opens a gap of `length` bytes for a new record at index `slot`, and returns the gap to be filled.
+    /// Adds a slot at index `slot` with a record of `length` bytes, and returns that record to be filled.
     fn make_room(&mut self, slot: usize, upper: u32, length: usize) -> &mut [u8] {
-        let (base, used) = (self.records_start(), usize::from(self.used));
-        let offset = if slot < self.count() { self.offset(slot) } else { used - base };
-        self.reserve(used + SLOT_BYTES + length);
-        self.buffer.copy_within(base + offset..used, base + SLOT_BYTES + offset + length);
-        self.buffer.copy_within(SLOT_BYTES * slot..base + offset, SLOT_BYTES * (slot + 1));
+        self.reserve(usize::from(self.used) + SLOT_BYTES + length);
+        let (slots_len, offset) = (self.slots_len(), self.records_len() + length);
+        self.buffer.copy_within(SLOT_BYTES * slot..slots_len, SLOT_BYTES * (slot + 1));
         self.count += 1;
-        self.used = (used + SLOT_BYTES + length) as u16;
+        self.used += (SLOT_BYTES + length) as u16;
         self.set_slot(slot, upper, offset);
-        for later in slot + 1..self.count() {
-            self.set_offset(later, self.offset(later) + length);
-        }
-        let at = base + SLOT_BYTES + offset;
-        &mut self.buffer[at..at + length]
+        &mut self.tail_mut(slot)[..length]
     }
 
     /// Changes the length of a record, and returns its bytes to be overwritten.
     fn resize(&mut self, slot: usize, old: usize, new: usize) -> &mut [u8] {
-        let (base, used) = (self.records_start(), usize::from(self.used));
-        let at = base + self.offset(slot);
         if old != new {
-            self.reserve(used + new - old.min(new));
-            self.buffer.copy_within(at + old..used, at + new);
-            self.used = (used + new - old) as u16;
-            for later in slot + 1..self.count() {
-                self.set_offset(later, self.offset(later) + new - old);
-            }
+            self.cut_record(slot, old);
+            self.reserve(usize::from(self.used) + new);
+            self.used += new as u16;
+            self.set_offset(slot, self.records_len());
             self.shrink(usize::from(self.used) / 8);
         }
-        &mut self.buffer[at..at + new]
+        &mut self.tail_mut(slot)[..new]
+    }
+
+    /// Removes a record of `length` bytes, and closes the gap. The caller must remove its slot, or give that another record.
+    fn cut_record(&mut self, slot: usize, length: usize) {
+        let (newest, start, offset) = (self.buffer.len() - self.records_len(), self.start(slot), self.offset(slot));
+        self.used -= length as u16;
+        if newest == start {
+            return;
+        }
+        self.buffer.copy_within(newest..start, newest + length);
+        for other in 0..self.count() {
+            let own = self.offset(other);
+            self.set_offset(other, if own > offset { own - length } else { own });
+        }
     }
 
     fn reserve(&mut self, bytes: usize) {
@@ -493,8 +512,9 @@ impl Page {
 
     fn reallocate(&mut self, capacity: usize) {
         let mut buffer = Vec::with_capacity(capacity);
-        buffer.extend_from_slice(&self.buffer[..self.used.into()]);
-        buffer.resize(capacity, 0);
+        buffer.extend_from_slice(&self.buffer[..self.slots_len()]);
+        buffer.resize(capacity - self.records_len(), 0);
+        buffer.extend_from_slice(&self.buffer[self.buffer.len() - self.records_len()..]);
         self.buffer = buffer.into_boxed_slice();
     }
 }

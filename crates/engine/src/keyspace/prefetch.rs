@@ -129,7 +129,7 @@ impl<'a> KeyPrefetch<'a> {
         let slot = page.probable_slot(self.hint.hash);
         self.hint.slot = slot as u16;
         if slot < page.count() {
-            prefetch::value(page.bytes(slot));
+            page.prefetch_record(slot);
         }
         page.prefetch_external()
     }

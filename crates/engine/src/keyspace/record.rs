@@ -53,6 +53,7 @@ impl<'a> Record<'a> {
     }
 
     /// The number of bytes that the record takes in its page.
+    #[inline]
     pub fn len(&self) -> usize {
         ACCESS.end + self.key.len() + self.value.len() + expiry_bytes(self.expires_ms)
     }

@@ -340,3 +340,20 @@ fn short_lived_keys_leave_little_unused_memory() {
     }
     assert!(keyspace.len() == 1_000 && keyspace.bytes() < before * 104 / 100, "{before}, then {}", keyspace.bytes());
 }
+
+#[test]
+fn an_insertion_moves_no_record_unless_the_page_grows() {
+    let mut keyspace = Keyspace::new();
+    let places = |keyspace: &Keyspace| keyspace.keys().map(|entry| entry.data().as_ptr()).collect::<Vec<_>>();
+    let mut in_place = 0;
+    for number in 0..60_u16 {
+        let (before, memory) = (places(&keyspace), keyspace.bytes());
+        keyspace.apply(ChangeRef::Put(&number.to_be_bytes(), DataRef::Among(b"value"), None));
+        if keyspace.bytes() == memory {
+            let after = places(&keyspace);
+            assert!(before.iter().all(|place| after.contains(place)), "key {number}");
+            in_place += 1;
+        }
+    }
+    assert!(in_place > 30, "{in_place}");
+}
