@@ -59,3 +59,12 @@ fn pushes_and_pops_on_a_large_list_rarely_allocate() {
         assert!(total < ROUNDS / 10, "{line}: {total}");
     }
 }
+
+#[test]
+fn renewing_an_expiry_allocates_nothing() {
+    let mut engine = Engine::default();
+    engine.run("SET key value");
+    engine.run("EXPIRE key 10");
+    assert_eq!(engine.run("EXPIRE key 20"), 0);
+    assert_eq!(engine.keyspace.peek(b"key").and_then(|entry| entry.expires_ms), Some(20_000));
+}

@@ -409,6 +409,8 @@ fn apply_at(keyspace: &mut Keyspace, hint: Hint, change: ChangeRef<'_>) {
     match change {
         ChangeRef::Put(key, data, expiry) => keyspace.set(hint, key, data, expiry),
         ChangeRef::PutCollection(key, data, expiry) => keyspace.set_collection(hint, key, data, expiry),
+        ChangeRef::Delete(key) => keyspace.delete(hint, key),
+        ChangeRef::Expire(key, expiry) => keyspace.expire(hint, key, expiry),
         change => keyspace.apply(change),
     }
 }

@@ -211,8 +211,8 @@ impl Keyspace {
             }
             ChangeRef::PutElement(key, data, expires_ms) => self.large.put_element(key, data, expires_ms),
             ChangeRef::DeleteElement(key) => self.large.delete_element(key),
-            ChangeRef::Delete(key) => self.delete(key),
-            ChangeRef::Expire(key, expires_ms) => self.expire(key, expires_ms),
+            ChangeRef::Delete(key) => self.delete(self.hint(key), key),
+            ChangeRef::Expire(key, expires_ms) => self.expire(self.hint(key), key, expires_ms),
             ChangeRef::Clear => self.clear(),
         }
     }
@@ -354,8 +354,9 @@ impl Keyspace {
         move |access| access.used(clock, random)
     }
 
-    fn delete(&mut self, key: &[u8]) {
-        if let Ok(location) = self.find((self.hash)(key), key) {
+    /// Like [`Keyspace::set`], for a [`ChangeRef::Delete`].
+    pub(crate) fn delete(&mut self, hint: Hint, key: &[u8]) {
+        if let Ok(location) = self.find_hinted(hint, key) {
             self.remove(location);
         }
     }
@@ -374,8 +375,9 @@ impl Keyspace {
         self.rebalance(location);
     }
 
-    fn expire(&mut self, key: &[u8], expires_ms: Option<u64>) {
-        let Ok(location) = self.find((self.hash)(key), key) else { return };
+    /// Like [`Keyspace::set`], for a [`ChangeRef::Expire`].
+    pub(crate) fn expire(&mut self, hint: Hint, key: &[u8], expires_ms: Option<u64>) {
+        let Ok(location) = self.find_hinted(hint, key) else { return };
         let page = &mut self.branches[location.branch].pages[location.page];
         let (old, before) = (page.entry(location.slot).expires_ms, page.memory());
         page.expire(location.slot, expires_ms);

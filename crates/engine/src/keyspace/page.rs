@@ -293,6 +293,9 @@ impl Page {
 
     /// Sets or clears the expiry of the entry at index `slot`.
     pub fn expire(&mut self, slot: usize, expires_ms: Option<u64>) {
+        if record::overwrite_expiry(self.tail_mut(slot), expires_ms) {
+            return;
+        }
         let bytes = self.bytes(slot).to_vec();
         let record = Record { expires_ms, ..Record::read(&bytes) };
         let gap = self.resize(slot, bytes.len(), record.len());

@@ -133,6 +133,19 @@ pub(super) fn set_access(bytes: &mut [u8], access: Access) {
     bytes[ACCESS].copy_from_slice(&access.0.to_le_bytes());
 }
 
+/// Overwrites the expiry of the record at the start of `bytes`, if the new one takes as many bytes. Returns whether it did.
+pub(super) fn overwrite_expiry(bytes: &mut [u8], expires_ms: Option<u64>) -> bool {
+    let (_, at) = number(bytes, ACCESS.end);
+    let (_, at) = number(bytes, at);
+    let (_, end) = expiry(bytes[0], bytes, at);
+    let fits = end - at == expiry_bytes(expires_ms);
+    if fits {
+        bytes[at..end].copy_from_slice(&expires_ms.unwrap_or(0).to_le_bytes()[..end - at]);
+    }
+    fits
+}
+
+#[inline]
 fn expiry_bytes(expires_ms: Option<u64>) -> usize {
     match expires_ms {
         None => 0,
