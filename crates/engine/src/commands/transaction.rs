@@ -118,6 +118,16 @@ pub fn exec_call(args: Args<'_>) -> Option<Call<'_>> {
     split_exec(args).map(|_| Call { command: &EXEC, args })
 }
 
+/// The routing key of an [`exec_call`] without a `TransactionId`. None for any other call.
+#[doc(hidden)]
+#[inline]
+pub fn exec_routing_key(call: Call<'_>) -> Option<&[u8]> {
+    match call.args.0 {
+        [b"EXEC", key, ..] => Some(*key),
+        _ => None,
+    }
+}
+
 /// The watched keys of an `EXEC` request, and the arguments after them. The request may have a `TransactionId` in front.
 pub(super) fn split_exec(args: Args<'_>) -> Option<(Watched<'_>, &[&[u8]])> {
     let ([b"EXEC", _, rest @ ..] | [b"ONCE", _, b"EXEC", _, rest @ ..]) = args.0 else { return None };

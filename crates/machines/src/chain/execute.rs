@@ -14,6 +14,7 @@ use std::time::Duration;
 use keyval_engine::commands::cross_range::{is_escape, is_oversized, oversized};
 use keyval_engine::commands::groups::{is_relocated, relocated};
 use keyval_engine::commands::scripting::Retry;
+use keyval_engine::commands::transaction::exec_routing_key;
 use keyval_engine::commands::{Call, CallRules, ChangeLog, Flags, ReplyWriter, Txn, check_write_size};
 use keyval_engine::keyspace::Hint;
 use keyval_faults::planted::{self, Bug};
@@ -54,7 +55,7 @@ pub(crate) struct Invocation<'a> {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Operation<'a> {
-    /// A data command, with a lookup hint for its first key if that was prefetched.
+    /// A data command, with a lookup hint for its first key or routing key if that was prefetched.
     Data(Call<'a>, Option<Hint>),
     /// Any other request, such as `WATCH`, `MESH FOLLOW` or an unknown command from a peer.
     Other(&'a PendingRequest),
@@ -365,7 +366,9 @@ impl RangeReplica {
         txn.count_reads(evicts);
         txn.set_no_touch(invocation.request.is_some_and(PendingRequest::is_no_touch));
         txn.configure(options);
-        if let Some((key, hint)) = call.first_key().zip(hint) {
+        if let Some(hint) = hint
+            && let Some(key) = call.first_key().or_else(|| exec_routing_key(call))
+        {
             txn.use_hint(key, hint);
         }
         if let Err(error) = call.run(&mut txn, reply).and_then(|()| check_write_size(log, reply)) {

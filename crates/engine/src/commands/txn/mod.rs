@@ -150,7 +150,7 @@ impl<'a> Txn<'a> {
         self.is_no_touch = is_no_touch;
     }
 
-    /// Saves the search for a key that was prefetched.
+    /// Saves the search for a key that was prefetched. The key must belong to this keyspace's range.
     #[inline]
     pub fn use_hint(&mut self, key: &'a [u8], hint: Hint) {
         self.prefetched = Some((key, hint));
@@ -275,7 +275,8 @@ impl<'a> Txn<'a> {
     #[inline(always)]
     fn hint(&self, key: &[u8]) -> Hint {
         match self.prefetched {
-            Some((prefetched, hint)) if std::ptr::eq(prefetched, key) => hint,
+            // A nested command has its own copy of the key.
+            Some((prefetched, hint)) if std::ptr::eq(prefetched, key) || prefetched == key => hint,
             _ => self.keyspace.hint(key),
         }
     }

@@ -43,14 +43,15 @@ pub enum KeyScope<'a> {
 }
 
 impl KeyScope<'_> {
-    /// Why a command needs more than the keyspace, as far as its keys show.
-    fn refusal(self, call: Call<'_>, keyspace: &Keyspace) -> Option<Refusal> {
+    /// Why a command needs more than the keyspace, as far as its keys show. `own_key` is known to be in the keyspace's range.
+    fn refusal(self, call: Call<'_>, keyspace: &Keyspace, own_key: Option<&[u8]>) -> Option<Refusal> {
         match self {
             Self::Database => None,
             Self::Shard { .. } if !call.command.is_keyed() => Some(Refusal::WholeDatabase(call.command)),
-            Self::Shard { range, ranges } => {
-                call.keys().any(|key| RangeId::of_key(key, ranges) != range).then_some(Refusal::ForeignKey)
-            }
+            Self::Shard { range, ranges } => call
+                .keys()
+                .any(|key| Some(key) != own_key && RangeId::of_key(key, ranges) != range)
+                .then_some(Refusal::ForeignKey),
             Self::Fenced(fence) => fence.refusal(call, keyspace),
         }
     }
@@ -173,7 +174,7 @@ impl<'a> Txn<'a> {
             () if command.work.level > self.options.level => Refusal::FeatureLevel(command),
             () if rules.read_only && command.writes() => Refusal::ReadOnly,
             () => {
-                let refusal = rules.scope.refusal(call, self.keyspace);
+                let refusal = rules.scope.refusal(call, self.keyspace, self.prefetched.map(|(key, _)| key));
                 return refusal.or_else(|| out_of_memory.cloned().map(Refusal::OutOfMemory)).map_or(Ok(call), Err);
             }
         })
@@ -213,7 +214,7 @@ mod tests {
 
     use super::*;
     use crate::commands::{ChangeLog, Options};
-    use crate::keyspace::Keyspace;
+    use crate::keyspace::{Hint, Keyspace};
 
     fn call(txn: &mut Txn<'_>, line: &str) -> Reply {
         txn.call(Args(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()))
@@ -262,5 +263,16 @@ mod tests {
         txn.configure(Options { level: FeatureLevel::BASE, ..Options::default() });
         assert_fails(&mut txn, "HSET a f 1", "ERR 'hset' needs feature level 4");
         assert!(log.is_empty());
+    }
+
+    #[test]
+    fn a_prefetched_key_admits_no_key_of_another_range() {
+        let (mut keyspace, mut log) = (Keyspace::default(), ChangeLog::default());
+        let mut txn = Txn::new(&mut keyspace, &mut log, Now::default());
+        let scope = KeyScope::Shard { range: RangeId::of_key(b"a", 16), ranges: 16 };
+        txn.set_rules(CallRules { scope, ..CallRules::default() });
+        txn.use_hint(b"a", Hint::of(b"a"));
+        assert_eq!([call(&mut txn, "INCR a"), call(&mut txn, "INCR a")], [Reply::Integer(1), Reply::Integer(2)]);
+        assert_fails(&mut txn, "MSET a 1 b 2", "CROSSSLOT");
     }
 }
