@@ -1,6 +1,7 @@
 //! The common hash, set and list commands allocate only when the storage grows.
 
 use bytes::BytesMut;
+use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, ChangeLog, ReplyWriter, Txn};
 use keyval_engine::keyspace::Keyspace;
 use keyval_engine::resp::Protocol;
@@ -17,7 +18,7 @@ impl Engine {
     /// Executes and commits a command. Returns the number of allocations.
     fn run(&mut self, line: &str) -> u64 {
         let arguments: Vec<_> = line.split(' ').map(str::as_bytes).collect();
-        let call = Call::new(Args(&arguments)).expect("a data command");
+        let call = Call::new(Args(&arguments)).or_else(|| exec_call(Args(&arguments))).expect("a data command");
         self.output.clear();
         let allocations = allocation_counter::measure(|| {
             let mut reply = ReplyWriter::encoding(&mut self.output, Protocol::Resp2, usize::MAX);
@@ -67,4 +68,13 @@ fn renewing_an_expiry_allocates_nothing() {
     engine.run("EXPIRE key 10");
     assert_eq!(engine.run("EXPIRE key 20"), 0);
     assert_eq!(engine.keyspace.peek(b"key").and_then(|entry| entry.expires_ms), Some(20_000));
+}
+
+#[test]
+fn a_short_transaction_allocates_only_its_reply() {
+    let (mut engine, line) = (Engine::default(), "EXEC n 0 2 INCR n 3 EXPIRE n 60");
+    engine.run(line);
+    engine.run(line);
+    assert_eq!(engine.run(line), 1);
+    assert_eq!(engine.output, b"*2\r\n:3\r\n:1\r\n"[..]);
 }

@@ -13,6 +13,7 @@ use std::fmt;
 use bytes::Bytes;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_types::{Epoch, FeatureLevel};
+use smallvec::SmallVec;
 
 use super::cross_range::ESCAPE;
 use super::{Args, Call, CommandError, DataCommand, DataWork, ReplyWriter, Txn, errors};
@@ -144,9 +145,8 @@ fn split_counted(args: ArgSlice<'_>, width: usize) -> Option<(ArgSlice<'_>, ArgS
 
 fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let calls = admit_all(txn, args)?;
-    let (mut changed_bytes, mut reply_bytes) = (0, 0);
-    reply.array(calls.len());
-    for call in calls {
+    let (mut changed_bytes, mut reply_bytes, mut replies) = (0, 0, Vec::with_capacity(calls.len()));
+    for &call in &calls {
         let start = txn.savepoint();
         let result = txn.run(call);
         if txn.scripting().is_some_and(|scripting| scripting.has_escaped()) {
@@ -160,15 +160,21 @@ fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
         if changed_bytes.max(reply_bytes) > MAX_TRANSACTION_BYTES {
             return Err(aborted(&too_large()));
         }
-        reply.reply(result);
+        replies.push(result);
     }
+    reply.reply(Reply::Array(replies));
     Ok(())
 }
 
 /// Admits every command before the first one runs, so that a full range refuses the transaction as a whole.
-fn admit_all<'a>(txn: &Txn<'_>, args: Args<'a>) -> Result<Vec<Call<'a>>, CommandError> {
-    let admit = |command| txn.admit(command).map_err(|refusal| aborted(&refusal.into_reply(command)));
-    queued_commands(args).ok_or(CommandError::Syntax)?.into_iter().map(admit).collect()
+fn admit_all<'a>(txn: &Txn<'_>, args: Args<'a>) -> Result<SmallVec<[Call<'a>; 4]>, CommandError> {
+    let (mut calls, (_, mut rest)) = (SmallVec::new(), split_exec(args).ok_or(CommandError::Syntax)?);
+    while !rest.is_empty() {
+        let command;
+        (command, rest) = split_counted(rest, 1).ok_or(CommandError::Syntax)?;
+        calls.push(txn.admit(Args(command)).map_err(|refusal| aborted(&refusal.into_reply(Args(command))))?);
+    }
+    Ok(calls)
 }
 
 /// The commands of an `EXEC` request. None for any other request, and for a malformed one.
@@ -183,7 +189,7 @@ pub(super) fn queued_commands(args: Args<'_>) -> Option<Vec<Args<'_>>> {
 }
 
 /// Whether `test` holds for a command of an `EXEC` request. None for any other request.
-pub(super) fn any_queued(args: Args<'_>, test: impl Fn(Args<'_>) -> bool) -> Option<bool> {
+pub(super) fn any_queued(args: Args<'_>, mut test: impl FnMut(Args<'_>) -> bool) -> Option<bool> {
     let (_, mut rest) = split_exec(args)?;
     while let Some((command, later)) = split_counted(rest, 1) {
         if test(Args(command)) {

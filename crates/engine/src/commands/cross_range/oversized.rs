@@ -30,11 +30,7 @@ pub fn is_oversized_reply(reply: &Reply) -> bool {
 /// Whether a head may decline a request for its size. Later commands of its pipeline must then wait for its reply.
 #[inline]
 pub fn may_be_oversized(words: &[Bytes]) -> bool {
-    let is_candidate = |name: &Bytes| match name.len() {
-        4 => matches!((name[0] | 0x20, name[1] | 0x20), (b'c' | b's', b'o') | (b'e', b'x') | (b'o', b'n')),
-        length => length > 5 && name[length - 5..].eq_ignore_ascii_case(b"store"),
-    };
-    words.first().is_some_and(is_candidate) && any_copy(Args(&arg_list(words)), |_| true)
+    words.first().is_some_and(|name| may_copy(name)) && any_copy(Args(&arg_list(words)), |_| true)
 }
 
 /// Whether a head must decline a command or an `EXEC`. `keys_a_step` is the head's limit on the work of one step.
@@ -59,12 +55,20 @@ fn copies_too_much(args: Args<'_>, keyspace: &Keyspace, max_elements: usize) -> 
 /// Whether the predicate holds for a command of the request that stores what it reads from other keys.
 fn any_copy(args: Args<'_>, mut predicate: impl FnMut(Call<'_>) -> bool) -> bool {
     let mut holds = |args: Args<'_>| {
-        Call::new(args)
-            .is_some_and(|call| is_staged_when_large(call.command) && call.keys().nth(1).is_some() && predicate(call))
+        args.0.first().is_some_and(|name| may_copy(name))
+            && Call::new(args).is_some_and(|call| {
+                is_staged_when_large(call.command) && call.keys().nth(1).is_some() && predicate(call)
+            })
     };
-    match transaction::queued_commands(args) {
-        Some(commands) => commands.into_iter().any(holds),
-        None => holds(args),
+    transaction::any_queued(args, &mut holds).unwrap_or_else(|| holds(args))
+}
+
+/// Whether a command may store what it reads from other keys, or be an `EXEC` request, as far as a glance at its name shows.
+#[inline]
+fn may_copy(name: &[u8]) -> bool {
+    match name.len() {
+        4 => matches!((name[0] | 0x20, name[1] | 0x20), (b'c' | b's', b'o') | (b'e', b'x') | (b'o', b'n')),
+        length => length > 5 && name[length - 5..].eq_ignore_ascii_case(b"store"),
     }
 }
 
