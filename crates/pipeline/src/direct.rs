@@ -99,7 +99,8 @@ impl<H: Host> Direct<'_, '_, H> {
         let access = access_of(call.call, call.range());
         let holds_others = call.call.command.work.is_compound && self.is_dedicated(access.range);
         // A direct script is resent ahead of all requests, and would overtake the earlier ones if it then escaped.
-        if !self.may_start(call.call, access)
+        if !self.may_start(access)
+            || call.call.command.work.is_compound && !self.keeps_message_order(call.call, access.range)
             || holds_others && self.batch.has_requests()
             || !self.context.host.allows(call.call)
             || !obeys_slots(self.context.client, self.context.store, || call.call.keys())
@@ -141,12 +142,12 @@ impl<H: Host> Direct<'_, '_, H> {
     }
 
     #[inline(always)]
-    fn may_start(&self, call: Call<'_>, access: Access) -> bool {
-        let Context { worker, output, host, .. } = &*self.context;
-        let keeps_message_order = || host.keeps_message_order(call, access.range, &worker.routes.routing().dictionary);
-        self.batch.has_room(output)
-            && self.batch.may_start(access)
-            && (!call.command.work.is_compound || keeps_message_order())
+    fn may_start(&self, access: Access) -> bool {
+        self.batch.has_room(self.context.output) && self.batch.may_start(access)
+    }
+
+    fn keeps_message_order(&self, script: Call<'_>, range: RangeId) -> bool {
+        self.context.host.keeps_message_order(script, range, &self.context.worker.routes.routing().dictionary)
     }
 
     #[inline(always)]
@@ -233,7 +234,8 @@ impl<H: Host> Direct<'_, '_, H> {
         let (exec, writes) = (transaction.exec, transaction.queued().any(|(call, _)| call.command.writes()));
         let access = Access { level: Level::Signal, range: exec.range(), writes };
         let keys = || transaction.queued().flat_map(|(call, _)| call.keys());
-        if !self.may_start(exec.call, access) || !obeys_slots(self.context.client, self.context.store, keys) {
+        // A direct transaction has neither a script nor `PUBLISH`, so it cannot overtake a message.
+        if !self.may_start(access) || !obeys_slots(self.context.client, self.context.store, keys) {
             return false;
         }
         // The position of the `EXEC` reply in the batch. If an earlier reply is still missing, the `OK` and `QUEUED` replies are

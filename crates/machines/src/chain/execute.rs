@@ -353,13 +353,18 @@ impl RangeReplica {
             return done(reply, aborted);
         }
         let (now, evicts, options) = (ctx.now, ctx.shared.memory.evicts(), ctx.shared.options(self.range));
-        let nest = || (self.refuse_growth(ctx), ctx.shared.scripting(invocation.is_direct()));
-        let nesting = call.command.work.is_compound.then(nest);
+        let is_compound = call.command.work.is_compound;
+        let out_of_memory = if is_compound { self.refuse_growth(ctx) } else { None };
+        // A direct transaction has no scripts.
+        let may_run_script = is_compound && !(invocation.is_direct() && exec_routing_key(call).is_some());
+        let scripting = may_run_script.then(|| ctx.shared.scripting(invocation.is_direct()));
         let log = ctx.shared.change_log.as_deref_mut().expect("no commit is under way");
         let mut txn = Txn::new(&mut self.keyspace, log, now);
-        if let Some((out_of_memory, scripting)) = &nesting {
-            let scope = ctx.shared.groups.scope(self.range, ctx.shared.cleared.of(self.range), now.wall_ms);
+        if let Some(scripting) = &scripting {
             txn.set_scripting(scripting);
+        }
+        if is_compound {
+            let scope = ctx.shared.groups.scope(self.range, ctx.shared.cleared.of(self.range), now.wall_ms);
             txn.set_audience(ctx.shared.listeners.audience.as_deref());
             txn.set_rules(CallRules { scope, read_only: false, out_of_memory: out_of_memory.as_ref() });
         }
@@ -375,7 +380,7 @@ impl RangeReplica {
             log.roll_back(&mut self.keyspace);
             reply.replace(error.into());
         }
-        let Some((_, scripting)) = &nesting else { return Handled::Done };
+        let Some(scripting) = &scripting else { return Handled::Done };
         match scripting.retry() {
             Some(Retry::Later) => Handled::MustWait,
             Some(Retry::OnOwnThread) => Handled::NeedsThread,
