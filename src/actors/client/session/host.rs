@@ -74,8 +74,12 @@ impl Host for SessionHost<'_> {
     }
 
     fn transaction(&mut self, ran: DirectTransaction<'_>, place: u32, reply: Option<&Reply>, run: &mut Run<'_>) {
-        let started = self.statistics.end_run(run);
-        self.statistics.record_direct_exec(ran, (place, started), reply);
+        let (started, ended) = (self.statistics.end_run(run), self.node.environment.instant());
+        match reply {
+            Some(reply) => self.statistics.record_direct_exec(ran, reply, (started, ended)),
+            None => self.statistics.await_direct_exec(ran, place, (started, ended)),
+        }
+        self.since = Some(ended);
     }
 
     fn on_error(&self, text: &str) {

@@ -6,20 +6,19 @@
 //! wait. A cheap one is charged only if all are cheap, and only the time since the reply before it.
 
 use std::cell::RefCell;
-use std::sync::LazyLock;
 
 use actix::{Context, Handler};
 use bytes::Bytes;
 use keyval_commands::connection::awaits_earlier_commands;
 use keyval_commands::statistics::{Excerpt, Outcome, ReplyKind, request_bytes};
-use keyval_commands::{Spec, Work, lookup};
+use keyval_commands::{Spec, Work};
 use keyval_machines::direct::DirectTransaction;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::Report;
 use keyval_pipeline::{Batch, Known};
 use keyval_types::Instant;
 
-use super::exec::Queued;
+use super::exec::{EXEC_REQUEST_BYTES, Queued};
 use super::{Measurement, Statistics, Summary, nanos_between};
 use crate::actors::client::router::Coordinated;
 use crate::actors::client::session::Session;
@@ -116,33 +115,28 @@ impl Statistics {
         in_flight.submitted = None;
     }
 
-    /// Counts a transaction that ran whole on this worker's store. Without a reply, its `EXEC` is timed until that arrives at `place`.
-    pub fn record_direct_exec(
+    /// Starts timing a transaction that has run whole on this worker's store, and whose reply will arrive at `place`.
+    pub fn await_direct_exec(
         &mut self,
         transaction: DirectTransaction<'_>,
-        (place, started): (u32, Instant),
-        reply: Option<&Reply>,
+        place: u32,
+        (started, ended): (Instant, Instant),
     ) {
-        static SPECS: LazyLock<[&Spec; 2]> =
-            LazyLock::new(|| ["multi", "exec"].map(|name| lookup(name.as_bytes()).expect("it is in the table")));
-        let [multi, exec] = SPECS.map(|spec| self.worker.metered(spec, 1));
-        self.worker.activity().count(multi.id, Outcome::Succeeded, 1, 0);
+        let metered = self.count_direct_multi();
         self.in_flight();
-        let excerpts = &mut self.in_flight.as_mut().expect("it was just made").excerpts;
-        let arguments = [Bytes::from_static(b"EXEC")];
+        let in_flight = self.in_flight.as_deref_mut().expect("it was just made");
         let command = Command {
-            metered: exec,
-            request_bytes: request_bytes(&arguments),
-            excerpt: Excerpt::new(&arguments, excerpts),
+            metered,
+            request_bytes: EXEC_REQUEST_BYTES,
+            excerpt: Excerpt::new(&["EXEC"], &mut in_flight.excerpts),
             place,
             started: Some(started),
-            own_ns: if reply.is_none() { nanos_between(started, self.node.environment.instant()) } else { 0 },
-            queued: Some(Queued::of_direct(transaction, &self.worker, excerpts)),
+            own_ns: nanos_between(started, ended),
+            queued: Some(Queued::of_direct(transaction, &self.worker, &mut in_flight.excerpts)),
             report: None,
         };
-        self.in_flight().current =
-            Some(Current { command, is_open_ended: false, is_queued: false, is_refused: false, lines: Vec::new() });
-        if reply.is_some() { self.end_command(reply) } else { self.await_current() }
+        in_flight.waiting.push(command);
+        in_flight.submitted = None;
     }
 
     /// Marks the command being dispatched as refused, so that it is counted as rejected rather than failed.
@@ -266,7 +260,9 @@ impl Statistics {
             (Some(queued), Known::Value(Reply::Array(replies))) => {
                 // A cross-range transaction is slow as a whole, so the log shows its `EXEC`.
                 let shared_ns = Some(blame_ns).filter(|_| command.report.is_none());
-                self.record_queued(queued, replies, (latency_ns, shared_ns), excerpts)
+                let (sizes, logged) =
+                    (queued.iter().map(Queued::sized), |index: usize| queued[index].to_logged(excerpts));
+                self.record_queued(sizes, replies, (latency_ns, shared_ns), logged)
                     .or(command.report.as_ref().map(|_| blame_ns))
             }
             (Some(_), Known::Value(Reply::Error(text))) if text.starts_with("EXECABORT ") => None,
