@@ -26,7 +26,8 @@ type Known = (usize, CommandId, u8);
 /// Finds a command by the address of its table entry, which is faster than by its name.
 #[derive(Default)]
 pub(super) struct CommandIds {
-    last: Cell<Known>,
+    /// A direct-mapped cache of `all`.
+    recent: [Cell<Known>; 32],
     all: RefCell<FxHashMap<usize, Known>>,
 }
 
@@ -50,10 +51,11 @@ impl Worker {
     #[inline(always)]
     pub fn metered<W>(&self, spec: &CommandSpec<W>, arguments: usize) -> Metered {
         let (ids, address) = (&self.command_ids, std::ptr::from_ref(spec).addr());
-        if ids.last.get().0 != address {
-            ids.last.set(ids.find(spec, address));
+        let recent = &ids.recent[address / size_of::<CommandSpec<W>>() % ids.recent.len()];
+        if recent.get().0 != address {
+            recent.set(ids.find(spec, address));
         }
-        let (_, id, max_cheap_arguments) = ids.last.get();
+        let (_, id, max_cheap_arguments) = recent.get();
         Metered { id, is_cheap: arguments <= usize::from(max_cheap_arguments) }
     }
 
