@@ -67,8 +67,10 @@ impl Sha {
 
     /// Reads 40 hexadecimal digits in any case.
     pub fn parse(text: &[u8]) -> Option<Self> {
-        let digits: [u8; 40] = text.try_into().ok()?;
-        digits.iter().all(u8::is_ascii_hexdigit).then(|| Self(digits.map(|digit| digit.to_ascii_lowercase())))
+        let mut digits: [u8; 40] = text.try_into().ok()?;
+        digits.make_ascii_lowercase();
+        // Without an early exit, the loop is vectorised.
+        digits.iter().fold(true, |are_digits, digit| are_digits & digit.is_ascii_hexdigit()).then_some(Self(digits))
     }
 
     /// The digits.

@@ -57,7 +57,7 @@ pub(super) struct MessageOrder {
 impl MessageOrder {
     /// Whether a script or `EXEC` for a range may bypass [`Session::order_messages`], and take the direct or bundled route.
     pub fn is_kept_by(&self, call: Call<'_>, range: RangeId, (node, dictionary): (&Node, &Dictionary)) -> bool {
-        self.continues(Origin::of_range(range, dictionary))
+        self.pending.is_some() && self.continues(Origin::of_range(range, dictionary))
             || !node.scripts.publishers.may_publish(call.args, &dictionary.scripts)
             || dictionary.feature_level() < FeatureLevel::EXACTLY_ONCE
     }

@@ -99,7 +99,10 @@ impl Attempt<'_, '_> {
 
     /// The SHA-1 or function name, once this node knows the scripts that the client's session knew.
     fn name<'n>(&self, args: Args<'n>) -> Result<&'n [u8], CommandError> {
-        match split_revision(args.0[1]).filter(|_| !self.scripting.is_direct) {
+        if self.scripting.is_direct {
+            return Ok(args.0[1]);
+        }
+        match split_revision(args.0[1]) {
             Some((_, revision)) if revision > self.scripting.scripts.revision => Err(self.retry(Retry::Later)),
             Some((name, _)) => Ok(name),
             None => Ok(args.0[1]),

@@ -2,6 +2,7 @@
 
 use keyval_lua::{Host, Stop};
 use keyval_messages::client::Reply;
+use smallvec::SmallVec;
 
 use super::caller::Caller;
 use super::reads::Reads;
@@ -78,7 +79,7 @@ pub(super) struct TxnHost<'t, 'a> {
     room: usize,
     caller: Option<&'t Caller>,
     /// One entry for each command that the script has called.
-    calls: Vec<ScriptCalls>,
+    calls: SmallVec<[ScriptCalls; 4]>,
     /// Whether a full range still refuses the script's commands. Only for a script on a coordinator.
     pub checks_memory: bool,
     /// The keys that the script has read, if its client tracks them.
@@ -95,7 +96,7 @@ enum Declined {
 
 impl<'t, 'a> TxnHost<'t, 'a> {
     pub fn new(txn: &'t mut Txn<'a>, max_changed_bytes: usize, caller: Option<&'t Caller>) -> Self {
-        Self { txn, room: max_changed_bytes, caller, calls: Vec::new(), checks_memory: true, reads: None }
+        Self { txn, room: max_changed_bytes, caller, calls: SmallVec::new(), checks_memory: true, reads: None }
     }
 
     fn calls_of(&mut self, command: &'static DataCommand) -> &mut ScriptCalls {

@@ -14,6 +14,8 @@ use crate::commands::{Args, Call, publish, transaction};
 
 const ENTRIES: usize = 4096;
 
+const SHA_DIGITS: usize = 40;
+
 /// The bit of an entry that marks a source which may publish. The other bits are the hash of its SHA-1.
 const MAY_PUBLISH: u64 = 1;
 
@@ -50,19 +52,19 @@ impl Publishers {
         match kind {
             ScriptKind::Source => Some(mentions_publish(script)),
             ScriptKind::Sha => {
-                let sha = Sha::parse(name())?;
-                self.cached(sha.as_str(), || Some(&scripts.scripts.get(sha.as_str())?.source[..]))
+                let sha = if script.len() == SHA_DIGITS { script } else { name() };
+                self.cached(sha, || Some(&scripts.scripts.get(Sha::parse(sha)?.as_str())?.source[..]))
             }
             ScriptKind::Function => {
                 let name: SmallVec<[u8; 64]> = name().iter().map(u8::to_ascii_lowercase).collect();
                 let (library, _) = scripts.function(str::from_utf8(&name).ok()?)?;
-                self.cached(&library.sha, || Some(&library.source[..]))
+                self.cached(library.sha.as_bytes(), || Some(&library.source[..]))
             }
         }
     }
 
-    fn cached<'a>(&self, sha: &str, source: impl FnOnce() -> Option<&'a [u8]>) -> Option<bool> {
-        let hash = XxHash3_64::oneshot(sha.as_bytes()) & !MAY_PUBLISH;
+    fn cached<'a>(&self, sha: &[u8], source: impl FnOnce() -> Option<&'a [u8]>) -> Option<bool> {
+        let hash = XxHash3_64::oneshot(sha) & !MAY_PUBLISH;
         let entry = &self.0[(hash >> 32) as usize % ENTRIES];
         let known = entry.load(Ordering::Relaxed);
         if known & !MAY_PUBLISH == hash {
