@@ -22,11 +22,13 @@ pub struct RangeId(pub u16);
 impl Slot {
     /// The slot of a key. If the key has a non-empty `{tag}`, only the tag is hashed, so that related keys can be kept together
     /// (Redis Cluster specification, "Hash tags").
+    #[inline]
     pub fn of_key(key: &[u8]) -> Self {
-        Self(CRC16.checksum(tag(key)) % SLOTS)
+        Self(CRC16.checksum(if has_opening_brace(key) { tag(key) } else { key }) % SLOTS)
     }
 
     /// The range that contains this slot, in a mesh of `ranges` ranges (a power of two).
+    #[inline]
     pub fn range(self, ranges: usize) -> RangeId {
         RangeId((self.0 as usize * ranges / SLOTS as usize) as u16)
     }
@@ -34,6 +36,7 @@ impl Slot {
 
 impl RangeId {
     /// The range of a key.
+    #[inline]
     pub fn of_key(key: &[u8], ranges: usize) -> Self {
         Slot::of_key(key).range(ranges)
     }
@@ -52,6 +55,21 @@ impl RangeId {
         let width = SLOTS as usize / ranges;
         let first = self.0 as usize * width;
         (Slot(first as u16), Slot((first + width - 1) as u16))
+    }
+}
+
+/// Searches for `{` eight bytes at a time. Most keys are too short to repay a call of `memchr`.
+#[inline]
+fn has_opening_brace(key: &[u8]) -> bool {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let has_brace = |word: &[u8; 8]| {
+        // A brace becomes a zero byte, and the lowest zero byte is the first to gain a top bit in the subtraction.
+        let word = u64::from_ne_bytes(*word) ^ u64::from_ne_bytes([b'{'; 8]);
+        word.wrapping_sub(ONES) & !word & (ONES << 7) != 0
+    };
+    match key.last_chunk::<8>() {
+        Some(last) => has_brace(last) || key.as_chunks::<8>().0.iter().any(has_brace),
+        None => key.contains(&b'{'),
     }
 }
 
@@ -96,6 +114,17 @@ mod tests {
             for slot in 0..SLOTS {
                 let (first, last) = Slot(slot).range(ranges).slots(ranges);
                 assert!(first.0 <= slot && slot <= last.0);
+            }
+        }
+    }
+
+    #[test]
+    fn a_brace_is_found_at_every_position_and_no_other_byte_is() {
+        for length in 1..26 {
+            for (position, byte) in (0..length).flat_map(|position| (0..=u8::MAX).map(move |byte| (position, byte))) {
+                let mut key = vec![b'z'; length];
+                key[position] = byte;
+                assert_eq!(has_opening_brace(&key), byte == b'{', "{key:?}");
             }
         }
     }
