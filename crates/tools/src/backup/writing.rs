@@ -4,7 +4,7 @@
 //! a `DUMP` payload one RESTORE, which can be sent again when their outcome is unknown. Any other collection is built under a
 //! temporary key (`staging`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keyval_client::command;
@@ -19,7 +19,7 @@ use super::staging::{Collection, Staging, Step};
 use super::value::Key;
 
 /// The queue is flushed when it reaches any of these.
-const MAX_QUEUED_KEYS: usize = 2_000;
+const MAX_QUEUED_KEYS: usize = 16_000;
 const MAX_QUEUED_ELEMENTS: usize = 20_000;
 const MAX_QUEUED_BYTES: usize = 4 << 20;
 
@@ -258,10 +258,34 @@ impl<'a> Write<'a> {
     }
 }
 
-/// Keeps only the last queued write of each key, because concurrent writes can finish in any order.
-fn last_of_each_key(queue: Vec<Queued>) -> Vec<Queued> {
-    let mut seen = BTreeSet::new();
-    let mut last: Vec<Queued> = queue.into_iter().rev().filter(|key| seen.insert(key.name().clone())).collect();
-    last.reverse();
-    last
+/// Keeps only the last queued write of each key, because concurrent writes can finish in any order. Sorts them by slot, because a
+/// range replicates and acknowledges consecutive writes together.
+fn last_of_each_key(mut queue: Vec<Queued>) -> Vec<Queued> {
+    queue.reverse();
+    queue.sort_by_cached_key(|key| (Slot::of_key(key.name()), key.name().clone()));
+    queue.dedup_by(|one, other| one.name() == other.name());
+    queue
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_write_of_each_key_is_sent_in_the_order_of_the_slots() {
+        let queued = |(name, elements): (&'static str, usize)| {
+            Queued::Payload(Payload {
+                name: name.into(),
+                type_name: "set",
+                elements,
+                expires_ms: None,
+                dump: Vec::new(),
+            })
+        };
+        let queue = last_of_each_key([("a", 1), ("foo", 2), ("a", 3)].into_iter().map(queued).collect());
+        assert!(matches!(
+            queue[..],
+            [Queued::Payload(Payload { elements: 2, .. }), Queued::Payload(Payload { elements: 3, .. })]
+        ));
+    }
 }
