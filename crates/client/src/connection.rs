@@ -232,11 +232,13 @@ impl Client {
 
 /// Encodes a command as RESP.
 pub fn command(arguments: &[impl AsRef<[u8]>]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
-    for argument in arguments.iter().map(AsRef::as_ref) {
-        bytes.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
-        bytes.extend_from_slice(argument);
-        bytes.extend_from_slice(b"\r\n");
+    // Room for a header of up to five digits, and a line break after the argument.
+    const FRAMING_BYTES: usize = 10;
+    let length: usize = arguments.iter().map(|argument| argument.as_ref().len() + FRAMING_BYTES).sum();
+    let mut bytes = BytesMut::with_capacity(FRAMING_BYTES + length);
+    resp::encode_array(arguments.len(), &mut bytes);
+    for argument in arguments {
+        resp::encode_bytes(Some(argument.as_ref()), resp::Protocol::Resp2, &mut bytes);
     }
-    bytes
+    bytes.into()
 }
