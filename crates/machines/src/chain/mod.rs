@@ -135,12 +135,18 @@ pub(super) struct RangeReplica {
     locks: Locks,
     /// Present while published messages, notifications or invalidations wait for their writes to reach all replicas.
     unannounced: Option<Box<Unannounced>>,
+    /// The range's list of replicas, from the newest dictionary that this replica has processed.
+    chain: Arc<Chain>,
     /// The keys and values.
     keyspace: Keyspace,
     /// The commands that wait to run, and the replies that wait to be sent.
     queue: Queue,
     /// The epoch of `chain`, cached because every write and frame needs it and the chain is another cache miss away.
     epoch: Epoch,
+    /// When the store's timer for this range fires: at the range's next deadline, or earlier.
+    pub alarm: Option<Instant>,
+    /// This range's next turn to delete expired keys, while it has some left over.
+    expiry_turn: Option<Instant>,
     /// When the keys last changed, for reads across ranges.
     times: RangeTimes,
     /// The keys written after the commit point (`clean`).
@@ -157,8 +163,6 @@ pub(super) struct RangeReplica {
     groups: GroupState,
     /// The version of the chain with which this replica's latest unbroken tenure as the head began (guard G30).
     head_since: Version,
-    /// The range's list of replicas, from the newest dictionary that this replica has processed.
-    chain: Arc<Chain>,
     /// Closed once this replica acknowledges only writes that the joining replica after it has too (guard G15).
     gate: CatchUpGate,
     /// Whether the head of this epoch or the previous one has promised to send no more replies, in a handover (guard G21).
@@ -173,16 +177,12 @@ pub(super) struct RangeReplica {
     followed_until: Option<Instant>,
     /// The last write that a mirror has read, until `followed_until`.
     mirrored: Option<Sequence>,
-    /// This range's next turn to delete expired keys, while it has some left over.
-    expiry_turn: Option<Instant>,
     /// The number of keys with a TTL when `expiry_turn` was scheduled, or when expired keys were last deleted ahead of it.
     ttl_key_count: usize,
     /// The progress of deleting the elements of deleted collections.
     sweep: Sweep,
     /// When to delete old receipts (stored replies for retried commands). Present while this head has any.
     purge: Option<Purge>,
-    /// When the store's timer for this range fires: at the range's next deadline, or earlier.
-    pub alarm: Option<Instant>,
 }
 
 /// A snapshot of a replica's state, for checkers, `explain` and tests.

@@ -12,7 +12,7 @@ use keyval_engine::commands::groups::Locator;
 use keyval_engine::keyspace::{Hint, KeyPrefetch};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::client::Request;
-use keyval_types::{Database, RangeId};
+use keyval_types::{Database, RangeId, prefetch};
 
 /// The most keys that are prefetched together. A processor cannot overlap more cache misses than this.
 pub const PREFETCH_GROUP: usize = 16;
@@ -59,6 +59,7 @@ impl Store {
             true => AccessKind::Write,
         };
         self.replica(range)?.prefetch(touch);
+        self.shared.commands_by_range.get(usize::from(range.0)).into_iter().for_each(prefetch::value);
         Some(KeyLocation { range, hint: Hint::of(key), touch })
     }
 
