@@ -87,8 +87,12 @@ impl Segment {
 
 impl Backlog {
     /// Empties the backlog. The next write must follow `base`.
+    #[inline]
     pub fn begin_after(&mut self, base: Stamp) {
-        *self = Self { base, last: base, ..Self::default() };
+        (self.base, self.trimmed, self.last, self.total) = (base, 0, base, 0);
+        if self.segments.capacity() > 0 {
+            self.segments = VecDeque::new();
+        }
     }
 
     /// The stamp of the write just before the oldest one kept.

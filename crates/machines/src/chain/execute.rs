@@ -436,7 +436,11 @@ impl RangeReplica {
             true => writes && replica.queue.has_room(ctx),
             false => replica.has_room_for_reply(admission, ctx),
         };
-        if !self.is_head() || !(admission.is_unreplicated || may_wait(self)) || !self.accepts_writes(ctx) {
+        // `admit` has accepted this write, and nothing that is committed since then can hold up a range without replicas.
+        let is_admitted = writes && admission.is_unreplicated;
+        let is_accepted =
+            is_admitted || self.is_head() && (admission.is_unreplicated || may_wait(self)) && self.accepts_writes(ctx);
+        if !is_accepted {
             return Status::Blocked;
         }
         let expiry = ctx.shared.change_log().earliest_expiry();
