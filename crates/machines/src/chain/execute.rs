@@ -500,9 +500,13 @@ impl RangeReplica {
             Operation::Data(call, _) => self.recipe(call, &log, ctx),
             Operation::Other(_) | Operation::Participant => None,
         };
-        log.pack();
+        let is_unread = log.len() > 1 && !self.reads_changes(ctx);
+        if !is_unread {
+            log.pack();
+        }
         let owned;
         let write = match log.as_write() {
+            _ if is_unread => WriteRef::Packed(&[]),
             Some(write) if recipe.is_none() => write,
             _ => {
                 owned = Write { changes: log.to_changes(), recipe };

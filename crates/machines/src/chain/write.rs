@@ -113,6 +113,16 @@ impl RangeReplica {
         self.backlog.push(stamp, write);
     }
 
+    /// Whether anything in [`RangeReplica::record_by`] reads the changes of a write. If not, the head does not encode them.
+    #[inline]
+    pub(super) fn reads_changes(&self, ctx: &Context) -> bool {
+        !self.is_unreplicated(ctx)
+            || !ctx.shared.watches.is_empty()
+            || self.waiters.is_some()
+            || ctx.shared.key_times.is_active()
+            || ctx.shared.listeners.has_trackers()
+    }
+
     /// Whether a write needs no record beyond the keyspace: no other node has or had a copy, all earlier writes are committed, and
     /// there is no archive. Former replicas matter because one may return with an older copy from its own archive.
     #[inline]

@@ -78,6 +78,12 @@ pub(crate) struct KeyTimes {
 }
 
 impl KeyTimes {
+    /// Whether writes must record the times of their keys.
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        !self.times.is_empty()
+    }
+
     fn index(key: &[u8]) -> usize {
         XxHash3_64::oneshot(key) as usize % KEY_TIMES
     }
@@ -108,7 +114,7 @@ impl RangeReplica {
     #[inline(always)]
     pub(in crate::chain) fn note_write_time(&mut self, write: WriteRef<'_>, ctx: &mut Context) {
         self.times.written = ctx.instant();
-        if !ctx.shared.key_times.times.is_empty() && self.is_head() {
+        if ctx.shared.key_times.is_active() && self.is_head() {
             ctx.shared.key_times.note(write, &mut self.times, ctx.now.instant);
         }
     }
