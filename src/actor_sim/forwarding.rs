@@ -11,12 +11,12 @@ use keyval_messages::peer::PROTOCOL;
 use keyval_settings::OnTerm;
 use keyval_sim::network::Host;
 use keyval_sim::world::RequestOutcome;
-use keyval_types::FeatureLevel;
+use keyval_types::{FeatureLevel, RangeId};
 use tokio::task::{JoinHandle, spawn_local};
 
 use super::client::Connection;
 use super::tests::{key_headed_by, replace, scenario};
-use super::world::{Plan, RECOVERY_TIMEOUT, World, run_simulation};
+use super::world::{Plan, RANGES, RECOVERY_TIMEOUT, World, run_simulation};
 use crate::actors::runtime::faults::{Fault, Target};
 
 const IDLE: Plan = Plan { clients: 0, ..Plan::DEFAULT };
@@ -102,6 +102,24 @@ fn batches_are_used_once_the_last_node_supports_them() {
         world.recover().await
     };
     run_simulation(7, |_| Plan { workers: 1, ..IDLE }, upgrade).unwrap_or_else(|why| panic!("{why}"));
+}
+
+#[test]
+fn with_read_any_a_write_behind_a_read_of_its_range_bypasses_the_router() {
+    scenario(Plan { servers: 2, workers: 1, read_any: true, ..IDLE }, async |world| {
+        world.advance(SPREADING).await?;
+        let first = key_headed_by(world, "n2", |_| true).await;
+        let range_of_first = RangeId::of_key(first.as_bytes(), usize::from(RANGES));
+        let second = key_headed_by(world, "n2", |range| range != range_of_first).await;
+        world.servers[0].node().expect("it runs").faults.inject(Target::Router, Fault::Stall(MOMENT * 10));
+        world.advance(MOMENT).await?;
+        // The first write begins a round, so that the read does not run directly.
+        let pipeline = send(world, &[format!("INCR {first}"), format!("GET {second}"), format!("INCR {second}")]).await;
+        world.advance(MOMENT * 4).await?;
+        assert!(pipeline.is_finished(), "the pipeline waits for the stalled router");
+        assert_eq!(replies(world, pipeline).await?, ["1", "Reply(Null)", "1"]);
+        Ok(())
+    });
 }
 
 /// Runs `steps` on a mesh whose nodes do not number their writes.

@@ -59,6 +59,8 @@ struct Assembly<'a, H> {
     has_per_key_read: bool,
     /// For each range seen so far that this node has a replica of: whether its commands go to that replica rather than to the head.
     replica_choices: Vec<(RangeId, bool)>,
+    /// The round has ended at a write, because a read of the same range goes to this node's replica.
+    is_cut_by_replica_read: bool,
 }
 
 /// Bundles as many commands as possible from the front of `input`, of which the first cannot run on this worker now. None if that is
@@ -67,8 +69,20 @@ pub(crate) fn assemble<H: Host>(
     input: &[u8],
     batch: &Batch,
     turn: &mut Turn,
-    Context { store, worker, client, host, .. }: &mut Context<'_, H>,
+    context: &mut Context<'_, H>,
 ) -> Option<Box<Round>> {
+    assemble_for(context.client, input, batch, turn, context)
+}
+
+/// Like [`assemble`], with `client` in place of the context's.
+fn assemble_for<H: Host>(
+    client: Client,
+    input: &[u8],
+    batch: &Batch,
+    turn: &mut Turn,
+    context: &mut Context<'_, H>,
+) -> Option<Box<Round>> {
+    let Context { store, worker, host, .. } = &mut *context;
     let store: &Store = store;
     let (dictionary, locator) = (store.dictionary()?, store.locator(client.database)?);
     let is_alone = worker.workers == 1 && (dictionary.roster.len() == 1 || !client.forwards);
@@ -79,7 +93,7 @@ pub(crate) fn assemble<H: Host>(
     let mut assembly = Assembly {
         input,
         batch,
-        client: *client,
+        client,
         host: &**host,
         worker,
         dictionary,
@@ -94,9 +108,14 @@ pub(crate) fn assemble<H: Host>(
         has_reads: false,
         has_per_key_read: false,
         replica_choices: Vec::new(),
+        is_cut_by_replica_read: false,
     };
     while let Some(length) = assembly.add_next() {
         (assembly.commands, assembly.consumed) = (assembly.commands + 1, assembly.consumed + length);
+    }
+    // Sending all reads to the heads costs less than another round, or than routing the rest of the input.
+    if assembly.is_cut_by_replica_read && client.forwards {
+        return assemble_for(Client { replica_reads: false, ..client }, input, batch, turn, context);
     }
     if !assembly.is_worthwhile() {
         turn.unbundled_until = turn.commands + assembly.commands;
@@ -294,6 +313,7 @@ impl<H: Host> Assembly<'_, H> {
             self.replica_choices.push((range, may_use));
             return Some(may_use);
         };
-        (may_use || !is_used).then_some(is_used)
+        self.is_cut_by_replica_read = is_used && !may_use;
+        (!self.is_cut_by_replica_read).then_some(is_used)
     }
 }
