@@ -37,6 +37,15 @@ fn data_types_are_measured_and_a_missing_peer_gets_an_install_hint() {
 }
 
 #[test]
+fn the_cluster_ports_are_measured() {
+    let text = measure("cluster", "GET pipeline=16");
+    assert_has(
+        &text,
+        &["**Cluster port.** A cluster client", "| `GET`, pipeline 16 |", "valkey-server is not installed"],
+    );
+}
+
+#[test]
 fn a_single_cross_range_load_is_measured() {
     assert_has(&measure("cross-range", "MSETNX"), &["MSETNX of two keys pipeline=1", "| MSETNX of two keys | 50 |"]);
 }

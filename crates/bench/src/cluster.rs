@@ -1,5 +1,6 @@
-//! Creates and reshards a Redis Cluster with `redis-cli --cluster`.
+//! Creates and reshards a cluster of Redis or Valkey, with `--cluster` of its command-line client.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::machine::{self, Cores};
@@ -14,19 +15,25 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit for `redis-cli --cluster`, which waits forever for nodes that disagree. A reshard takes tens of seconds.
 const CLI_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Starts three primaries with `replicas` replicas each. None if Redis is not installed.
-pub(super) fn of_three(replicas: u8, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
-    let Some(nodes) = start(3 * (usize::from(replicas) + 1), folder, cores)? else { return Ok(None) };
+/// Starts three primaries of "redis" or "valkey" with `replicas` replicas each. None if that server is not installed.
+pub(super) fn of_three(
+    name: &str,
+    replicas: u8,
+    options: &[&str],
+    folder: &Folder,
+    cores: &Cores,
+) -> Result<Option<Peer>, String> {
+    let Some(nodes) = start(name, 3 * (usize::from(replicas) + 1), options, folder, cores)? else { return Ok(None) };
     let replicas = replicas.to_string();
     let addresses: Vec<&str> = nodes.addresses.iter().map(String::as_str).collect();
-    manage("create", &[&addresses[..], &["--cluster-replicas", &replicas]].concat(), folder)?;
+    manage(name, "create", &[&addresses[..], &["--cluster-replicas", &replicas]].concat(), folder)?;
     servers::until(READY_TIMEOUT, || addresses.iter().try_for_each(|address| is_settled(address, &replicas)))?;
     Ok(Some(nodes))
 }
 
 /// Starts two nodes, of which the first has all slots. None if Redis is not installed.
 pub(super) fn with_a_new_node(folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
-    let Some(nodes) = start(2, folder, cores)? else { return Ok(None) };
+    let Some(nodes) = start("redis", 2, &[], folder, cores)? else { return Ok(None) };
     let (host, port) = nodes.addresses[0].rsplit_once(':').expect("an address has a port");
     servers::ask(&nodes.addresses[0], &["CLUSTER", "ADDSLOTSRANGE", "0", &(SLOTS - 1).to_string()])?;
     servers::ask(&nodes.addresses[1], &["CLUSTER", "MEET", host, port])?;
@@ -40,7 +47,12 @@ pub(super) fn reshard(nodes: &Peer, folder: &Folder) -> Result<u64, String> {
         (servers::text(servers::ask(&nodes.addresses[1], &["CLUSTER", "MYID"])?), (SLOTS / 3).to_string());
     let which = ["--cluster-from", "all", "--cluster-to", &to, "--cluster-slots", &slots];
     // Move all keys of a slot at once. The default of ten at a time is a third slower.
-    manage("reshard", &[&[nodes.addresses[0].as_str(), "--cluster-pipeline", "1000"], &which[..]].concat(), folder)?;
+    manage(
+        "redis",
+        "reshard",
+        &[&[nodes.addresses[0].as_str(), "--cluster-pipeline", "1000"], &which[..]].concat(),
+        folder,
+    )?;
     match servers::ask(&nodes.addresses[1], &["DBSIZE"])? {
         Reply::Integer(keys @ 1..) => Ok(keys.unsigned_abs()),
         other => Err(format!("after redis-cli --cluster reshard DBSIZE of the new node is {other:?}")),
@@ -48,23 +60,31 @@ pub(super) fn reshard(nodes: &Peer, folder: &Folder) -> Result<u64, String> {
 }
 
 /// The name of the missing program, when no cluster could be started.
-pub(super) fn missing() -> &'static str {
-    if matches!(servers::find_server("redis"), Ok(Some(_))) { "redis-cli" } else { "redis-server" }
+pub(super) fn missing(name: &str) -> String {
+    format!("{name}-{}", if matches!(servers::find_server(name), Ok(Some(_))) { "cli" } else { "server" })
 }
 
-/// Starts `count` nodes that are not yet connected. None if Redis or `redis-cli` is not installed.
-fn start(count: usize, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
-    if machine::find("redis-cli").is_none() {
+/// The command-line client beside the server, or else the one on the `PATH`.
+fn find_cli(name: &str) -> Result<Option<PathBuf>, String> {
+    let cli = format!("{name}-cli");
+    let beside = servers::find_server(name)?.map(|server| server.with_file_name(&cli));
+    Ok(beside.filter(|path| path.is_file()).or_else(|| machine::find(&cli)))
+}
+
+/// Starts `count` nodes that are not yet connected. None if the server or its client is not installed.
+fn start(name: &str, count: usize, options: &[&str], folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
+    if find_cli(name)?.is_none() {
         return Ok(None);
     }
-    let settings = ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0", "--cluster-node-timeout", "15000"];
-    let nodes: Result<Option<Vec<_>>, _> =
-        (0..count).map(|_| servers::redis("redis", folder, &settings, cores)).collect();
-    Ok(nodes?.map(|nodes| servers::together("redis cluster", nodes)))
+    let common = ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0", "--cluster-node-timeout", "15000"];
+    let options = [&common[..], options].concat();
+    let nodes: Result<Option<Vec<_>>, _> = (0..count).map(|_| servers::redis(name, folder, &options, cores)).collect();
+    Ok(nodes?.map(|nodes| servers::together(&format!("{name} cluster"), nodes)))
 }
 
-fn manage(what: &str, arguments: &[&str], folder: &Folder) -> Result<(), String> {
-    servers::run("redis-cli", &[&["--cluster", what], arguments, &["--cluster-yes"]].concat(), folder, CLI_TIMEOUT)
+fn manage(name: &str, what: &str, arguments: &[&str], folder: &Folder) -> Result<(), String> {
+    let cli = find_cli(name)?.ok_or_else(|| format!("{name}-cli is not installed"))?;
+    servers::run(&cli, &[&["--cluster", what], arguments, &["--cluster-yes"]].concat(), folder, CLI_TIMEOUT)
 }
 
 /// Checks that a node sees all slots served, and is either a primary with all its replicas or an up-to-date replica.
@@ -78,7 +98,7 @@ fn is_settled(address: &str, replicas: &str) -> Result<(), String> {
     if state == "ok" && is_well {
         Ok(())
     } else {
-        Err(format!("Redis Cluster at {address} is not ready: {state}, {info}"))
+        Err(format!("the cluster node at {address} is not ready: {state}, {info}"))
     }
 }
 

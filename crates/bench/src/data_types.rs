@@ -90,7 +90,7 @@ struct Bench<'a> {
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let (cores, folder) = (results.cores.clone(), Folder::new()?);
     let peers = compare::start(&folder, 1, &cores, results)?;
-    let (keys, commands_per_round) = if stage.quick { (5_000, 20_000) } else { (100_000, 150_000) };
+    let (keys, commands_per_round) = if stage.quick { (5_000, 20_000) } else { (100_000, 100_000) };
     let bench = Bench { stage, peers, cores, keys, commands_per_round };
     for (step, setup) in COMMANDS {
         let name = step.0.replace("<n>", "N").replace("<m>", "M");

@@ -2,20 +2,21 @@
 //!
 //! Valkey and Redis each have one replica, and both of their processes write an append-only file. All servers share one core.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::compare::{KEYS, fill, load};
 use super::contest::{Entry, case, contest, contest_by};
-use super::load::protocol::{Codec, KEY, Op, Verb, key_name};
+use super::load::protocol::{Codec, Op, Verb, key_name};
 use super::load::sequence::Sequence;
 use super::load::template::Template;
-use super::load::{Load, Measurement};
+use super::load::{Load, Measurement, Target};
 use super::machine::Cores;
 use super::results::{Case, Results};
-use super::servers::{self, Cpu, Folder, Mesh, Peer};
+use super::servers::{self, Folder, Peer};
+use super::setups::{self, CONNECTIONS, GET_AND_SET, VALUE, wait_until_idle, with_replica};
 use super::stage::Stage;
 use keyval_client::{Client, ClientError, ConnectOptions, SlotMap};
 use keyval_messages::client::Reply;
@@ -29,8 +30,6 @@ pub(super) const SET_LATENCY: &str = "replicated SET";
 pub(super) const TRANSACTION_LATENCY: &str = "MULTI/EXEC of two SETs on different nodes";
 pub(super) const LOADING: &str = "load new keys";
 
-const CONNECTIONS: usize = 50;
-const VALUE: usize = 64;
 const LOADED_VALUE: usize = 100;
 
 /// Loading takes far longer than a timed round, so it has at most this many.
@@ -47,20 +46,14 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     for peer in &peers {
         fill(stage, peer, VALUE, &cores)?;
     }
-    let timed = [
-        ("SET", Verb::Set, 1, CONNECTIONS),
-        ("GET", Verb::Get, 1, CONNECTIONS),
-        ("SET", Verb::Set, 16, CONNECTIONS),
-        ("GET", Verb::Get, 16, CONNECTIONS),
-        (SET_LATENCY, Verb::Set, 1, 1),
-    ];
-    for (what, verb, pipeline, connections) in timed {
-        let shape = (pipeline, connections, VALUE);
+    for (what, verb, shape) in GET_AND_SET.into_iter().chain([(SET_LATENCY, Verb::Set, (1, 1, VALUE))]) {
         let case = case(PART, what, shape);
         if stage.wants(&case.title()) {
             wait_until_idle(&peers)?;
-            let entry = |peer| Entry::of(peer, load(peer, Sequence::even(verb, KEYS), shape));
-            results.cases.push(contest(stage, &peers.iter().map(entry).collect::<Vec<_>>(), case, &cores)?);
+            let entries = setups::entries(&peers, verb, shape, |peer| {
+                Ok(vec![Target { address: peer.addresses[0].clone(), sequence: Sequence::even(verb, KEYS) }])
+            })?;
+            results.cases.push(contest(stage, &entries, case, &cores)?);
         }
     }
     results.cases.extend(transaction_latency(stage, &peers, cluster_ports, &cores)?);
@@ -71,11 +64,9 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
 /// Starts the mesh and the installed peers. Also returns the mesh's cluster ports.
 fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(Vec<Peer>, Vec<String>), String> {
     stage.progress("starting three nodes, and each peer with a replica")?;
-    let settings = [("node.workers", "1"), ("archive.mode", "behind")];
-    let mesh = Mesh::start(folder, (3, 3), 2, &settings, &results.cores)?;
+    let mesh = setups::mesh(folder, &results.cores)?;
     let cluster_ports = mesh.described.iter().map(|node| node.cluster.clone()).collect();
-    let client_port = mesh.described[0].client.clone();
-    let mut peers = vec![servers::of_mesh(mesh, vec![client_port])];
+    let mut peers = vec![servers::by_client_port(mesh)];
     for name in ["valkey", "redis"] {
         match with_replica(name, folder, &results.cores)? {
             Some(peer) => peers.push(peer),
@@ -84,21 +75,6 @@ fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(Vec<P
     }
     peers.iter().for_each(|peer| results.met(peer));
     Ok((peers, cluster_ports))
-}
-
-/// A primary and its replica, or `None` if the server is not installed.
-pub(super) fn with_replica(name: &str, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
-    let options = ["--appendonly", "yes", "--repl-diskless-sync-delay", "0"];
-    let Some(primary) = servers::redis(name, folder, &options, cores)? else { return Ok(None) };
-    let (host, port) = primary.addresses[0].rsplit_once(':').expect("an address has a port");
-    let options = [&options[..], &["--replicaof", host, port]].concat();
-    let Some(replica) = servers::redis(name, folder, &options, cores)? else { return Ok(None) };
-    let mut client = Client::connect(&primary.addresses[0], None, TIMEOUT).map_err(|error| error.to_string())?;
-    servers::until(TIMEOUT, || match client.call(&["FLUSHALL"]).and_then(|_| client.call(&["WAIT", "1", "1000"])) {
-        Ok(Reply::Integer(1)) => Ok(()),
-        other => Err(format!("the replica of {name} does not acknowledge writes: {other:?}")),
-    })?;
-    Ok(Some(servers::together(name, vec![primary, replica])))
 }
 
 /// Measures the transaction on each server that accepts it, and records the error of the others.
@@ -112,7 +88,8 @@ fn transaction_latency(
     if !stage.wants(&case.title()) {
         return Ok(None);
     }
-    let set = |number: &str| format!("SET key:{number} key:{number}{}", "x".repeat(VALUE - KEY));
+    // A hash tag keeps the slot of the name inside it, and keeps the mesh from learning a key group that would hold both keys.
+    let set = |number: &str| format!("SET {{key:{number}}} {}", "x".repeat(VALUE));
     let (first, second, queued) = (set("<n>"), set("<m>"), "+QUEUED\r\n");
     let steps = [("MULTI", "+OK\r\n"), (&first, queued), (&second, queued), ("EXEC", "*2\r\n+OK\r\n+OK\r\n")];
     let template = Template::new(&steps, TRANSACTION_KEYS);
@@ -176,18 +153,4 @@ fn loading(stage: &Stage, peers: &[Peer], cores: &Cores) -> Result<Option<Case>,
         Ok(Measurement { server_cpu: peer.cpu.spent()?.saturating_sub(before), ..seen })
     };
     contest_by(stage, &names, stage.rounds.min(LOADING_ROUNDS), case, measure).map(Some)
-}
-
-/// Waits until the servers together use less than a tenth of a core, or for [`TIMEOUT`] at most.
-pub(super) fn wait_until_idle(peers: &[Peer]) -> Result<(), String> {
-    const INTERVAL: Duration = Duration::from_millis(300);
-    let cpu = Cpu(peers.iter().flat_map(|peer| peer.cpu.0.clone()).collect());
-    let began = Instant::now();
-    loop {
-        let before = cpu.spent()?;
-        std::thread::sleep(INTERVAL); // polling interval
-        if cpu.spent()?.saturating_sub(before) < INTERVAL / 10 || began.elapsed() > TIMEOUT {
-            return Ok(());
-        }
-    }
 }

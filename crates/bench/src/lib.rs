@@ -7,6 +7,7 @@
 
 mod archive;
 mod cluster;
+mod cluster_port;
 mod compare;
 mod contest;
 mod cross_range;
@@ -26,6 +27,7 @@ mod replicated;
 mod report;
 mod results;
 mod servers;
+mod setups;
 mod sink;
 mod stage;
 
@@ -100,8 +102,10 @@ struct RunArguments {
 /// A part of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// Three nodes with two copies and the archive, against Valkey and Redis with a replica and an append-only file.
+    /// One client port of three nodes with two copies and the archive, against Valkey and Redis with a replica and an append-only file.
     Headline,
+    /// The cluster ports of the same three nodes, against clusters of Valkey and Redis with three primaries and three replicas.
+    Cluster,
     /// The common commands of every data type, a transaction and a script, on one node.
     Types,
     /// One node against Redis and Valkey.
@@ -193,6 +197,7 @@ impl Part {
     fn play(self, stage: &Stage, results: &mut Results) -> Result<(), String> {
         match self {
             Self::Headline => headline::run(stage, results),
+            Self::Cluster => cluster_port::run(stage, results),
             Self::Types => data_types::run(stage, results),
             Self::Compare => compare::run(stage, results),
             Self::Echo => compare::echo(stage, results),

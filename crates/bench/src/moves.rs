@@ -110,7 +110,7 @@ fn reshard(
 ) -> Result<Option<f64>, String> {
     stage.progress(format_args!("loading {keys} keys of 1 KiB into Redis Cluster and moving a third of them"))?;
     let Some(nodes) = cluster::with_a_new_node(folder, cores)? else {
-        results.lacks(cluster::missing());
+        results.lacks(&cluster::missing("redis"));
         return Ok(None);
     };
     results.met(&nodes);

@@ -3,7 +3,6 @@
 //! The same load runs on a mesh with the default `client.ordering`, and on one that orders only the commands of each range.
 
 use super::contest::{Entry, case, contest};
-use super::headline::wait_until_idle;
 use super::load::Load;
 use super::load::protocol::{Codec, Verb};
 use super::load::sequence::Sequence;
@@ -11,6 +10,7 @@ use super::load::template::Template;
 use super::machine::Cores;
 use super::results::{Case, Results};
 use super::servers::{self, Folder, Mesh, Peer};
+use super::setups::wait_until_idle;
 use super::stage::Stage;
 
 /// The name of this part in results files.
@@ -52,9 +52,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
 
 fn start_mesh(folder: &Folder, (nodes, copies): (u16, u8), ordering: &str, cores: &Cores) -> Result<Peer, String> {
     let settings = [("node.workers", "1"), ("archive.mode", "behind"), ("client.ordering", ordering)];
-    let mesh = Mesh::of_nodes(Mesh::lay_out(folder, nodes, &settings)?, usize::from(nodes), copies, cores)?;
-    let client_port = mesh.described[0].client.clone();
-    Ok(servers::of_mesh(mesh, vec![client_port]))
+    Mesh::start(folder, (nodes, usize::from(nodes)), copies, &settings, cores).map(servers::by_client_port)
 }
 
 fn measure(stage: &Stage, peers: &[Peer], case: Case, cores: &Cores) -> Result<Case, String> {

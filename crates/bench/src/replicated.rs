@@ -1,13 +1,13 @@
 //! Replicated writes: a mesh of three nodes, Redis Cluster with `WAIT`, and etcd.
 //!
 //! Each key goes to the node that owns it, as from a cluster-aware client. All servers share the server cores, and the CPU time of all
-//! their processes counts. A further case measures clients that send any key to any node.
+//! their processes counts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::cluster;
-use super::compare::{lengths, of_echo};
+use super::compare::{KEYS, lengths, of_echo};
 use super::contest::{Entry, case, contest};
 use super::load::etcd::Etcd;
 use super::load::protocol::{Codec, Verb, Wait, key_name};
@@ -20,9 +20,6 @@ use super::servers::{self, Folder, Mesh, Peer};
 use super::stage::Stage;
 use keyval_client::{ConnectOptions, SlotMap};
 use keyval_types::Slot;
-
-/// The keys that the load overwrites.
-const KEYS: u32 = 100_000;
 
 const VALUE: usize = 64;
 
@@ -49,7 +46,6 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
             with_copies(stage, *copies, &folder, &cores, results)?;
         }
     }
-    on_client_ports(stage, &folder, &cores, results)?;
     if stage.wants("etcd") { beside_etcd(stage, &folder, &cores, results) } else { Ok(()) }
 }
 
@@ -63,11 +59,11 @@ fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, result
     let targets = targets(&mesh, Verb::Set)?;
     results.met(&mesh);
     stage.progress(format_args!("starting Redis Cluster, {} replicas each", copies - 1))?;
-    let cluster = cluster::of_three(copies - 1, folder, cores)?;
+    let cluster = cluster::of_three("redis", copies - 1, &[], folder, cores)?;
     let theirs = cluster.as_ref().map(|cluster| self::targets(cluster, Verb::Set)).transpose()?;
     match &cluster {
         Some(cluster) => results.met(cluster),
-        None => results.lacks(cluster::missing()),
+        None => results.lacks(&cluster::missing("redis")),
     }
     [Some(&mesh), cluster.as_ref()].into_iter().flatten().try_for_each(|peer| fill(peer, cores))?;
     // The upper bounds: three processes on the same cores that reply at once, and three that first forward to another.
@@ -111,36 +107,6 @@ fn waits(replicas: u8, pipeline: usize) -> Vec<(&'static str, Option<Wait>)> {
     }
 }
 
-/// Compares plain clients, for which two of three commands are forwarded, with cluster-aware ones.
-fn on_client_ports(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Results) -> Result<(), String> {
-    let mut cases = Vec::new();
-    for (verb, name) in [(Verb::Get, "GET"), (Verb::Set, "SET")] {
-        let what = format!("{name}, plain door, 2 copies");
-        cases.extend([1, 16].map(|pipeline| (verb, case("replicated", &what, (pipeline, 50, VALUE)))));
-    }
-    cases.retain(|(_, case)| stage.has_time_for(&case.title()));
-    if cases.is_empty() {
-        return Ok(());
-    }
-    stage.progress("starting three nodes and loading keys")?;
-    let nodes = start(2, &[], folder, cores)?;
-    let plain: Vec<String> = nodes.described.iter().map(|node| node.client.clone()).collect();
-    let mesh = by_cluster_doors(nodes);
-    fill(&mesh, cores)?;
-    for (verb, case) in cases {
-        let any = plain
-            .iter()
-            .map(|address| Target { address: address.clone(), sequence: Sequence::even(verb, KEYS) })
-            .collect();
-        let (pipeline, connections) = (case.pipeline, case.connections);
-        let load = |targets| Load { targets, codec: Codec::resp(VALUE, KEYS), connections, pipeline, probe: None };
-        let entry = |name, targets| Entry { name, peer: &mesh, load: load(targets) };
-        let entries = [entry("keyval", any), entry("keyval, cluster door", targets(&mesh, verb)?)];
-        results.cases.push(contest(stage, &entries, case, cores)?);
-    }
-    Ok(())
-}
-
 fn beside_etcd(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Results) -> Result<(), String> {
     stage.progress("starting three etcd members")?;
     let Some(etcd) = servers::etcd(3, folder, cores)? else {
@@ -173,15 +139,12 @@ fn beside_etcd(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Resu
 
 /// Starts three nodes with one worker each, addressed by their cluster ports.
 pub(super) fn mesh(copies: u8, more: &[(&str, &str)], folder: &Folder, cores: &Cores) -> Result<Peer, String> {
-    start(copies, more, folder, cores).map(by_cluster_doors)
-}
-
-fn start(copies: u8, more: &[(&str, &str)], folder: &Folder, cores: &Cores) -> Result<Mesh, String> {
     let settings = [&[("node.workers", "1"), LONG_FAILURE_TIMEOUT, NO_MOVE_LIMIT], more].concat();
-    Mesh::start(folder, (3, 3), copies, &settings, cores)
+    Mesh::start(folder, (3, 3), copies, &settings, cores).map(by_cluster_ports)
 }
 
-fn by_cluster_doors(mesh: Mesh) -> Peer {
+/// Wraps a mesh, for cluster-aware clients.
+pub(super) fn by_cluster_ports(mesh: Mesh) -> Peer {
     let addresses = mesh.described.iter().map(|node| node.cluster.clone()).collect();
     servers::of_mesh(mesh, addresses)
 }
@@ -192,7 +155,7 @@ pub(super) fn targets(peer: &Peer, verb: Verb) -> Result<Vec<Target>, String> {
 }
 
 /// Writes each key once, so that all keys exist and every range of a new mesh is serving before the first round.
-fn fill(peer: &Peer, cores: &Cores) -> Result<(), String> {
+pub(super) fn fill(peer: &Peer, cores: &Cores) -> Result<(), String> {
     let targets = aims_by(peer, |keys| Sequence::once(Verb::Set, keys))?;
     let load = Load { connections: targets.len(), targets, codec: Codec::resp(VALUE, KEYS), pipeline: 64, probe: None };
     // Threads would divide each sequence among them, but here each address has one connection.

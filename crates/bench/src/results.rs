@@ -77,7 +77,7 @@ impl Spread {
 /// One load, with each server's results.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Case {
-    /// headline, types, compare, echo, replicated, archive, cross-range.
+    /// The name of the part, such as "headline".
     pub(super) part: String,
     /// The workload, such as "GET".
     pub(super) what: String,

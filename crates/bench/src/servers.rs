@@ -196,9 +196,7 @@ pub(super) fn keyval(folder: &Folder, workers: usize, cores: &Cores) -> Result<P
 pub(super) fn alone(folder: &Folder, settings: &[(&str, &str)], cores: &Cores) -> Result<Peer, String> {
     let clients = CLIENTS.to_string();
     let settings = [&[("client.max_clients", clients.as_str())], settings].concat();
-    let mesh = Mesh::start(folder, (1, 1), 1, &settings, cores)?;
-    let addresses = vec![mesh.described[0].client.clone()];
-    Ok(of_mesh(mesh, addresses))
+    Mesh::start(folder, (1, 1), 1, &settings, cores).map(by_client_port)
 }
 
 /// Wraps a mesh, with the addresses that clients are to use.
@@ -210,6 +208,12 @@ pub(super) fn of_mesh(mesh: Mesh, addresses: Vec<String>) -> Peer {
         cpu: mesh.cpu(),
         _running: Keeper::Mesh { _running: mesh.running },
     }
+}
+
+/// Wraps a mesh, for clients that know only the first node's client port.
+pub(super) fn by_client_port(mesh: Mesh) -> Peer {
+    let addresses = vec![mesh.described[0].client.clone()];
+    of_mesh(mesh, addresses)
 }
 
 /// This binary's version, and how it was built unless it is a plain release build.
@@ -385,9 +389,9 @@ fn tied(program: &Path, arguments: &[&str], log: &Path) -> Result<OtherProcess, 
 }
 
 /// Runs a program to completion. If it fails or exceeds the time limit, the error includes its output.
-pub(super) fn run(program: &str, arguments: &[&str], folder: &Folder, limit: Duration) -> Result<(), String> {
+pub(super) fn run(program: &Path, arguments: &[&str], folder: &Folder, limit: Duration) -> Result<(), String> {
     let log = folder.path().join(fresh_name());
-    let (mut running, mut ended) = (tied(Path::new(program), arguments, &log)?, None);
+    let (mut running, mut ended) = (tied(program, arguments, &log)?, None);
     let waited = until(limit, || {
         ended = running.0.try_wait().map_err(|error| error.to_string())?;
         ended.map(drop).ok_or_else(|| format!("did not exit within {} s", limit.as_secs()))
@@ -396,7 +400,7 @@ pub(super) fn run(program: &str, arguments: &[&str], folder: &Folder, limit: Dur
         return Ok(());
     }
     let (why, said) = (waited.err().unwrap_or("failed".into()), fs::read_to_string(&log).unwrap_or_default());
-    Err(format!("{program} {} {why}: {said}", arguments.join(" ")))
+    Err(format!("{} {} {why}: {said}", program.display(), arguments.join(" ")))
 }
 
 /// Starts a program on the servers' cores.

@@ -10,13 +10,13 @@ mod workloads;
 use std::time::Duration;
 
 use super::contest::{case, contest_by};
-use super::headline::{wait_until_idle, with_replica};
 use super::load::protocol::{Codec, Verb};
 use super::load::sequence::Sequence;
 use super::load::{Load, Span};
 use super::machine::Cores;
 use super::results::{Case, Results};
 use super::servers::{self, Folder, Mesh, Peer};
+use super::setups::{wait_until_idle, with_replica};
 use super::stage::Stage;
 use delay::DelayProxy;
 use keyval_local::layout::{self, Node};
@@ -100,9 +100,7 @@ impl Bench<'_> {
 
     fn start(&self, nodes: Vec<Node>) -> Result<Peer, String> {
         self.stage.progress("starting three nodes")?;
-        let mesh = Mesh::of_nodes(nodes, 3, 2, &self.cores)?;
-        let client_port = mesh.described[0].client.clone();
-        Ok(servers::of_mesh(mesh, vec![client_port]))
+        Mesh::of_nodes(nodes, 3, 2, &self.cores).map(servers::by_client_port)
     }
 
     fn measure_all(&self, cases: Vec<(Workload, Case)>, peers: &[&Peer], results: &mut Results) -> Result<(), String> {

@@ -1,22 +1,49 @@
-//! The cases that compare keyval with Valkey and Redis: the headline set-up and the data types.
+//! The cases that compare keyval with Valkey and Redis: both ports of three nodes, and the data types.
 
 use super::format::{label, plain, short, spread, table};
-use super::{Chart, NOT_MEASURED, Section};
+use super::{Chart, NOT_MEASURED, Section, distinct, newest_with};
 use crate::plot::Group;
 use crate::results::{Case, Figures, Ratios, Results, Spread};
-use crate::{data_types, headline};
+use crate::setups::{GET_AND_SET, WAITING};
+use crate::{cluster_port, cross_range, data_types, headline};
 
 /// The servers in the order of the columns.
-const SERVERS: [&str; 3] = ["keyval", "valkey", "redis"];
+pub(super) const SERVERS: [&str; 4] = ["keyval", REFERENCE, WAITING, "redis"];
 
 /// The server that ratios refer to.
-const REFERENCE: &str = "valkey";
+pub(super) const REFERENCE: &str = "valkey";
 
-/// The command and pipeline of each row of the headline table.
-const HEADLINE_CASES: [(&str, usize); 4] = [("SET", 1), ("GET", 1), ("SET", 16), ("GET", 16)];
+/// One way for clients to reach three nodes, and the set-up of Valkey and Redis that is like it.
+pub(super) struct Port {
+    part: &'static str,
+    name: &'static str,
+    setup: &'static str,
+    chart_file: &'static str,
+    chart_title: &'static str,
+}
 
-const HEADLINE_SETUP: &str = "Three nodes with two copies and the default archive, and a client on one client port with 50 connections and \
-64-byte values.\nValkey and Redis each have one asynchronous replica and `appendonly yes`. All servers share one core.\n\n";
+const CLUSTER_PORT: Port = Port {
+    part: cluster_port::PART,
+    name: "Cluster port",
+    setup: "A cluster client sends each key to its node. Valkey and Redis are clusters of three primaries and three replicas.",
+    chart_file: "cluster.svg",
+    chart_title: "CPU of all server processes per command on the cluster ports",
+};
+
+const CLIENT_PORT: Port = Port {
+    part: headline::PART,
+    name: "Client port",
+    setup: "An ordinary client sends every key to one node, which forwards. Valkey and Redis are one primary and its replica.",
+    chart_file: "headline.svg",
+    chart_title: "CPU of all server processes per command on one client port",
+};
+
+pub(super) const PORTS: [Port; 2] = [CLUSTER_PORT, CLIENT_PORT];
+
+/// What the tables of both ports have in common.
+pub(super) const THREE_NODES: &str = "Three nodes with two copies and the default archive, under 50 connections with 64-byte values. \
+All servers share one core.\nValkey and Redis have `appendonly yes`, and reply before their replica has a write. With `WAIT 1` after each \
+batch, Valkey waits for it, as keyval always does.\n\n";
 
 /// What a row compares. Lower is better for all of them.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,16 +86,17 @@ impl<'a> Row<'a> {
         })
     }
 
-    fn cells(&self) -> Vec<String> {
-        let figure = |server| match self.case.peers.get(server) {
+    /// The name, the figure of each of `servers`, and the ratio to each of `references`.
+    fn cells(&self, servers: &[&str], references: &[&str]) -> Vec<String> {
+        let figure = |server: &&str| match self.case.peers.get(*server) {
             Some(figures) => short(self.figure(figures).median),
-            None if self.case.refused.contains_key(server) => "refused".to_owned(),
+            None if self.case.refused.contains_key(*server) => "refused".to_owned(),
             None => "–".to_owned(),
         };
-        let ratio = self.ratio_to(REFERENCE);
+        let ratio = |server: &&str| self.ratio_to(server).as_ref().map_or("–".to_owned(), spread);
         let mut cells = vec![self.name.clone()];
-        cells.extend(SERVERS.map(figure));
-        cells.push(ratio.as_ref().map_or("–".to_owned(), spread));
+        cells.extend(servers.iter().map(figure));
+        cells.extend(references.iter().map(ratio));
         cells
     }
 
@@ -78,26 +106,51 @@ impl<'a> Row<'a> {
     }
 }
 
-/// The headline figures. `results` is the newest run that has them.
-pub(super) fn headline(results: Option<&Results>) -> Section {
-    let heading = "## Three nodes, two copies\n\n";
-    let Some(results) = results else { return Section::text(format!("{heading}{NOT_MEASURED}")) };
-    let mut text = format!("{heading}{}", headline_summary(results));
-    let groups: Vec<Group> = throughput_rows(results).iter().map(|row| row.bars(results)).collect();
-    let chart = Chart::new("headline.svg", "CPU of all server processes per command", "µs", groups);
-    text += &chart.as_ref().map(Chart::link).unwrap_or_default();
-    text += &rows_table("In the same set-up", &latency_and_loading_rows(results), results);
+impl Port {
+    /// The table and the chart.
+    pub(super) fn section(&self, runs: &[Results]) -> Section {
+        let Some(results) = newest_with(runs, self.part) else {
+            return Section::text(format!("**{}.** {NOT_MEASURED}", self.name));
+        };
+        let groups: Vec<Group> = self.rows(results).iter().map(|row| row.bars(results)).collect();
+        let chart = Chart::new(self.chart_file, self.chart_title, "µs", groups);
+        let text = format!("{}{}", self.summary(results), chart.as_ref().map(Chart::link).unwrap_or_default());
+        Section { text, chart }
+    }
+
+    /// The set-up and the table of `GET` and `SET`, which the README repeats.
+    fn summary(&self, results: &Results) -> String {
+        let table = rows_table("CPU of all servers, µs per command", &self.rows(results), results);
+        format!("**{}.** {}\n\n{table}", self.name, self.setup)
+    }
+
+    fn rows<'a>(&self, results: &'a Results) -> Vec<Row<'a>> {
+        let mut rows = Vec::new();
+        for (command, _, (pipeline, ..)) in GET_AND_SET {
+            let case = results.cases_of(self.part).find(|case| case.what == command && case.pipeline == pipeline);
+            let pipeline = if pipeline == 1 { "no pipeline".to_owned() } else { format!("pipeline {pipeline}") };
+            rows.extend(case.map(|case| Row::new(format!("`{command}`, {pipeline}"), case, Measure::Cpu)));
+        }
+        rows
+    }
+}
+
+/// The tables of the ports that have been measured, for the README.
+pub(super) fn ports_summary(runs: &[Results]) -> String {
+    let tables: String = PORTS.iter().filter_map(|port| Some(port.summary(newest_with(runs, port.part)?))).collect();
+    if tables.is_empty() { NOT_MEASURED.to_owned() } else { format!("{THREE_NODES}{tables}") }
+}
+
+/// The other cases on the client port.
+pub(super) fn latency_and_loading(runs: &[Results]) -> String {
+    let Some(results) = newest_with(runs, headline::PART) else { return String::new() };
+    let mut text = rows_table("On the client port", &latency_and_loading_rows(results), results);
     for case in results.cases_of(headline::PART) {
         for (server, error) in &case.refused {
             text += &format!("{} refused the {}: `{}`\n\n", label(server, results), plain(&case.what), plain(error));
         }
     }
-    Section { text, chart }
-}
-
-/// The set-up and the table of `GET` and `SET`, which the README repeats.
-pub(super) fn headline_summary(results: &Results) -> String {
-    format!("{HEADLINE_SETUP}{}", rows_table("CPU of all servers, µs per command", &throughput_rows(results), results))
+    text
 }
 
 /// The data types. `results` is the newest run that has them.
@@ -155,40 +208,45 @@ fn is_single_command(case: &Case) -> bool {
     ![data_types::TRANSACTION, data_types::SCRIPT].contains(&case.what.as_str())
 }
 
-/// Names each case in which keyval's median is worse than that of a peer.
-pub(super) fn shortfalls(headline: Option<&Results>, data_types: Option<&Results>) -> Section {
+/// A list that names each case in which keyval's median is worse than that of one of `servers`. Empty if there is none.
+pub(super) fn shortfalls(runs: &[Results], servers: &[&str]) -> String {
     let mut lines = String::new();
-    if let Some(results) = headline {
-        lines += &shortfalls_in("CPU of three nodes", &throughput_rows(results), results);
-        lines += &shortfalls_in("Latency and loading", &latency_and_loading_rows(results), results);
+    for port in PORTS {
+        if let Some(results) = newest_with(runs, port.part) {
+            lines += &shortfalls_in(&format!("{}, CPU", port.name), &port.rows(results), servers, results);
+        }
     }
-    if let Some(results) = data_types {
-        lines += &shortfalls_in("CPU of one node", &data_type_rows(results), results);
+    if let Some(results) = newest_with(runs, headline::PART) {
+        lines += &shortfalls_in("Latency and loading", &latency_and_loading_rows(results), servers, results);
     }
-    Section::text(if lines.is_empty() { lines } else { format!("## Where keyval is behind\n\n{lines}\n") })
+    if let Some(results) = newest_with(runs, data_types::PART) {
+        lines += &shortfalls_in("One node, CPU", &data_type_rows(results), servers, results);
+    }
+    if let Some(results) = newest_with(runs, cross_range::PART) {
+        let rows = rows_of(results, cross_range::PART, Measure::Cpu);
+        lines += &shortfalls_in("Across ranges, CPU", &rows, servers, results);
+    }
+    lines
 }
 
-fn shortfalls_in(topic: &str, rows: &[Row<'_>], results: &Results) -> String {
+fn shortfalls_in(topic: &str, rows: &[Row<'_>], servers: &[&str], results: &Results) -> String {
     let clause = |server: &&str| {
         let behind = rows.iter().filter(|row| row.ratio_to(server).is_some_and(|ratio| ratio.median > 1.0));
         let cases = match behind.map(|row| row.name.as_str()).collect::<Vec<_>>() {
             names if names.is_empty() => return None,
             names if names.len() == rows.len() && names.len() > 1 => "every case".to_owned(),
-            names => names.join("; "),
+            names => distinct(names).join("; "),
         };
         Some(format!(" Behind {} in {cases}.", label(server, results)))
     };
-    let clauses: String = SERVERS[1..].iter().filter_map(clause).collect();
+    let clauses: String = servers.iter().filter_map(clause).collect();
     if clauses.is_empty() { clauses } else { format!("- **{topic}.**{clauses}\n") }
 }
 
-fn throughput_rows(results: &Results) -> Vec<Row<'_>> {
-    let row = |(command, pipeline): (&str, usize)| {
-        let case = results.cases_of(headline::PART).find(|case| case.what == command && case.pipeline == pipeline)?;
-        let pipeline = if pipeline == 1 { "no pipeline".to_owned() } else { format!("pipeline {pipeline}") };
-        Some(Row::new(format!("`{command}`, {pipeline}"), case, Measure::Cpu))
-    };
-    HEADLINE_CASES.into_iter().filter_map(row).collect()
+/// One row for each case of a part.
+fn rows_of<'a>(results: &'a Results, part: &str, measure: Measure) -> Vec<Row<'a>> {
+    let cases = results.cases.iter().filter(|case| case.part == part);
+    cases.map(|case| Row::new(plain(&case.what), case, measure)).collect()
 }
 
 fn latency_and_loading_rows(results: &Results) -> Vec<Row<'_>> {
@@ -218,10 +276,17 @@ fn rows_table(title: &str, rows: &[Row<'_>], results: &Results) -> String {
     if rows.is_empty() {
         return String::new();
     }
+    let has_waiting = rows.iter().any(|row| row.case.peers.contains_key(WAITING));
+    let servers: Vec<&str> = SERVERS.into_iter().filter(|server| has_waiting || *server != WAITING).collect();
+    let mut references = vec![REFERENCE];
     let mut head = vec![title.to_owned()];
-    head.extend(SERVERS.map(|server| label(server, results)));
+    head.extend(servers.iter().map(|server| label(server, results)));
     head.push("keyval / Valkey".to_owned());
-    table(&head, rows.iter().map(Row::cells))
+    if has_waiting {
+        references.push(WAITING);
+        head.push("keyval / Valkey with WAIT 1".to_owned());
+    }
+    table(&head, rows.iter().map(|row| row.cells(&servers, &references)))
 }
 
 fn geometric_mean(figures: &[f64]) -> Option<f64> {

@@ -1,6 +1,7 @@
 //! Formats numbers and Markdown tables.
 
 use crate::results::{Results, Spread};
+use crate::setups::WAITING;
 
 /// Three significant digits, or two below one.
 pub(super) fn short(figure: f64) -> String {
@@ -26,6 +27,7 @@ pub(super) fn label(server: &str, results: &Results) -> String {
     let name = match server {
         "valkey" => "Valkey",
         "redis" => "Redis",
+        WAITING => return format!("{} with WAIT 1", label("valkey", results)),
         other => return plain(other),
     };
     let Some(version) = results.versions.get(server) else { return name.to_owned() };

@@ -14,9 +14,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use super::data_types;
 use super::plot::{self, Group};
 use super::results::Results;
-use super::{data_types, headline};
+use super::setups::WAITING;
 use keyval_os::output::say;
 
 pub(crate) use other_parts::distinct;
@@ -88,24 +89,32 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
 }
 
 fn sections(runs: &[Results]) -> Vec<Section> {
-    let (headline, data_types) = (newest_with(runs, headline::PART), newest_with(runs, data_types::PART));
-    vec![
-        comparison::headline(headline),
-        comparison::shortfalls(headline, data_types),
-        comparison::data_types(data_types),
+    let mut sections = vec![Section::text(format!("## Three nodes, two copies\n\n{}", comparison::THREE_NODES))];
+    sections.extend(comparison::PORTS.map(|port| port.section(runs)));
+    sections.extend([
+        Section::text(comparison::latency_and_loading(runs)),
+        Section::text(shortfalls("## Where keyval is behind", runs, &comparison::SERVERS[1..])),
+        comparison::data_types(newest_with(runs, data_types::PART)),
         Section::text(cross_range::section(runs)),
         Section::text(ordering::section(runs)),
         failover::section(newest(runs, |run| !run.failovers.is_empty())),
         Section::text(other_parts::sections(runs)),
         Section::text(other_parts::hardware(runs)),
-    ]
+    ]);
+    sections
 }
 
 fn summary(runs: &[Results]) -> String {
-    let headline = newest_with(runs, headline::PART).map_or(NOT_MEASURED.to_owned(), comparison::headline_summary);
     let failover = newest(runs, |run| !run.failovers.is_empty()).and_then(failover::summary);
     let data_types = newest_with(runs, data_types::PART).and_then(comparison::data_types_summary);
-    [Some(headline), data_types, failover].into_iter().flatten().collect()
+    let behind = shortfalls("Where keyval is behind:", runs, &[comparison::REFERENCE, WAITING]);
+    [Some(comparison::ports_summary(runs)), data_types, failover, Some(behind)].into_iter().flatten().collect()
+}
+
+/// The cases in which keyval is behind one of `servers`, under `heading`. Empty if there are none.
+fn shortfalls(heading: &str, runs: &[Results], servers: &[&str]) -> String {
+    let lines = comparison::shortfalls(runs, servers);
+    if lines.is_empty() { lines } else { format!("{heading}\n\n{lines}\n") }
 }
 
 /// The last of `runs`, which are sorted by time, that `is_wanted` accepts.
@@ -144,6 +153,7 @@ mod tests {
 
     use super::*;
     use crate::contest::case;
+    use crate::headline;
     use crate::results::{Case, Figures, LargeCopy, Ratios, Spread};
 
     fn run_with(cases: &[Case], failovers: &Value) -> Results {
@@ -185,10 +195,28 @@ mod tests {
         let new = run_with(&[measured("headline", "SET", 1, 1.4)], &json!([]));
         let expected = [
             "| `SET`, no pipeline | 1.40 | 1.00 | – | 1.40 (1.40 to 1.40) |\n",
-            "**CPU of three nodes.** Behind Valkey 9.1 in `SET`, no pipeline.",
+            "**Client port, CPU.** Behind Valkey 9.1 in `SET`, no pipeline.",
+            "**Cluster port.** Not measured yet.",
             "| any node killed | 0.60 (0.60 to 0.60) |\n",
         ];
         assert_page_has(&[old, new], &expected);
+    }
+
+    #[test]
+    fn the_summary_has_both_ports_with_wait_and_says_where_keyval_is_behind() {
+        let mut set = measured("cluster", "SET", 16, 1.5);
+        set.peers.insert(WAITING.into(), Figures { cpu_ns: Spread::of(vec![2e3]), ..Figures::default() });
+        set.ratios.insert(WAITING.into(), Ratios { cpu: Spread::of(vec![0.75]), ..Ratios::default() });
+        let cases = [set, measured("cluster", "GET", 16, 0.5), measured("headline", "GET", 1, 0.9)];
+        let text = summary(&[run_with(&cases, &json!([]))]);
+        let expected = [
+            "| keyval | Valkey 9.1 | Valkey 9.1 with WAIT 1 | Redis | keyval / Valkey | keyval / Valkey with WAIT 1 |\n",
+            "| `SET`, pipeline 16 | 1.50 | 1.00 | 2.00 | – | 1.50 (1.50 to 1.50) | 0.75 (0.75 to 0.75) |\n",
+            "| `GET`, pipeline 16 | 0.50 | 1.00 | – | – | 0.50 (0.50 to 0.50) | – |\n",
+            "| `GET`, no pipeline | 0.90 | 1.00 | – | 0.90 (0.90 to 0.90) |\n",
+            "behind:\n\n- **Cluster port, CPU.** Behind Valkey 9.1 in `SET`, pipeline 16.\n\n",
+        ];
+        expected.iter().for_each(|part| assert!(text.contains(part), "{part} is not in:\n{text}"));
     }
 
     #[test]

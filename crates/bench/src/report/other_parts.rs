@@ -72,8 +72,7 @@ fn cases(run: &Results, part: &str) -> String {
     };
     let rows = run.cases_of(part).flat_map(|case| case.peers.iter().map(move |(server, it)| row(case, server, it)));
     let head = ["Case", "Server", "CPU, µs", "Commands/s", "p50, µs", "p99, µs", "keyval's rate over this"];
-    // Results files and `--filter` identify these cases by the names on the left.
-    table(&head, rows).replace("plain door", "client port").replace("cluster door", "cluster port")
+    table(&head, rows)
 }
 
 /// The overhead of each server, at the largest key count of each stage.
