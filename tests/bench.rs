@@ -46,6 +46,12 @@ fn the_cluster_ports_are_measured() {
 }
 
 #[test]
+fn a_job_queue_that_is_not_installed_is_skipped_with_an_install_hint() {
+    let text = measure("queues", "BullMQ");
+    assert_has(&text, &["BullMQ is not installed, and was not measured", "tests/programs/install.sh javascript"]);
+}
+
+#[test]
 fn a_single_cross_range_load_is_measured() {
     assert_has(&measure("cross-range", "MSETNX"), &["MSETNX of two keys pipeline=1", "| MSETNX of two keys | 50 |"]);
 }

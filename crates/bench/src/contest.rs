@@ -77,7 +77,7 @@ impl Measurement {
     }
 
     pub(super) fn percentile_us(&self, percentile: f64) -> f64 {
-        self.latency.value_at_percentile(percentile) as f64 / 1e3
+        if self.latency.is_empty() { 0.0 } else { self.latency.value_at_percentile(percentile) as f64 / 1e3 }
     }
 }
 
@@ -102,7 +102,9 @@ fn figures(rounds: &[Measurement]) -> Figures {
 
 fn ratios(ours: &[Measurement], theirs: &[Measurement]) -> Ratios {
     let ratio = |figure: &dyn Fn(&Measurement) -> f64| {
-        Spread::of(ours.iter().zip(theirs).map(|(our, their)| figure(our) / figure(their)).collect())
+        // A case without latencies has zeros for them, and JSON cannot hold their quotient.
+        let quotients = ours.iter().zip(theirs).map(|(our, their)| figure(our) / figure(their));
+        Spread::of(quotients.map(|quotient| if quotient.is_finite() { quotient } else { 0.0 }).collect())
     };
     Ratios {
         cpu: ratio(&Measurement::cpu_ns),
@@ -151,5 +153,19 @@ pub(super) fn case(part: &str, what: &str, (pipeline, connections, value): (usiz
         ratios: BTreeMap::new(),
         commands: None,
         refused: BTreeMap::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ratios_without_latencies_can_be_read_back_from_json() {
+        let second = Duration::from_secs(1);
+        let round = |commands| [Measurement { commands, ..Measurement::new(second, second) }];
+        let text = serde_json::to_string(&ratios(&round(100), &round(200))).unwrap();
+        let read: Ratios = serde_json::from_str(&text).unwrap();
+        assert_eq!((read.cpu.median, read.rate.median, read.p50.median), (2.0, 0.5, 0.0));
     }
 }

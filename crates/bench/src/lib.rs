@@ -22,6 +22,7 @@ mod memory;
 mod moves;
 mod ordering;
 mod plot;
+mod queues;
 mod relay;
 mod replicated;
 mod report;
@@ -88,7 +89,7 @@ struct RunArguments {
     /// Run only cases whose title contains one of these texts, such as "GET pipeline=16".
     #[arg(long, value_name = "TEXT,...")]
     filter: Option<String>,
-    /// Rounds per server and case. Defaults to 5, or to 3 if cross-range or ordering is the only part.
+    /// Rounds per server and case. Defaults to 5, or to 3 if cross-range, ordering or queues is the only part.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rounds: Option<u16>,
     /// Length of a timed round. Defaults to 2, or to 1 if cross-range or ordering is the only part.
@@ -108,6 +109,8 @@ enum Part {
     Cluster,
     /// The common commands of every data type, a transaction and a script, on one node.
     Types,
+    /// BullMQ, Sidekiq, Celery and RQ on database 0 of three nodes, against Valkey with a replica. Needs a checkout of keyval.
+    Queues,
     /// One node against Redis and Valkey.
     Compare,
     /// One node against a minimal echo server on the same runtime.
@@ -187,7 +190,8 @@ fn measure(arguments: &RunArguments) -> Result<(), String> {
     }
     stage.finish();
     for name in &results.missing {
-        say(format_args!("{name} is not installed, and was not measured. {}.", servers::install_hint(name)));
+        let hint = queues::install_hint(name).unwrap_or_else(|| servers::install_hint(name));
+        say(format_args!("{name} is not installed, and was not measured. {hint}."));
     }
     say(format_args!("results: {}", path.display()));
     if results.failures.is_empty() { Ok(()) } else { Err(results.failures.join("; ")) }
@@ -199,6 +203,7 @@ impl Part {
             Self::Headline => headline::run(stage, results),
             Self::Cluster => cluster_port::run(stage, results),
             Self::Types => data_types::run(stage, results),
+            Self::Queues => queues::run(stage, results),
             Self::Compare => compare::run(stage, results),
             Self::Echo => compare::echo(stage, results),
             Self::Replicated => replicated::run(stage, results),

@@ -377,15 +377,18 @@ pub(super) fn together(name: &str, peers: Vec<Peer>) -> Peer {
     all
 }
 
-/// Starts a program through `keyval bench`, so that it exits with this process even after a crash. Its output goes to the log.
+/// Runs a program through `keyval bench`, so that it exits with this process even after a crash. Its output goes to the log.
+pub(super) fn tied_command(program: &Path, arguments: &[&str], log: &Path) -> std::io::Result<Command> {
+    let log = OpenOptions::new().create(true).append(true).open(log)?;
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["bench", "tied", &std::process::id().to_string(), "--"]).arg(program).args(arguments);
+    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    Ok(command)
+}
+
 fn tied(program: &Path, arguments: &[&str], log: &Path) -> Result<OtherProcess, String> {
-    let spawn = || {
-        let log = OpenOptions::new().create(true).append(true).open(log)?;
-        let mut command = Command::new(std::env::current_exe()?);
-        command.args(["bench", "tied", &std::process::id().to_string(), "--"]).arg(program).args(arguments);
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
-    };
-    spawn().map(OtherProcess).map_err(|error| format!("{} cannot be started: {error}", program.display()))
+    let child = tied_command(program, arguments, log).and_then(|mut command| command.spawn());
+    child.map(OtherProcess).map_err(|error| format!("{} cannot be started: {error}", program.display()))
 }
 
 /// Runs a program to completion. If it fails or exceeds the time limit, the error includes its output.

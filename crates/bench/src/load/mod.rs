@@ -78,6 +78,22 @@ pub(super) struct Measurement {
     pub(super) longest: Vec<u64>,
 }
 
+impl Measurement {
+    /// A measurement without commands.
+    pub(super) fn new(elapsed: Duration, server_cpu: Duration) -> Self {
+        Self {
+            commands: 0,
+            errors: 0,
+            elapsed,
+            server_cpu,
+            client_cpu: Duration::ZERO,
+            latency: thread::histogram(),
+            probe: thread::histogram(),
+            longest: Vec::new(),
+        }
+    }
+}
+
 /// When a run ends.
 #[derive(Clone, Copy)]
 enum Until<'a> {
@@ -171,16 +187,7 @@ impl Load {
             // A thread that has failed is reported below.
             let (elapsed, after, mine) = (began.elapsed(), servers.spent()?, machine::own_cpu().saturating_sub(mine));
             phase.0.store(OVER, Ordering::Relaxed);
-            let mut seen = Measurement {
-                commands: 0,
-                errors: 0,
-                elapsed,
-                server_cpu: after.saturating_sub(before),
-                client_cpu: mine,
-                latency: thread::histogram(),
-                probe: thread::histogram(),
-                longest: Vec::new(),
-            };
+            let mut seen = Measurement { client_cpu: mine, ..Measurement::new(elapsed, after.saturating_sub(before)) };
             for worker in workers {
                 let part = worker.join().map_err(|_| "a load thread panicked".to_owned())??;
                 seen.commands += part.commands;

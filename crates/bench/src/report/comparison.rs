@@ -5,7 +5,7 @@ use super::{Chart, NOT_MEASURED, Section, distinct, newest_with};
 use crate::plot::Group;
 use crate::results::{Case, Figures, Ratios, Results, Spread};
 use crate::setups::{GET_AND_SET, WAITING};
-use crate::{cluster_port, cross_range, data_types, headline};
+use crate::{cluster_port, cross_range, data_types, headline, queues};
 
 /// The servers in the order of the columns.
 pub(super) const SERVERS: [&str; 4] = ["keyval", REFERENCE, WAITING, "redis"];
@@ -222,6 +222,10 @@ pub(super) fn shortfalls(runs: &[Results], servers: &[&str]) -> String {
     if let Some(results) = newest_with(runs, data_types::PART) {
         lines += &shortfalls_in("One node, CPU", &data_type_rows(results), servers, results);
     }
+    if let Some(results) = newest_with(runs, queues::PART) {
+        let rows = rows_of(results, queues::PART, Measure::Seconds);
+        lines += &shortfalls_in("Job queues, rate", &rows, servers, results);
+    }
     if let Some(results) = newest_with(runs, cross_range::PART) {
         let rows = rows_of(results, cross_range::PART, Measure::Cpu);
         lines += &shortfalls_in("Across ranges, CPU", &rows, servers, results);
@@ -245,8 +249,7 @@ fn shortfalls_in(topic: &str, rows: &[Row<'_>], servers: &[&str], results: &Resu
 
 /// One row for each case of a part.
 fn rows_of<'a>(results: &'a Results, part: &str, measure: Measure) -> Vec<Row<'a>> {
-    let cases = results.cases.iter().filter(|case| case.part == part);
-    cases.map(|case| Row::new(plain(&case.what), case, measure)).collect()
+    results.cases_of(part).map(|case| Row::new(plain(&case.what), case, measure)).collect()
 }
 
 fn latency_and_loading_rows(results: &Results) -> Vec<Row<'_>> {

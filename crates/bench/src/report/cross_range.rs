@@ -7,7 +7,7 @@ use crate::results::{Case, Figures, LargeCopy, Results};
 
 const HEADING: &str = "## Across ranges\n\nThe set-up of three nodes above, in database 0. [Cross-range loads](#cross-range-loads) describes each load.\n\n";
 
-const ABSENT: &str = "–";
+pub(super) const ABSENT: &str = "–";
 
 /// Empty if none of `runs` has this part.
 pub(super) fn section(runs: &[Results]) -> String {
@@ -67,14 +67,14 @@ fn large_copies(run: &Results) -> String {
     table(&head, run.large_copies.iter().map(row))
 }
 
-fn cell(case: &Case, server: &str, text: fn(&Figures) -> String) -> String {
+pub(super) fn cell(case: &Case, server: &str, text: fn(&Figures) -> String) -> String {
     case.peers.get(server).map_or(ABSENT.to_owned(), text)
 }
 
-fn cpu(case: &Case, server: &str) -> String {
+pub(super) fn cpu(case: &Case, server: &str) -> String {
     cell(case, server, |figures| short(figures.cpu_ns.median / 1e3))
 }
 
-fn cpu_ratio(case: &Case, server: &str) -> String {
+pub(super) fn cpu_ratio(case: &Case, server: &str) -> String {
     case.ratios.get(server).map_or(ABSENT.to_owned(), |ratios| spread(&ratios.cpu))
 }

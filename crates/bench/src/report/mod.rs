@@ -8,6 +8,7 @@ mod failover;
 mod format;
 mod ordering;
 mod other_parts;
+mod queues;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -95,6 +96,7 @@ fn sections(runs: &[Results]) -> Vec<Section> {
         Section::text(comparison::latency_and_loading(runs)),
         Section::text(shortfalls("## Where keyval is behind", runs, &comparison::SERVERS[1..])),
         comparison::data_types(newest_with(runs, data_types::PART)),
+        Section::text(queues::section(runs)),
         Section::text(cross_range::section(runs)),
         Section::text(ordering::section(runs)),
         failover::section(newest(runs, |run| !run.failovers.is_empty())),
@@ -108,7 +110,10 @@ fn summary(runs: &[Results]) -> String {
     let failover = newest(runs, |run| !run.failovers.is_empty()).and_then(failover::summary);
     let data_types = newest_with(runs, data_types::PART).and_then(comparison::data_types_summary);
     let behind = shortfalls("Where keyval is behind:", runs, &[comparison::REFERENCE, WAITING]);
-    [Some(comparison::ports_summary(runs)), data_types, failover, Some(behind)].into_iter().flatten().collect()
+    [Some(comparison::ports_summary(runs)), data_types, queues::summary(runs), failover, Some(behind)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// The cases in which keyval is behind one of `servers`, under `heading`. Empty if there are none.
@@ -246,6 +251,19 @@ mod tests {
             "| COPY within a range, 1000 members | keyval | 2.00 | 40.0 (40.0 to 40.0) | 0 |\n",
         ];
         assert_page_has(&[run], &expected);
+    }
+
+    #[test]
+    fn job_queues_show_their_rates_and_cpu() {
+        let mut case = measured("queues", "BullMQ", 1, 3.0);
+        case.ratios.get_mut("valkey").unwrap().rate = Spread::of(vec![0.5]);
+        let runs = [run_with(&[case], &json!([]))];
+        let expected = [
+            "| BullMQ | 0.00 | 0.00 | 0.50 (0.50 to 0.50) | 3.00 | 1.00 | 3.00 (3.00 to 3.00) |\n",
+            "**Job queues, rate.** Behind Valkey 9.1 in BullMQ.",
+        ];
+        assert_page_has(&runs, &expected);
+        assert!(summary(&runs).contains("relative to Valkey 9.1: BullMQ 0.50."));
     }
 
     #[test]
