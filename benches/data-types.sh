@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
 # Measures large collections and TLS on one node of keyval and of Valkey, and prints Markdown tables for docs/performance.md.
 #
-#   benches/data-types.sh [memory] [stalls] [tls] [baseline]
+#   benches/data-types.sh [memory] [stalls] [tls]
 #
 # KEYVAL_BINARY names a release build. valkey-server, valkey-cli and valkey-benchmark must be on the PATH, and openssl for tls.
-# `baseline` compares GET and SET with another build of keyval, which KEYVAL_BASELINE names.
 set -euo pipefail
 
 rounds=${ROUNDS:-5}
@@ -53,9 +52,9 @@ cost() {
   echo $((($(cpu_ns "${pids[$server]}") - before) / requests))
 }
 
-# Prints the CPU table for the commands on the standard input. PEER is the name of the second server.
+# Prints the CPU table for the commands on the standard input.
 compare_costs() {
-  printf '| Command | keyval, µs | %s, µs | Ratio |\n|---|--:|--:|--:|\n' "${PEER:-Valkey}"
+  printf '| Command | keyval, µs | Valkey, µs | Ratio |\n|---|--:|--:|--:|\n'
   local command arguments
   while read -r command; do
     read -ra arguments <<<"${command//N/__rand_int__}"
@@ -128,22 +127,12 @@ stalls() {
   stop_all
 }
 
-baseline() {
-  start_keyval "$port" mesh.found=true replication.factor=1
-  keyval=${KEYVAL_BASELINE:?} start_keyval $((port + 1)) mesh.found=true replication.factor=1
-  wait_for "$port"
-  wait_for $((port + 1))
-  PEER=Baseline compare_costs <<<$'set key:N value\nget key:N'
-  stop_all
-}
-
 [ $# -gt 0 ] || set -- memory stalls tls
 for part in "$@"; do
   case $part in
     memory) memory ;;
     stalls) stalls ;;
     tls) tls ;;
-    baseline) baseline ;;
     *) echo "unknown part: $part" >&2 && exit 2 ;;
   esac
   echo

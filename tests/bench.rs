@@ -68,6 +68,25 @@ fn the_pause_after_a_freeze_is_measured() {
 }
 
 #[test]
+fn a_baseline_binary_takes_the_place_of_the_other_servers() {
+    let folder = tempfile::tempdir().unwrap();
+    let run =
+        ["run", "types", "--quick", "--rounds", "1", "--filter", "RPOP", "--baseline", env!("CARGO_BIN_EXE_keyval")];
+    let output = bench(folder.path(), "/no/such/server", &run);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let expected = ["relative to baseline: CPU", "Instructions are not counted", "results: target/bench/experiments/"];
+    assert_has(&String::from_utf8_lossy(&output.stdout), &expected);
+}
+
+#[test]
+fn a_part_that_cannot_use_a_baseline_refuses_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let output = bench(folder.path(), "", &["run", "failover", "--baseline", env!("CARGO_BIN_EXE_keyval")]);
+    assert_eq!(output.status.code(), Some(1));
+    assert_has(&String::from_utf8_lossy(&output.stderr), &["--baseline works with the parts"]);
+}
+
+#[test]
 fn a_peer_variable_that_names_no_program_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let output = bench(folder.path(), "/no/such/server", &["run", "types", "--quick", "--out", "run.json"]);

@@ -38,7 +38,7 @@ fn through(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(), 
         return Ok(());
     }
     let cores = Cores::split(machine::allowed()?.len() - 1)?;
-    let keyval = servers::alone(folder, &[("node.workers", "1"), ("archive.mode", "through")], &cores)?;
+    let keyval = servers::alone(None, folder, &[("node.workers", "1"), ("archive.mode", "through")], &cores)?;
     let redis = servers::redis("redis", folder, &["--appendonly", "yes", "--appendfsync", "always"], &cores)?;
     [Some(&keyval), redis.as_ref()].into_iter().flatten().try_for_each(|peer| fill(stage, peer, VALUE, &cores))?;
     let writing = |peer: &Peer, writers| load(peer, Sequence::even(Verb::Set, KEYS), (1, writers, VALUE));

@@ -29,8 +29,9 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
 
 fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<Vec<Peer>, String> {
     stage.progress("starting three nodes, and a cluster of each peer")?;
-    let mut peers = vec![by_cluster_ports(setups::mesh(folder, &results.cores)?)];
-    for name in ["valkey", "redis"] {
+    let meshes = setups::meshes(stage, folder, &results.cores)?;
+    let mut peers: Vec<Peer> = meshes.into_iter().map(by_cluster_ports).collect();
+    for name in stage.others(&["valkey", "redis"]) {
         match cluster::of_three(name, 1, &APPEND_ONLY, folder, &results.cores)? {
             Some(mut peer) => {
                 peer.name = name.to_owned();

@@ -84,7 +84,7 @@ fn shapes(quick: bool) -> Vec<(&'static str, Work, Shape)> {
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let cores = results.cores.clone();
     let folder = Folder::new()?;
-    let peers = start(&folder, 1, &cores, results)?;
+    let peers = start(stage, &folder, 1, &cores, results)?;
     let mut filled = 0;
     for (what, work, shape) in shapes(stage.quick) {
         let case = case("compare", what, shape);
@@ -100,7 +100,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     drop(peers);
     if stage.wants("idle") {
         // Fresh servers, whose allocators retain nothing yet.
-        let (peers, twins) = (start(&folder, 1, &cores, results)?, start(&folder, 1, &cores, results)?);
+        let (peers, twins) = (start(stage, &folder, 1, &cores, results)?, start(stage, &folder, 1, &cores, results)?);
         for (peer, twin) in peers.iter().zip(&twins) {
             results.idle.push(idle(stage, peer, twin, &cores)?);
         }
@@ -112,7 +112,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
 fn more_workers(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(), String> {
     for workers in 2..=machine::allowed()?.len() / 2 {
         let cores = Cores::split(workers)?;
-        let peers = start(folder, workers, &cores, results)?;
+        let peers = start(stage, folder, workers, &cores, results)?;
         peers.iter().try_for_each(|peer| fill(stage, peer, VALUE, &cores))?;
         for (what, work) in &Work::ALL[..2] {
             let mut case = case("compare", what, (16, CONNECTIONS, VALUE));
@@ -132,15 +132,19 @@ fn round(stage: &Stage, peers: &[Peer], case: Case, work: Work, cores: &Cores) -
     contest(stage, &entries, case, cores)
 }
 
-/// Starts one keyval node and each installed peer, all without persistence.
+/// Starts one node of each keyval binary and each installed peer, all without persistence.
 pub(super) fn start(
+    stage: &Stage,
     folder: &Folder,
     workers: usize,
     cores: &Cores,
     results: &mut Results,
 ) -> Result<Vec<Peer>, String> {
-    let mut peers = vec![servers::keyval(folder, workers, cores)?];
-    for name in ["redis", "valkey"] {
+    let mut peers = Vec::new();
+    for program in stage.programs() {
+        peers.push(servers::alone(program, folder, &[("node.workers", &workers.to_string())], cores)?);
+    }
+    for name in stage.others(&["redis", "valkey"]) {
         match servers::redis(name, folder, &[], cores)? {
             Some(peer) => peers.push(peer),
             None => results.lacks(&format!("{name}-server")),
@@ -202,7 +206,7 @@ fn connect_and_use(address: &str) -> Result<TcpStream, String> {
 pub(super) fn echo(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let cores = results.cores.clone();
     let folder = Folder::new()?;
-    let keyval = servers::keyval(&folder, 1, &cores)?;
+    let keyval = servers::alone(None, &folder, &[("node.workers", "1")], &cores)?;
     fill(stage, &keyval, VALUE, &cores)?;
     results.met(&keyval);
     for (what, verb) in [("GET", Verb::Get), ("SET", Verb::Set)] {

@@ -30,7 +30,8 @@ pub(super) fn contest(stage: &Stage, entries: &[Entry<'_>], case: Case, cores: &
     let span = Span { warm_up: stage.warm_up(), measured: stage.measured };
     let names: Vec<&str> = entries.iter().map(|entry| entry.name).collect();
     contest_by(stage, &names, stage.rounds, case, |index, _| {
-        entries[index].load.run(span, &entries[index].peer.cpu, cores)
+        let Entry { peer, load, .. } = &entries[index];
+        stage.counted(&peer.cpu, || load.run(span, &peer.cpu, cores))
     })
 }
 
@@ -97,6 +98,7 @@ fn figures(rounds: &[Measurement]) -> Figures {
         busy: over(rounds, |seen| part(seen.server_cpu, seen.elapsed)),
         client_ns: over(rounds, |seen| seen.client_cpu.as_nanos() as f64 / seen.commands as f64),
         errors: rounds.iter().map(|seen| seen.errors).sum(),
+        instructions: rounds.iter().map(|seen| seen.instructions).collect::<Option<Vec<f64>>>().map(Spread::of),
     }
 }
 
@@ -106,18 +108,20 @@ fn ratios(ours: &[Measurement], theirs: &[Measurement]) -> Ratios {
         let quotients = ours.iter().zip(theirs).map(|(our, their)| figure(our) / figure(their));
         Spread::of(quotients.map(|quotient| if quotient.is_finite() { quotient } else { 0.0 }).collect())
     };
+    let instructions = ours.iter().zip(theirs).map(|(our, their)| Some(our.instructions? / their.instructions?));
     Ratios {
         cpu: ratio(&Measurement::cpu_ns),
         rate: ratio(&Measurement::rate),
         p50: ratio(&|seen| seen.percentile_us(50.0)),
         p99: ratio(&|seen| seen.percentile_us(99.0)),
+        instructions: instructions.collect::<Option<Vec<f64>>>().map(Spread::of),
     }
 }
 
 /// The line that is printed when a case finishes.
 fn line(case: &Case) -> String {
     let mut text = case.title();
-    for (name, Figures { cpu_ns, rate, p50_us, p99_us, busy, errors, .. }) in &case.peers {
+    for (name, Figures { cpu_ns, rate, p50_us, p99_us, busy, errors, instructions, .. }) in &case.peers {
         text += &format!(
             "\n    {name:<16} {:>7.0} ns CPU/command  {:>9.0}/s  p50 {:>7.0} us  p99 {:>7.0} us  busy {:>3.0} %",
             cpu_ns.median,
@@ -126,6 +130,9 @@ fn line(case: &Case) -> String {
             p99_us.median,
             busy.median * 100.0
         );
+        if let Some(instructions) = instructions {
+            text += &format!("  {:.0} instructions/command", instructions.median);
+        }
         if *errors > 0 {
             text += &format!("  {errors} errors");
         }
@@ -136,6 +143,9 @@ fn line(case: &Case) -> String {
     let spread = |spread: &Spread| format!("{:.2} ({:.2} to {:.2})", spread.median, spread.least, spread.most);
     for (name, ratios) in &case.ratios {
         text += &format!("\n    relative to {name}: CPU {}, rate {}", spread(&ratios.cpu), spread(&ratios.rate));
+        if let Some(Spread { median, least, most }) = ratios.instructions {
+            text += &format!(", instructions {median:.3} ({least:.3} to {most:.3})");
+        }
     }
     text
 }

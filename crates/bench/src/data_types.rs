@@ -89,7 +89,7 @@ struct Bench<'a> {
 
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let (cores, folder) = (results.cores.clone(), Folder::new()?);
-    let peers = compare::start(&folder, 1, &cores, results)?;
+    let peers = compare::start(stage, &folder, 1, &cores, results)?;
     let (keys, commands_per_round) = if stage.quick { (5_000, 20_000) } else { (100_000, 100_000) };
     let bench = Bench { stage, peers, cores, keys, commands_per_round };
     for (step, setup) in COMMANDS {
@@ -141,6 +141,7 @@ impl Bench<'_> {
 
     fn send(&self, peer: &Peer, steps: &[Step<'_>], sequence: Sequence) -> Result<Measurement, String> {
         let codec = Codec::Template(Template::new(steps, self.keys));
-        Load::at(peer, sequence, codec, SHAPE.0, SHAPE.1).run_through(&peer.cpu, &self.cores)
+        let load = Load::at(peer, sequence, codec, SHAPE.0, SHAPE.1);
+        self.stage.counted(&peer.cpu, || load.run_through(&peer.cpu, &self.cores))
     }
 }

@@ -15,7 +15,7 @@ use super::load::template::Template;
 use super::load::{Load, Measurement, Target};
 use super::machine::Cores;
 use super::results::{Case, Results};
-use super::servers::{self, Folder, Peer};
+use super::servers::{self, Folder, Mesh, Peer};
 use super::setups::{self, CONNECTIONS, GET_AND_SET, VALUE, wait_until_idle, with_replica};
 use super::stage::Stage;
 use keyval_client::{Client, ClientError, ConnectOptions, SlotMap};
@@ -40,6 +40,9 @@ const TRANSACTION_KEYS: u32 = 10_000;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The addresses of the cluster ports of one mesh.
+type ClusterPorts = Vec<String>;
+
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let (cores, folder) = (results.cores.clone(), Folder::new()?);
     let (peers, cluster_ports) = start(stage, &folder, results)?;
@@ -61,13 +64,14 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     Ok(())
 }
 
-/// Starts the mesh and the installed peers. Also returns the mesh's cluster ports.
-fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(Vec<Peer>, Vec<String>), String> {
+/// Starts the meshes and the installed peers. Also returns the cluster ports of each mesh.
+fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(Vec<Peer>, Vec<ClusterPorts>), String> {
     stage.progress("starting three nodes, and each peer with a replica")?;
-    let mesh = setups::mesh(folder, &results.cores)?;
-    let cluster_ports = mesh.described.iter().map(|node| node.cluster.clone()).collect();
-    let mut peers = vec![servers::by_client_port(mesh)];
-    for name in ["valkey", "redis"] {
+    let meshes = setups::meshes(stage, folder, &results.cores)?;
+    let ports_of = |mesh: &Mesh| -> ClusterPorts { mesh.described.iter().map(|node| node.cluster.clone()).collect() };
+    let cluster_ports = meshes.iter().map(ports_of).collect();
+    let mut peers: Vec<Peer> = meshes.into_iter().map(servers::by_client_port).collect();
+    for name in stage.others(&["valkey", "redis"]) {
         match with_replica(name, folder, &results.cores)? {
             Some(peer) => peers.push(peer),
             None => results.lacks(&format!("{name}-server")),
@@ -81,7 +85,7 @@ fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(Vec<P
 fn transaction_latency(
     stage: &Stage,
     peers: &[Peer],
-    cluster_ports: Vec<String>,
+    cluster_ports: Vec<ClusterPorts>,
     cores: &Cores,
 ) -> Result<Option<Case>, String> {
     let mut case = case(PART, TRANSACTION_LATENCY, (1, 1, VALUE));
@@ -93,15 +97,17 @@ fn transaction_latency(
     let (first, second, queued) = (set("<n>"), set("<m>"), "+QUEUED\r\n");
     let steps = [("MULTI", "+OK\r\n"), (&first, queued), (&second, queued), ("EXEC", "*2\r\n+OK\r\n+OK\r\n")];
     let template = Template::new(&steps, TRANSACTION_KEYS);
-    let pairs = pairs_on_different_nodes(cluster_ports)?;
+    let pairs = cluster_ports.into_iter().map(pairs_on_different_nodes).collect::<Result<Vec<_>, _>>()?;
     let mut request = Vec::new();
-    template.encode(pairs[0].key, &mut request);
+    template.encode(pairs[0][0].key, &mut request);
     let mut entries = Vec::new();
-    for peer in peers {
+    for (index, peer) in peers.iter().enumerate() {
         if let Some(error) = first_error(peer, &request, steps.len()).map_err(|error| error.to_string())? {
             case.refused.insert(peer.name.clone(), error);
             continue;
         }
+        // Each mesh has its own placement. The other servers get the keys of the first.
+        let pairs = pairs.get(index).unwrap_or(&pairs[0]);
         let (sequence, codec) = (Sequence::Random(pairs.clone()), Codec::Template(template.clone()));
         entries.push(Entry::of(peer, Load::at(peer, sequence, codec, 1, 1)));
     }
@@ -109,7 +115,7 @@ fn transaction_latency(
 }
 
 /// Random pairs of keys whose ranges have different heads, as operations for a [`Template`].
-fn pairs_on_different_nodes(cluster_ports: Vec<String>) -> Result<Vec<Op>, String> {
+fn pairs_on_different_nodes(cluster_ports: ClusterPorts) -> Result<Vec<Op>, String> {
     let slots = SlotMap::new(cluster_ports, ConnectOptions { password: None, patience: TIMEOUT });
     slots.refresh(0, None);
     let head = |key| slots.address_of(Slot::of_key(&key_name(key)).0).1;
@@ -147,10 +153,12 @@ fn loading(stage: &Stage, peers: &[Peer], cores: &Cores) -> Result<Option<Case>,
     let measure = |index: usize, round: usize| {
         let peer = &peers[index];
         let sequence = Sequence::Each { verb: Verb::Set, first: KEYS + round as u32 * count, count, step: 1 };
-        let before = peer.cpu.spent()?;
-        let seen = load(peer, sequence, shape).run_through(&peer.cpu, cores)?;
-        wait_until_idle(std::slice::from_ref(peer))?;
-        Ok(Measurement { server_cpu: peer.cpu.spent()?.saturating_sub(before), ..seen })
+        stage.counted(&peer.cpu, || {
+            let before = peer.cpu.spent()?;
+            let seen = load(peer, sequence, shape).run_through(&peer.cpu, cores)?;
+            wait_until_idle(std::slice::from_ref(peer))?;
+            Ok(Measurement { server_cpu: peer.cpu.spent()?.saturating_sub(before), ..seen })
+        })
     };
     contest_by(stage, &names, stage.rounds.min(LOADING_ROUNDS), case, measure).map(Some)
 }

@@ -16,6 +16,7 @@ mod echo;
 mod failover;
 mod headline;
 mod http;
+mod instructions;
 mod load;
 mod machine;
 mod memory;
@@ -95,7 +96,10 @@ struct RunArguments {
     /// Length of a timed round. Defaults to 2, or to 1 if cross-range or ordering is the only part.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     seconds: Option<f64>,
-    /// The results file. Defaults to benches/results/DATE-COMMIT.json.
+    /// Compare with this other keyval binary instead of Valkey and Redis, also by user-space instructions if perf can count them.
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
+    /// The results file. Defaults to DATE-COMMIT.json in benches/results, or in target/bench/experiments with --filter or --baseline.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -174,7 +178,7 @@ fn measure(arguments: &RunArguments) -> Result<(), String> {
         true => !(stage.quick && **part == Part::Archive),
         false => arguments.parts.contains(part),
     };
-    let path = arguments.out.clone().unwrap_or_else(|| results.usual_path());
+    let path = arguments.out.clone().unwrap_or_else(|| results.usual_path(arguments));
     for part in all.iter().filter(wanted) {
         let began = Instant::now();
         let done = part.play(&stage, &mut results);
@@ -256,9 +260,12 @@ impl Results {
         }
     }
 
-    fn usual_path(&self) -> PathBuf {
+    fn usual_path(&self, arguments: &RunArguments) -> PathBuf {
+        // The docs show the newest run in benches/results, so an experiment must not end up there.
+        let is_experiment = arguments.filter.is_some() || arguments.baseline.is_some();
+        let folder = if is_experiment { "target/bench/experiments" } else { "benches/results" };
         let quick = if self.quick { "-quick" } else { "" };
-        PathBuf::from(format!("benches/results/{}-{}{quick}.json", self.date, self.commit))
+        PathBuf::from(format!("{folder}/{}-{}{quick}.json", self.date, self.commit))
     }
 
     fn write(&self, path: &PathBuf) -> Result<(), String> {

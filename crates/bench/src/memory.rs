@@ -79,7 +79,7 @@ fn each_peer(results: &mut Results, act: impl Fn(&Peer, &mut Results) -> Result<
     for name in ["keyval", "redis", "valkey"] {
         let folder = Folder::new()?;
         let peer = match name {
-            "keyval" => Some(servers::keyval(&folder, 1, &cores)?),
+            "keyval" => Some(servers::alone(None, &folder, &[("node.workers", "1")], &cores)?),
             _ => servers::redis(name, &folder, &[], &cores)?,
         };
         match peer {

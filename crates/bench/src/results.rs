@@ -125,6 +125,9 @@ pub(super) struct Figures {
     /// Commands that got an error reply, in all rounds. Only cross-range loads go on after one.
     #[serde(default)]
     pub(super) errors: u64,
+    /// The servers' user-space instructions per command, if they were counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) instructions: Option<Spread>,
 }
 
 /// keyval's figure over a peer's.
@@ -134,6 +137,8 @@ pub(super) struct Ratios {
     pub(super) rate: Spread,
     pub(super) p50: Spread,
     pub(super) p99: Spread,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) instructions: Option<Spread>,
 }
 
 /// The cost of idle connections beside active ones.

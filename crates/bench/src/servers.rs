@@ -131,6 +131,19 @@ impl Mesh {
         Self::of_nodes(Self::lay_out(folder, all, settings)?, first, copies, cores)
     }
 
+    /// Starts all nodes of a mesh from `program`, or from this binary.
+    pub(super) fn of_program(
+        program: Option<&Path>,
+        folder: &Folder,
+        (count, copies): (u16, u8),
+        settings: &[(&str, &str)],
+        cores: &Cores,
+    ) -> Result<Self, String> {
+        let mut nodes = Self::lay_out(folder, count, settings)?;
+        nodes.iter_mut().for_each(|node| node.program = program.map(Path::to_owned));
+        Self::of_nodes(nodes, usize::from(count), copies, cores)
+    }
+
     /// Gives `all` nodes their ports, directories and settings.
     pub(super) fn lay_out(folder: &Folder, all: u16, settings: &[(&str, &str)]) -> Result<Vec<Node>, String> {
         let free = (0..100).map(|_| OsRng.gen_range(PORTS)).find(|port| layout::is_free(*port, all));
@@ -187,27 +200,25 @@ impl Mesh {
     }
 }
 
-/// Starts one keyval node with `workers` workers.
-pub(super) fn keyval(folder: &Folder, workers: usize, cores: &Cores) -> Result<Peer, String> {
-    alone(folder, &[("node.workers", &workers.to_string())], cores)
-}
-
-/// Starts one keyval node with these settings.
-pub(super) fn alone(folder: &Folder, settings: &[(&str, &str)], cores: &Cores) -> Result<Peer, String> {
+/// Starts one node with these settings, from `program` or from this binary.
+pub(super) fn alone(
+    program: Option<&Path>,
+    folder: &Folder,
+    settings: &[(&str, &str)],
+    cores: &Cores,
+) -> Result<Peer, String> {
     let clients = CLIENTS.to_string();
     let settings = [&[("client.max_clients", clients.as_str())], settings].concat();
-    Mesh::start(folder, (1, 1), 1, &settings, cores).map(by_client_port)
+    Mesh::of_program(program, folder, (1, 1), &settings, cores).map(by_client_port)
 }
 
 /// Wraps a mesh, with the addresses that clients are to use.
 pub(super) fn of_mesh(mesh: Mesh, addresses: Vec<String>) -> Peer {
-    Peer {
-        name: "keyval".into(),
-        version: own_version(),
-        addresses,
-        cpu: mesh.cpu(),
-        _running: Keeper::Mesh { _running: mesh.running },
-    }
+    let (name, version) = match &mesh.nodes[0].program {
+        Some(program) => ("baseline", program.display().to_string()),
+        None => ("keyval", own_version()),
+    };
+    Peer { name: name.into(), version, addresses, cpu: mesh.cpu(), _running: Keeper::Mesh { _running: mesh.running } }
 }
 
 /// Wraps a mesh, for clients that know only the first node's client port.

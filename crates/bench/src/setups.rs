@@ -11,6 +11,7 @@ use super::load::protocol::{Codec, Verb, Wait};
 use super::load::{Load, Target};
 use super::machine::Cores;
 use super::servers::{self, Folder, Mesh, Peer};
+use super::stage::Stage;
 use keyval_client::Client;
 use keyval_messages::client::Reply;
 
@@ -33,9 +34,10 @@ pub(super) const GET_AND_SET: [(&str, Verb, Shape); 4] = [
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts the three nodes.
-pub(super) fn mesh(folder: &Folder, cores: &Cores) -> Result<Mesh, String> {
-    Mesh::start(folder, (3, 3), 2, &[("node.workers", "1"), ("archive.mode", "behind")], cores)
+/// Starts three nodes of each keyval binary.
+pub(super) fn meshes(stage: &Stage, folder: &Folder, cores: &Cores) -> Result<Vec<Mesh>, String> {
+    let settings = [("node.workers", "1"), ("archive.mode", "behind")];
+    stage.programs().into_iter().map(|program| Mesh::of_program(program, folder, (3, 2), &settings, cores)).collect()
 }
 
 /// A primary and its replica, or `None` if the server is not installed.

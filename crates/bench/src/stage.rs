@@ -3,11 +3,14 @@
 use std::cell::Cell;
 use std::fmt::Display;
 use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::{Part, RunArguments};
+use super::load::Measurement;
+use super::servers::Cpu;
+use super::{Part, RunArguments, instructions};
 use keyval_local::stop::Stop;
 use keyval_os::output::say;
 
@@ -16,6 +19,9 @@ pub(super) struct Stage {
     pub(super) quick: bool,
     pub(super) rounds: usize,
     pub(super) measured: Duration,
+    /// Another keyval binary, which takes the place of Valkey and Redis.
+    baseline: Option<PathBuf>,
+    counts_instructions: bool,
     filter: Option<String>,
     stop: Stop,
     bar: ProgressBar,
@@ -29,6 +35,12 @@ impl Stage {
             [Part::CrossRange | Part::Ordering | Part::Queues] => (3, 1.0),
             _ => (5, 2.0),
         };
+        let baseline = arguments.baseline.as_deref().map(|path| check_baseline(path, &arguments.parts)).transpose()?;
+        // Counting costs the servers time, so it is left out of the comparisons with other servers.
+        let counts_instructions = baseline.is_some() && instructions::can_count();
+        if baseline.is_some() && !counts_instructions {
+            say("Instructions are not counted, because `perf stat -e instructions:u true` gives no count here.");
+        }
         let bar = if std::io::stderr().is_terminal() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
         let style = ProgressStyle::with_template("{spinner} {elapsed}  step {pos}  {msg}");
         bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
@@ -36,11 +48,32 @@ impl Stage {
             quick: arguments.quick,
             rounds: arguments.rounds.map_or(rounds, usize::from),
             measured: Duration::from_secs_f64(arguments.seconds.unwrap_or(seconds)),
+            baseline,
+            counts_instructions,
             filter: arguments.filter.clone(),
             stop: Stop::listen(|| ())?,
             bar,
             steps: Cell::new(0),
         })
+    }
+
+    /// The keyval binaries to measure: this one, as `None`, and then the baseline.
+    pub(super) fn programs(&self) -> Vec<Option<&Path>> {
+        std::iter::once(None).chain(self.baseline.as_deref().map(Some)).collect()
+    }
+
+    /// Those of the other servers that take part: all, or none beside a baseline.
+    pub(super) fn others<'a>(&self, names: &[&'a str]) -> Vec<&'a str> {
+        if self.baseline.is_some() { Vec::new() } else { names.to_vec() }
+    }
+
+    /// Runs a round on `servers`, and counts their instructions if this run does.
+    pub(super) fn counted(
+        &self,
+        servers: &Cpu,
+        round: impl FnOnce() -> Result<Measurement, String>,
+    ) -> Result<Measurement, String> {
+        if self.counts_instructions { instructions::count(servers, round) } else { round() }
     }
 
     /// The unmeasured time before each round.
@@ -81,4 +114,15 @@ impl Stage {
     pub(super) fn finish(&self) {
         self.bar.finish_and_clear();
     }
+}
+
+/// The absolute path of the baseline, if it exists and all `parts` can use it.
+fn check_baseline(path: &Path, parts: &[Part]) -> Result<PathBuf, String> {
+    let is_supported =
+        |part: &Part| matches!(part, Part::Headline | Part::Cluster | Part::Types | Part::Queues | Part::Compare);
+    if parts.is_empty() || !parts.iter().all(is_supported) {
+        return Err("--baseline works with the parts headline, cluster, types, queues and compare; name some of them"
+            .to_owned());
+    }
+    std::fs::canonicalize(path).map_err(|error| format!("--baseline {}: {error}", path.display()))
 }

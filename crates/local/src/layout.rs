@@ -42,6 +42,8 @@ pub struct Node {
     pub found: bool,
     /// Further settings, as key and value.
     pub settings: Vec<(String, String)>,
+    /// The keyval binary to run, if it is not the current one.
+    pub program: Option<PathBuf>,
 }
 
 /// A running node, as listed in `nodes.json`.
@@ -99,6 +101,7 @@ pub fn lay_out(count: u16, port: u16, dir: &Path) -> Result<Vec<Node>, String> {
             join: if place == 0 && is_new { Vec::new() } else { others.collect() },
             found: place == 0,
             settings: Vec::new(),
+            program: None,
         }
     };
     Ok((0..count).map(node).collect())

@@ -56,9 +56,10 @@ pub fn start(nodes: &[Node], copies: Option<u8>) -> Result<Running, String> {
 /// Starts one of `count` nodes, which share the memory limit of this process's cgroup.
 fn spawn(node: &Node, copies: Option<u8>, count: usize) -> std::io::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).open(&node.log)?;
-    Command::new(std::env::current_exe()?)
+    Command::new(node.program.clone().map_or_else(std::env::current_exe, Ok)?)
         .args(arguments(node, copies))
-        .arg(format!("--nodes-in-cgroup={count}"))
+        // Another binary may be a release that lacks this flag.
+        .args(node.program.is_none().then(|| format!("--nodes-in-cgroup={count}")))
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)

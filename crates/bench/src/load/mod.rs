@@ -66,12 +66,16 @@ pub(super) struct Span {
 pub(super) struct Measurement {
     /// The commands completed during the measurement.
     pub(super) commands: u64,
+    /// The commands completed during the whole run.
+    pub(super) all_commands: u64,
     /// The commands that got an error reply during the whole run. They do not count as completed.
     pub(super) errors: u64,
     pub(super) elapsed: Duration,
     /// The CPU time of all server processes.
     pub(super) server_cpu: Duration,
     pub(super) client_cpu: Duration,
+    /// The servers' user-space instructions per command, if they were counted.
+    pub(super) instructions: Option<f64>,
     pub(super) latency: Histogram<u64>,
     pub(super) probe: Histogram<u64>,
     /// The longest wait in each thousand commands, in nanoseconds, concatenated over the threads.
@@ -83,10 +87,12 @@ impl Measurement {
     pub(super) fn new(elapsed: Duration, server_cpu: Duration) -> Self {
         Self {
             commands: 0,
+            all_commands: 0,
             errors: 0,
             elapsed,
             server_cpu,
             client_cpu: Duration::ZERO,
+            instructions: None,
             latency: thread::histogram(),
             probe: thread::histogram(),
             longest: Vec::new(),
@@ -191,6 +197,7 @@ impl Load {
             for worker in workers {
                 let part = worker.join().map_err(|_| "a load thread panicked".to_owned())??;
                 seen.commands += part.commands;
+                seen.all_commands += part.all_commands;
                 seen.errors += part.errors;
                 seen.longest.extend(part.longest);
                 seen.latency.add(&part.latency).expect("of one form");

@@ -29,6 +29,7 @@ const PROBE_TOKEN: u64 = u64::MAX;
 /// What one thread has measured.
 pub(super) struct Part {
     pub(super) commands: u64,
+    pub(super) all_commands: u64,
     pub(super) errors: u64,
     pub(super) latency: Histogram<u64>,
     pub(super) probe: Histogram<u64>,
@@ -89,7 +90,14 @@ impl<'a> Thread<'a> {
             busy: 0,
             probing,
             shared: vec![0; READ_BUFFER_BYTES],
-            part: Part { commands: 0, errors: 0, latency: histogram(), probe: histogram(), longest: Vec::new() },
+            part: Part {
+                commands: 0,
+                all_commands: 0,
+                errors: 0,
+                latency: histogram(),
+                probe: histogram(),
+                longest: Vec::new(),
+            },
         })
     }
 
@@ -140,6 +148,7 @@ impl<'a> Thread<'a> {
             Progress::All(count) => (count, true),
         };
         self.part.errors += std::mem::take(&mut connection.errors);
+        self.part.all_commands += count as u64;
         let now = phase.now();
         if now == MEASURED && count > 0 {
             self.part.commands += count as u64;

@@ -61,7 +61,7 @@ fn measure(
     results: &mut Results,
 ) -> Result<Case, String> {
     stage.progress(format_args!("{}: starting the servers and their workers", library.name))?;
-    let peers = start(folder, results)?;
+    let peers = start(stage, folder, results)?;
     let start_worker = |peer: &Peer| program.start_worker(&peer.addresses[0], folder);
     let workers = peers.iter().map(start_worker).collect::<Result<Vec<_>, _>>()?;
     let divisor = if stage.quick { QUICK_DIVISOR } else { 1 };
@@ -73,11 +73,14 @@ fn measure(
     contest_by(stage, &names, stage.rounds, case, |index, _| round(program, &peers[index], &workers[index], jobs))
 }
 
-fn start(folder: &Folder, results: &mut Results) -> Result<Vec<Peer>, String> {
-    let mut peers = vec![servers::by_client_port(setups::mesh(folder, &results.cores)?)];
-    match with_replica("valkey", folder, &results.cores)? {
-        Some(peer) => peers.push(peer),
-        None => results.lacks("valkey-server"),
+fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<Vec<Peer>, String> {
+    let meshes = setups::meshes(stage, folder, &results.cores)?;
+    let mut peers: Vec<Peer> = meshes.into_iter().map(servers::by_client_port).collect();
+    for name in stage.others(&["valkey"]) {
+        match with_replica(name, folder, &results.cores)? {
+            Some(peer) => peers.push(peer),
+            None => results.lacks(&format!("{name}-server")),
+        }
     }
     peers.iter().for_each(|peer| results.met(peer));
     Ok(peers)

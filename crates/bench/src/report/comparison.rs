@@ -77,7 +77,7 @@ impl<'a> Row<'a> {
     }
 
     fn ratio_to(&self, server: &str) -> Option<Spread> {
-        let Ratios { cpu, rate, p50, p99 } = *self.case.ratios.get(server)?;
+        let Ratios { cpu, rate, p50, p99, .. } = *self.case.ratios.get(server)?;
         Some(match self.measure {
             Measure::Cpu => cpu,
             Measure::MedianLatency => p50,
