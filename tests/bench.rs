@@ -38,10 +38,10 @@ fn data_types_are_measured_and_a_missing_peer_gets_an_install_hint() {
 
 #[test]
 fn the_cluster_ports_are_measured() {
-    let text = measure("cluster", "GET pipeline=16");
+    let text = measure("cluster", "GET pipeline=1 connections");
     assert_has(
         &text,
-        &["**Cluster port.** A cluster client", "| `GET`, pipeline 16 |", "valkey-server is not installed"],
+        &["**Cluster port.** A cluster client", "| `GET`, no pipeline |", "valkey-server is not installed"],
     );
 }
 

@@ -64,7 +64,7 @@ fn against_no_archive(stage: &Stage, folder: &Folder, mode: &str, results: &mut 
     let start = |mode| {
         stage.progress(format_args!("starting three nodes, archive.mode={mode}"))?;
         let mesh = replicated::mesh(2, &[("archive.mode", mode)], folder, &cores)?;
-        let targets = replicated::targets(&mesh, Verb::Set)?;
+        let targets = replicated::targets(&mesh, Verb::Set, KEYS)?;
         Ok::<_, String>((mesh, targets))
     };
     let meshes = [("keyval", start(mode)?), ("keyval, off", start("off")?)];

@@ -2,6 +2,7 @@
 //! replicas. All servers share one core.
 
 use super::cluster;
+use super::compare::KEYS;
 use super::contest::{case, contest};
 use super::replicated::{by_cluster_ports, fill, targets};
 use super::results::Results;
@@ -15,12 +16,13 @@ pub(super) const PART: &str = "cluster";
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let (cores, folder) = (results.cores.clone(), Folder::new()?);
     let peers = start(stage, &folder, results)?;
-    peers.iter().try_for_each(|peer| fill(peer, &cores))?;
+    let keys = if stage.quick { 5_000 } else { KEYS };
+    peers.iter().try_for_each(|peer| fill(peer, keys, &cores))?;
     for (what, verb, shape) in GET_AND_SET {
         let case = case(PART, what, shape);
         if stage.wants(&case.title()) {
             wait_until_idle(&peers)?;
-            let entries = setups::entries(&peers, verb, shape, |peer| targets(peer, verb))?;
+            let entries = setups::entries(&peers, verb, shape, |peer| targets(peer, verb, keys))?;
             results.cases.push(contest(stage, &entries, case, &cores)?);
         }
     }

@@ -56,16 +56,16 @@ fn what(copies: u8) -> String {
 fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, results: &mut Results) -> Result<(), String> {
     stage.progress(format_args!("starting three nodes, {copies} copies"))?;
     let mesh = mesh(copies, &[], folder, cores)?;
-    let targets = targets(&mesh, Verb::Set)?;
+    let targets = targets(&mesh, Verb::Set, KEYS)?;
     results.met(&mesh);
     stage.progress(format_args!("starting Redis Cluster, {} replicas each", copies - 1))?;
     let cluster = cluster::of_three("redis", copies - 1, &[], folder, cores)?;
-    let theirs = cluster.as_ref().map(|cluster| self::targets(cluster, Verb::Set)).transpose()?;
+    let theirs = cluster.as_ref().map(|cluster| self::targets(cluster, Verb::Set, KEYS)).transpose()?;
     match &cluster {
         Some(cluster) => results.met(cluster),
         None => results.lacks(&cluster::missing("redis")),
     }
-    [Some(&mesh), cluster.as_ref()].into_iter().flatten().try_for_each(|peer| fill(peer, cores))?;
+    [Some(&mesh), cluster.as_ref()].into_iter().flatten().try_for_each(|peer| fill(peer, KEYS, cores))?;
     // The upper bounds: three processes on the same cores that reply at once, and three that first forward to another.
     let (request, reply) = lengths(Verb::Set);
     let echoes = (0..3).map(|_| servers::echo(request, reply, folder, cores)).collect::<Result<_, _>>()?;
@@ -115,7 +115,7 @@ fn beside_etcd(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Resu
     };
     let mesh = mesh(2, &[], folder, cores)?;
     results.met(&etcd);
-    let ours = targets(&mesh, Verb::Set)?;
+    let ours = targets(&mesh, Verb::Set, KEYS)?;
     let target = |address: &String| Target { address: address.clone(), sequence: Sequence::even(Verb::Set, KEYS) };
     let theirs: Vec<Target> = etcd.addresses.iter().map(target).collect();
     for (pipeline, connections) in [(16, 50), (1, 1)] {
@@ -149,26 +149,26 @@ pub(super) fn by_cluster_ports(mesh: Mesh) -> Peer {
     servers::of_mesh(mesh, addresses)
 }
 
-/// Assigns each key to the node that owns it.
-pub(super) fn targets(peer: &Peer, verb: Verb) -> Result<Vec<Target>, String> {
-    aims_by(peer, |keys| Sequence::among(verb, keys))
+/// Assigns each of `count` keys to the node that owns it.
+pub(super) fn targets(peer: &Peer, verb: Verb, count: u32) -> Result<Vec<Target>, String> {
+    aims_by(peer, count, |keys| Sequence::among(verb, keys))
 }
 
-/// Writes each key once, so that all keys exist and every range of a new mesh is serving before the first round.
-pub(super) fn fill(peer: &Peer, cores: &Cores) -> Result<(), String> {
-    let targets = aims_by(peer, |keys| Sequence::once(Verb::Set, keys))?;
+/// Writes `count` keys once, so that they exist and every range of a new mesh is serving before the first round.
+pub(super) fn fill(peer: &Peer, count: u32, cores: &Cores) -> Result<(), String> {
+    let targets = aims_by(peer, count, |keys| Sequence::once(Verb::Set, keys))?;
     let load = Load { connections: targets.len(), targets, codec: Codec::resp(VALUE, KEYS), pipeline: 64, probe: None };
     // Threads would divide each sequence among them, but here each address has one connection.
     let alone = Cores { client: cores.client[..1].to_vec(), server: cores.server.clone() };
     load.run_through(&peer.cpu, &alone).map(drop)
 }
 
-fn aims_by(peer: &Peer, sequence: impl Fn(&[u32]) -> Sequence) -> Result<Vec<Target>, String> {
+fn aims_by(peer: &Peer, count: u32, sequence: impl Fn(&[u32]) -> Sequence) -> Result<Vec<Target>, String> {
     let route =
         SlotMap::new(peer.addresses.clone(), ConnectOptions { password: None, patience: Duration::from_secs(5) });
     route.refresh(0, None);
     let mut keys: BTreeMap<String, Vec<u32>> = BTreeMap::new();
-    for key in 0..KEYS {
+    for key in 0..count {
         let address = route.address_of(Slot::of_key(&key_name(key)).0).1;
         keys.entry(address.ok_or_else(|| format!("{}: no node serves key {key}", peer.name))?).or_default().push(key);
     }
