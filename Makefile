@@ -89,16 +89,8 @@ package: $(if $(KEYVAL_BINARY),,build) ## Build a tarball and a .deb in target/p
 image: ## Build the container image: make image IMAGE=registry.example/keyval:VERSION
 	docker build -f docker/Dockerfile -t $(IMAGE) .
 
-# Trains on our own benchmarks. The client's profile is removed, and PATH is emptied so that no other server is measured. The warning about
-# functions without a matching profile is harmless, and is switched off.
-dist: ## Build target/dist/release/keyval with profile-guided optimisation (about 15 minutes)
-	rustup component add llvm-tools
-	rm -rf $(DIST)/seen
-	CARGO_PROFILE_RELEASE_DEBUG=false RUSTFLAGS=-Cprofile-generate=$(DIST)/seen $(CARGO) build --release --locked --target-dir $(DIST)/learner
-	echo $$$$ >$(DIST)/client && PATH= KEYVAL_VALKEY= KEYVAL_REDIS= LLVM_PROFILE_FILE=$(DIST)/seen/%p.profraw exec $(DIST)/learner/release/keyval bench run --quick --seconds 0.15 compare replicated archive moves --filter value=64,budget --out $(DIST)/training.json
-	rm $(DIST)/seen/$$(cat $(DIST)/client).profraw
-	"$$(rustc --print target-libdir)"/../bin/llvm-profdata merge -o $(DIST)/learnt.profdata $(DIST)/seen/*.profraw
-	KEYVAL_BUILT_BY="make dist" CARGO_PROFILE_RELEASE_DEBUG=false RUSTFLAGS="-Cprofile-use=$(DIST)/learnt.profdata -Cllvm-args=-no-pgo-warn-mismatch" $(CARGO) build --release --locked --target-dir $(DIST)
+dist: ## Build target/dist/release/keyval with profile-guided optimisation (two release builds and a minute of training)
+	CARGO=$(CARGO) packaging/pgo.sh $(DIST)
 
 # Each part replaces its own results file. A quick run leaves the docs alone, and writes its report to target/bench.
 bench: build ## Benchmark against Valkey and Redis, and update docs/performance.md and the README: make bench QUICK=1 PARTS="headline memory"
