@@ -6,12 +6,14 @@
 //! `now` must be read after the input was taken from the mailbox. Nothing else changes the store, so a value read in a step is the
 //! value at that instant, and leases that are valid at `now` cover it however long the reply takes (guard G11 in docs/protocol.md).
 //!
-//! `direct` executes commands between steps, `prefetch` warms the CPU cache, `eviction` frees memory, and `recovery` loads the archive.
+//! `direct` executes commands between steps, and `frames` takes replication frames there. `prefetch` warms the CPU cache, `eviction` frees
+//! memory, and `recovery` loads the archive.
 
 mod config;
 mod databases;
 pub(crate) mod direct;
 mod eviction;
+mod frames;
 mod interface;
 mod listeners;
 mod prefetch;

@@ -539,13 +539,28 @@ impl Node {
                     self.adopted = Some(adoption.clone());
                 }
                 let mut effects = std::mem::take(&mut self.buffers.store);
-                self.stores[worker].step(now, input, &mut effects);
+                self.step_store(worker, input, now, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_store(worker, effect, out));
                 self.buffers.store = effects;
                 self.route_memory_messages(worker, out);
                 self.check_bundles(worker, now, out);
             }
             MachineInput::Door(input) => self.step_routers(input, now, out),
+        }
+    }
+
+    /// Frames that have queued up for a store share one step, like those of one read in production.
+    fn step_store(&mut self, worker: usize, input: store::Input, now: Now, effects: &mut Vec<store::Effect>) {
+        let store::Input::Peer { from, incarnation, frame } = input else {
+            return self.stores[worker].step(now, input, effects);
+        };
+        self.stores[worker].receive_frame(now, (from, incarnation), frame, effects);
+        let has_more = matches!(
+            self.mail.front(),
+            Some(Delivery::Machine(MachineInput::Store(next, store::Input::Peer { .. }))) if *next == worker
+        );
+        if !has_more {
+            self.stores[worker].step(now, store::Input::Timer, effects);
         }
     }
 

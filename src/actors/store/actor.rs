@@ -148,9 +148,8 @@ impl Handler<Settle> for Store {
 impl Handler<PeerFrames> for Store {
     type Result = ();
 
-    fn handle(&mut self, PeerFrames { from, incarnation, frames }: PeerFrames, context: &mut Context<Self>) {
-        let input = |frame| Input::Peer { from, incarnation, frame };
-        self.step_all(frames.into_iter().map(input), context);
+    fn handle(&mut self, PeerFrames { from, incarnation, mut frames }: PeerFrames, context: &mut Context<Self>) {
+        self.shared.process_frames(from, incarnation, &mut frames);
         self.yield_if_busy(context);
     }
 }

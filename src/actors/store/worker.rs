@@ -182,12 +182,22 @@ impl Worker {
         self.follow_up();
     }
 
-    /// Steps the store's state machine with consecutive replication frames from one peer, prefetching their keys. Drains `frames`.
+    /// Gives the store's state machine consecutive replication frames from one peer, with one step for each group whose keys are
+    /// prefetched together. Drains `frames`.
     pub fn process_frames(&self, from: NodeId, incarnation: Incarnation, frames: &mut Vec<ChainFrame>) {
         let mut frames = frames.drain(..);
         while !frames.as_slice().is_empty() {
-            self.store().prefetch_frames(frames.as_slice());
-            self.step(frames.by_ref().take(PREFETCH_GROUP).map(|frame| Input::Peer { from, incarnation, frame }));
+            let (now, mut effects, mut store) = (self.node.now(), self.effects.take(), self.store());
+            step_all(&mut *store, now, self.changed_transfers(), &mut effects);
+            store.prefetch_frames(frames.as_slice());
+            for frame in frames.by_ref().take(PREFETCH_GROUP) {
+                tracing::trace!(target: "keyval::steps", %from, ?frame);
+                store.receive_frame(now, (from, incarnation), frame, &mut effects);
+            }
+            step_all(&mut *store, now, [Input::Timer], &mut effects);
+            drop(store);
+            self.perform(effects.drain(..));
+            self.effects.set(effects);
         }
         self.follow_up();
     }

@@ -9,6 +9,7 @@ mod direct;
 mod eviction;
 mod exhaustive;
 mod follow;
+mod frames;
 mod groups;
 mod guards;
 mod large;

@@ -1,0 +1,33 @@
+//! Takes the replication frames that arrive together, and leaves one step to settle their ranges.
+//!
+//! With many ranges nearly every write has a `Forward` and an `Ack` of its own, so a step for each frame would be two more steps for each write.
+
+use keyval_messages::chain::{ChainFrame, ChainMessage};
+use keyval_types::{Incarnation, NodeId, Now};
+
+use super::{Effect, Input, Store};
+use crate::Machine;
+
+impl Store {
+    /// Like a step with [`Input::Peer`], but may leave the range unsettled. The caller must step the store after the last frame, at
+    /// least with [`Input::Timer`]. Each range then acknowledges all its new writes at once.
+    #[doc(hidden)]
+    #[inline]
+    pub fn receive_frame(
+        &mut self,
+        now: Now,
+        (from, incarnation): (NodeId, Incarnation),
+        frame: ChainFrame,
+        effects: &mut Vec<Effect>,
+    ) {
+        if matches!(frame.message, ChainMessage::Forward { .. } | ChainMessage::Ack { .. }) {
+            let range = frame.range;
+            return self.with(now, range, effects, |replica, ctx| replica.on_frame(from, incarnation, frame, ctx));
+        }
+        // Any other message finds its range settled, so that what it sends follows the writes that arrived before it.
+        if !self.touched.is_empty() {
+            self.step(now, Input::Timer, effects);
+        }
+        self.step(now, Input::Peer { from, incarnation, frame }, effects);
+    }
+}
