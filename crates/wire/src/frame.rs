@@ -144,7 +144,11 @@ pub fn push<T: Serialize>(value: &T, limit: usize, buffer: &mut BytesMut) -> Res
     push_with(limit, buffer, |buffer| codec::encode_into(value, ReservingWriter(buffer)))
 }
 
-fn push_with(limit: usize, buffer: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) -> Result<(), FrameError> {
+pub(crate) fn push_with(
+    limit: usize,
+    buffer: &mut BytesMut,
+    write: impl FnOnce(&mut BytesMut),
+) -> Result<(), FrameError> {
     let start = buffer.len();
     buffer.put_u32(0);
     write(buffer);

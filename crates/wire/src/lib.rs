@@ -6,6 +6,8 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+#[doc(hidden)]
+pub mod acks;
 pub mod codec;
 mod deprecated;
 mod fast_path;

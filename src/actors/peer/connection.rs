@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::peer::{Lane, PeerMessage};
 use keyval_types::{Incarnation, NodeId};
+use keyval_wire::acks;
 use keyval_wire::frame::{self, FrameError, Frames};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -134,6 +135,10 @@ async fn dispatch(
 ) -> Result<(), CloseReason> {
     let frames = Frames::of(remote.lane);
     while let Some(frame) = frames.next(buffer)? {
+        if let Some(acks) = acks::read(&frame, remote.lane) {
+            chain_frames.extend(acks);
+            continue;
+        }
         match frame::message(&frame, remote.lane)? {
             PeerMessage::Chain(frame) => chain_frames.push(frame),
             message => {

@@ -9,11 +9,13 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
+use bytes::BytesMut;
 use keyval_messages::client::RelayMessage;
 use keyval_messages::forwarding::BatchMessage;
 use keyval_messages::peer::{Lane, PeerMessage};
-use keyval_types::{Incarnation, Instant, NodeId};
-use keyval_wire::frame;
+use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
+use keyval_wire::acks;
+use keyval_wire::frame::{self, FrameError};
 use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::{read, write};
@@ -90,14 +92,20 @@ impl ConnectionTable {
     }
 
     /// Sends replication frames and leaves the list empty. The frames for one connection keep their order and are queued
-    /// under one lock, because taking a lock stalls until the thread's pending memory writes have completed.
-    pub fn send_frames(&self, frames: &mut Vec<(NodeId, PeerMessage)>) {
+    /// under one lock, because taking a lock stalls until the thread's pending memory writes have completed. If the
+    /// mesh's `level` allows it, consecutive acknowledgements share a frame.
+    pub fn send_frames(&self, frames: &mut Vec<(NodeId, PeerMessage)>, level: FeatureLevel) {
+        let is_joined = |(_, sent): &(NodeId, PeerMessage)| level >= FeatureLevel::KEY_GROUPS && acks::is_ack(sent);
         let connection = |(to, frame): &(NodeId, PeerMessage)| (*to, frame.lane());
         frames.sort_by_key(connection);
         for group in frames.chunk_by(|one, next| connection(one) == connection(next)) {
             let (to, first) = &group[0];
             let Some(outbox) = self.outbox_for(*to, first) else { continue };
-            outbox.push_chain_frames(group.iter().map(|(_, sent)| |bytes: &mut _| frame::push_message(sent, bytes)));
+            let runs = group.chunk_by(|one, next| is_joined(one) && is_joined(next));
+            outbox.push_chain_frames(runs.map(|run| {
+                let are_acks = is_joined(&run[0]);
+                move |bytes: &mut BytesMut| encode_run(run, are_acks, bytes)
+            }));
         }
         frames.clear();
     }
@@ -190,6 +198,11 @@ pub fn push(outbox: &Outbox, message: &PeerMessage) -> Result<(), SendError> {
     outbox.push(kind(message), |bytes| frame::push_message(message, bytes))
 }
 
+/// Encodes one frame, for a run of acknowledgements or for any single message.
+fn encode_run(run: &[(NodeId, PeerMessage)], are_acks: bool, bytes: &mut BytesMut) -> Result<(), FrameError> {
+    if are_acks { acks::push(run.iter().map(|(_, ack)| ack), bytes) } else { frame::push_message(&run[0].1, bytes) }
+}
+
 fn kind(message: &PeerMessage) -> FrameKind {
     match message {
         PeerMessage::Election(_)
@@ -212,7 +225,7 @@ fn kind(message: &PeerMessage) -> FrameKind {
 mod tests {
     use keyval_messages::chain::{ChainFrame, ChainMessage};
     use keyval_messages::election::{ElectionMessage, MessageKind};
-    use keyval_types::{Epoch, RangeId, Term};
+    use keyval_types::{Epoch, RangeId, Sequence, Term};
 
     use super::*;
     use crate::actors::state::outbox::FrameBuffer;
@@ -288,16 +301,35 @@ mod tests {
             sent.push((NodeId(peer), PeerMessage::Chain(ChainFrame { range: RangeId(1), epoch: Epoch(1), message })));
         }
         let mut left = sent.clone();
-        connections.send_frames(&mut left);
+        connections.send_frames(&mut left, FeatureLevel::HIGHEST);
         assert!(left.is_empty());
         for (peer, lane, outbox) in outboxes {
-            let (mut expected, mut buffer) = (bytes::BytesMut::new(), FrameBuffer::default());
+            let (mut expected, mut buffer) = (BytesMut::new(), FrameBuffer::default());
             for (_, message) in sent.iter().filter(|(to, message)| (*to, message.lane()) == (peer, lane)) {
                 frame::push_message(message, &mut expected).expect("it is short");
             }
             assert!(!outbox.was_idle(), "nothing is queued for {peer} on {lane:?}");
             actix_rt::System::new().block_on(outbox.take(&mut buffer));
             assert!(buffer.bytes() == expected, "{peer} on {lane:?}");
+        }
+    }
+
+    #[test]
+    fn consecutive_acknowledgements_share_a_frame_once_every_node_can_read_it() {
+        let (connections, peer) = (ConnectionTable::default(), NodeId(2));
+        let [control, data, bulk] =
+            [Lane::Control, Lane::Data, Lane::Bulk].map(|lane| Outbox::for_lane(lane, LinkState::Up));
+        connections.add_links(peer, Lanes { control, data: data.clone(), bulk }, Arc::default());
+        let to_peer = |range: u16| {
+            let ack = ChainMessage::Ack { sequence: Sequence(1), unkept: 0 };
+            let message = if range == 3 { ChainMessage::Released } else { ack };
+            (peer, PeerMessage::Chain(ChainFrame { range: RangeId(range), epoch: Epoch(1), message }))
+        };
+        for (level, frames) in [(FeatureLevel::BATCHED_FORWARDING, 6), (FeatureLevel::KEY_GROUPS, 3)] {
+            let (mut sent, mut buffer) = ((0..6).map(to_peer).collect::<Vec<_>>(), FrameBuffer::default());
+            connections.send_frames(&mut sent, level);
+            actix_rt::System::new().block_on(data.take(&mut buffer));
+            assert_eq!(buffer.kinds_from(0).count(), frames, "level {level}");
         }
     }
 

@@ -19,7 +19,7 @@ use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::forwarding::BatchMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_pipeline::{Forwarded, WorkerState};
-use keyval_types::{Database, Incarnation, Instant, NodeId, Now};
+use keyval_types::{Database, FeatureLevel, Incarnation, Instant, NodeId, Now};
 
 use crate::actors::archive::reader;
 use crate::actors::runtime::machine_actor::step_all;
@@ -298,10 +298,19 @@ impl Worker {
     /// Performs the state machine's effects. The replication frames among them are sent together at the end.
     pub fn perform(&self, effects: impl IntoIterator<Item = Effect>) {
         effects.into_iter().for_each(|effect| self.perform_one(effect));
-        // Send errors need no handling: they mean that the connection is down or about to close, which the state machine is told.
-        self.node.connections.send_frames(&mut self.unsent_frames.borrow_mut());
+        self.send_frames();
         self.send_memory_messages();
         self.start_script_jobs();
+    }
+
+    fn send_frames(&self) {
+        let mut frames = self.unsent_frames.borrow_mut();
+        if frames.is_empty() {
+            return;
+        }
+        let level = self.store.borrow().dictionary().map_or(FeatureLevel::BASE, |it| it.feature_level());
+        // Send errors need no handling: they mean that the connection is down or about to close, which the state machine is told.
+        self.node.connections.send_frames(&mut frames, level);
     }
 
     fn send_memory_messages(&self) {
