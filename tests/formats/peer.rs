@@ -254,8 +254,17 @@ fn all_reply_entries() -> Vec<u8> {
     let mut text = Vec::new();
     for (place, reply) in (0..).zip(replies) {
         let (sequence, incarnation) = (Sequence(place), Incarnation(2));
-        ReplyEntry { sequence, node: A, incarnation, source: 3, number: 300 + place, low_water: 290, reply }
-            .put(&mut text);
+        ReplyEntry {
+            sequence,
+            node: A,
+            incarnation,
+            source: 3,
+            number: 300 + place,
+            low_water: 290,
+            reply,
+            is_for_tail: false,
+        }
+        .put(&mut text);
     }
     text
 }

@@ -74,6 +74,7 @@ bugs! {
     StageSkipped "stage-skipped" "G31: a reference starts before the values ahead of it are acknowledged",
     FailureForgotten "failure-forgotten" "G31: a reference runs although a value ahead of it has failed",
     TermsAtOnce "terms-at-once" "G32: a new failure timeout or replication factor applies at once, without a transition",
+    MiddleReplies "middle-replies" "G33: the client's node answers a write from its replica although another replica follows",
     WindowSlides "window-slides" "write-behind: the flush window restarts with each range that changes",
     ThroughUnsynced "through-unsynced" "write-through: a write is acknowledged before the archive has it",
     ElementsNotCopied "elements-not-copied" "G8: a copy ends after the keys, without the elements of large collections",

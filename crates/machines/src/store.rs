@@ -20,6 +20,7 @@ mod prefetch;
 mod recovery;
 mod scripts;
 mod statistics;
+mod tail_replies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -362,7 +362,8 @@ mod tests {
             let mut replies = Vec::new();
             for number in numbers {
                 let (sequence, node, incarnation, reply) = (Sequence(1), NodeId(2), Incarnation(3), StoredReply::Ok);
-                ReplyEntry { sequence, node, incarnation, source: 4, number, low_water: 0, reply }.put(&mut replies);
+                ReplyEntry { sequence, node, incarnation, source: 4, number, low_water: 0, reply, is_for_tail: false }
+                    .put(&mut replies);
             }
             Writes::new(text.into(), Vec::new()).with_replies(replies.into()).with_groups_version(groups)
         })

@@ -285,6 +285,15 @@ impl Queue {
         self.replies.push_back(answer);
     }
 
+    /// Drops the reply that was queued last, because another replica sends it.
+    pub fn forget_last_reply(&mut self, ctx: &mut Context) {
+        self.replies.pop_back().expect("a reply is waiting");
+        ctx.shared.load.remove_reply();
+        if self.replies.is_empty() {
+            self.reply_deadline = None;
+        }
+    }
+
     /// Sends the replies up to the commit point `clean`. With fewer than the minimum of replicas, replies to writes stay and those
     /// to reads overtake them. The caller has checked the leases.
     pub fn send_replies(&mut self, clean: Sequence, has_min_replicas: bool, ctx: &mut Context) {

@@ -262,7 +262,7 @@ impl RangeReplica {
         }
         self.note_head_groups_version(writes.groups_version());
         let is_complete = self.apply_forwarded(previous, &writes, ctx);
-        self.receive_replies(previous.sequence, &writes, ctx);
+        self.receive_replies(previous, &writes, ctx);
         if !is_complete || sites::fires(Site::HelloAgain) {
             self.send_hello(ctx);
         }

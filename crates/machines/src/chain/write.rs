@@ -226,7 +226,7 @@ impl RangeReplica {
     }
 
     /// The last write that this replica and all after it are known to have, from their acknowledgements in this epoch.
-    fn acked_downstream(&self, limits: &Limits) -> Sequence {
+    pub(super) fn acked_downstream(&self, limits: &Limits) -> Sequence {
         let behind = match &self.successor {
             Some(successor) if self.waits_for_successor() => successor.acked,
             _ => self.applied.sequence,
@@ -239,7 +239,7 @@ impl RangeReplica {
         self.is_transfer_behind(&ctx.shared.limits) || ctx.shared.archive.is_full(&ctx.shared.limits)
     }
 
-    fn may_acknowledge(&mut self, ctx: &Context) -> bool {
+    pub(super) fn may_acknowledge(&mut self, ctx: &Context) -> bool {
         match &self.predecessor {
             Some(predecessor) => predecessor.is_synced && !self.has_backpressure(ctx),
             None => self.may_reply(ctx),

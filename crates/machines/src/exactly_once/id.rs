@@ -32,6 +32,11 @@ impl Sender {
     pub fn sessions(node: NodeId, incarnation: Incarnation, worker: usize) -> Self {
         Self { node, incarnation, source: 2 * worker as u32 + 1 }
     }
+
+    /// The worker whose router or sessions these are.
+    pub fn worker(&self) -> usize {
+        self.source as usize / 2
+    }
 }
 
 /// What has become of the earlier sends of a command.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use keyval_messages::replies::{ReplyEntry, StoredReply, entries};
+use keyval_messages::replies::{ReplyEntry, StoredReply, entries, mark_for_tail};
 use keyval_types::{Sequence, prefetch};
 
 use super::sender_of;
@@ -86,6 +86,13 @@ impl ReplyLog {
         self.text.truncate(self.text.len() - length);
     }
 
+    /// Marks the entry that was just pushed for the tail, if it belongs to this write and has a reply. Returns whether it did.
+    #[inline]
+    pub(super) fn mark_last(&mut self, length: usize, write: Sequence) -> bool {
+        let start = self.text.len() - length;
+        self.last == write && mark_for_tail(&mut self.text[start..])
+    }
+
     /// The entry of a command.
     pub(super) fn find(&mut self, sender: &Sender, number: u64) -> Option<StoredReply<'_>> {
         let index = self.index.get_or_insert_default();
@@ -112,7 +119,8 @@ impl ReplyLog {
     pub(super) fn copy(&mut self, previous: Sequence, last: Sequence, buffer: &mut BytesMut) {
         for (&Sender { node, incarnation, source }, &number) in &self.floors {
             let (sequence, reply) = (Sequence(0), StoredReply::Floor);
-            ReplyEntry { sequence, node, incarnation, source, number, low_water: 0, reply }.put(buffer);
+            ReplyEntry { sequence, node, incarnation, source, number, low_water: 0, reply, is_for_tail: false }
+                .put(buffer);
         }
         let start = self.offset_after(previous, if self.cursor.0 <= previous { self.cursor.1 } else { 0 });
         let end = self.offset_after(last, start);
@@ -120,8 +128,16 @@ impl ReplyLog {
         buffer.extend_from_slice(&self.text[start..end]);
     }
 
-    /// Takes over what a predecessor has copied for the writes after `previous`, as far as those have been applied.
-    pub(super) fn receive(&mut self, text: &[u8], previous: Sequence, in_flight: InFlight, senders: &mut Senders) {
+    /// Takes over what a predecessor has copied for the writes after `previous`, as far as those have been applied. Returns whether
+    /// any entry is for the tail.
+    pub(super) fn receive(
+        &mut self,
+        text: &[u8],
+        previous: Sequence,
+        in_flight: InFlight,
+        senders: &mut Senders,
+    ) -> bool {
+        let mut has_any_for_tail = false;
         let (mut start, mut end, mut first, mut last) = (0, 0, previous.next(), Sequence(0));
         for (entry, length) in entries(text).take_while(|(entry, _)| entry.sequence <= in_flight.applied) {
             end += length;
@@ -131,6 +147,7 @@ impl ReplyLog {
             } else {
                 senders.raise_low_water(sender_of(&entry), entry.low_water);
                 (first, last) = (first.min(entry.sequence), entry.sequence);
+                has_any_for_tail |= entry.is_for_tail;
             }
         }
         // A former head may have entries for a write that it never made, and a joiner receives the whole log more than once.
@@ -143,6 +160,7 @@ impl ReplyLog {
             self.text.extend_from_slice(&text[start..end]);
             self.last = last;
         }
+        has_any_for_tail
     }
 
     /// Drops the entries and floors of the commands that will never run again (guard G29 in docs/protocol.md).

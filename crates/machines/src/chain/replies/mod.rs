@@ -8,13 +8,16 @@
 //! - An entry that the bound evicts leaves a *floor*. A command at or below the floor that may have run does not run.
 //!
 //! `log` holds the entries of one range, `senders` the marks, and `budget` the bound. `admission` decides whether a command runs, and
-//! `replication` sends and receives entries.
+//! `replication` sends and receives entries. With `tail`, the client's node takes a reply from its own replica.
 
 mod admission;
 mod budget;
 mod log;
 mod replication;
 mod senders;
+pub(crate) mod tail;
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
@@ -27,6 +30,7 @@ pub use budget::MAX_REPLY_LOG_BYTES;
 use log::InFlight;
 pub(super) use log::ReplyLog;
 use senders::Senders;
+use tail::TailReply;
 
 use crate::chain::RangeReplica;
 use crate::dictionary::Dictionary;
@@ -45,6 +49,10 @@ pub(crate) struct SharedReplies {
     budget: Budget,
     /// Holds a reply's CBOR while its entry is written.
     scratch: Vec<u8>,
+    /// The length of the entry that was recorded last, in any range.
+    last_entry_bytes: usize,
+    /// The replies that this store's tails have for this node's sessions, until the driver takes them.
+    pub from_tails: VecDeque<TailReply>,
 }
 
 impl SharedReplies {
@@ -94,14 +102,15 @@ impl RangeReplica {
     /// Records the reply of a command that has run and is not committed yet. Returns the entry's length.
     #[inline]
     pub(super) fn record_reply(&mut self, id: &WriteId, reply: &Reply, shared: &mut SharedReplies) -> usize {
-        let SharedReplies { senders, budget, scratch } = shared;
+        let SharedReplies { senders, budget, scratch, last_entry_bytes, .. } = shared;
         let Sender { node, incarnation, source } = id.sender;
         let (sequence, number, low_water) = (self.applied.sequence.next(), id.number, id.low_water);
         let reply = stored_form(reply, budget, scratch);
-        let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply };
+        let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply, is_for_tail: false };
         let (before, in_flight) = (self.replies.bytes(), self.writes_in_flight());
         let length = self.replies.push(&entry, in_flight, senders);
         budget.resize(before, self.replies.bytes());
+        *last_entry_bytes = length;
         if !scratch.is_empty() {
             scratch.clear();
             scratch.shrink_to(SCRATCH_BYTES);

@@ -62,10 +62,13 @@ impl RangeReplica {
 
     /// Takes over the entries of an accepted `Forward`, once its writes have been applied as far as possible.
     #[inline]
-    pub(in crate::chain) fn receive_replies(&mut self, previous: Sequence, writes: &Writes, ctx: &mut Context) {
-        let in_flight = self.writes_in_flight();
+    pub(in crate::chain) fn receive_replies(&mut self, previous: Stamp, writes: &Writes, ctx: &mut Context) {
+        let (in_flight, mut has_any_for_tail) = (self.writes_in_flight(), false);
         ctx.shared.replies.change(&mut self.replies, |log, senders| {
-            log.receive(writes.replies(), previous, in_flight, senders);
+            has_any_for_tail = log.receive(writes.replies(), previous.sequence, in_flight, senders);
         });
+        if has_any_for_tail {
+            self.reply_from_tail(previous, writes, ctx);
+        }
     }
 }

@@ -10,7 +10,7 @@ use keyval_types::KeyspaceEvents;
 use super::*;
 
 #[derive(Debug)]
-struct Nobody;
+pub(super) struct Nobody;
 
 impl Audience for Nobody {
     fn receivers(&self, _: bool, _: &[u8]) -> usize {

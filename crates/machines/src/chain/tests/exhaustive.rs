@@ -11,8 +11,10 @@ use std::collections::hash_map::DefaultHasher;
 use std::fmt::{self, Write as _};
 use std::hash::Hasher;
 
+use super::tail::KEY;
 use super::*;
 use crate::chain::RangeReplica;
+use crate::forwarding::is_tail_of_pair;
 
 /// How many events of each kind may still happen.
 #[derive(Clone, Copy, Debug)]
@@ -29,11 +31,21 @@ struct Budget {
     passes: u8,
 }
 
+/// Which replicas other than the head may answer.
+#[derive(Clone, Copy, Debug, Default)]
+struct Features {
+    replica_reads: bool,
+    /// Every write comes from a node that takes itself for the tail (guard G33 in docs/protocol.md).
+    tail_replies: bool,
+}
+
 /// One event of a run.
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Deliver(NodeId, NodeId, bool),
     Write(NodeId),
+    /// The first node forwards a write to the second, and expects the reply from its own replica.
+    Forward(NodeId, NodeId),
     Read(NodeId),
     Adopt(NodeId),
     Lease(NodeId),
@@ -65,6 +77,7 @@ struct Operation {
 struct State {
     mesh: TestMesh,
     budget: Budget,
+    features: Features,
     operations: Vec<Operation>,
     steps: u64,
     /// Whether all serving replicas have died, so that earlier writes are no longer guaranteed to survive.
@@ -74,11 +87,11 @@ struct State {
 }
 
 impl State {
-    /// The initial state: A and B hold the range, and C may join. `replica_reads` lets replicas other than the head serve reads.
-    fn first(budget: Budget, replica_reads: bool) -> Self {
+    /// The initial state: A and B hold the range, and C may join.
+    fn first(budget: Budget, features: Features) -> Self {
         let mut mesh = TestMesh::with_workers(3, 2, unthrottled(), 16);
         let mut dictionary = Dictionary::clone(&mesh.dictionary);
-        dictionary.settings.read_any = replica_reads.then_some(Version(0));
+        dictionary.settings.read_any = features.replica_reads.then_some(Version(0));
         mesh.dictionary = Arc::new(dictionary);
         mesh.adopt_all();
         mesh.join(B);
@@ -87,7 +100,7 @@ impl State {
         mesh.lease(A);
         mesh.deliver();
         let dictionaries = BTreeMap::new();
-        let mut first = Self { mesh, budget, operations: Vec::new(), steps: 0, lost: false, dictionaries };
+        let mut first = Self { mesh, budget, features, operations: Vec::new(), steps: 0, lost: false, dictionaries };
         first.note_dictionary();
         first
     }
@@ -108,7 +121,7 @@ impl State {
             }
             let heads = node.store.inspect(R, mesh.now_of(*id)).is_some_and(|seen| seen.heads);
             if heads && left.writes > 0 {
-                events.push(Event::Write(*id));
+                events.extend(self.writes_at(*id));
             }
             let replica_reads = mesh.dictionary.settings.read_any.is_some();
             if (heads || replica_reads) && left.reads > 0 && !self.operations.is_empty() {
@@ -132,6 +145,21 @@ impl State {
         }
         if left.changes > 0 {
             events.extend(self.changes());
+        }
+        events
+    }
+
+    /// The ways in which a write can reach a head.
+    fn writes_at(&self, head: NodeId) -> Vec<Event> {
+        if !self.features.tail_replies {
+            return vec![Event::Write(head)];
+        }
+        let mut events = Vec::new();
+        for (id, node) in self.mesh.nodes.iter().filter(|(id, _)| **id != head) {
+            let sender = self.mesh.sessions_of(*id);
+            if node.dictionary.as_ref().is_some_and(|known| is_tail_of_pair(known.chain(R), &sender)) {
+                events.push(Event::Forward(*id, head));
+            }
         }
         events
     }
@@ -184,13 +212,17 @@ impl State {
             Event::Deliver(from, to, bulk) => drop(mesh.deliver_one(from, to, bulk)),
             Event::Adopt(id) => mesh.adopt(id),
             Event::Write(id) => {
-                self.budget.writes -= 1;
-                let value = self.operations.iter().filter(|it| it.value > 0).count() as u64 + 1;
-                self.submit(id, value);
+                let write = self.begin_write();
+                self.mesh.submit(id, &write);
+            }
+            Event::Forward(from, head) => {
+                let write = self.begin_write();
+                self.mesh.forward_alone(from, head, &write);
             }
             Event::Read(id) => {
                 self.budget.reads -= 1;
-                self.submit(id, 0);
+                self.begin(0);
+                self.mesh.submit(id, &format!("GET {KEY}"));
             }
             Event::Lease(id) => {
                 self.budget.leases -= 1;
@@ -270,11 +302,18 @@ impl State {
         }
     }
 
-    fn submit(&mut self, id: NodeId, value: u64) {
-        let words = if value > 0 { format!("SET k {value}") } else { "GET k".to_owned() };
+    /// Records a write of a new value, and returns its command.
+    fn begin_write(&mut self) -> String {
+        self.budget.writes -= 1;
+        let value = self.operations.iter().filter(|it| it.value > 0).count() as u64 + 1;
+        self.begin(value);
+        format!("SET {KEY} {value}")
+    }
+
+    /// Records the operation that gets the next ticket.
+    fn begin(&mut self, value: u64) {
         let (ticket, requested) = (self.mesh.tickets, self.steps);
         self.operations.push(Operation { ticket, value, requested, replied: None });
-        self.mesh.submit(id, &words);
     }
 
     fn learn(&mut self) {
@@ -300,7 +339,7 @@ impl State {
             if node.incarnation != holder.incarnation {
                 continue;
             }
-            let value = node.store.keyspace(R).and_then(|keyspace| keyspace.peek(b"k"));
+            let value = node.store.keyspace(R).and_then(|keyspace| keyspace.peek(KEY.as_bytes()));
             let value = value.map(|value| std::str::from_utf8(value.data()).expect("text").parse().expect("a number"));
             let mut operations = self.operations.clone();
             let now = self.steps + 1;
@@ -369,11 +408,11 @@ impl State {
         #[rustfmt::skip]
         let RangeReplica {
             leases, clean_frozen_until, role, handover, applied, clean, whole, keyspace, queue, dirty, backlog, successor, predecessor, chain, gate,
-            releases, is_from_archive, retained_in, followed_until, alarm,
+            releases, is_from_archive, retained_in, followed_until, alarm, replies, head_since,
             // These fields are ignored: they are derived, are counters, or serve the archive, and in this model no key expires, no
-            // script runs, no client blocks, no command is numbered and there are no key groups.
+            // script runs, no client blocks and there are no key groups.
             serving: _, sole: _, range: _, epoch: _, memory: _, archive: _, expiry_turn: _, ttl_key_count: _, sweep: _, loan: _,
-            waiters: _, purge: _, unannounced: _, locks: _, times: _, replies: _, head_since: _, groups: _, mirrored: _,
+            waiters: _, purge: _, unannounced: _, locks: _, times: _, groups: _, mirrored: _,
         } = replica;
         let (quiet, held_back) = (self.ahead(leases.wait_until()), self.ahead(*clean_frozen_until));
         let _ = write!(print, "{quiet:?}{held_back:?}{role:?}{handover:?}{applied:?}{clean:?}{whole}");
@@ -381,6 +420,9 @@ impl State {
         let _ = write!(print, "{gate:?}{releases:?}{is_from_archive}{retained_in:?}{followed_until:?}");
         let _ = write!(print, "{:?}{:?}", shared.window, shared.retain_until.map(|it| self.ahead(it)));
         let _ = write!(print, "{:?}", alarm.filter(|_| self.budget.passes > 0));
+        if self.features.tail_replies {
+            let _ = write!(print, "{replies:?}{head_since:?}");
+        }
     }
 }
 
@@ -434,8 +476,8 @@ fn is_linearizable(operations: &[Operation]) -> bool {
 }
 
 /// Explores up to `most` states. Returns how many it found, and the depth of the last.
-fn search(budget: Budget, replica_reads: bool, most: usize) -> (usize, u64) {
-    let first = State::first(budget, replica_reads);
+fn search(budget: Budget, features: Features, most: usize) -> (usize, u64) {
+    let first = State::first(budget, features);
     let mut known = BTreeSet::from([first.fingerprint()]);
     let mut level: Vec<(State, Vec<Event>)> = vec![(first, Vec::new())];
     let mut deepest = 0;
@@ -482,15 +524,25 @@ fn budget([writes, reads, faults, changes, leases, passes]: [u8; 6]) -> Budget {
 /// By default, searches all runs within small bounds on the events, and the first states within larger ones (see `KEYVAL_SCOPE`).
 #[test]
 fn no_interleaving_violates_an_invariant() {
-    search_scopes("111011 111211", false);
+    search_scopes("111011 111211", Features::default());
 }
 
 #[test]
 fn no_interleaving_violates_an_invariant_with_replica_reads() {
-    search_scopes("110120", true);
+    search_scopes("110120", Features { replica_reads: true, tail_replies: false });
 }
 
-fn search_scopes(usual: &str, replica_reads: bool) {
+#[test]
+fn no_interleaving_violates_an_invariant_with_replies_from_the_tail() {
+    search_scopes("111011", Features { replica_reads: false, tail_replies: true });
+}
+
+#[test]
+fn no_interleaving_violates_an_invariant_with_replica_reads_and_replies_from_the_tail() {
+    search_scopes("110120", Features { replica_reads: true, tail_replies: true });
+}
+
+fn search_scopes(usual: &str, features: Features) {
     let from_environment = |name: &str| std::env::var(name).ok();
     keyval_faults::planted::plant_in_thread(
         from_environment("KEYVAL_PLANT").map(|name| name.parse().expect("a bug that can be planted")),
@@ -500,7 +552,7 @@ fn search_scopes(usual: &str, replica_reads: bool) {
     for scope in scopes.split(' ') {
         let scope: Vec<u8> = scope.bytes().map(|digit| digit - b'0').collect();
         let budget = budget(scope.try_into().expect("six digits"));
-        let (states, deepest) = search(budget, replica_reads, most);
+        let (states, deepest) = search(budget, features, most);
         let all = if states < most { "all" } else { "the first" };
         eprintln!("{all} {states} states, up to {deepest} events: {budget:?}");
         assert!(deepest > 4, "{budget:?} allows nothing");

@@ -19,6 +19,7 @@ mod memory;
 mod random;
 mod replies;
 mod scripts;
+mod tail;
 mod transactions;
 mod transfer;
 mod waiting;
@@ -237,6 +238,11 @@ impl TestMesh {
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
                 Effect::Recall(_) | Effect::Salvage(_) | Effect::Overdue(_) => {}
             }
+        }
+        // A forwarded write has its ticket as its number.
+        while let Some(from_tail) = self.nodes.get_mut(&id).expect("a node").store.take_tail_reply() {
+            let outcome = from_tail.reply.map_or(Outcome::Uncertain, Outcome::Replied);
+            assert!(self.outcomes.insert(from_tail.number, outcome).is_none(), "answered twice");
         }
         // Messages about memory limits arrive at once.
         while let Some((to, message)) = self.nodes.get_mut(&id).expect("a node").store.take_memory_message() {

@@ -1,0 +1,28 @@
+//! The store's side of replies from the tail (`chain::replies::tail`).
+
+use keyval_types::{Now, RangeId};
+
+use super::{Store, replica_in};
+use crate::chain::Context;
+use crate::chain::replies::tail::TailReply;
+use crate::exactly_once::WriteId;
+
+impl Store {
+    /// Call it right after a direct write has returned `Execution::Waiting`, if its sender expects the reply from its own replica.
+    /// If this returns true, the store reports no outcome for the write.
+    #[doc(hidden)]
+    pub fn leave_reply_to_tail(&mut self, now: Now, range: RangeId, id: &WriteId) -> bool {
+        let mut effects = Vec::new();
+        let mut ctx = Context { now, shared: &mut self.shared, effects: &mut effects, expected: 1 };
+        replica_in(&mut self.replicas, range).is_some_and(|replica| replica.leave_reply_to_tail(id, &mut ctx))
+    }
+
+    /// The next reply that the caller must pass to a worker of this node. It should do so after the step's effects, so that the
+    /// acknowledgement reaches the head ahead of the client's next command.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_tail_reply(&mut self) -> Option<TailReply> {
+        let workers = self.config.workers;
+        std::iter::from_fn(|| self.shared.replies.from_tails.pop_front()).find(|reply| reply.worker < workers)
+    }
+}
