@@ -22,7 +22,7 @@ use keyval_machines::heartbeat::{Adoption, Heartbeat};
 use keyval_machines::history::History;
 use keyval_machines::joining::Joining;
 use keyval_machines::ownership::Ownership;
-use keyval_machines::store::Store;
+use keyval_machines::store::{Progress, Store};
 use keyval_machines::{Machine, election, heartbeat, joining, ownership, router, store};
 use keyval_messages::client::RelayMessage;
 use keyval_messages::cross_range::Overdue as Leftover;
@@ -58,6 +58,8 @@ pub(crate) struct RouteCounts {
     pub forwarded: u64,
     /// Batches of requests from sessions to routers.
     pub routed: u64,
+    /// Forwarded writes that the client's node has answered from its own replica.
+    pub from_tails: u64,
 }
 
 impl RouteCounts {
@@ -68,8 +70,11 @@ impl RouteCounts {
             "pipeline_bundles_to_workers",
             "pipeline_bundles_to_nodes",
             "pipeline_batches_to_routers",
+            "pipeline_replies_from_tails",
         ];
-        for (name, count) in names.into_iter().zip([self.direct, self.bundled, self.forwarded, self.routed]) {
+        for (name, count) in
+            names.into_iter().zip([self.direct, self.bundled, self.forwarded, self.routed, self.from_tails])
+        {
             *counts.entry(name).or_default() += count;
         }
     }
@@ -129,6 +134,8 @@ pub struct Node {
     /// Which scripts have stayed within their range.
     confinement: Arc<Confinement>,
     pub(crate) routes: RouteCounts,
+    /// The state of each tail at the moment it answered a write, until the world has checked it.
+    pub(crate) answering_tails: Vec<(RangeId, Progress)>,
     /// The batches of commands that the stores have not answered completely, by their id (ticket).
     batches: BTreeMap<u64, PendingBatch>,
     /// The last id (ticket) given to a batch of commands for a store.
@@ -250,6 +257,7 @@ impl Node {
             workers: (0..setup.workers).map(config).map(Worker::new).collect(),
             confinement,
             routes: RouteCounts::default(),
+            answering_tails: Vec::new(),
             batches: BTreeMap::new(),
             tickets: 0,
             mail: VecDeque::new(),
@@ -542,6 +550,7 @@ impl Node {
                 self.step_store(worker, input, now, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_store(worker, effect, out));
                 self.buffers.store = effects;
+                self.route_tail_replies(worker);
                 self.route_memory_messages(worker, out);
                 self.check_bundles(worker, now, out);
             }

@@ -29,6 +29,8 @@ pub struct WorkerStats {
     pub lock_operations: AtomicU64,
     /// Requests that the heads have received from coordinators.
     pub transaction_requests: AtomicU64,
+    /// Forwarded writes that a replica of this node has answered in place of the head.
+    pub tail_replies: AtomicU64,
     /// Bytes of changes that are not archived yet.
     pub unarchived: AtomicU64,
     /// The number of changes that are not archived yet.

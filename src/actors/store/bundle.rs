@@ -52,7 +52,7 @@ impl Execute {
     }
 
     /// Executes the bundle on this thread's worker. Returns it with its replies, or `None` if some wait for replication, in which case
-    /// it is sent back later.
+    /// it is sent back later, or if the reply travels with the write.
     pub fn run(mut self, worker: &Worker, now: Now) -> Option<Self> {
         // Decline all commands of a peer whose send queue is backed up with replies that it has not read.
         if matches!(&self.origin, Origin::Peer(outbox) if !outbox.has_room()) {
@@ -64,6 +64,9 @@ impl Execute {
         worker.collect_tally(&mut store);
         if store.is_unsettled() {
             worker.settle_soon();
+        }
+        if self.bundle.is_left_to_tail() {
+            return None;
         }
         if waiting == 0 {
             drop(store);

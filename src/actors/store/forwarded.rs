@@ -1,6 +1,9 @@
 //! Drives a worker's table of the bundles that its sessions have forwarded to other nodes (`keyval_pipeline::Forwarded`).
 
+use std::sync::atomic::Ordering;
+
 use actix::Message;
+use keyval_machines::forwarding::TailReply;
 use keyval_machines::heartbeat;
 use keyval_messages::forwarding::{BatchMessage, BatchReplies};
 use keyval_messages::heartbeat::FailureReason;
@@ -12,11 +15,12 @@ use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::store::bundle::{Executed, SessionAddress};
 use crate::actors::store::worker::Worker;
 
-/// What a peer connection reports about batches of commands that were forwarded over it.
+/// What a peer connection, or a store of this node, reports about batches of commands that were forwarded.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub enum BatchEvent {
     Replies(NodeId, BatchReplies),
+    FromTail(TailReply),
     /// No byte of the batch with this id was written. It precedes the `LinkDown` of the same connection.
     NotSent(u64),
     LinkDown(NodeId),
@@ -43,6 +47,11 @@ impl Worker {
         let mut forwarded = self.forwarded.borrow_mut();
         match event {
             BatchEvent::Replies(from, replies) => self.send_back(forwarded.on_replies(from, replies)),
+            BatchEvent::FromTail(from_tail) => {
+                let answered = u64::from(from_tail.reply.is_some());
+                self.node.stats[self.number].tail_replies.fetch_add(answered, Ordering::Relaxed);
+                self.send_back(forwarded.on_tail_reply(from_tail));
+            }
             BatchEvent::NotSent(id) => self.send_back(forwarded.on_not_sent(id)),
             BatchEvent::LinkDown(peer) => self.send_back(forwarded.on_link_down(peer)),
         }

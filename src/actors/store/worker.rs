@@ -33,6 +33,7 @@ use crate::actors::store::actor::{Batch, MemoryMail, Settle};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::bundle::SessionAddress;
 use crate::actors::store::counters::Counted;
+use crate::actors::store::forwarded::BatchEvent;
 use crate::actors::store::lag::Lags;
 use crate::actors::store::meter::CommandIds;
 use crate::actors::store::waiting::{Requester, Waiting};
@@ -299,6 +300,7 @@ impl Worker {
     pub fn perform(&self, effects: impl IntoIterator<Item = Effect>) {
         effects.into_iter().for_each(|effect| self.perform_one(effect));
         self.send_frames();
+        self.deliver_tail_replies();
         self.send_memory_messages();
         self.start_script_jobs();
     }
@@ -311,6 +313,16 @@ impl Worker {
         let level = self.store.borrow().dictionary().map_or(FeatureLevel::BASE, |it| it.feature_level());
         // Send errors need no handling: they mean that the connection is down or about to close, which the state machine is told.
         self.node.connections.send_frames(&mut frames, level);
+    }
+
+    fn deliver_tail_replies(&self) {
+        loop {
+            let Some(from_tail) = self.store.borrow_mut().take_tail_reply() else { return };
+            match from_tail.worker {
+                worker if worker == self.number => self.on_batch_event(BatchEvent::FromTail(from_tail)),
+                worker => deliver(&self.stores[worker], BatchEvent::FromTail(from_tail)),
+            }
+        }
     }
 
     fn send_memory_messages(&self) {

@@ -20,7 +20,7 @@ use keyval_machines::store::{PREFETCH_GROUP, Store};
 use keyval_messages::chain::MAX_COPIED_BYTES;
 use keyval_messages::client::{Outcome, Reply};
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
-use keyval_types::{Database, Now, RangeId};
+use keyval_types::{Database, Now, RangeId, Version};
 
 pub(crate) use numbering::{Numbering, Positions, Trailer};
 use peer::{MAX_ENCODED_BYTES, MAX_REPLY_BYTES, PeerPart};
@@ -42,8 +42,19 @@ pub struct Bundle {
     pub(crate) encoded: BytesMut,
     /// Set if the commands were forwarded to another node, and some of their replies will never arrive.
     pub(crate) loss: Option<Loss>,
+    /// Present on the client's node, if its own replica may answer instead of the head.
+    pub(crate) own_tail: Option<OwnTail>,
     /// Present on the node to which the commands were forwarded.
     peer: Option<PeerPart>,
+}
+
+/// The only command of a bundle: a write to a range whose tail is the client's node (guard G33 in docs/protocol.md).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OwnTail {
+    pub range: RangeId,
+    pub number: u64,
+    /// The version of the dictionary that has routed the write.
+    pub version: Version,
 }
 
 /// The state of the client's connection that the executing worker needs.
@@ -92,6 +103,8 @@ pub(crate) enum Loss {
     HeadLost,
     /// The bundle has only reads, and the dictionary has changed.
     NewDictionary,
+    /// The head may have left the reply to this node's replica, which cannot give it.
+    TailSilent,
     Timeout,
     InvalidReplies,
 }
@@ -123,7 +136,18 @@ impl Bundle {
     pub(crate) fn new(settings: Settings, commands: Bytes, (count, bytes): (usize, usize)) -> Self {
         let (answers, encoded) = (VecDeque::with_capacity(count), BytesMut::with_capacity(bytes));
         let contents = Contents::default();
-        Self { round: 0, index: 0, settings, commands, contents, answers, encoded, loss: None, peer: None }
+        Self {
+            round: 0,
+            index: 0,
+            settings,
+            commands,
+            contents,
+            answers,
+            encoded,
+            loss: None,
+            own_tail: None,
+            peer: None,
+        }
     }
 
     /// Executes the commands on a store. `now` was read after the bundle arrived. Returns how many writes wait for replication: the
@@ -159,11 +183,27 @@ impl Bundle {
                 let nanos = meter.finish(start, &call, execution);
                 let counts_lookups = self.peer.is_none() || self.settings.counts_lookups;
                 let lookups = if counts_lookups { store.tally().take_lookups() } else { Lookups::default() };
-                self.answers.push_back((answer, Cost { nanos, lookups }));
                 commands = &commands[length..];
+                // Only the head's own message can carry a cost.
+                if numbering.as_ref().is_some_and(|it| it.is_from_tail)
+                    && (execution, place, nanos, counts_lookups) == (Execution::Waiting, 0, 0, false)
+                    && commands.is_empty()
+                    && let (Some(id), Some(peer)) = (&id, &mut self.peer)
+                    && store.leave_reply_to_tail(now, call.range(), id)
+                {
+                    peer.is_left_to_tail = true;
+                    return 0;
+                }
+                self.answers.push_back((answer, Cost { nanos, lookups }));
             }
         }
         waiting
+    }
+
+    /// Whether the bundle has run and must be dropped without a reply, because its sender gets that with the replicated write.
+    #[inline]
+    pub fn is_left_to_tail(&self) -> bool {
+        self.peer.as_ref().is_some_and(|peer| peer.is_left_to_tail)
     }
 
     /// The position of a command in the bundle that its pipeline has sent, of which this may be a part.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | a bitmap of the positions of the numbered reads, lowest bit first | 0 or 32 |
 //! | the id of the first command, as in a request | 56 |
-//! | `#` without a bitmap and `%` with one, while a RESP command ends in a line feed | 1 |
+//! | `#` without a bitmap, `%` with one, or `!` for a lone write from its tail, while a RESP command ends in a line feed | 1 |
 //! | the version of the key groups unless it is zero, big-endian, and `@` | 0 or 9 |
 //!
 //! Each position has the next number. Every write uses its number.
@@ -33,6 +33,8 @@ pub(crate) struct Numbering {
     pub first: WriteId,
     /// The reads that a write to their range follows. Repeated, they could see that write.
     pub reads: Positions,
+    /// The bundle is a single write, whose sender can take the reply from its own replica (guard G33 in docs/protocol.md).
+    pub is_from_tail: bool,
 }
 
 impl Numbering {
@@ -47,25 +49,29 @@ impl Numbering {
         let has_reads = self.reads != Positions::default();
         commands.extend_from_slice(if has_reads { &self.reads.0 } else { &[] });
         commands.extend_from_slice(&self.first.to_bytes());
-        commands.put_u8(if has_reads { b'%' } else { b'#' });
+        commands.put_u8(match () {
+            () if has_reads => b'%',
+            () if self.is_from_tail => b'!',
+            () => b'#',
+        });
     }
 
     #[inline]
     fn split(bytes: &[u8]) -> (&[u8], Option<Self>) {
         match bytes.split_last() {
-            Some((marker @ (b'#' | b'%'), rest)) => Self::decode(rest, *marker == b'%').unwrap_or_default(),
+            Some((marker @ (b'#' | b'%' | b'!'), rest)) => Self::decode(rest, *marker).unwrap_or_default(),
             _ => (bytes, None),
         }
     }
 
-    fn decode(bytes: &[u8], has_reads: bool) -> Option<(&[u8], Option<Self>)> {
+    fn decode(bytes: &[u8], marker: u8) -> Option<(&[u8], Option<Self>)> {
         let (rest, id) = bytes.split_last_chunk::<56>()?;
         let first = WriteId::from_bytes(id).filter(|id| id.attempt == Attempt::First)?;
-        let (commands, reads) = match has_reads {
+        let (commands, reads) = match marker == b'%' {
             true => rest.split_last_chunk().map(|(commands, reads)| (commands, Positions(*reads)))?,
             false => (rest, Positions::default()),
         };
-        Some((commands, Some(Self { first, reads })))
+        Some((commands, Some(Self { first, reads, is_from_tail: marker == b'!' })))
     }
 }
 
@@ -113,7 +119,8 @@ mod tests {
     fn the_format_of_the_trailer_is_stable() {
         let sender = Sender::sessions(NodeId(1), Incarnation(2), 0);
         let first = WriteId { sender, number: 7, low_water: 3, version: Version(4), attempt: Attempt::First };
-        let (command, mut numbering) = (&b"*1\r\n$1\r\na\r\n"[..], Numbering { first, reads: Positions::default() });
+        let (command, mut numbering) =
+            (&b"*1\r\n$1\r\na\r\n"[..], Numbering { first, reads: Positions::default(), is_from_tail: false });
         let mut bitmap = [0; 32];
         bitmap[1] = 2;
         for (bitmap, marker) in [(&[][..], b"#"), (&bitmap[..], b"%")] {
@@ -125,6 +132,10 @@ mod tests {
         }
         let numbers = [(8, false), (8, true), (9, false)].map(|(at, writes)| numbering.id_at(at, writes));
         assert_eq!(numbers.map(|id| id.map(|id| id.number)), [None, Some(15), Some(16)]);
+        let (mut bytes, lone) =
+            (BytesMut::from(command), Numbering { first, reads: Positions::default(), is_from_tail: true });
+        lone.append_to(&mut bytes);
+        assert_eq!((bytes.last(), Numbering::split(&bytes)), (Some(&b'!'), (command, Some(lone))));
         assert_eq!(Numbering::split(command), (command, None));
         assert_eq!(Numbering::split(b"*1\r\n$1\r\na\r\n#"), (&[][..], None));
     }
@@ -134,7 +145,7 @@ mod tests {
         let sender = Sender::sessions(NodeId(1), Incarnation(2), 0);
         let first = WriteId { sender, number: 7, low_water: 3, version: Version(4), attempt: Attempt::First };
         let command = &b"*1\r\n$1\r\na\r\n"[..];
-        for numbering in [None, Some(Numbering { first, reads: Positions::default() })] {
+        for numbering in [None, Some(Numbering { first, reads: Positions::default(), is_from_tail: false })] {
             for (groups, end) in [(0, &b""[..]), (35, &b"\0\0\0\0\0\0\0#@"[..])] {
                 let (mut bytes, mut numbered) = (BytesMut::from(command), BytesMut::from(command));
                 Trailer { numbering, groups }.append_to(&mut bytes);

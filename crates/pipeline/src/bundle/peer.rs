@@ -26,6 +26,7 @@ pub(super) struct PeerPart {
     id: u64,
     /// The position of each command in the peer's batch. Empty if the batch was not split.
     pub positions: Bytes,
+    pub is_left_to_tail: bool,
 }
 
 /// A peer's batch of commands split by worker: each worker's number with its share.
@@ -42,7 +43,8 @@ pub fn divide(batch: &CommandBatch, workers: usize, store: Option<&Store>) -> Re
     let bundle = |commands: Bytes, positions| {
         // Guess the number and size of the replies from the commands' size, which usually avoids a reallocation.
         let capacity = (MAX_BATCH_COMMANDS.min(commands.len() / 32 + 1), MAX_ENCODED_BYTES.min(3 * commands.len()));
-        Bundle { peer: Some(PeerPart { id: batch.id, positions }), ..Bundle::new(settings, commands, capacity) }
+        let part = PeerPart { id: batch.id, positions, is_left_to_tail: false };
+        Bundle { peer: Some(part), ..Bundle::new(settings, commands, capacity) }
     };
     if workers == 1 {
         return Ok([(0, bundle(batch.commands.clone(), Bytes::new()))].into());
@@ -75,7 +77,7 @@ impl Bundle {
     /// The message with the replies, for a bundle from [`divide`]. None of them may still be waiting for replication.
     pub fn into_replies(self) -> BatchReplies {
         let Self { answers, encoded, settings: Settings { protocol, .. }, peer, .. } = self;
-        let PeerPart { id, positions } = peer.expect("a peer has sent the bundle");
+        let PeerPart { id, positions, .. } = peer.expect("a peer has sent the bundle");
         let (mut replies, mut values) = (Vec::with_capacity(answers.len()), Vec::new());
         let mut output = Interleaved { original: encoded, taken: 0, merged: BytesMut::new() };
         for (answer, cost) in answers {

@@ -6,13 +6,15 @@
 //! - A bundle of which no byte was written is declined.
 //! - A bundle is *lost* under the router's rules: its connection breaks, its head is lost, or it times out. Its outcome is unknown.
 //! - A bundle of reads is also given up when the dictionary changes, so that it follows a failover at once.
+//! - A single write to a range whose tail is this node may be answered by that replica instead of the head. So it is lost when the
+//!   range's chain changes, or when the replica cannot answer (guard G33).
 
 use std::time::Duration;
 
 use keyval_engine::commands::tally::Lookups;
 use keyval_engine::resp::Protocol;
 use keyval_machines::dictionary::Dictionary;
-use keyval_machines::forwarding::{GRACE, is_head_lost};
+use keyval_machines::forwarding::{GRACE, TailReply, is_head_lost};
 use keyval_machines::store::Config;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, CommandBatch, ReplyInfo};
@@ -20,7 +22,7 @@ use keyval_messages::ownership::MemberState;
 use keyval_types::{Instant, NodeId, Version};
 use rustc_hash::FxHashMap;
 
-use crate::bundle::{Answer, Bundle, Cost, Loss, Trailer, first_command};
+use crate::bundle::{Answer, Bundle, Cost, Loss, OwnTail, Trailer, first_command};
 use crate::routes::Peer;
 
 /// How often the driver must call [`Forwarded::check`] while bundles are unanswered.
@@ -28,6 +30,10 @@ pub const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The capacity to which the table of unanswered bundles shrinks when it is empty.
 const RETAINED_BUNDLES: usize = 256;
+
+/// A tail knows a write only by its number. So the id of a bundle that it may answer derives from that number plus this offset, which
+/// the count of the other bundles never reaches.
+const TAIL_OFFSET: u64 = 1 << 54;
 
 /// The bundles that one worker has forwarded, and that are not fully answered yet. `T` is the address of a pipeline.
 #[derive(Debug)]
@@ -98,13 +104,17 @@ impl<T> Forwarded<T> {
         version: Version,
     ) -> CommandBatch {
         self.last_number += 1;
-        let id = self.last_number * self.config.workers as u64 + self.config.worker as u64;
+        let id = self.id_of(bundle.own_tail.map_or(self.last_number, |tail| TAIL_OFFSET + tail.number));
         let (settings, contents, commands) = (bundle.settings, bundle.contents, bundle.commands.clone());
         bundle.answers.resize_with(contents.count, || (Answer::Waiting, Cost::default()));
         let (deadline, routed_by) = (now + self.config.park + GRACE, (!contents.writes).then_some(version));
         self.outstanding.insert(id, Outstanding { to, bundle, unanswered: contents.count, peer, deadline, routed_by });
         let (database, is_resp3) = (settings.database.number() as u8, settings.protocol == Protocol::Resp3);
         CommandBatch { id, database, is_resp3, counts_lookups: settings.counts_lookups, commands }
+    }
+
+    fn id_of(&self, number: u64) -> u64 {
+        number * self.config.workers as u64 + self.config.worker as u64
     }
 
     /// No byte of the batch with this id was written. This must precede [`Forwarded::on_link_down`] for the same connection.
@@ -124,6 +134,15 @@ impl<T> Forwarded<T> {
             return None;
         }
         Some(self.outstanding.remove(&id)?.finish(answered.is_none().then_some(Loss::InvalidReplies)))
+    }
+
+    /// Takes what a replica of this node has for a write of this worker. Returns the bundle, unless that was given up before.
+    pub fn on_tail_reply(&mut self, TailReply { number, reply, .. }: TailReply) -> Option<Returned<T>> {
+        let id = (number < TAIL_OFFSET).then(|| self.id_of(TAIL_OFFSET + number))?;
+        let mut outstanding = self.outstanding.remove(&id)?;
+        let Some(reply) = reply else { return Some(outstanding.finish(Some(Loss::TailSilent))) };
+        outstanding.bundle.answers[0].0 = Answer::Value(reply);
+        Some(outstanding.finish(None))
     }
 
     /// Gives up all bundles for a peer whose connection has broken.
@@ -165,10 +184,14 @@ impl<T> Outstanding<T> {
             commands = &commands[length..];
             Some(range)
         });
+        let has_new_chain = |OwnTail { range, version, .. }| {
+            dictionary.chains.get(usize::from(range.0)).is_none_or(|chain| chain.changed > version)
+        };
         match () {
             () if is_head_lost(dictionary, (node, incarnation), ranges) => Some(Loss::HeadLost),
             () if now >= self.deadline && (!has_large_transfer || is_suspect()) => Some(Loss::Timeout),
             () if self.routed_by.is_some_and(|version| version != dictionary.version) => Some(Loss::NewDictionary),
+            () if self.bundle.own_tail.is_some_and(has_new_chain) => Some(Loss::TailSilent),
             () => None,
         }
     }

@@ -1,7 +1,7 @@
-//! The validation of the replies that a peer sends.
+//! The validation of the replies that a peer sends, and the replies of this node's own tails.
 
 use bytes::Bytes;
-use keyval_types::Database;
+use keyval_types::{Database, Incarnation, RangeId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -62,6 +62,28 @@ fn invalid_replies_change_nothing() {
         let mut bundle = waiting(2);
         assert_eq!(take_replies(&mut bundle, part), None, "{what}");
         assert_eq!(shown(&bundle), ["waiting", "waiting"], "{what}");
+    }
+}
+
+#[test]
+fn a_write_returns_once_with_the_reply_of_its_tail_or_else_as_lost() {
+    let (incarnation, range, version) = (Incarnation(1), RangeId(0), Version(1));
+    let config = Config { me: NodeId(1), incarnation, worker: 2, workers: 3, park: Duration::from_secs(1) };
+    let (mut forwarded, head) = (Forwarded::new(config), Peer { node: NodeId(2), incarnation });
+    for (number, reply, answer, loss) in
+        [(1, Some(Reply::ok()), "value", None), (2, None, "waiting", Some(Loss::TailSilent))]
+    {
+        let mut bundle = waiting(1);
+        (bundle.contents.count, bundle.own_tail) = (1, Some(OwnTail { range, number, version }));
+        let batch = forwarded.forward((number, bundle), head, Instant(0), version);
+        assert_eq!(sender_of(batch.id, config.workers), config.worker);
+
+        let from_tail = TailReply { range, worker: config.worker, number, reply };
+        assert!(forwarded.on_tail_reply(TailReply { number: u64::MAX, ..from_tail.clone() }).is_none());
+        let returned = forwarded.on_tail_reply(from_tail.clone()).expect("the write is outstanding");
+        assert_eq!((returned.to, returned.bundle.loss), (number, loss));
+        assert_eq!(shown(&returned.bundle), [answer]);
+        assert!(forwarded.on_tail_reply(from_tail).is_none() && forwarded.is_empty());
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use keyval_engine::commands::DataCommand;
+use keyval_machines::forwarding::is_tail_of_pair;
 use keyval_messages::chain::MAX_COPIED_BYTES;
 use keyval_types::{Instant, RangeId};
 use smallvec::SmallVec;
@@ -18,7 +19,7 @@ use smallvec::SmallVec;
 pub(crate) use assembly::assemble;
 pub use replies::{Replies, Unpacked};
 
-use crate::bundle::{Bundle, Contents, Numbering, Positions, Settings, Trailer};
+use crate::bundle::{Bundle, Contents, Numbering, OwnTail, Positions, Settings, Trailer};
 use crate::host::Client;
 use crate::resending::{Hold, Routing};
 use crate::routes::Destination;
@@ -130,6 +131,7 @@ impl Round {
             self.started_at = now;
         }
         (self.unsent, self.outstanding) = (self.unsent - 1, self.outstanding + 1);
+        let (tail_range, mut own_tail) = (self.range_with_own_tail(index, worker), None);
         let share = &mut self.shares[index];
         let ShareState::Unsent(mut commands) = std::mem::replace(&mut share.state, ShareState::Sent) else {
             unreachable!("only an unsent share is next");
@@ -137,7 +139,8 @@ impl Round {
         let Contents { count, writes } = share.contents;
         if writes && self.routing.is_numbered {
             let first = hold.issue(count, self.routing.dictionary.version, worker);
-            share.numbering = Some(Numbering { first, reads: share.numbered_reads });
+            own_tail = tail_range.map(|range| OwnTail { range, number: first.number, version: first.version });
+            share.numbering = Some(Numbering { first, reads: share.numbered_reads, is_from_tail: own_tail.is_some() });
         }
         if writes {
             let groups = self.routing.dictionary.groups().version();
@@ -147,8 +150,24 @@ impl Round {
         let settings = Settings { protocol, replica_reads, database, counts_lookups: self.has_per_key_read };
         let reply_bytes = count * self.reply_bytes.min(MAX_COPIED_BYTES);
         let mut bundle = Bundle::new(settings, commands.freeze(), (count, reply_bytes));
-        (bundle.index, bundle.contents) = (index, share.contents);
+        (bundle.index, bundle.contents, bundle.own_tail) = (index, share.contents, own_tail);
         Some((share.destination, bundle))
+    }
+
+    /// The range of a share that is a single forwarded write, if this node is its tail. The writes of a larger share mostly have
+    /// different tails, so the head's one message for all of them is needed anyway.
+    #[inline]
+    fn range_with_own_tail(&self, share: usize, worker: &WorkerState) -> Option<RangeId> {
+        let Share { contents: Contents { count: 1, writes: true }, destination: Destination::Peer(_), .. } =
+            self.shares[share]
+        else {
+            return None;
+        };
+        let range = self.order.iter().find_map(|source| match *source {
+            Source::Bundle { index, range, .. } if usize::from(index) == share => Some(range),
+            _ => None,
+        })?;
+        is_tail_of_pair(self.routing.dictionary.chain(range), &worker.sender).then_some(range)
     }
 
     /// An unsent share of the current stage. This worker's own comes last, so that the others run in parallel.

@@ -190,7 +190,7 @@ impl Replies {
         match loss {
             Loss::LinkDown | Loss::InvalidReplies => link_broke(&name),
             Loss::HeadLost => head_lost(&name),
-            Loss::NewDictionary | Loss::Timeout => unanswered(&name),
+            Loss::NewDictionary | Loss::TailSilent | Loss::Timeout => unanswered(&name),
         }
     }
 

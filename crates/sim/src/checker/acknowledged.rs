@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use super::{Checker, Fact, ReplicaView};
 use crate::clock::Time;
 use keyval_machines::dictionary::TAKE_OVER_JUMP;
+use keyval_machines::store::Progress;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Epoch, Generation, RangeId, Sequence};
 
@@ -57,6 +58,17 @@ impl Checker for Acknowledged {
 }
 
 impl Acknowledged {
+    /// Checks a reply from a tail (guard G33 in docs/protocol.md), which vouches for every write that it has applied.
+    pub(crate) fn check_tail(
+        range: RangeId,
+        tail: Progress,
+        newest: &Chain,
+        copies: &[ReplicaView],
+    ) -> Result<(), String> {
+        let clean = BTreeMap::from([(range, (era(tail.epoch, tail.generation), tail.applied.sequence))]);
+        if newest.epoch < tail.epoch { Ok(()) } else { Self { clean }.check(range, newest, copies) }
+    }
+
     fn check(&self, range: RangeId, chain: &Chain, copies: &[ReplicaView]) -> Result<(), String> {
         let Some((known, clean)) = self.clean.get(&range).copied() else { return Ok(()) };
         if known != era(chain.epoch, chain.generation) || clean == Sequence(0) {
@@ -85,7 +97,6 @@ mod tests {
 
     use super::super::same_dictionary::tests::dictionary;
     use super::*;
-    use keyval_machines::store::Progress;
     use keyval_messages::ownership::{Replica, ReplicaState};
     use keyval_types::{Epoch, Incarnation, NodeId, Stamp};
 

@@ -188,6 +188,17 @@ impl Node {
         }
     }
 
+    pub(super) fn route_tail_replies(&mut self, worker: usize) {
+        while let Some(from_tail) = self.stores[worker].take_tail_reply() {
+            if from_tail.reply.is_some() {
+                let progress = self.stores[worker].progress(from_tail.range).expect("a tail has a replica");
+                self.answering_tails.push((from_tail.range, progress));
+                self.routes.from_tails += 1;
+            }
+            self.post_to_worker(from_tail.worker, WorkerInput::FromTail(from_tail));
+        }
+    }
+
     pub(super) fn route_memory_messages(&mut self, worker: usize, out: &mut Vec<Out>) {
         while let Some((to, message)) = self.stores[worker].take_memory_message() {
             if to == self.me().0 {

@@ -8,6 +8,7 @@ use keyval_commands::view::{Identity, PortKind, View};
 use keyval_engine::commands::Call;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::{DirectCall, Execution};
+use keyval_machines::forwarding::TailReply;
 use keyval_machines::{heartbeat, router, store};
 use keyval_messages::client::{Outcome, Reply};
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MemoryMessage};
@@ -37,6 +38,7 @@ pub(super) enum WorkerInput {
     /// The outcome of a direct write of the session with this id.
     Outcome(u64, u32, Outcome),
     Replies(NodeId, BatchReplies),
+    FromTail(TailReply),
     NotSent(u64),
     LinkDown(NodeId),
     /// A message for the worker's store from another store, of this node or of another.
@@ -149,6 +151,10 @@ impl Node {
             }
             WorkerInput::Replies(from, replies) => {
                 let returned = forwarded.on_replies(from, replies);
+                self.return_bundles(returned);
+            }
+            WorkerInput::FromTail(from_tail) => {
+                let returned = forwarded.on_tail_reply(from_tail);
                 self.return_bundles(returned);
             }
             WorkerInput::NotSent(id) => {
@@ -287,6 +293,10 @@ impl Node {
     fn execute(&mut self, worker: usize, (origin, mut bundle): (Origin, Bundle), now: Now, out: &mut Vec<Out>) {
         let (ticket, mut listing) = (self.next_ticket(), Listing(Vec::new()));
         bundle.execute(&mut self.stores[worker], now, ticket, &mut listing);
+        if bundle.is_left_to_tail() {
+            self.routes.direct += 1;
+            return self.post(MachineInput::Store(worker, store::Input::Timer));
+        }
         let mut bundle = Some(Box::new(bundle));
         let waiter = || Waiter::Bundle(origin, bundle.take().expect("it waits once"));
         self.after_direct((worker, ticket), &listing.0, waiter, out);

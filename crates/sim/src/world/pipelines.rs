@@ -347,7 +347,9 @@ mod tests {
             let routes = ["batches_to_routers", "bundles_to_nodes", "bundles_to_workers", "calls_from_raw_bytes"];
             let rounds =
                 ["causal_order", "commands_answered", "crossed_reads", "exactly_once", "slot_order", "strict_order"];
-            assert_eq!(names, [&routes[..], &rounds].concat(), "database {database}");
+            let mut expected = [&routes[..], &rounds, &["replies_from_tails"]].concat();
+            expected.sort_unstable();
+            assert_eq!(names, expected, "database {database}");
         }
     }
 }
