@@ -4,7 +4,7 @@ use bytes::Bytes;
 use keyval_engine::commands::groups::{
     GroupOrigin, GroupTable, Listing, PULL, Pattern, RuleState, relocated, stale, with_version,
 };
-use keyval_machines::groups::{Footprint, Footprints, GroupChange};
+use keyval_machines::groups::{Affinity, Footprint, Footprints, GroupChange};
 use keyval_machines::memory_rules::{MemoryRule, RuleEdit, Scope, Target, Update};
 use keyval_messages::ownership::Command;
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, RangeId};
@@ -33,6 +33,8 @@ fn key_groups_keep_their_bytes() {
         Settle { name: "jobs".into(), version: 7 },
         Weigh(Footprints { sharded: Footprint::LARGE, ranges: [(RangeId(32), Footprint::LARGE)].into(), memory_limits: [(NodeId(1), 1 << 30)].into() }),
         Memory(RuleEdit { target: Target::Group("jobs".into()), policy: Update::Set(Eviction::Idlest), limit: Update::Clear }),
+        Follow(RangeId(32), Affinity { node: NodeId(1), percent: 90, commands: 5_000, changes: 2 }),
+        Unfollow(RangeId(32), "idle".into()),
     );
     let mut grouped = dictionary();
     apply(&mut grouped, &Command::RaiseFeatureLevel(FeatureLevel::KEY_GROUPS));

@@ -155,6 +155,7 @@ fn explain_range(view: &View<'_>, published: &Published, range: RangeId) -> Expl
         None => "not served; MESH STATUS shows what the mesh is doing about it".to_owned(),
     });
     now.push(format!("last change: {}", dictionary.describe_cause(&chain.cause)));
+    now.extend(dictionary.describe_affinity(range));
     // Also show elections, since no repair happens without a commander, and failures of nodes that may have been replicas.
     let members: BTreeSet<NodeId> =
         chain.holders.iter().map(|replica| replica.node).chain(chain.former.iter().map(|former| former.node)).collect();

@@ -55,7 +55,7 @@ use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId,
 
 use crate::backups::Backups;
 pub use crate::deprecated::dictionary::*;
-use crate::groups::Footprints;
+use crate::groups::{Affinities, Footprints};
 use crate::memory_rules::MemoryRules;
 use lease_terms::LeaseTerms;
 
@@ -92,6 +92,8 @@ pub struct Dictionary {
     groups: Arc<GroupTable>,
     /// The coarse sizes and traffic by which ranges are placed.
     footprints: Arc<Footprints>,
+    /// The nodes to which heads have followed their clients.
+    affinities: Affinities,
     /// The policies and limits of single databases and key groups.
     memory_rules: Arc<MemoryRules>,
     /// What leases must respect because the failure timeout or the replication factor has changed.
@@ -202,6 +204,7 @@ impl Dictionary {
             expired: BTreeSet::new(),
             groups: Arc::default(),
             footprints: Arc::default(),
+            affinities: Affinities::new(),
             memory_rules: Arc::default(),
             lease_terms: LeaseTerms::default(),
             backups: Arc::default(),
@@ -238,6 +241,7 @@ impl Dictionary {
             expired,
             groups: Arc::default(),
             footprints: Arc::default(),
+            affinities: Affinities::new(),
             memory_rules: Arc::default(),
             lease_terms: LeaseTerms::default(),
             backups: Arc::default(),

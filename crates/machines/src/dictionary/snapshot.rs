@@ -14,7 +14,7 @@ use crate::dictionary::groups::check_table;
 use crate::dictionary::lease_terms::LeaseTerms;
 use crate::dictionary::memory_rules::check_rules;
 use crate::dictionary::{Counts, Dictionary, RemovedNode, ReportedLevels, check_supported};
-use crate::groups::Footprints;
+use crate::groups::{Affinities, Footprints};
 use crate::history::History;
 use crate::memory_rules::{MemoryRule, MemoryRules, Scope};
 use keyval_acl::Users;
@@ -23,7 +23,7 @@ use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Cause, Chain, FormerReplica, Member, MeshSettings, Pause, Replica, ReplicaState};
 use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::Scripts;
-use keyval_types::{Database, Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, Version};
+use keyval_types::{Database, Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, RangeId, Version};
 use keyval_wire::codec;
 
 /// The serialized form of a [`Dictionary`].
@@ -80,6 +80,9 @@ pub(super) struct Snapshot {
     /// Present once a node has had a backup schedule, which needs feature level 9.
     #[serde(default, skip_serializing_if = "Backups::is_unused")]
     backups: Arc<Backups>,
+    /// Present while a head follows its clients, which needs feature level 9.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    affinities: Affinities,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -157,6 +160,7 @@ impl From<Dictionary> for Snapshot {
             users: dictionary.users,
             groups: dictionary.groups,
             footprints: dictionary.footprints,
+            affinities: dictionary.affinities,
             memory_rules: dictionary.memory_rules.iter().collect(),
             lease_terms: dictionary.lease_terms,
             backups: dictionary.backups,
@@ -199,6 +203,11 @@ impl TryFrom<Snapshot> for Dictionary {
             return Err(format!("{} chains for {} ranges", snapshot.chains.len(), snapshot.settings.ranges));
         }
         snapshot.footprints.check(sharded..snapshot.chains.len())?;
+        let may_follow =
+            |range: &RangeId| grouped > 0 && (sharded..snapshot.chains.len()).contains(&usize::from(range.0));
+        if !snapshot.affinities.keys().all(may_follow) {
+            return Err("a range that cannot follow its clients has an affinity".into());
+        }
         let mut chains: Vec<Arc<Chain>> =
             snapshot.chains.iter().map(|row| snapshot.chain(row).map(Arc::new)).collect::<Result<_, _>>()?;
         for (range, epoch) in &snapshot.begun {
@@ -225,6 +234,7 @@ impl TryFrom<Snapshot> for Dictionary {
             users: snapshot.users,
             groups: snapshot.groups,
             footprints: snapshot.footprints,
+            affinities: snapshot.affinities,
             memory_rules: Arc::new(memory_rules),
             lease_terms: snapshot.lease_terms,
             backups: snapshot.backups,

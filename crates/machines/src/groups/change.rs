@@ -2,9 +2,10 @@
 
 use keyval_engine::commands::groups::{GroupOrigin, Pattern};
 use keyval_messages::ownership::{Command, Order};
+use keyval_types::RangeId;
 use serde::{Deserialize, Serialize};
 
-use super::Footprints;
+use super::{Affinity, Footprints};
 use crate::memory_rules::RuleEdit;
 use crate::setting_value;
 
@@ -50,6 +51,10 @@ pub enum GroupChange {
     Weigh(Footprints),
     /// Changes the memory rule of a database or group. A learned group that gets one is kept. The table's version stays as it is.
     Memory(RuleEdit),
+    /// Has a node head a pinned or group range from now on. The table and its version stay as they are.
+    Follow(RangeId, Affinity),
+    /// Leaves the head of a range to placement again, for this reason.
+    Unfollow(RangeId, String),
 }
 
 impl GroupChange {

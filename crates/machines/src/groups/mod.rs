@@ -7,6 +7,7 @@
 //! dissolves a group that exceeds the bounds of the [`Policy`]. The [`Weigher`] derives from the same loads the [`Footprints`] by which
 //! ranges are placed.
 
+mod affinity;
 mod change;
 mod evidence;
 mod family;
@@ -25,6 +26,7 @@ mod tests;
 mod trends;
 mod weigher;
 
+pub use affinity::{Affinities, Affinity};
 pub use change::GroupChange;
 pub use evidence::Evidence;
 pub use footprints::{Footprint, Footprints};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::dictionary::Dictionary;
-use crate::groups::Footprints;
+use crate::groups::{Affinities, Footprints};
 use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
 use keyval_messages::ownership::{Chain, FormerReplica, Member, Replica, ReplicaState};
 use keyval_types::{Instant, NodeId, RangeId, Version};
@@ -21,6 +21,8 @@ pub(super) struct Plan {
     inputs: Option<(Vec<Drone>, u8, Vec<NodeId>)>,
     /// The sizes and traffic at the time of planning.
     footprints: Arc<Footprints>,
+    /// The nodes that heads followed at the time of planning.
+    affinities: Affinities,
     /// The dictionary version against which the plan was last checked.
     version: Version,
     /// Each range's replicas at the time of planning, without those that have left it since.
@@ -62,14 +64,15 @@ impl Plan {
 }
 
 impl LeaderState {
-    /// Recomputes the plan if the eligible drones, the footprints or the broken links have changed, or the chains have deviated from it.
-    /// Keeping it otherwise makes a drain match its preview, and spares parked heads the time that planning takes.
+    /// Recomputes the plan if the eligible drones, the footprints, the affinities or the broken links have changed, or the chains have
+    /// deviated from it. Keeping it otherwise makes a drain match its preview, and spares parked heads the time that planning takes.
     pub(super) fn plan(&mut self, now: Instant, dictionary: &Dictionary) {
         let inputs = (self.eligible(now, dictionary, None), dictionary.settings.factor, self.restarting.nodes());
         let broken_links = self.liveness.broken_links(dictionary);
         let is_same = self.target.inputs.as_ref() == Some(&inputs)
             && self.target.broken_links == broken_links
-            && self.target.footprints == *dictionary.footprints();
+            && self.target.footprints == *dictionary.footprints()
+            && self.target.affinities == *dictionary.affinities();
         if is_same && (self.target.version == dictionary.version || self.target.is_on_track(dictionary)) {
             self.target.follow(dictionary);
             return;
@@ -83,8 +86,16 @@ impl LeaderState {
         let holders = |(_, chain): (RangeId, &Arc<Chain>)| chain.holders.iter().map(|replica| replica.node).collect();
         let from = dictionary.ranges().map(holders).collect();
         let footprints = Arc::clone(dictionary.footprints());
-        self.target =
-            Plan { inputs: Some(inputs), footprints, version: dictionary.version, from, plan, homes, broken_links };
+        self.target = Plan {
+            inputs: Some(inputs),
+            footprints,
+            affinities: dictionary.affinities().clone(),
+            version: dictionary.version,
+            from,
+            plan,
+            homes,
+            broken_links,
+        };
         self.settled_ranges.forget();
     }
 
@@ -175,16 +186,15 @@ impl LeaderState {
 /// The replicas that each range should have, head first. Without footprints, the ranges of pinned databases and key groups are
 /// balanced by count among themselves, because one of them may come to outweigh all sharded ones.
 pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<CurrentReplicas>) -> Vec<Vec<NodeId>> {
-    let factor = usize::from(dictionary.settings.factor);
+    let (factor, sharded) = (usize::from(dictionary.settings.factor), dictionary.sharded_ranges());
+    let input = |present| PlacementInput { drones: drones.to_vec(), factor, present };
     if !dictionary.footprints().is_unused() {
-        let input = PlacementInput { drones: drones.to_vec(), factor, present: ranges };
-        return placement::plan_by_load(input, dictionary.sharded_ranges(), dictionary.footprints());
+        return placement::plan_by_load(input(ranges), sharded, dictionary.footprints(), dictionary.affinities());
     }
-    let place = |present| placement::plan(&PlacementInput { drones: drones.to_vec(), factor, present });
-    let pinned = ranges.split_off(dictionary.sharded_ranges().min(ranges.len()));
-    let mut plan = place(ranges);
+    let pinned = ranges.split_off(sharded.min(ranges.len()));
+    let mut plan = placement::plan(&input(ranges));
     if !pinned.is_empty() {
-        plan.extend(place(pinned));
+        plan.extend(placement::plan_small(input(pinned), sharded, dictionary.affinities()));
     }
     plan
 }

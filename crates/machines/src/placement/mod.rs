@@ -8,7 +8,7 @@
 //! [`plan`] is a pure function of the eligible drones and the current replicas. Planning again after each move converges on the same
 //! result, so a new commander needs no state from the old one. The `ownership` state machine decides when each move is safe.
 //!
-//! `by_load` builds on this for a mesh with large or busy key groups or pinned databases.
+//! `by_load` builds on this for a mesh with large or busy key groups or pinned databases, and for heads that follow their clients.
 
 mod by_load;
 mod heads;
@@ -20,7 +20,7 @@ mod tests;
 
 use keyval_types::NodeId;
 
-pub(crate) use by_load::plan_by_load;
+pub(crate) use by_load::{plan_by_load, plan_small};
 use quotas::{Quotas, Weights, Zones};
 use ring::Ring;
 

@@ -58,8 +58,8 @@ impl Edit {
             GroupChange::Pin(false) => self.unpin(),
             GroupChange::Settle { name, version } => self.settle(name, *version),
             GroupChange::Memory(change) => self.change_memory_rule(change)?,
-            // Footprints are no part of the table.
-            GroupChange::Weigh(_) => {}
+            // Footprints and affinities are no part of the table.
+            GroupChange::Weigh(_) | GroupChange::Follow(..) | GroupChange::Unfollow(..) => {}
         }
         Ok(self)
     }

@@ -1,5 +1,6 @@
 //! The key groups in the dictionary. `edit` computes what a change does, and `limits` says what a table may contain.
 
+mod affinities;
 mod edit;
 mod limits;
 #[cfg(test)]
@@ -95,6 +96,8 @@ impl Dictionary {
         let edit = self.edit_groups(change)?;
         Ok(match change {
             GroupChange::Weigh(footprints) => *footprints != *self.footprints,
+            GroupChange::Follow(range, affinity) => self.affinities.get(range) != Some(affinity),
+            GroupChange::Unfollow(range, _) => self.affinities.contains_key(range),
             _ => !edit.events.is_empty(),
         })
     }
@@ -132,6 +135,9 @@ impl Dictionary {
                 patterns.iter().map(line).collect()
             }
             GroupChange::Weigh(footprints) => vec![describe_footprints(footprints)],
+            GroupChange::Follow(range, _) | GroupChange::Unfollow(range, _) => {
+                self.describe_affinity(*range).into_iter().collect()
+            }
             GroupChange::Memory(change) => self.describe_memory_rule(&change.target),
             GroupChange::Pin(pins) => vec![match (self.is_changing_pin(), *pins) {
                 (false, _) => format!("{PIN_ZERO} is {pins}"),
@@ -143,8 +149,11 @@ impl Dictionary {
 
     pub(super) fn change_groups(&mut self, change: &GroupChange) -> Result<Vec<Event>, String> {
         let edit = self.edit_groups(change)?;
-        if let GroupChange::Weigh(footprints) = change {
-            return self.set_footprints(footprints);
+        match change {
+            GroupChange::Weigh(footprints) => return self.set_footprints(footprints),
+            GroupChange::Follow(range, affinity) => return self.follow(*range, *affinity),
+            GroupChange::Unfollow(range, reason) => return self.unfollow(*range, reason),
+            _ => {}
         }
         if edit.events.is_empty() {
             let subject = if matches!(change, GroupChange::Memory(_)) { "memory rules" } else { "key groups" };
@@ -181,8 +190,10 @@ impl Dictionary {
     fn edit_groups(&self, change: &GroupChange) -> Result<Edit, String> {
         let subject = if matches!(change, GroupChange::Memory(_)) { "a memory rule" } else { "a key group" };
         self.require_feature_level(FeatureLevel::KEY_GROUPS).map_err(|why| format!("{subject} {why}"))?;
-        if let GroupChange::Weigh(footprints) = change {
-            footprints.check(self.sharded_ranges()..self.chains.len())?;
+        match change {
+            GroupChange::Weigh(footprints) => footprints.check(self.sharded_ranges()..self.chains.len())?,
+            GroupChange::Follow(range, _) => self.check_affinity(*range)?,
+            _ => {}
         }
         Edit::new(self).apply(change)
     }

@@ -9,31 +9,67 @@ mod room;
 mod tests;
 mod unsharded;
 
+use std::collections::BTreeMap;
+
 use keyval_types::{NodeId, RangeId};
 
-use super::{Draft, Drone, PlacementInput, sorted};
-use crate::groups::{Footprint, Footprints};
+use super::{CurrentReplicas, Draft, Drone, PlacementInput, plan, sorted};
+use crate::groups::{Affinities, Footprint, Footprints};
 use unsharded::Unsharded;
 
 /// The part of a memory limit that is planned, because a range may be half again as large as its footprint.
 const PLANNED_MEMORY: f64 = 2.0 / 3.0;
 
 /// Like [`super::plan`], for an input whose first `sharded` ranges are the sharded ones.
-pub(crate) fn plan_by_load(mut input: PlacementInput, sharded: usize, footprints: &Footprints) -> Vec<Vec<NodeId>> {
+pub(crate) fn plan_by_load(
+    mut input: PlacementInput,
+    sharded: usize,
+    footprints: &Footprints,
+    affinities: &Affinities,
+) -> Vec<Vec<NodeId>> {
     let drones = sorted(&input.drones);
     if drones.is_empty() {
         return vec![Vec::new(); input.present.len()];
     }
     let present = input.present.split_off(sharded);
-    let ranges: Vec<Footprint> =
-        (0..present.len()).map(|index| footprints.of(RangeId((sharded + index) as u16))).collect();
+    let ranges: Vec<(RangeId, CurrentReplicas)> = numbered(sharded, present).collect();
     let capacity = Capacity::new(&drones, input.factor.clamp(1, drones.len()), footprints);
-    let mut unsharded = Unsharded::new(&capacity, &present, &ranges);
+    let mut unsharded = Unsharded::new(&capacity, &ranges, footprints, affinities);
     unsharded.balance();
     let weights = room::weights(&capacity, unsharded.loads(), footprints.sharded, sharded);
     let mut plan = Draft::new(&input, drones.clone(), &weights).complete();
     plan.extend(unsharded.finished());
     plan
+}
+
+/// Places the pinned and group ranges while none is large or busy. The first has the number `first`. Those whose heads follow no
+/// clients are balanced by count among themselves.
+pub(crate) fn plan_small(input: PlacementInput, first: usize, affinities: &Affinities) -> Vec<Vec<NodeId>> {
+    let drones = sorted(&input.drones);
+    if drones.is_empty() {
+        return vec![Vec::new(); input.present.len()];
+    }
+    let (followed, others): (Vec<_>, Vec<_>) =
+        numbered(first, input.present).partition(|(range, _)| affinities.contains_key(range));
+    let weightless = Footprints::default();
+    let capacity = Capacity::new(&drones, input.factor.clamp(1, drones.len()), &weightless);
+    let mut unsharded = Unsharded::new(&capacity, &followed, &weightless, affinities);
+    unsharded.balance();
+    let mut all: BTreeMap<RangeId, Vec<NodeId>> =
+        followed.iter().map(|(range, _)| *range).zip(unsharded.finished()).collect();
+    let (ranges, present): (Vec<RangeId>, Vec<CurrentReplicas>) = others.into_iter().unzip();
+    if !ranges.is_empty() {
+        all.extend(ranges.into_iter().zip(plan(&PlacementInput {
+            drones: input.drones,
+            factor: input.factor,
+            present,
+        })));
+    }
+    all.into_values().collect()
+}
+
+fn numbered(first: usize, ranges: Vec<CurrentReplicas>) -> impl Iterator<Item = (RangeId, CurrentReplicas)> {
+    ranges.into_iter().enumerate().map(move |(index, present)| (RangeId((first + index) as u16), present))
 }
 
 /// What the drones offer, and what the mesh needs.

@@ -6,7 +6,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
-use crate::placement::{CurrentReplicas, plan};
+use crate::groups::Affinity;
 
 const SHARDED: usize = 64;
 const GIB: u64 = 1 << 30;
@@ -16,6 +16,7 @@ struct Mesh {
     drones: Vec<Drone>,
     factor: usize,
     footprints: Footprints,
+    affinities: Affinities,
     plan: Vec<Vec<NodeId>>,
 }
 
@@ -25,7 +26,7 @@ impl Mesh {
         let drones = (1..=drones).map(|node| Drone { node: NodeId(node), weight: 100, zone: String::new() }).collect();
         let input = PlacementInput { drones, factor, present: vec![CurrentReplicas::default(); SHARDED] };
         let footprints = Footprints { sharded: Footprint { bytes, commands }, ..Footprints::default() };
-        Self { plan: plan(&input), drones: input.drones, factor, footprints }
+        Self { plan: plan(&input), drones: input.drones, factor, footprints, affinities: Affinities::new() }
     }
 
     fn with(mut self, replicas: &[u64], bytes: u64, commands: u64) -> Self {
@@ -34,10 +35,17 @@ impl Mesh {
         self
     }
 
+    /// Has the head of the last range follow its clients to a node.
+    fn following(mut self, node: u64) -> Self {
+        let affinity = Affinity { node: NodeId(node), percent: 100, commands: 1_000, changes: 0 };
+        self.affinities.insert(RangeId(self.plan.len() as u16 - 1), affinity);
+        self
+    }
+
     fn planned(&self) -> Self {
         let present = self.plan.iter().map(|holders| CurrentReplicas { holders: holders.clone(), traces: Vec::new() });
         let input = PlacementInput { drones: self.drones.clone(), factor: self.factor, present: present.collect() };
-        Self { plan: plan_by_load(input, SHARDED, &self.footprints), ..self.clone() }
+        Self { plan: plan_by_load(input, SHARDED, &self.footprints, &self.affinities), ..self.clone() }
     }
 
     fn held(&self, node: u64) -> usize {
@@ -161,5 +169,43 @@ fn a_further_empty_range_moves_no_other() {
         let mesh = Mesh::random(seed).planned();
         let grown = mesh.clone().with(&[], 0, 0).planned();
         assert_eq!(grown.plan[..mesh.plan.len()], mesh.plan[..], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_head_follows_its_clients_by_a_hand_over_and_traffic_does_not_move_it_back() {
+    let before = Mesh::new(3, 2, 0, 0).with(&[1, 2], 0, 50_000).following(2).with(&[2, 1], 0, 50_000).following(2);
+    let after = before.planned();
+    assert_eq!(after.plan[SHARDED..], [[NodeId(2), NodeId(1)]; 2]);
+}
+
+#[test]
+fn the_clients_drone_replaces_the_tail_or_the_replica_in_its_zone() {
+    let mut mesh = Mesh::new(3, 2, 0, 0).with(&[1, 2], GIB, 5_000).following(3);
+    assert_eq!(mesh.planned().plan[SHARDED], [NodeId(3), NodeId(1)]);
+    mesh.drones.iter_mut().zip(["a", "b", "a"]).for_each(|(drone, zone)| drone.zone = zone.into());
+    assert_eq!(mesh.planned().plan[SHARDED], [NodeId(3), NodeId(2)]);
+}
+
+#[test]
+fn a_head_does_not_follow_to_a_drone_that_lacks_memory_or_is_not_eligible() {
+    let mut small = Mesh::new(3, 2, 0, 0).with(&[1, 2], GIB, 5_000).following(3);
+    small.footprints.memory_limits.insert(NodeId(3), GIB);
+    for mesh in [small, Mesh::new(3, 2, 0, 0).with(&[1, 2], GIB, 5_000).following(4)] {
+        assert_eq!(mesh.planned().plan[SHARDED], [NodeId(1), NodeId(2)]);
+    }
+}
+
+#[test]
+fn planning_again_moves_nothing_if_heads_follow_their_clients() {
+    for seed in 0..300 {
+        let mut mesh = Mesh::random(seed);
+        for index in (SHARDED..mesh.plan.len()).step_by(2) {
+            let affinity =
+                Affinity { node: NodeId(1 + (seed + index as u64 / 4) % 4), percent: 90, commands: 500, changes: 0 };
+            mesh.affinities.insert(RangeId(index as u16), affinity);
+        }
+        let mesh = mesh.planned();
+        assert_eq!(mesh.planned().plan[SHARDED..], mesh.plan[SHARDED..], "seed {seed}");
     }
 }

@@ -4,16 +4,17 @@
 //!
 //! - A range leaves only a drone that has more than its share of the whole mesh, or than its memory. Below that, the sharded ranges
 //!   make room instead.
-//! - A range that weighs nothing moves only if its drone is not eligible or its zone is crowded.
-//! - Each move lessens the excess of memory, or else of bytes, or else of traffic, and never adds to one named earlier. So the search
-//!   ends, and planning its result again moves nothing.
+//! - A head that follows its clients goes to their drone if the range fits there, and leaves it only for lack of memory.
+//! - Otherwise a range that weighs nothing moves only if its drone is not eligible or its zone is crowded.
+//! - Each move lessens the excess of memory, or else the distance of heads from their clients, or else the excess of bytes, or else of
+//!   traffic, and never adds to one named earlier. So the search ends, and planning its result again moves nothing.
 
 use std::cmp::Reverse;
 
-use keyval_types::NodeId;
+use keyval_types::{NodeId, RangeId};
 
 use super::Capacity;
-use crate::groups::Footprint;
+use crate::groups::{Affinities, Footprint, Footprints};
 use crate::placement::CurrentReplicas;
 use crate::placement::quotas::Zones;
 
@@ -39,6 +40,8 @@ struct Range {
     replicas: Vec<usize>,
     /// The drones that have a copy before this plan.
     copies: Vec<usize>,
+    /// The drone that receives most of the range's commands, if the head follows its clients and that drone is eligible.
+    clients: Option<usize>,
 }
 
 /// Puts `to` in the place of the replica `from`. If `to` is a replica already, the two change places.
@@ -51,7 +54,12 @@ struct Move {
 
 impl<'a> Unsharded<'a> {
     /// Keeps the replicas that may stay, and adds the missing ones.
-    pub fn new(capacity: &'a Capacity<'a>, present: &[CurrentReplicas], footprints: &[Footprint]) -> Self {
+    pub fn new(
+        capacity: &'a Capacity<'a>,
+        ranges: &[(RangeId, CurrentReplicas)],
+        footprints: &Footprints,
+        affinities: &Affinities,
+    ) -> Self {
         let drones = capacity.drones;
         // Small loads are not worth a move, however uneven they are.
         let even = |total: u64, large: u64| level(total.max(large * drones.len() as u64), capacity.total_weight());
@@ -64,9 +72,10 @@ impl<'a> Unsharded<'a> {
             even_commands: even(capacity.total.commands, Footprint::LARGE.commands),
         };
         let index_of = |node: &NodeId| drones.binary_search_by_key(node, |drone| drone.node).ok();
-        for (range, (present, footprint)) in present.iter().zip(footprints).enumerate() {
+        for (range, (id, present)) in ranges.iter().enumerate() {
             let copies = present.holders.iter().chain(&present.traces).filter_map(index_of).collect();
-            this.ranges.push(Range { footprint: *footprint, replicas: Vec::new(), copies });
+            let clients = affinities.get(id).and_then(|affinity| index_of(&affinity.node));
+            this.ranges.push(Range { footprint: footprints.of(*id), replicas: Vec::new(), copies, clients });
             for drone in present.holders.iter().filter_map(index_of) {
                 if this.lacks_replicas(range) && this.may_hold(range, drone, None) {
                     this.edit(range, |replicas| replicas.push(drone));
@@ -74,14 +83,14 @@ impl<'a> Unsharded<'a> {
             }
         }
         let mut largest_first: Vec<usize> = (0..this.ranges.len()).collect();
-        largest_first.sort_by_key(|range| Reverse(footprints[*range].bytes));
+        largest_first.sort_by_key(|range| Reverse(this.ranges[*range].footprint.bytes));
         largest_first.into_iter().for_each(|range| this.add_replicas(range));
         this
     }
 
     /// Moves replicas and heads until no move clearly helps.
     pub fn balance(&mut self) {
-        while let Some(Move { range, from, to }) = self.move_for_bytes().or_else(|| self.move_for_traffic()) {
+        while let Some(Move { range, from, to }) = self.next_move() {
             self.edit(range, |replicas| {
                 for replica in replicas.iter_mut().filter(|replica| [from, to].contains(&**replica)) {
                     *replica = if *replica == from { to } else { from };
@@ -115,6 +124,23 @@ impl<'a> Unsharded<'a> {
         }
     }
 
+    fn next_move(&self) -> Option<Move> {
+        let for_clients = (0..self.ranges.len()).find_map(|range| self.move_for_clients(range));
+        for_clients.or_else(|| self.move_for_bytes()).or_else(|| self.move_for_traffic())
+    }
+
+    /// A hand-over to the clients' drone. If that has no replica, it first replaces the last one that the zones allow.
+    fn move_for_clients(&self, range: usize) -> Option<Move> {
+        let Range { footprint, replicas, clients, .. } = &self.ranges[range];
+        let to = clients.filter(|drone| *drone != replicas[0])?;
+        if replicas.contains(&to) {
+            return Some(Move { range, from: replicas[0], to });
+        }
+        let fits = footprint.bytes == 0 || self.overflow(to, self.loads[to].bytes + footprint.bytes) == 0;
+        let from = replicas.iter().copied().rfind(|from| fits && self.may_hold(range, to, Some(*from)))?;
+        Some(Move { range, from, to })
+    }
+
     fn move_for_bytes(&self) -> Option<Move> {
         let is_overloaded = |drone: usize| {
             let bytes = self.loads[drone].bytes;
@@ -126,11 +152,11 @@ impl<'a> Unsharded<'a> {
             if !self.may_hold(range, to, Some(from)) {
                 return None;
             }
-            let Range { footprint, replicas, copies } = &self.ranges[range];
+            let Range { footprint, replicas, copies, clients } = &self.ranges[range];
             let (source, target) = (self.loads[from].bytes, self.loads[to].bytes + footprint.bytes);
             let (relief, overflow) = (self.overflow(from, source).min(footprint.bytes), self.overflow(to, target));
             let gain = self.gain((from, source), (to, target), footprint.bytes);
-            let helps = overflow * 2 < relief || (overflow == 0 && gain.is_some());
+            let helps = overflow * 2 < relief || (overflow == 0 && gain.is_some() && *clients != Some(from));
             helps.then(|| (overflow, !copies.contains(&to), Reverse(gain), self.level(to, target), replicas[0] == from))
         })
     }
@@ -139,9 +165,10 @@ impl<'a> Unsharded<'a> {
     fn move_for_traffic(&self) -> Option<Move> {
         let is_overloaded = |drone: usize| self.level(drone, self.loads[drone].commands) > self.even_commands;
         let ranges = self.ranges.iter().enumerate().filter(|(_, range)| range.footprint.commands > 0);
-        let heads = ranges.map(|(index, range)| (index, range.replicas[0]));
+        let movable = ranges.filter(|(_, range)| range.clients != Some(range.replicas[0]));
+        let heads = movable.map(|(index, range)| (index, range.replicas[0]));
         self.best(heads.filter(|(_, drone)| is_overloaded(*drone)), |Move { range, from, to }| {
-            let Range { footprint, replicas, copies } = &self.ranges[range];
+            let Range { footprint, replicas, copies, .. } = &self.ranges[range];
             let bytes = self.loads[to].bytes + footprint.bytes;
             let fits =
                 footprint.bytes == 0 || (self.overflow(to, bytes) == 0 && self.level(to, bytes) <= self.even_bytes);
