@@ -18,6 +18,7 @@ pub mod dictionary;
 pub mod election;
 pub mod event_log;
 pub mod exactly_once;
+pub mod following;
 pub mod founding;
 pub mod groups;
 pub mod heartbeat;

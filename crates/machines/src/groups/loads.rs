@@ -12,6 +12,9 @@ use crate::memory_rules::{Scope, ScopeUsage};
 /// Older figures are forgotten. Nodes report once a second.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
+/// About how many simple commands one core runs in a second.
+pub(crate) const COMMANDS_PER_CORE: f64 = 100_000.0;
+
 /// What a node reports of itself, and of the ranges that it heads.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -28,6 +31,10 @@ pub struct NodeLoad {
     pub sharded: ShardedLoad,
     /// The pinned and group ranges.
     pub ranges: Vec<RangeLoad>,
+    /// For those ranges, the running total of the commands that each other node has forwarded. They are part of the range's commands.
+    pub forwarded: Vec<(RangeId, NodeId, u64)>,
+    /// The number of its workers.
+    pub workers: usize,
     /// The sweeps that it runs.
     pub moves: Vec<(RangeId, MoveProgress)>,
 }
@@ -79,6 +86,8 @@ struct Reported {
     received: Instant,
     load: NodeLoad,
     ranges: BTreeMap<RangeId, RangeFigures>,
+    /// For each of those ranges, the commands per second by the node that received them from a client.
+    arrivals: BTreeMap<RangeId, Vec<(NodeId, f64)>>,
     sharded_per_second: Option<f64>,
 }
 
@@ -104,10 +113,18 @@ impl Loads {
                 growth_per_second: old.map(|old| rate(new.bytes, old.bytes)),
             }
         };
-        let ranges = load.ranges.iter().map(|new| (new.range, figures(new))).collect();
+        let ranges: BTreeMap<RangeId, RangeFigures> = load.ranges.iter().map(|new| (new.range, figures(new))).collect();
+        let totals = previous.iter().flat_map(|previous| &previous.forwarded);
+        let totals: BTreeMap<(RangeId, NodeId), u64> =
+            totals.map(|(range, from, total)| ((*range, *from), *total)).collect();
+        let forwarded = load
+            .forwarded
+            .iter()
+            .map(|&(range, from, total)| (range, from, rate(total, totals.get(&(range, from)).copied().unwrap_or(0))));
+        let arrivals = by_receiver(node, &ranges, forwarded);
         let comparable = previous.filter(|previous| previous.sharded.ranges == load.sharded.ranges);
         let sharded_per_second = comparable.map(|previous| rate(load.sharded.commands, previous.sharded.commands));
-        self.nodes.insert(node, Reported { received: now, load, ranges, sharded_per_second });
+        self.nodes.insert(node, Reported { received: now, load, ranges, arrivals, sharded_per_second });
     }
 
     /// Forgets the nodes that have stopped reporting.
@@ -118,6 +135,11 @@ impl Loads {
     /// The newest report of each node.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &NodeLoad)> {
         self.nodes.iter().map(|(node, reported)| (*node, &reported.load))
+    }
+
+    /// The newest report of a node.
+    pub fn node(&self, node: NodeId) -> Option<&NodeLoad> {
+        self.nodes.get(&node).map(|reported| &reported.load)
     }
 
     /// The commands per second in the sharded ranges that a node heads.
@@ -138,10 +160,34 @@ impl Loads {
         reports.max_by_key(|(received, _)| *received).map(|(_, figures)| figures)
     }
 
+    /// The commands per second of a pinned or group range, by the node that received them from a client. Empty until its head has
+    /// reported twice.
+    pub fn arrivals(&self, range: RangeId) -> &[(NodeId, f64)] {
+        let newest = self.nodes.values().filter(|it| it.ranges.contains_key(&range)).max_by_key(|it| it.received);
+        newest.and_then(|it| it.arrivals.get(&range)).map(Vec::as_slice).unwrap_or_default()
+    }
+
     /// How far the sweep of a group's range has come.
     pub fn progress(&self, range: RangeId) -> Option<MoveProgress> {
         let sweeps = self.nodes.values().flat_map(|it| it.load.moves.iter().map(move |sweep| (it.received, *sweep)));
         let newest = sweeps.filter(|(_, sweep)| sweep.0 == range).max_by_key(|(received, _)| *received);
         newest.map(|(_, (_, progress))| progress)
     }
+}
+
+/// Divides the rate of each range among the nodes that have forwarded commands, and the head, which has received the rest itself.
+fn by_receiver(
+    head: NodeId,
+    ranges: &BTreeMap<RangeId, RangeFigures>,
+    forwarded: impl Iterator<Item = (RangeId, NodeId, f64)>,
+) -> BTreeMap<RangeId, Vec<(NodeId, f64)>> {
+    let all = ranges.iter().filter_map(|(range, figures)| Some((*range, vec![(head, figures.commands_per_second?)])));
+    let mut arrivals: BTreeMap<RangeId, Vec<(NodeId, f64)>> = all.collect();
+    for (range, from, rate) in forwarded {
+        if let Some(rates) = arrivals.get_mut(&range) {
+            rates[0].1 = (rates[0].1 - rate).max(0.0);
+            rates.push((from, rate));
+        }
+    }
+    arrivals
 }

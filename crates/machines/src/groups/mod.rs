@@ -32,6 +32,7 @@ pub use evidence::Evidence;
 pub use footprints::{Footprint, Footprints};
 pub use learner::{Candidate, Learner};
 pub use load::RangeLoad;
+pub(crate) use loads::COMMANDS_PER_CORE;
 pub use loads::{Loads, NodeLoad, RangeFigures, ShardedLoad};
 pub use policy::{MAX_LEARNED, Policy, Situation, show_bytes};
 pub use report::{GroupReport, GroupsReport, MoveProgress, NodeShare, UngroupedWork};

@@ -8,7 +8,7 @@ use keyval_types::Instant;
 
 use super::family::overlap;
 use super::policy::{Situation, has_state, patterns_of, show_bytes};
-use super::{GroupChange, Loads, MoveProgress, RangeFigures};
+use super::{COMMANDS_PER_CORE, GroupChange, Loads, MoveProgress, RangeFigures};
 
 /// A growing group is dissolved this many seconds before it would reach its bound.
 const FORESIGHT_SECONDS: f64 = 2.0;
@@ -19,9 +19,6 @@ const SETTLING_TIME: Duration = Duration::from_secs(3);
 /// A join whose sweep makes no progress for this long is reversed. Its destination may be out of memory, and a group that is half
 /// moved is slower than none.
 pub(super) const STALL_TIME: Duration = Duration::from_secs(60);
-
-/// About what one core runs.
-const MAX_COMMANDS_PER_SECOND: f64 = 100_000.0;
 
 /// A busy group stays if at least this share of its commands would otherwise need a coordinator, because spreading it would be slower.
 const MIN_SAVED_SHARE: f64 = 0.1;
@@ -105,7 +102,7 @@ impl Watch {
         if rates.is_none_or(|(_, saved)| saved > 0.0) {
             self.saving = now;
         }
-        if rates.is_none_or(|(all, saved)| all <= MAX_COMMANDS_PER_SECOND || saved >= all * MIN_SAVED_SHARE) {
+        if rates.is_none_or(|(all, saved)| all <= COMMANDS_PER_CORE || saved >= all * MIN_SAVED_SHARE) {
             self.within_load = now;
         }
     }

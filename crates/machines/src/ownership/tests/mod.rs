@@ -7,7 +7,7 @@ mod homes;
 mod large;
 mod settings;
 mod successor;
-pub(in crate::ownership) mod test_mesh;
+pub(crate) mod test_mesh;
 
 use std::sync::Arc;
 use std::time::Duration;
