@@ -28,6 +28,7 @@ mod eviction;
 mod exactly_once;
 mod failover;
 mod fixture;
+mod following;
 mod forwarding;
 mod founder;
 mod front_door;

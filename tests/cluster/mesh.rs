@@ -72,6 +72,11 @@ impl Plan {
         self.with("KEYVAL__GROUPS__AUTO", "false")
     }
 
+    /// Heads do not follow their clients, so that a command that is sent through another node stays forwarded.
+    pub fn with_fixed_heads(self) -> Self {
+        self.with("KEYVAL__PLACEMENT__FOLLOW_CLIENTS", "false")
+    }
+
     /// One more setting for all nodes.
     pub fn with(mut self, key: &str, value: &str) -> Self {
         self.environment.push((key.to_owned(), value.to_owned()));

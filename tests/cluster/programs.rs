@@ -35,7 +35,7 @@ fn run(program: &Program, mesh: &Mesh, node: usize, database: usize) {
 /// the database.
 fn assert_works(file: &str) {
     let Some(program) = Program::find(file) else { return };
-    let mesh = pinned::start(pinned::plan(3, 2));
+    let mesh = pinned::start(pinned::plan(3, 2).with_fixed_heads());
     run(&program, &mesh, 0, DATABASE);
     assert_eq!(pinned::ask(&mut pinned::connect(&mesh.nodes[0].client, DATABASE), "FLUSHDB"), "OK");
     run(&program, &mesh, head(&mesh).max(1), DATABASE);

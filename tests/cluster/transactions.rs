@@ -189,7 +189,7 @@ fn no_acknowledged_transfer_is_lost_or_torn_when_the_head_is_killed() {
 
 #[test]
 fn a_transaction_of_a_pinned_database_is_applied_exactly_once_when_the_head_is_killed() {
-    let mesh = pinned::start(pinned::plan(3, 2));
+    let mesh = pinned::start(pinned::plan(3, 2).with_fixed_heads());
     assert_eq!(pipeline(&mut connect(&mesh.nodes[0].client), "SELECT 1;DEL absent"), "OK 0");
     let (head, done, stop) = (pinned::replicas(&mesh, 0, 1)[0], AtomicUsize::new(0), AtomicBool::new(false));
     thread::scope(|scope| {

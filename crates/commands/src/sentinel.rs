@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 #[doc(hidden)]
 pub use crate::discovery::{
-    Handshake, counts_as_use, first_use, is_probe, lists_replicas, replica_role, standalone_refusal,
+    Handshake, counts_as_use, first_use, is_probe, lists_replicas, primary_in_use, record_of, replica_role,
+    standalone_refusal,
 };
 pub use crate::discovery::{Roles, basis, is_discovery, pending_record, switch_message};
 use crate::discovery::{SWITCH_CHANNEL, library};

@@ -251,6 +251,7 @@ impl Handler<SampleGroups> for Router {
 
     fn handle(&mut self, SampleGroups { takes_evidence, answer }: SampleGroups, _context: &mut Context<Self>) {
         let loads = Worker::find(&self.node, self.worker).map(|worker| worker.store().range_loads());
+        let forwarded = Worker::find(&self.node, self.worker).map(|worker| worker.store().forwarded_commands());
         let scopes = Worker::find(&self.node, self.worker).map(|worker| worker.store().scope_usage());
         let coordinator = self.driver.machine_mut();
         let evidence = if takes_evidence { coordinator.take_evidence() } else { Evidence::default() };
@@ -258,6 +259,7 @@ impl Handler<SampleGroups> for Router {
         let _ = answer.send(GroupsSample {
             evidence,
             loads: loads.unwrap_or_default(),
+            forwarded: forwarded.unwrap_or_default(),
             moves,
             scopes: scopes.unwrap_or_default(),
         });

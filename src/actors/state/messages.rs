@@ -104,6 +104,8 @@ pub struct GroupsSample {
     pub evidence: Evidence,
     /// The ranges that the worker heads.
     pub loads: Vec<RangeLoad>,
+    /// The commands that other nodes have forwarded to its pinned and group ranges.
+    pub forwarded: Vec<(RangeId, NodeId, u64)>,
     pub moves: Vec<(RangeId, MoveProgress)>,
     /// The memory of all its replicas, by scope.
     pub scopes: Vec<(Scope, ScopeUsage)>,

@@ -31,7 +31,7 @@ fn start(plan: Plan) -> Mesh {
 
 /// Commands may wait long enough for a failover on a busy machine.
 fn quick_plan() -> Plan {
-    pinned::plan(NODES, 2).with("KEYVAL__NODE__WORKERS", "2").with("KEYVAL__CLIENT__PARK", "30s")
+    pinned::plan(NODES, 2).with_fixed_heads().with("KEYVAL__NODE__WORKERS", "2").with("KEYVAL__CLIENT__PARK", "30s")
 }
 
 fn default_plan() -> Plan {
@@ -40,7 +40,7 @@ fn default_plan() -> Plan {
 
 /// A thousand clients and nine workers share a few cores, so a command can queue for longer than the default timeouts allow.
 fn full_plan() -> Plan {
-    let plan = default_plan().with("KEYVAL__NODE__WORKERS", "3");
+    let plan = default_plan().with_fixed_heads().with("KEYVAL__NODE__WORKERS", "3");
     plan.with("KEYVAL__FAILURE_TIMEOUT", "1s").with("KEYVAL__CLIENT__PARK", "20s")
 }
 
@@ -123,7 +123,8 @@ fn fail_in_turn(mesh: &mut Mesh, victims: &[usize], progress: &Progress) {
 #[ignore = "slow: make test-long"]
 fn kills_and_freezes_in_turn_cost_no_error_with_the_default_timeouts() {
     let load = Load { clients: 42, depth: 16, ..FULL };
-    counters::run(&mut start(default_plan()), &[0], load, |mesh, progress| fail_in_turn(mesh, &[1, 2], progress));
+    let mut mesh = start(default_plan().with_fixed_heads());
+    counters::run(&mut mesh, &[0], load, |mesh, progress| fail_in_turn(mesh, &[1, 2], progress));
 }
 
 #[test]

@@ -20,7 +20,7 @@ use keyval_types::{MeshId, NodeId};
 
 pub(crate) use handshake::library;
 pub use handshake::{Handshake, counts_as_use, is_probe, standalone_refusal};
-pub use roles::{Roles, basis, first_use, pending_record};
+pub use roles::{Roles, basis, first_use, pending_record, primary_in_use, record_of};
 pub(super) use table::COMMANDS;
 pub use table::{is_discovery, lists_replicas};
 

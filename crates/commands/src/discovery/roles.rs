@@ -1,7 +1,8 @@
 //! Chooses the node that Sentinel clients are given as their primary.
 //!
 //! Clients drop their connections when the answer changes. So the choice is recorded in the dictionary, and holds on every node for as
-//! long as the chosen drone is healthy. Until the next one is recorded, all nodes name the healthy drone with the lowest index.
+//! long as the chosen drone is healthy. Until the next one is recorded, all nodes name the healthy drone with the lowest index. The
+//! commander also records another drone if that has headed most of the traffic for long (`keyval_machines::following`).
 
 use std::sync::Arc;
 
@@ -56,7 +57,17 @@ pub fn pending_record(published: &Published, primary: &Member, was_asked: bool) 
         return first_use(published).filter(|_| was_asked);
     }
     let name = &primary.node.name;
-    (published.commanding && recorded(published) != Some(name)).then(|| remember(RECORD, name))
+    (published.commanding && recorded(published) != Some(name)).then(|| record_of(name))
+}
+
+/// The change that makes the node with this name the primary.
+pub fn record_of(name: &str) -> ConfigChange {
+    remember(RECORD, name)
+}
+
+/// The primary as node `me` reports it. None unless the mesh has Sentinel clients.
+pub fn primary_in_use(published: &Published, me: NodeId) -> Option<NodeId> {
+    Roles::of(published, me).filter(|_| is_in_use(published)).map(|roles| roles.primary.node.id)
 }
 
 /// The change that records that the mesh has Sentinel clients. None if that is recorded, or cannot be at the mesh's feature level.

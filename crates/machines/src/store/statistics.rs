@@ -1,9 +1,10 @@
 //! What a store counts about the commands that it runs. A command that is rolled back to wait, or replayed by a replica, is not counted.
 
 use keyval_engine::commands::tally::Tally;
+use keyval_types::{NodeId, RangeId};
 
 use crate::groups::RangeLoad;
-use crate::store::Store;
+use crate::store::{Store, replica_in};
 
 impl Store {
     /// The keyspace hits, misses and sampled keys since the store's actor last collected them.
@@ -21,5 +22,20 @@ impl Store {
     #[doc(hidden)]
     pub fn range_loads(&self) -> Vec<RangeLoad> {
         self.replicas.iter().flatten().filter_map(|replica| replica.load(&self.shared)).collect()
+    }
+
+    /// Counts a direct command that another node has forwarded. Requests are counted as they run.
+    #[doc(hidden)]
+    #[inline]
+    pub fn count_forwarded(&mut self, range: RangeId, from: NodeId) {
+        if let Some(replica) = replica_in(&mut self.replicas, range) {
+            replica.count_forwarded(from, &self.shared);
+        }
+    }
+
+    /// For each pinned and group range, how many commands each other node has forwarded since its chain last changed.
+    #[doc(hidden)]
+    pub fn forwarded_commands(&self) -> Vec<(RangeId, NodeId, u64)> {
+        self.replicas.iter().flatten().flat_map(|replica| replica.forwarded_commands()).collect()
     }
 }

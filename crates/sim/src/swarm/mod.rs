@@ -303,6 +303,8 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options, h
         world.start_pipelines();
         nemesis.aim_at_pipelines(options.faults.as_deref());
     }
+    let is_pinned = world.database != Database::ZERO && options.harm >= MIN_FAULT_TIME_FOR_GROUPS && !has_pressure;
+    world.set_random_affinities((has_groups || is_pinned) && one_in(2, seed ^ 0xF011));
     let until = world.now() + options.harm;
     let mut changes = (changes_settings(seed, options) && !has_pressure).then(|| SettingChanges::new(seed, options));
     while world.now() < until && world.checkers.violation().is_none() {
@@ -312,6 +314,7 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options, h
         nemesis.act(world);
     }
     world.stop_group_changes();
+    world.set_random_affinities(false);
     world.stop_pressure();
     if world.checkers.violation().is_none() {
         recovery::heal(world, nemesis);

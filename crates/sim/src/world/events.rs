@@ -245,6 +245,7 @@ impl World {
         if self.samples.is_multiple_of(QUEUE_SAMPLE_PERIOD) {
             (0..self.places.len()).for_each(|place| self.show_archive(Host(place)));
             self.sample_groups();
+            self.sample_affinities();
             self.check_scope_growth();
         }
     }

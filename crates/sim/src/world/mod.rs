@@ -8,6 +8,7 @@
 mod announcements;
 mod effects;
 mod events;
+mod following;
 mod groups;
 mod hosts;
 mod inspect;
@@ -95,6 +96,8 @@ pub struct World {
     pipelines: pipelines::Pipelines,
     /// The operator of key groups, and the checks of their moves.
     groups: groups::Groups,
+    /// When a head is next told to follow its clients to a random node. None if the run does not do that.
+    next_affinity: Option<Time>,
     /// The caches that put the mesh under memory pressure, and the checks of eviction.
     pressure: pressure::Pressure,
     /// The string and collection keys that the clients currently use. They rotate, so that each history stays short.
@@ -155,6 +158,7 @@ impl World {
             round: rounds::Round::default(),
             pipelines: pipelines::Pipelines::default(),
             groups: groups::Groups::default(),
+            next_affinity: None,
             pressure: pressure::Pressure::default(),
             eras: KeyRotation::default(),
             queue: Queue::default(),

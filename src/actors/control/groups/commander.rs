@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
+use keyval_machines::following::Follower;
 use keyval_machines::groups::{Candidate, GroupChange, GroupsReport, Situation, Weigher};
 use keyval_types::{Instant, NodeId};
 use tokio::sync::oneshot;
 
 use super::exchange::{self, GroupsMessage, Question};
-use super::{INTERVAL, last_report, policy, reporting, size};
+use super::{INTERVAL, following, last_report, policy, reporting, size};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::OrderRequest;
@@ -22,15 +23,15 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a report is reused while the table stays the same.
 const REPORT_AGE: Duration = Duration::from_millis(250);
 
-/// Handles the messages about groups and follows the table, on every node. On the commander it also reviews the learned groups and
-/// the footprints.
+/// Handles the messages about groups and follows the table, on every node. On the commander it also reviews the learned groups,
+/// the footprints and where the clients are.
 pub async fn watch(node: Arc<Node>) {
     let mut reported = (Instant::default(), 0);
-    let mut weigher = Weigher::default();
+    let (mut weigher, mut follower) = (Weigher::default(), Follower::default());
     loop {
         let changed = node.changed();
         node.groups.take_messages().into_iter().for_each(|(from, json)| on_message(&node, from, &json));
-        review(&node, &mut reported, &mut weigher);
+        review(&node, &mut reported, &mut weigher, &mut follower);
         tokio::select! {
             biased;
             () = changed => {}
@@ -61,21 +62,22 @@ async fn send_load(node: Arc<Node>, to: NodeId, id: u64) {
 }
 
 /// `reported` has the time and the table version of the last report.
-fn review(node: &Node, reported: &mut (Instant, u64), weigher: &mut Weigher) {
+fn review(node: &Node, reported: &mut (Instant, u64), weigher: &mut Weigher, follower: &mut Follower) {
     let Some(published) = node.published() else { return };
     let (now, dictionary, mut learner) = (node.now().instant, &*published.dictionary, lock(&node.groups.learner));
     learner.observe(now, dictionary.groups());
     if !published.commanding {
         learner.step_down();
-        *weigher = Weigher::default();
+        (*weigher, *follower) = (Weigher::default(), Follower::default());
         *lock(&node.groups.report) = None;
         return;
     }
     let mut changes = learner.review(now, Situation::new(dictionary, policy(node)));
     changes.extend(weigher.review(now, dictionary, learner.loads()));
-    for change in changes {
+    let moves = following::review(node, &published, learner.loads(), follower);
+    for order in changes.iter().map(GroupChange::to_order).chain(moves) {
         // A change that has no effect is repeated, so the answer is not needed.
-        offer(&node.actors().orders, OrderRequest { order: change.to_order(), answer: oneshot::channel().0 });
+        offer(&node.actors().orders, OrderRequest { order, answer: oneshot::channel().0 });
     }
     let version = dictionary.groups().version();
     if now.since(reported.0) >= REPORT_AGE || version != reported.1 {

@@ -5,6 +5,7 @@
 mod commander;
 mod copies;
 mod exchange;
+mod following;
 mod memory;
 mod reporting;
 mod size;

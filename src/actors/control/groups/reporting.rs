@@ -37,6 +37,7 @@ pub async fn measure(node: &Node, dictionary: &Dictionary, takes_evidence: bool)
         at: node.now().instant,
         memory_limit: if node.me.role == Role::Drone { limit } else { 0 },
         memory_used: node.sum(|stats| &stats.held),
+        workers: node.workers,
         ..NodeLoad::default()
     };
     let (mut evidence, mut samples) = (Evidence::default(), Vec::new());
@@ -49,6 +50,7 @@ pub async fn measure(node: &Node, dictionary: &Dictionary, takes_evidence: bool)
     for sample in samples {
         let Ok(sample) = sample.await else { continue };
         sample.loads.into_iter().for_each(|range| load.add(range, dictionary.sharded_ranges()));
+        load.forwarded.extend(sample.forwarded);
         load.moves.extend(sample.moves);
         load.scopes.extend(sample.scopes);
         evidence.merge(sample.evidence);

@@ -17,6 +17,7 @@ mod view;
 
 use keyval_engine::commands::cross_range::{Step, StepResult};
 use keyval_faults::planted::{self, Bug};
+use keyval_types::{NodeId, RangeId};
 
 pub(super) use cascade::Cascades;
 pub(super) use cleared::{Cleared, ClearedKeys};
@@ -36,6 +37,8 @@ pub(super) struct GroupState {
     awaited: AwaitedWrites,
     /// See [`RangeLoad::multi_key`].
     multi_key: u64,
+    /// For a pinned or group range: the commands that each other node has forwarded in this epoch.
+    forwarded: Vec<(NodeId, u64)>,
 }
 
 impl RangeReplica {
@@ -58,6 +61,7 @@ impl RangeReplica {
     /// Starts an epoch. The dictionary that has brought it is newer than any under which a head wrote in an earlier one.
     pub(super) fn reset_groups(&mut self, shared: &StoreContext) {
         (self.groups.head_version, self.groups.announced) = (0, 0);
+        self.groups.forwarded.clear();
         self.note_inherited_intents(shared);
     }
 
@@ -116,6 +120,23 @@ impl RangeReplica {
                 arriving.for_each(|key| shared.cleared.insert(self.range, key));
             }
         }
+    }
+
+    /// Counts a data command that has run for a client of the node `from`, so that the head can follow its clients.
+    #[inline]
+    pub(crate) fn count_forwarded(&mut self, from: NodeId, shared: &StoreContext) {
+        if !shared.databases.is_pinned(self.range) || from == shared.me {
+            return;
+        }
+        match self.groups.forwarded.iter_mut().find(|(node, _)| *node == from) {
+            Some((_, total)) => *total += 1,
+            None => self.groups.forwarded.push((from, 1)),
+        }
+    }
+
+    /// The totals of `count_forwarded`.
+    pub(crate) fn forwarded_commands(&self) -> impl Iterator<Item = (RangeId, NodeId, u64)> {
+        self.groups.forwarded.iter().map(|(node, total)| (self.range, *node, *total))
     }
 
     /// The size and traffic of the range. None unless this replica is the head and has its keyspace at hand.
