@@ -39,6 +39,8 @@ pub struct AllSettings {
     pub mesh_previous_secret_file: Option<PathBuf>,
     /// `mesh.secret_optional`.
     pub mesh_secret_optional: bool,
+    /// `placement.follow_clients`. Only the commander's value counts.
+    pub placement_follow_clients: OnByDefault,
     /// `[groups]`.
     pub groups: GroupSettings,
     /// `[scripts]`.
@@ -77,6 +79,19 @@ impl Deref for AllSettings {
 impl DerefMut for AllSettings {
     fn deref_mut(&mut self) -> &mut Settings {
         &mut self.released
+    }
+}
+
+/// A switch that is on unless it is set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OnByDefault {
+    /// Its value.
+    pub is_on: bool,
+}
+
+impl Default for OnByDefault {
+    fn default() -> Self {
+        Self { is_on: true }
     }
 }
 

@@ -144,6 +144,7 @@ keys! {
     Node "backup.target" backup.target,
     Node "backup.keep" backup.keep,
     Node "placement.budget" placement.budget as Bytes,
+    Node "placement.follow_clients" placement_follow_clients.is_on,
     Mesh "election.voters" election.voters,
     Node "chaos.commander_max_beacons" chaos.commander_max_beacons,
     Node "commandlog.slower_than" commandlog.slower_than,

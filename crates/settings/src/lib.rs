@@ -39,7 +39,7 @@ use std::net::SocketAddr;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_types::{Incarnation, NodeId, Timing, Version};
 
-pub use all::{AllSettings, GroupSettings, ListScope, MultiKey, Ordering, ScriptSettings};
+pub use all::{AllSettings, GroupSettings, ListScope, MultiKey, OnByDefault, Ordering, ScriptSettings};
 pub use backup::BackupSettings;
 pub use check::MIN_MEMORY;
 pub use container::{Container, MemoryWarning};

@@ -427,7 +427,7 @@ impl Node {
             }
             PeerMessage::Monitoring(_) => unreachable!("simulated nodes ask for no reports"),
             PeerMessage::Batch(BatchMessage::Commands(batch)) => {
-                self.on_commands(connection, &batch, out);
+                self.on_commands(peer, connection, &batch, out);
                 return self.deliver(now, out);
             }
             PeerMessage::Batch(BatchMessage::Replies(replies)) => {

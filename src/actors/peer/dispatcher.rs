@@ -85,7 +85,7 @@ impl Dispatcher {
             }
             PeerMessage::Chain(frame) => self.deliver_frames(from, &mut vec![frame]).await,
             PeerMessage::Relay(message) => self.on_relay(from, message, replies).await,
-            PeerMessage::Batch(BatchMessage::Commands(batch)) => self.on_commands(&batch, replies).await,
+            PeerMessage::Batch(BatchMessage::Commands(batch)) => self.on_commands(from.node, &batch, replies).await,
             PeerMessage::Batch(BatchMessage::Replies(replies)) => self.on_replies(from.node, replies).await,
             PeerMessage::Batch(BatchMessage::Memory(message)) => self.on_memory(from.node, message).await,
             PeerMessage::PubSub(message) => {
@@ -119,8 +119,8 @@ impl Dispatcher {
         true
     }
 
-    async fn on_commands(&self, batch: &CommandBatch, replies: &Arc<Outbox>) -> bool {
-        for (store, bundle) in self.bundles_of(batch, replies) {
+    async fn on_commands(&self, peer: NodeId, batch: &CommandBatch, replies: &Arc<Outbox>) -> bool {
+        for (store, bundle) in self.bundles_of(peer, batch, replies) {
             let bundle = Execute { origin: Origin::Peer(replies.clone()), bundle };
             if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
                 bundle.execute(&worker, self.node.now());
@@ -134,9 +134,9 @@ impl Dispatcher {
     }
 
     /// Splits a peer's batch of forwarded commands by worker. If that fails, replies that none has run and returns no parts.
-    fn bundles_of(&self, batch: &CommandBatch, replies: &Arc<Outbox>) -> PeerBundles {
+    fn bundles_of(&self, peer: NodeId, batch: &CommandBatch, replies: &Arc<Outbox>) -> PeerBundles {
         let worker = self.worker.filter(|_| self.node.workers > 1).and_then(|number| Worker::find(&self.node, number));
-        let bundles = divide(batch, self.node.workers, worker.as_ref().map(|worker| worker.store()).as_deref());
+        let bundles = divide(peer, batch, self.node.workers, worker.as_ref().map(|worker| worker.store()).as_deref());
         bundles.unwrap_or_else(|declined| {
             send_replies(replies, declined);
             PeerBundles::new()

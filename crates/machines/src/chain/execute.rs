@@ -224,6 +224,9 @@ impl RangeReplica {
             reply.restart_as_value();
         } else if matches!(invocation.operation, Operation::Data(..)) {
             ctx.shared.count_command(self.range);
+            if let Some(pending) = invocation.request {
+                self.count_forwarded(pending.from, ctx.shared);
+            }
         }
         (status, handled)
     }

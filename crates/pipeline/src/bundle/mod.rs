@@ -180,6 +180,9 @@ impl Bundle {
                     Answer::Value(reply) => value_bytes += reply.bulk_bytes().max(reply.footprint()),
                     Answer::Encoded(_) => {}
                 }
+                if let Some(peer) = &self.peer {
+                    store.count_forwarded(call.range(), peer.from);
+                }
                 let nanos = meter.finish(start, &call, execution);
                 let counts_lookups = self.peer.is_none() || self.settings.counts_lookups;
                 let lookups = if counts_lookups { store.tally().take_lookups() } else { Lookups::default() };

@@ -8,7 +8,7 @@ use keyval_engine::resp::{self, Protocol};
 use keyval_machines::store::Store;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, CommandBatch, MAX_BATCH_COMMANDS, ReplyInfo};
-use keyval_types::Database;
+use keyval_types::{Database, NodeId};
 use smallvec::SmallVec;
 
 use super::{Answer, Bundle, Settings, Trailer, first_command};
@@ -24,6 +24,8 @@ pub(super) const MAX_REPLY_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub(super) struct PeerPart {
     id: u64,
+    /// The node that has sent the batch.
+    pub from: NodeId,
     /// The position of each command in the peer's batch. Empty if the batch was not split.
     pub positions: Bytes,
     pub is_left_to_tail: bool,
@@ -35,7 +37,12 @@ pub type PeerBundles = SmallVec<[(usize, Bundle); 1]>;
 /// Splits a peer's batch of commands among the workers. If it is invalid, returns the reply that none of them has run. With only one
 /// worker the commands are not parsed here, so an invalid one is declined when it is reached. Otherwise `store`, which is that of
 /// any worker, finds their ranges.
-pub fn divide(batch: &CommandBatch, workers: usize, store: Option<&Store>) -> Result<PeerBundles, BatchReplies> {
+pub fn divide(
+    from: NodeId,
+    batch: &CommandBatch,
+    workers: usize,
+    store: Option<&Store>,
+) -> Result<PeerBundles, BatchReplies> {
     let declined = || BatchReplies { id: batch.id, ..BatchReplies::default() };
     let protocol = if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
     let database = Database::new(batch.database.into()).ok_or_else(declined)?;
@@ -43,7 +50,7 @@ pub fn divide(batch: &CommandBatch, workers: usize, store: Option<&Store>) -> Re
     let bundle = |commands: Bytes, positions| {
         // Guess the number and size of the replies from the commands' size, which usually avoids a reallocation.
         let capacity = (MAX_BATCH_COMMANDS.min(commands.len() / 32 + 1), MAX_ENCODED_BYTES.min(3 * commands.len()));
-        let part = PeerPart { id: batch.id, positions, is_left_to_tail: false };
+        let part = PeerPart { id: batch.id, from, positions, is_left_to_tail: false };
         Bundle { peer: Some(part), ..Bundle::new(settings, commands, capacity) }
     };
     if workers == 1 {

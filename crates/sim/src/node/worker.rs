@@ -124,8 +124,8 @@ impl Node {
     }
 
     /// Divides a peer's batch of commands among the workers.
-    pub(super) fn on_commands(&mut self, connection: u64, batch: &CommandBatch, out: &mut Vec<Out>) {
-        match divide(batch, self.workers.len(), Some(&self.stores[0])) {
+    pub(super) fn on_commands(&mut self, peer: NodeId, connection: u64, batch: &CommandBatch, out: &mut Vec<Out>) {
+        match divide(peer, batch, self.workers.len(), Some(&self.stores[0])) {
             Ok(parts) => parts.into_iter().for_each(|(worker, bundle)| {
                 self.post_to_worker(worker, WorkerInput::Execute(Origin::Peer(connection), bundle));
             }),
