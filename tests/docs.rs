@@ -217,7 +217,7 @@ fn is_overridden_by_config_set(name: &str) -> bool {
 
 fn ctl_reference() -> String {
     let mut page = String::new();
-    for command in ["ctl", "restore", "migrate", "dump"] {
+    for command in ["ctl", "restore", "migrate", "mirror", "dump"] {
         add_command(&mut page, &[command]);
     }
     page
