@@ -1,7 +1,7 @@
 //! The filters of `CLIENT LIST` and `CLIENT KILL`.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use core::net::SocketAddr;
 
 use bytes::Bytes;
 use keyval_engine::resp;

@@ -17,7 +17,7 @@ use keyval_types::{Incarnation, MeshId, NodeId, Version};
 use keyval_wire::handshake::{Caller, LocalState};
 
 use crate::client::{Client, Reply};
-use crate::mesh::{Mesh, Plan, binary, until, until_every};
+use crate::mesh::{Mesh, binary, until, until_every};
 use crate::releases::V0_2;
 
 const PATIENCE: Duration = Duration::from_secs(90);

@@ -90,7 +90,7 @@ fn databases_are_mapped_but_never_merged_and_expired_keys_are_counted() {
     let report = import_file(&mesh, &file, &["--db", "0:1", "--db", "1:0", "--db", "20:2"]).succeeded();
     assert!(report.json["keys"] == 4 && report.json["expired"] == 1, "{report:?}");
     assert_eq!([0, 1, 2, 3].map(|database| count_keys(&mesh, database)), [2, 1, 1, 0]);
-    import_stdin(&mesh, &write_file(&mesh, b"{}"), &["--db", "0:1"]).failed_with("only to RDB files");
+    import_stdin(&mesh, &write_file(&mesh, b"{}"), &["--db", "0:1"]).failed_with("only to RDB and append-only files");
 }
 
 #[test]

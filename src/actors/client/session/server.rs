@@ -25,6 +25,7 @@ impl Session {
         let view = self.connection.view(&self.node, spec);
         let CommandOutcome { reply, action, .. } =
             self.node.clients.run(&mut self.connection.state, &view, spec, &arguments);
+        let reply = self.adapt_reply(spec, reply);
         let Some(Action::Server(action)) = action else { return self.reply(reply) };
         match server_actions::start(&self.node, action) {
             Some(pending) => self.suspend(async { Resume::Reply(pending.await.err().unwrap_or(reply)) }, context),

@@ -5,8 +5,7 @@ use std::sync::Weak;
 use std::thread;
 use std::time::Duration;
 
-use keyval_client::{read_optional_secret, read_secret};
-use keyval_settings::{AllSettings, Secret};
+use keyval_settings::{AllSettings, Secret, read_optional_secret, read_secret};
 
 use super::{MeshSecrets, Secrets};
 

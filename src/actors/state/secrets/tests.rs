@@ -1,3 +1,5 @@
+//! Tests of the secrets that a node accepts during a rotation.
+
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
