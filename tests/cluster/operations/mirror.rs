@@ -31,6 +31,8 @@ const LARGE: &str = "
     XADD a0:big-stream MAXLEN 300 * n #;XGROUP CREATE a0:big-stream g 0;XREADGROUP GROUP g c# COUNT 1 STREAMS a0:big-stream >
     XADD a0:big-stream * n #;XAUTOCLAIM a0:big-stream g c# 0 0 COUNT 2;XGROUP DELCONSUMER a0:big-stream g c1#";
 
+const REPLACED_KEY: &str = "keyval-mirror:{state}:replaced";
+
 fn start_mesh(nodes: usize) -> Mesh {
     let plan = collections::plan(nodes.min(2) as u8).without_learning().with("KEYVAL__FAILURE_TIMEOUT", "2s");
     collections::start(plan, nodes)
@@ -187,6 +189,7 @@ fn a_restart_copies_only_the_range_that_fell_behind_and_drops_its_deleted_keys()
     (0..10).for_each(|digit| run(client, &format!("SET {{t}}large {}", digit.to_string().repeat(1 << 20))));
     let tool = mirror(at, to, &["--cut-over", "--replace"]).succeeds();
     assert!(tool.last()["keys"].as_u64().is_some_and(|keys| (2..300).contains(&keys)), "{}", tool.last());
+    run(&mut valkey.client(), &format!("DEL {REPLACED_KEY}"));
     assert_same(&contents(to, &[0]), &contents(at, &[0]), "Valkey");
 }
 
@@ -209,11 +212,34 @@ fn a_mirror_refuses_its_source_and_other_data_and_yields_to_another() {
     // As after a restart of a server without persistence.
     run(&mut valkey.client(), "FLUSHALL");
     until_reply(to, &["EXISTS", "ours"], &Reply::Integer(1));
+    let mut client = connect(to);
+    until("the copy is complete", TIMEOUT, || {
+        let as_of_ms = client.ask(&["HGET", "keyval-mirror:{state}", "as_of_ms"]).expect("a reply");
+        matches!(as_of_ms, Reply::Bulk(time) if &time[..] != b"0")
+    });
     drop(second);
     let expected = contents(at, &[0]);
     source.kill(0);
     assert_eq!(mirror(at, to, &["--promote"]).succeeds().last()["complete"], true);
     assert_same(&contents(to, &[0, 5]), &expected, "Valkey");
+}
+
+#[test]
+fn a_restart_with_replace_keeps_a_target_that_was_promoted_or_cut_over() {
+    let (source, target) = (start_mesh(1), start_mesh(1));
+    let (at, to) = (&source.nodes[0].client, &target.nodes[0].client);
+    let client = &mut connect(to);
+    run(&mut connect(at), "SET ours 1");
+    drop(follow(at, to, &["--replace"]));
+    mirror(at, to, &["--promote"]).succeeds();
+    run(client, "SET theirs 1");
+    mirror(at, to, &["--replace"]).fails_with("works only once");
+    assert_eq!(client.call(&["EXISTS", "theirs"]).expect("a count"), Reply::Integer(1));
+
+    run(client, &format!("DEL {REPLACED_KEY}"));
+    mirror(at, to, &["--replace", "--cut-over"]).succeeds();
+    assert_eq!(client.call(&["EXISTS", "theirs"]).expect("a count"), Reply::Integer(0));
+    mirror(at, to, &["--replace"]).fails_with("works only once");
 }
 
 /// Prints how long a write takes to appear in the target. `KEYVAL_RATE` sets the writes per second, and `KEYVAL_SECONDS` the length.

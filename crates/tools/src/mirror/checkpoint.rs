@@ -21,6 +21,8 @@ use crate::backup::staging::tag_of;
 
 /// The hash tag keeps a target mesh from learning key groups from the mirror's transactions.
 pub const KEY: &str = "keyval-mirror:{state}";
+/// Marks a target whose mirror was started with `--replace`. It outlasts the mirror, so that the same command cannot empty the target again.
+pub const REPLACED_KEY: &str = "keyval-mirror:{state}:replaced";
 const OWN_PREFIX: &str = "keyval-mirror:{";
 
 pub const SOURCE: &str = "source";

@@ -21,7 +21,7 @@ use super::edit::{Basis, Edit};
 use super::range::Range;
 use super::server::{NOTICE_INTERVAL, RETRY_PAUSE, Server};
 use super::source::{Source, upstream};
-use super::sweep::Sweep;
+use super::sweep::{Schedule, Sweep};
 use super::target::{Doubt, Target};
 use super::{Error, Result};
 use crate::transfer::cut_over::{CutOverError, Following};
@@ -46,11 +46,14 @@ pub struct Follower {
     target: Target,
     pub progress: Progress,
     accepts_loss: bool,
+    /// Whether the process was started with `--replace`.
+    has_replace_flag: bool,
     /// Indexed by their ids.
     ranges: Vec<Range>,
     /// What the target had when the mirror attached to it, until the source has listed its ranges.
     resumed: Option<Checkpoint>,
     sweep: Option<Sweep>,
+    schedule: Schedule,
     /// When the source last listed its ranges, in Unix milliseconds.
     listed_ms: u64,
     /// The Unix time up to which the target has all writes. Zero until the first copy is complete.
@@ -83,9 +86,11 @@ impl Follower {
             target,
             progress,
             accepts_loss,
+            has_replace_flag: false,
             ranges: Vec::new(),
             resumed: None,
             sweep: None,
+            schedule: Schedule::default(),
             listed_ms: 0,
             as_of_ms: 0,
             unconfirmed: Keys::new(),
@@ -99,10 +104,11 @@ impl Follower {
 
     /// Continues from the target's checkpoint, or starts in a target that is empty or may be emptied (`replace`).
     pub fn attach(&mut self, replace: bool) -> Result<()> {
+        self.has_replace_flag |= replace;
         loop {
             let resumed = self.target.load()?.filter(|saved| saved.source == self.source.mesh);
             let emptied = if resumed.is_some() { Vec::new() } else { self.databases_to_empty(replace)? };
-            match self.target.claim(&self.source.mesh, &emptied) {
+            match self.target.claim(&self.source.mesh, &emptied, self.has_replace_flag) {
                 // The last batch of an earlier process has arrived meanwhile.
                 Err(Error::Rewound) => continue,
                 result => result?,
@@ -123,6 +129,13 @@ impl Follower {
             self.source.server.retry(Duration::MAX, |server| Ok((upstream(server)?, server.libraries()?)))?;
         if mirrored.is_some() && mirrored == self.target.server.mesh {
             return Err(Error::Input("the source is a mirror of the target; cut that over or promote it first".into()));
+        }
+        if self.target.was_replaced()? {
+            return Err(Error::Input(format!(
+                "the target was cut over or promoted, or mirrors another mesh, and --replace works only once; \
+                 to delete its data again, first delete the key {} in it",
+                checkpoint::REPLACED_KEY
+            )));
         }
         let occupied = self.target.occupied_databases()?;
         let ours = self.target.server.retry(Duration::MAX, Server::libraries)?;
@@ -188,6 +201,9 @@ impl Follower {
         edits.extend(deleted.iter().map(|(range, key)| self.ranges[usize::from(range.0)].deletion(key)));
         for range in self.sweep.take_if(|sweep| sweep.is_done()).into_iter().flat_map(|sweep| sweep.ranges) {
             self.ranges[usize::from(range.0)].finish_sweep();
+        }
+        if self.sweep.is_none() {
+            self.sweep = self.schedule.next(&self.ranges, lists && self.trouble.is_none(), Instant::now());
         }
         unconfirmed.extend(self.ranges.iter().flat_map(Range::wanted));
         self.write(&edits, unconfirmed)
@@ -260,9 +276,6 @@ impl Follower {
     }
 
     fn continue_sweep(&mut self) -> Result<Vec<(RangeId, Bytes)>> {
-        if self.sweep.is_none() {
-            self.sweep = Sweep::next(&self.ranges);
-        }
         let Some(sweep) = &mut self.sweep else { return Ok(Vec::new()) };
         let deleted = sweep.step(&mut self.source, &mut self.target.server);
         Ok(self.tolerate(deleted)?.unwrap_or_default())
@@ -277,7 +290,7 @@ impl Follower {
             let keys =
                 if range.needs_page() { response.updates.iter().filter(|(_, it)| is_whole(it)).count() } else { 0 };
             self.client_writes += response.client_writes + u64::from(response.starts_over && before.is_some());
-            if let Some(sweep) = self.sweep.as_mut().filter(|_| response.starts_over && before.is_some()) {
+            if let Some(sweep) = self.sweep.as_mut().filter(|_| response.starts_over) {
                 sweep.ranges.remove(&id);
             }
             range.apply(response, time_ms, &mut edits);
@@ -359,7 +372,7 @@ impl Follower {
     }
 
     fn has_pages(&self) -> bool {
-        self.ranges.iter().any(|range| range.needs_page() || range.saved.needs_sweep)
+        self.sweep.is_some() || self.ranges.iter().any(Range::needs_page)
     }
 }
 
@@ -425,7 +438,7 @@ impl Following for Follower {
         if self.ranges.iter().any(|range| range.has_intents) {
             return Err(Error::CutOver("the source has not finished a cross-range transaction".into()));
         }
-        if self.has_pages() {
+        if self.has_pages() || !self.ranges.iter().all(Range::is_copied) {
             return Err(Error::CutOver("some keys are still being copied".into()));
         }
         self.target.release(&Checkpoint::default())

@@ -96,8 +96,8 @@ pub struct Arguments {
     /// How long a cut-over waits for the source's writes to stop before it fails.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     cut_over_timeout: Duration,
-    /// Delete the target's keys and functions, unless it is a mirror of this source. It is none after a cut-over or --promote, so
-    /// keep this flag out of a service that restarts.
+    /// Delete the target's keys and functions, unless it is a mirror of this source. This works once per target, so a restart
+    /// after a cut-over or --promote deletes nothing.
     #[arg(long, conflicts_with_all = ["verify", "promote"])]
     replace: bool,
     /// If a range of the source has lost all its replicas and restarted empty, delete its keys in the target too, instead of stopping.

@@ -65,7 +65,11 @@ impl Range {
     /// Whether the range must be asked for changes. `head` is its last write, if that is known.
     pub fn is_due(&self, head: Option<Stamp>) -> bool {
         let is_quiet = self.asked.is_some_and(|asked| asked.elapsed() < KEEP_ALIVE);
-        self.saved.position.as_ref().is_some_and(|position| head != Some(position.applied) || !is_quiet)
+        match &self.saved.position {
+            Some(position) => head != Some(position.applied) || !is_quiet,
+            // A sweep can take the range only once it has a position.
+            None => self.saved.needs_sweep,
+        }
     }
 
     /// The Unix time up to which the target has all writes of the range.

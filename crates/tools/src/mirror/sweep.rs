@@ -17,6 +17,26 @@ use super::source::Source;
 /// How long one round may spend on the scan.
 const STEP_TIME: Duration = Duration::from_millis(50);
 
+/// How long a sweep waits for ranges that are unavailable.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Decides when a sweep begins. The ranges of a failed node return one after another, and one scan should serve them all.
+#[derive(Default)]
+pub struct Schedule {
+    waiting_since: Option<Instant>,
+}
+
+impl Schedule {
+    /// The sweep to begin now, if any. `has_heard_all` says that every range has just reported its changes.
+    pub fn next(&mut self, ranges: &[Range], has_heard_all: bool, now: Instant) -> Option<Sweep> {
+        let since = self.waiting_since.take().unwrap_or(now);
+        let sweep = Sweep::of(ranges)?;
+        let is_due = has_heard_all || now.duration_since(since) >= PATIENCE;
+        self.waiting_since = (!is_due).then_some(since);
+        is_due.then_some(sweep)
+    }
+}
+
 pub struct Sweep {
     database: u64,
     /// The ranges that needed a sweep when this one began, and have not started over since.
@@ -26,16 +46,16 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// A sweep of the first database that needs one.
-    pub fn next(ranges: &[Range]) -> Option<Self> {
-        let needy = ranges.iter().filter(|range| range.saved.needs_sweep);
+    /// A sweep of the first database that needs one. A range without a position would not report a deletion that follows the check.
+    fn of(ranges: &[Range]) -> Option<Self> {
+        let needy = ranges.iter().filter(|range| range.saved.needs_sweep && range.saved.position.is_some());
         let database = needy.clone().next()?.database;
         let ranges = needy.filter(|range| range.database == database).map(|range| range.id).collect();
         Some(Self { database, ranges, cursor: Some(Bytes::from_static(b"0")) })
     }
 
     pub fn is_done(&self) -> bool {
-        self.cursor.is_none()
+        self.cursor.is_none() || self.ranges.is_empty()
     }
 
     /// Scans further, and returns the keys to delete with their ranges. After an error the same pages are scanned again.

@@ -92,10 +92,17 @@ impl Target {
         })
     }
 
+    /// Whether a mirror with `--replace` has claimed the target before.
+    pub fn was_replaced(&mut self) -> Result<bool> {
+        let reply = self.server.retry(FOREVER, |server| server.call(0, &["EXISTS", checkpoint::REPLACED_KEY]))?;
+        Ok(reply != Reply::Integer(0))
+    }
+
     /// Empties these databases, and makes the target a mirror of `source` that only this process writes to.
-    pub fn claim(&mut self, source: &str, emptied: &[u64]) -> Result<()> {
-        let flush = command(&["FLUSHDB", "ASYNC"]);
-        let commands: Vec<(u64, &[u8])> = emptied.iter().map(|database| (*database, &flush[..])).collect();
+    pub fn claim(&mut self, source: &str, emptied: &[u64], marks_replaced: bool) -> Result<()> {
+        let (flush, mark) = (command(&["FLUSHDB", "ASYNC"]), command(&["SET", checkpoint::REPLACED_KEY, source]));
+        let mut commands: Vec<(u64, &[u8])> = emptied.iter().map(|database| (*database, &flush[..])).collect();
+        commands.extend(marks_replaced.then_some((0, &mark[..])));
         for reply in self.commit(&commands, &[checkpoint::source_field(source)])?.into_iter().flatten() {
             if let Reply::Error(why) = reply {
                 self.release(&Checkpoint::default())?;
@@ -105,7 +112,7 @@ impl Target {
         Ok(())
     }
 
-    /// Deletes the mirror's own keys. The checkpoint goes first, which stops a process that still writes.
+    /// Deletes the checkpoint and the staging keys. The checkpoint goes first, which stops a process that still writes.
     pub fn release(&mut self, saved: &Checkpoint) -> Result<()> {
         self.server.retry(FOREVER, |server| {
             server.call(0, &["UNLINK", checkpoint::KEY])?;

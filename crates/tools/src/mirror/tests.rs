@@ -1,5 +1,7 @@
 //! Mirrors one keyspace into another, without a node or a connection.
 
+use std::time::{Duration, Instant};
+
 use bytes::{Bytes, BytesMut};
 use keyval_engine::commands::execute;
 use keyval_engine::keyspace::updates::{Changed, Cursor, Position, Reader, Response, Update};
@@ -13,6 +15,7 @@ use super::checkpoint::SavedRange;
 use super::edit::{Command, Commands};
 use super::range::Range;
 use super::server::strings;
+use super::sweep::Schedule;
 use super::types::{Header, Translator, Whole};
 use crate::transfer::Dump;
 use crate::transfer::verify::{Comparison, Summarized};
@@ -206,4 +209,36 @@ fn the_fallback_copies_a_collection_of_any_type() {
         commands.list.iter().for_each(|command| run_expecting(&mut pair.target, command));
         pair.assert_same();
     }
+}
+
+/// A range that may have deleted keys in the target.
+fn unswept(id: u16, has_position: bool) -> Range {
+    let position = has_position.then(|| Position { begun: Epoch(1), applied: Stamp::default(), cursor: Cursor::End });
+    Range::new(RangeId(id), 0, SavedRange { position, needs_sweep: true }, 0)
+}
+
+#[test]
+fn ranges_that_start_over_during_one_outage_share_one_scan() {
+    let (mut schedule, mut ranges, now) = (Schedule::default(), Vec::new(), Instant::now());
+    for id in 0..300 {
+        ranges.push(unswept(id, true));
+        assert!(schedule.next(&ranges, false, now).is_none());
+    }
+    assert_eq!(schedule.next(&ranges, true, now).map(|sweep| sweep.ranges.len()), Some(300));
+    ranges.iter_mut().for_each(Range::finish_sweep);
+    assert!(schedule.next(&ranges, true, now).is_none());
+}
+
+#[test]
+fn a_range_that_stays_unavailable_only_delays_the_scan() {
+    let (mut schedule, ranges, now) = (Schedule::default(), [unswept(0, true)], Instant::now());
+    assert!(schedule.next(&ranges, false, now).is_none());
+    assert!(schedule.next(&ranges, false, now + Duration::from_secs(60)).is_some());
+}
+
+#[test]
+fn a_range_gets_a_position_before_its_deleted_keys_are_looked_for() {
+    let ranges = [unswept(0, false)];
+    assert!(ranges[0].is_due(None));
+    assert!(Schedule::default().next(&ranges, true, Instant::now()).is_none());
 }

@@ -16,6 +16,7 @@ mod large;
 mod locks;
 mod membership;
 mod memory;
+mod mirror;
 mod random;
 mod replies;
 mod scripts;
