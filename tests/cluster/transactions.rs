@@ -118,7 +118,10 @@ fn a_command_that_the_parser_skips_aborts_the_transaction() {
     let mesh = Mesh::of(Plan::of(1, 1));
     let client = &mut connect(&mesh.nodes[0].client);
     assert_eq!(pipeline(client, "MULTI;SET a 1"), "OK QUEUED");
-    assert!(matches!(client.ask(&vec!["DEL"; 200_002]), Ok(Reply::Error(_))));
+    let keys = 1 << 22;
+    let command = format!("*{}\r\n$3\r\nDEL\r\n{}", keys + 1, "$0\r\n\r\n".repeat(keys));
+    client.raw(command.as_bytes()).expect("a connection");
+    assert!(matches!(client.reply(), Ok(Reply::Error(error)) if error.contains("too many arguments")));
     assert_eq!(pipeline(client, "EXEC;GET a"), "EXECABORT nil");
 }
 
