@@ -92,6 +92,10 @@ fn assert_directory_is_imported(program: Program, preamble: &str) {
     let (mesh, server) = (start_mesh(1, 1), Server::start(&path, None, &options).unwrap());
     let client = &mut server.client();
     write_every_type(client);
+    // From a base of commands, Redis 7.0 loses a consumer whose pending entries were all deleted. keyval keeps it, as Valkey does.
+    for database in DATABASES {
+        run(client, &format!("SELECT {database}\nXACK stream workers 1-1\nXACK large-stream workers 1-1"));
+    }
     run(client, "BGREWRITEAOF");
     until_reply_has(&server, &["INFO", "persistence"], "aof_rewrite_in_progress:0");
     run(
