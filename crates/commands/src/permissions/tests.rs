@@ -63,5 +63,5 @@ fn only_the_mesh_commands_that_report_are_open_without_admin() {
     let mesh = TABLE.iter().find(|spec| spec.name == "mesh").expect("it is in the table");
     let open = mesh.subcommands.iter().filter(|spec| spec.all_categories().all(|name| name != "admin"));
     let open: Vec<&str> = open.map(Spec::own_name).collect();
-    assert_eq!(open, ["status", "nodes", "map", "locate", "explain", "verify", "watch", "top", "help"]);
+    assert_eq!(open, ["status", "nodes", "map", "locate", "explain", "verify", "watch", "incidents", "top", "help"]);
 }

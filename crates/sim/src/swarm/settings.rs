@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn seeds_that_change_settings_break_no_rule() {
-        let options = Options { harm: MIN_FAULT_TIME_FOR_SETTINGS, clients: 1, nodes: Some(3), ..Options::default() };
+        let options = Options { harm: MIN_FAULT_TIME_FOR_SETTINGS, clients: 3, nodes: Some(3), ..Options::default() };
         let mut changes = 0;
         for seed in (1..).filter(|seed| changes_settings(*seed, &options)).take(4) {
             let outcome = run_seed(seed, &options);
