@@ -112,7 +112,7 @@ async function seeFailureAndRepair(page) {
 }
 
 async function readExplanation(page) {
-  await readIncident(page);
+  await readIncident(page, inspect);
   await press(page, /^All$/);
   await press(page, /Node (suspect|lost).*node-4/);
   await see(details(page), "What led to it");
@@ -228,6 +228,17 @@ async function keepNamesAsText(page) {
   await open(page, "All nodes");
 }
 
+async function seeBackup(page) {
+  const last = { node: "node-2", location: MARKUP, keys: 5, bytes: 2048, duration_ms: 3000, warnings: [] };
+  const backup = { schedule: "1h", keep: 7, age_ms: 120_000, due_ms: Date.now(), last };
+  const add = (status) => Object.assign(status, { backup });
+  await withReplies(page, "status", add, async () => {
+    for (const text of ["Up to date", /ago, by node-2/, MARKUP]) await see(region(page, "Backups"), text);
+    backup.failure = { retry_ms: Date.now() };
+    for (const text of ["Failed", "Next attempt"]) await see(region(page, "Backups"), text);
+  });
+}
+
 async function dropDeadNode(page) {
   const dialog = page.getByRole("dialog");
   const confirm = dialog.getByRole("button", { name: "Drop" });
@@ -266,7 +277,7 @@ async function main() {
   try {
     await page.goto(url);
     const steps = [seeNodePage, seeFailureAndRepair, readExplanation, drainNode, browseKeys, seeHotSpots];
-    steps.push(seeHistoryOfDeadNode, choosePeriod, keepNamesAsText, dropDeadNode, loseNode);
+    steps.push(seeHistoryOfDeadNode, choosePeriod, keepNamesAsText, seeBackup, dropDeadNode, loseNode);
     for (const step of steps) {
       await step(page);
       assert.deepEqual(problems, [], step.name);

@@ -2,7 +2,7 @@
 
 const assert = require("node:assert/strict");
 
-async function readIncident(page) {
+async function readIncident(page, inspect) {
   await page.getByRole("link", { name: "Events", exact: true }).press("Enter");
   const list = page.getByRole("group", { name: "Incidents" });
   const row = list.getByRole("button", { name: /node-4 exited.*Mitigated/ });
@@ -14,6 +14,7 @@ async function readIncident(page) {
   const summary = list.getByRole("group", { name: "node-4 exited" });
   const facts = [/process has probably exited/, /short of copies for \d/, /rebuilt on other nodes/, "No data was lost"];
   for (const text of facts) await summary.getByText(text).waitFor();
+  await inspect(page, "incident");
 
   await list.getByRole("button", { name: /Node suspect.*node-4/ }).press("Enter");
   await page.getByRole("complementary", { name: "Details" }).getByText("What followed").waitFor();
