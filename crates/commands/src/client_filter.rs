@@ -1,7 +1,7 @@
 //! The filters of `CLIENT LIST` and `CLIENT KILL`.
 
-use std::collections::BTreeSet;
 use core::net::SocketAddr;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use keyval_engine::resp;

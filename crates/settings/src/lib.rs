@@ -45,9 +45,9 @@ pub use check::MIN_MEMORY;
 pub use container::{Container, MemoryWarning};
 pub use error::SettingsError;
 pub use given::GivenKeys;
-pub use keyval_client::{read_optional_secret, read_secret};
 pub use keys::{Key, Scope, keys};
 pub use keys::{check_value, normalize};
+pub use keyval_client::{read_optional_secret, read_secret};
 pub use load::{Sources, load_with_log_format, load_with_warnings};
 pub use memory::Buffers;
 pub use sections::{

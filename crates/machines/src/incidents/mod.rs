@@ -72,6 +72,8 @@ struct Step<'a> {
     now_ms: u64,
     /// When the event, or the fault that it reports, happened.
     at_ms: u64,
+    /// Whether ranges were exposed before the entry. Its first event may already end that.
+    was_exposed: bool,
     dictionary: &'a Dictionary,
 }
 
@@ -89,9 +91,9 @@ impl Incidents {
         events: &[Event],
         dictionary: &Dictionary,
     ) {
-        let mut coverage = None;
+        let (mut coverage, was_exposed) = (None, self.exposed().is_some());
         for (number, event) in (first..).zip(events) {
-            let step = Step { number, event, now_ms, at_ms: now_ms, dictionary };
+            let step = Step { number, event, now_ms, at_ms: now_ms, was_exposed, dictionary };
             match self.on_command(step, command) {
                 Some(index) => self.advance(index, step, *coverage.get_or_insert_with(|| Coverage::of(dictionary))),
                 None => self.on_remark(step),
@@ -109,9 +111,11 @@ impl Incidents {
         history: &VecDeque<Arc<RecordedEvent>>,
         dictionary: &Dictionary,
     ) {
+        let was_exposed = self.exposed().is_some();
         for recorded in history.range(history.partition_point(|recorded| recorded.number < first)..) {
             let event = &recorded.event;
-            let step = Step { number: recorded.number, event, now_ms, at_ms: recorded.wall_ms, dictionary };
+            let step =
+                Step { number: recorded.number, event, now_ms, at_ms: recorded.wall_ms, was_exposed, dictionary };
             let index = match event.kind {
                 EventKind::CommanderLost => self.on_commander_lost(step, term, history),
                 EventKind::Noticed => Trigger::of_problem(&event.text)
@@ -217,7 +221,7 @@ impl Incidents {
                 let index = self.on_move(step);
                 let incident = self.edit(index);
                 incident.copies += ranges;
-                if incident.is_exposed() && !incident.names(*node) {
+                if step.was_exposed && !incident.names(*node) {
                     incident.copies_elsewhere += ranges;
                 }
                 index

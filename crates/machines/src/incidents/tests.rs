@@ -182,6 +182,26 @@ impl Mesh {
 }
 
 #[test]
+fn the_copies_that_several_nodes_finish_in_one_entry_are_all_counted() {
+    let mut mesh = Mesh::new();
+    mesh.apply(Command::Admit(candidate(4, 1)));
+    mesh.up(4);
+    mesh.now_ms += HOUR;
+    mesh.suspect(1, EXITED);
+    mesh.lose(1, 2, EXITED);
+    for state in [Loading, Serving] {
+        let changes = mesh.dictionary.ranges().zip([3, 4].into_iter().cycle()).map(|((range, chain), node)| {
+            let copy = Replica { node: NodeId(node), incarnation: mesh.incarnation(node), state };
+            let cause = if state == Loading { Cause::Placement } else { Cause::CaughtUp(copy.node) };
+            SetChain { range, expected: chain.epoch, holders: vec![chain.holders[0], copy], anew: false, cause }
+        });
+        let command = Command::SetChains(changes.collect());
+        mesh.apply(command);
+    }
+    assert_eq!(mesh.incidents().iter().filter(|it| it.repair.starts_with("16 copies were rebuilt")).count(), 1);
+}
+
+#[test]
 fn a_killed_node_is_one_incident_from_its_last_heartbeat_to_its_return() {
     let mut mesh = Mesh::new();
     let (began_ms, before) = (mesh.now_ms - 124, mesh.history.last());

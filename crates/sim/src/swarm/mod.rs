@@ -297,7 +297,8 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options, h
     }
     if has_job_queue(seed) && options.clients > 0 && options.harm >= MIN_FAULT_TIME_FOR_QUEUE {
         let consumers = if world.job_queue.spans { options.clients * 2 } else { (options.clients * 3).div_ceil(4) };
-        world.start_job_queue(consumers);
+        // The producer is twice as fast as a consumer, so fewer could not empty the queue in time.
+        world.start_job_queue(consumers.max(3));
     }
     if has_pipelines(seed, options) {
         world.start_pipelines();
