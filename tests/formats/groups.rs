@@ -52,6 +52,9 @@ fn key_groups_keep_their_bytes() {
     let database = Database::new(3).expect("a database");
     let rule = MemoryRule { policy: Some(Eviction::Rarest), limit: Some(1 << 20) };
     let ruled = grouped.clone().with_memory_rules([(Scope::Database(database), rule)].into_iter().collect());
+    let mut followed = grouped.clone();
+    let affinity = Affinity { node: B, percent: 90, commands: 5_000, changes: 2 };
+    apply(&mut followed, &GroupChange::Follow(RangeId(32), affinity).to_command());
     let mut golden = Golden::open("groups.txt")
         .cbor(wrap(changes, |change| change.to_command()))
         .cbor(variants!(Pattern: Prefix(KEY), Key(KEY), All))
@@ -60,6 +63,7 @@ fn key_groups_keep_their_bytes() {
         .cbor(case("GroupTable", table))
         .cbor(case("Dictionary/groups", grouped))
         .cbor(case("Dictionary/memory-rules", ruled))
+        .cbor(case("Dictionary/followed", followed))
         .cbor(variants!(Scope: Database(database), Group(RANGE)))
         .cbor(variants!(Target: Scope(Scope::Group(RANGE)), Group("jobs".into())))
         .cbor(case("Update", vec![Update::Keep, Update::Clear, Update::Set(7_u64)]))

@@ -1,11 +1,14 @@
 //! The history behind the charts, and the figures of one node.
 
 use std::fs;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use serde_json::Value;
 
 use super::{Http, PATIENCE, plan, run, start};
 use crate::mesh::until;
+use crate::operations::stored;
 
 /// The time and value of each point of a series in a reply of `/api/history`. Empty if the node cannot answer yet.
 fn points(http: &Http, query: &str, series: &str) -> Vec<(u64, f64)> {
@@ -62,6 +65,52 @@ fn the_history_survives_a_stop_of_the_whole_mesh() {
     mesh.kill_all();
     mesh.start_again();
     until("the sample is back", PATIENCE, || resident() == before);
+}
+
+/// Moves the points in a history file to a later time, and leaves their values as they were written.
+fn postpone(file: &Path, by_ms: i64) {
+    let mut text = String::new();
+    for line in fs::read_to_string(file).expect("the file exists").lines().filter(|line| !line.is_empty()) {
+        let mut line: Value = serde_json::from_str(line).expect("JSON");
+        for entry in line["batch"]["entries"].as_array_mut().expect("a list") {
+            let step_ms = match entry[1].as_str() {
+                Some("Fine") => 2_000,
+                Some("Medium") => 10_000,
+                _ => 60_000,
+            };
+            entry[2] = Value::from(entry[2].as_i64().expect("a slot") + by_ms / step_ms);
+        }
+        text = format!("{text}\n{line}");
+    }
+    fs::write(file, text).expect("the file is written");
+}
+
+/// `tests/fixtures/generate-operations.sh` made the fixture.
+#[test]
+fn a_stored_history_shows_the_values_that_its_build_showed() {
+    const MINUTE_MS: i64 = 60_000;
+    let mesh = stored::unpacked();
+    let before = stored::recorded(mesh.folder(), "history.json");
+    // Points expire, so they are moved to a few minutes ago.
+    let then_ms = before["now_ms"].as_i64().expect("a time");
+    let now_ms = UNIX_EPOCH.elapsed().expect("a time").as_millis() as i64;
+    let by_ms = ((now_ms - then_ms) / MINUTE_MS - 5) * MINUTE_MS;
+    postpone(&mesh.folder().join("node-1/console-history"), by_ms);
+    let mesh = stored::started(mesh, &[]);
+
+    let http = Http::of(&mesh, 0).logged_in("viewer:fixture");
+    let shown = |window_s: u32, series: &str| -> Vec<f64> {
+        let query = format!("window_s={window_s}&end_ms={}", then_ms + by_ms);
+        points(&http, &query, series).into_iter().map(|(_, value)| value).collect()
+    };
+    for (series, values) in before["series"].as_object().expect("the series") {
+        let values: Vec<f64> = values.as_array().expect("a list").iter().filter_map(Value::as_f64).collect();
+        assert!(values.len() > 2, "{series}");
+        until(series, PATIENCE, || shown(120, series).starts_with(&values));
+    }
+    for window_s in [1_800, 21_600] {
+        assert_eq!(shown(window_s, "keys").first(), Some(&3.0), "{window_s}");
+    }
 }
 
 #[test]

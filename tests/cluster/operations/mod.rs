@@ -6,3 +6,4 @@ mod mirror;
 mod online_settings;
 mod scheduled_backups;
 mod secret_rotation;
+pub mod stored;
