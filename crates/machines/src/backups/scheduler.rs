@@ -151,7 +151,11 @@ impl Scheduler {
             return None;
         }
         let node = dictionary.name_of(self.me.0);
-        let attempt = Attempt { node, scheduled_ms: schedule.latest(now.wall_ms), started_ms: now.wall_ms };
+        // Retention goes by names, so a retry under a new, sparser schedule must not be named before the last backup.
+        let latest_ms = schedule.latest(now.wall_ms);
+        let is_passed = backups.last().is_some_and(|last| (latest_ms..=now.wall_ms).contains(&last.scheduled_ms));
+        let scheduled_ms = if is_passed { now.wall_ms - now.wall_ms % 1000 } else { latest_ms };
+        let attempt = Attempt { node, scheduled_ms, started_ms: now.wall_ms };
         Some(BackupChange::Start { process: self.me, number: backups.attempts + 1, attempt })
     }
 

@@ -265,6 +265,18 @@ fn a_backup_from_a_clock_that_was_far_ahead_does_not_stop_the_schedule() {
 }
 
 #[test]
+fn a_retry_under_a_sparser_schedule_is_named_after_the_last_backup() {
+    let mut mesh = TestMesh::at_level(FeatureLevel::HIGHEST, [None, None, plan("1h")]);
+    for result in [Ok(()), Err("the disk is full")] {
+        mesh.pass(HOUR);
+        mesh.finish(result);
+    }
+    mesh.start(3, 2, plan("@yearly"));
+    mesh.pass(MINUTE);
+    assert_eq!(mesh.times(), [HOUR, 2 * HOUR, 2 * HOUR + 2 * MINUTE]);
+}
+
+#[test]
 fn only_nodes_with_a_schedule_take_backups_and_removing_it_ends_the_reports() {
     let mut mesh = TestMesh::at_level(FeatureLevel::HIGHEST, [None, None, plan("1h")]);
     mesh.pass(HOUR);
