@@ -6,7 +6,7 @@ use keyval_engine::commands::groups::{
 };
 use keyval_machines::groups::{Affinity, Footprint, Footprints, GroupChange};
 use keyval_machines::memory_rules::{MemoryRule, RuleEdit, Scope, Target, Update};
-use keyval_messages::ownership::Command;
+use keyval_messages::ownership::{Command, Replica, ReplicaState};
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, RangeId};
 
 use crate::golden::{Golden, case, wrap};
@@ -53,6 +53,8 @@ fn key_groups_keep_their_bytes() {
     let rule = MemoryRule { policy: Some(Eviction::Rarest), limit: Some(1 << 20) };
     let ruled = grouped.clone().with_memory_rules([(Scope::Database(database), rule)].into_iter().collect());
     let mut followed = grouped.clone();
+    let holder = Replica { node: B, incarnation: LIFE, state: ReplicaState::Serving };
+    apply(&mut followed, &Command::CreateRanges { first: RangeId(16), chains: vec![vec![holder]; 17] });
     let affinity = Affinity { node: B, percent: 90, commands: 5_000, changes: 2 };
     apply(&mut followed, &GroupChange::Follow(RangeId(32), affinity).to_command());
     let mut golden = Golden::open("groups.txt")

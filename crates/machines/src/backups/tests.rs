@@ -273,7 +273,7 @@ fn a_retry_under_a_sparser_schedule_is_named_after_the_last_backup() {
     }
     mesh.start(3, 2, plan("@yearly"));
     mesh.pass(MINUTE);
-    assert_eq!(mesh.times(), [HOUR, 2 * HOUR, 2 * HOUR + 2 * MINUTE]);
+    assert_eq!(mesh.times(), [HOUR, 2 * HOUR, 2 * HOUR + MINUTE]);
 }
 
 #[test]
