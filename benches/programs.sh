@@ -21,10 +21,11 @@ valkey_port=$((port + 5))
 
 # Starts both replicated setups. Sets head_port to the head of database 1, and other_port to the node without a replica of it.
 start_replicated() {
-  local replica_port
-  start_keyval "$port" mesh.found=true replication.factor=2 mesh.ranges=16
-  start_keyval $((port + 1)) "mesh.join=127.0.0.1:$((port + 30))"
-  start_keyval $((port + 2)) "mesh.join=127.0.0.1:$((port + 30))"
+  # The head must stay where it is, so that one case goes through a node without a replica.
+  local replica_port fixed=placement.follow_clients=false
+  start_keyval "$port" mesh.found=true replication.factor=2 mesh.ranges=16 "$fixed"
+  start_keyval $((port + 1)) "mesh.join=127.0.0.1:$((port + 30))" "$fixed"
+  start_keyval $((port + 2)) "mesh.join=127.0.0.1:$((port + 30))" "$fixed"
   start_valkey "$valkey_port"
   start_valkey $((valkey_port + 1)) --replicaof 127.0.0.1 "$valkey_port"
   wait_until replies "$valkey_port" state=online INFO replication
