@@ -1,0 +1,354 @@
+//! The JSON commands that only read.
+
+use std::collections::BTreeSet;
+
+use keyval_messages::client::Reply;
+
+use super::{NO_ARRAY, NO_KEY, NO_PATH, READ, integer_or, last_path, read, reply_text, work, wrong_type};
+use crate::commands::reply_budget::ReplyBudget;
+use crate::commands::{Args, CommandError, DataCommand, KeyPlaces, ReplyWriter, Txn};
+use crate::values::json::{Document, Node, Parsed, Path, Search, Style, Type, Writer};
+
+const NO_OBJECT: &str = "ERR Path does not exist or not an object";
+
+/// The deepest nesting in a reply of `JSON.RESP`, so that the reply fits the nesting limit of the peer protocol.
+const MAX_RESP_DEPTH: usize = 20;
+
+/// What a name takes in a reply beside its bytes.
+const NAME_OVERHEAD_BYTES: usize = 8;
+
+/// JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [path ...]
+fn get(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let (style, mut paths) = get_options(args)?;
+    let Some(document) = read(txn, args[1])? else {
+        reply.null();
+        return Ok(());
+    };
+    let (mut search, mut writer) = (Search::new(&document), Writer::new(style));
+    if let [(_, path)] = &paths[..] {
+        write_matches(&mut writer, &document, search.find(path)?, path.is_legacy)?;
+    } else {
+        let (is_legacy, mut seen) = (paths.iter().all(|(_, path)| path.is_legacy), BTreeSet::new());
+        paths.retain(|(text, _)| seen.insert(*text));
+        writer.open(b'{');
+        for (text, path) in &paths {
+            writer.name(text);
+            write_matches(&mut writer, &document, search.find(path)?, is_legacy)?;
+        }
+        writer.close(b'}');
+    }
+    reply_text(reply, writer.finish()?);
+    Ok(())
+}
+
+/// Paths, each after its text.
+type Paths<'a> = Vec<(&'a [u8], Path<'a>)>;
+
+fn get_options(args: Args<'_>) -> Result<(Style<'_>, Paths<'_>), CommandError> {
+    let (mut style, mut paths, mut rest) = (Style::default(), Vec::new(), args.0[2..].iter().copied());
+    while let Some(argument) = rest.next() {
+        let is = |name: &[u8]| argument.eq_ignore_ascii_case(name);
+        let mut value = || rest.next().ok_or(CommandError::WrongArity("json.get"));
+        if is(b"INDENT") {
+            style.indent = value()?;
+        } else if is(b"NEWLINE") {
+            style.newline = value()?;
+        } else if is(b"SPACE") {
+            style.space = value()?;
+        } else if !is(b"NOESCAPE") {
+            paths.push((argument, Path::parse(argument)?));
+        }
+    }
+    if paths.is_empty() {
+        paths.push((&b"."[..], Path::parse(b".")?));
+    }
+    Ok((style, paths))
+}
+
+fn write_matches(
+    writer: &mut Writer<'_>,
+    document: &Document<'_>,
+    matches: Vec<Node<'_>>,
+    is_legacy: bool,
+) -> Result<(), CommandError> {
+    match is_legacy {
+        true => writer.node(document, *matches.first().ok_or(CommandError::other(NO_PATH))?),
+        false => writer.array(document, matches),
+    }
+    Ok(())
+}
+
+/// JSON.MGET key [key ...] path
+fn mget(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let (keys, path) = (&args.0[1..args.len() - 1], last_path(args, args.len() - 1)?);
+    let mut budget = ReplyBudget::default();
+    reply.array(keys.len());
+    for key in keys {
+        let Ok(Some(document)) = read(txn, key) else {
+            reply.null();
+            continue;
+        };
+        let mut writer = Writer::new(Style::default());
+        if write_matches(&mut writer, &document, Search::new(&document).find(&path)?, path.is_legacy).is_err() {
+            reply.null();
+            continue;
+        }
+        let text = writer.finish()?;
+        budget.spend(text.len())?;
+        reply_text(reply, text);
+    }
+    Ok(())
+}
+
+/// JSON.TYPE key \[path\]
+fn json_type(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let (path, mut types) = (last_path(args, 2)?, Reply::Null);
+    if let Some(document) = read(txn, args[1])? {
+        let matches = Search::new(&document).find(&path)?;
+        let mut names = matches.iter().map(|node| Reply::bulk(node.kind().name()));
+        types = if path.is_legacy { names.next().unwrap_or(Reply::Null) } else { Reply::Array(names.collect()) };
+    }
+    reply.reply(Reply::by_protocol(types.clone(), Reply::Array(vec![types])));
+    Ok(())
+}
+
+/// A read of each match of one type. The commands differ in their errors, and None stands for a null instead.
+struct Inspection {
+    /// None for every type.
+    kind: Option<Type>,
+    no_key: Option<&'static str>,
+    legacy_no_key: Option<&'static str>,
+    legacy_no_match: Option<&'static str>,
+    /// None for the error that names the expected type.
+    legacy_wrong_type: Option<&'static str>,
+}
+
+impl Inspection {
+    const fn of(kind: Option<Type>) -> Self {
+        Self {
+            kind,
+            no_key: Some(NO_KEY),
+            legacy_no_key: None,
+            legacy_no_match: Some(NO_PATH),
+            legacy_wrong_type: None,
+        }
+    }
+
+    fn run(
+        &self,
+        document: Option<Document<'_>>,
+        path: &Path<'_>,
+        reply: &mut ReplyWriter<'_>,
+        mut describe: impl FnMut(&Document<'_>, Node<'_>, &mut ReplyWriter<'_>) -> Result<(), CommandError>,
+    ) -> Result<(), CommandError> {
+        let Some(document) = document else {
+            return error_or_null(if path.is_legacy { self.legacy_no_key } else { self.no_key }, reply);
+        };
+        let matches = Search::new(&document).find(path)?;
+        let expected = |node: Node<'_>| self.kind.filter(|kind| *kind != node.kind());
+        if path.is_legacy {
+            let Some(&first) = matches.first() else { return error_or_null(self.legacy_no_match, reply) };
+            return match expected(first) {
+                Some(kind) => Err(self.legacy_wrong_type.map_or_else(|| wrong_type(kind), CommandError::other)),
+                None => describe(&document, first, reply),
+            };
+        }
+        reply.array(matches.len());
+        for node in matches {
+            match expected(node) {
+                Some(_) => reply.null(),
+                None => describe(&document, node, reply)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// JSON.STRLEN, JSON.ARRLEN or JSON.OBJLEN key \[path\]
+    fn length(&self, txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+        self.run(read(txn, args[1])?, &last_path(args, 2)?, reply, |document, node, reply| {
+            reply.count(document.length(node));
+            Ok(())
+        })
+    }
+}
+
+const STRLEN: Inspection = Inspection::of(Some(Type::String));
+const ARRLEN: Inspection = Inspection { legacy_wrong_type: Some(NO_ARRAY), ..Inspection::of(Some(Type::Array)) };
+const OBJLEN: Inspection =
+    Inspection { no_key: Some(NO_OBJECT), legacy_no_match: None, ..Inspection::of(Some(Type::Object)) };
+const OBJKEYS: Inspection = Inspection { no_key: Some(NO_KEY), legacy_wrong_type: Some(NO_OBJECT), ..OBJLEN };
+const ARRINDEX: Inspection =
+    Inspection { no_key: Some(NO_PATH), legacy_no_key: Some(NO_PATH), ..Inspection::of(Some(Type::Array)) };
+const ANY: Inspection = Inspection { no_key: None, ..Inspection::of(None) };
+
+fn error_or_null(error: Option<&'static str>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    match error {
+        Some(text) => return Err(CommandError::other(text)),
+        None => reply.null(),
+    }
+    Ok(())
+}
+
+/// JSON.OBJKEYS key \[path\]
+fn objkeys(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let mut budget = ReplyBudget::default();
+    OBJKEYS.run(read(txn, args[1])?, &last_path(args, 2)?, reply, |document, object, reply| {
+        let names: Vec<&[u8]> = document.members(object).map(|(name, _)| name).collect();
+        reply.array(names.len());
+        for name in names {
+            budget.spend(NAME_OVERHEAD_BYTES + name.len())?;
+            reply.bulk(name);
+        }
+        Ok(())
+    })
+}
+
+/// JSON.ARRINDEX key path value [start \[stop\]]
+fn arrindex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    if args.len() > 6 {
+        return Err(CommandError::WrongArity("json.arrindex"));
+    }
+    let (start, stop) = (integer_or(args, 4, 0)?, integer_or(args, 5, 0)?);
+    let (path, wanted) = (Path::parse(args[2])?, Parsed::new(args[3])?);
+    ARRINDEX.run(read(txn, args[1])?, &path, reply, |document, array, reply| {
+        let len = document.length(array) as i64;
+        let first = (if start < 0 { start + len } else { start.min(len - 1) }).max(0);
+        let end = if stop <= 0 { stop + len } else { stop };
+        let mut items = document.items(array, first as usize).zip(first..end);
+        reply.integer(items.find(|(item, _)| document.equal(wanted.node(), *item)).map_or(-1, |(_, index)| index));
+        Ok(())
+    })
+}
+
+/// JSON.RESP key \[path\]
+fn resp(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let mut budget = ReplyBudget::default();
+    ANY.run(read(txn, args[1])?, &last_path(args, 2)?, reply, |document, node, reply| {
+        write_resp(document, node, 0, &mut budget, reply)
+    })
+}
+
+fn write_resp(
+    document: &Document<'_>,
+    node: Node<'_>,
+    depth: usize,
+    budget: &mut ReplyBudget,
+    reply: &mut ReplyWriter<'_>,
+) -> Result<(), CommandError> {
+    budget.spend(size_of::<Reply>())?;
+    match node.kind() {
+        Type::Null => reply.null(),
+        Type::Boolean => reply.simple(if node.is_true() { "true" } else { "false" }),
+        Type::Integer | Type::Float => reply.reply(super::scalars::number_reply(node.number())),
+        Type::String => {
+            let text = document.text(node);
+            budget.spend(text.len())?;
+            reply.bulk(&text);
+        }
+        _ if depth == MAX_RESP_DEPTH => {
+            return Err(CommandError::other("ERR the value is nested too deeply for JSON.RESP; use JSON.GET"));
+        }
+        Type::Array => {
+            reply.array(1 + document.items(node, 0).count());
+            reply.simple("[");
+            for item in document.items(node, 0) {
+                write_resp(document, item, depth + 1, budget, reply)?;
+            }
+        }
+        Type::Object => {
+            let members: Vec<_> = document.members(node).collect();
+            reply.array(1 + 2 * members.len());
+            reply.simple("{");
+            for (name, value) in members {
+                budget.spend(name.len())?;
+                reply.bulk(name);
+                write_resp(document, value, depth + 1, budget, reply)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// JSON.DEBUG MEMORY key \[path\]
+fn memory(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let path = last_path(args, 3)?;
+    match read(txn, args[2])? {
+        None if path.is_legacy => reply.count(0),
+        None => reply.array(0),
+        document => ANY.run(document, &path, reply, |document, node, reply| {
+            reply.count(document.bytes_of(node));
+            Ok(())
+        })?,
+    }
+    Ok(())
+}
+
+pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
+    DataCommand {
+        name: "json.get",
+        summary: "Returns the values at one or more paths as JSON text.",
+        work: work(get),
+        ..READ
+    },
+    DataCommand {
+        name: "json.mget",
+        arity: -3,
+        keys: KeyPlaces::ALL_BUT_LAST,
+        summary: "Returns the values at one path in several documents.",
+        work: work(mget),
+        ..READ
+    },
+    DataCommand {
+        name: "json.type",
+        summary: "Returns the types of the values at a path.",
+        work: work(json_type),
+        ..READ
+    },
+    DataCommand {
+        name: "json.strlen",
+        summary: "Returns the lengths of the strings at a path, in bytes.",
+        work: work(|txn, args, reply| STRLEN.length(txn, args, reply)),
+        ..READ
+    },
+    DataCommand {
+        name: "json.arrlen",
+        summary: "Returns the lengths of the arrays at a path.",
+        work: work(|txn, args, reply| ARRLEN.length(txn, args, reply)),
+        ..READ
+    },
+    DataCommand {
+        name: "json.objlen",
+        summary: "Returns the numbers of members of the objects at a path.",
+        work: work(|txn, args, reply| OBJLEN.length(txn, args, reply)),
+        ..READ
+    },
+    DataCommand {
+        name: "json.objkeys",
+        summary: "Returns the names in the objects at a path, in the order of their insertion.",
+        work: work(objkeys),
+        ..READ
+    },
+    DataCommand {
+        name: "json.arrindex",
+        arity: -4,
+        summary: "Returns the first index of a value in the arrays at a path.",
+        work: work(arrindex),
+        ..READ
+    },
+    DataCommand {
+        name: "json.resp",
+        summary: "Returns the values at a path as nested replies.",
+        work: work(resp),
+        ..READ
+    },
+];
+
+pub(in crate::commands) const SUBCOMMANDS: &[DataCommand] = &[DataCommand {
+    name: "json.debug|memory",
+    arity: -3,
+    keys: KeyPlaces { first: 2, last: 2, step: 1 },
+    key_flags: &["RO"],
+    summary: "Returns the stored sizes of the values at a path, in bytes.",
+    work: work(memory),
+    ..READ
+}];

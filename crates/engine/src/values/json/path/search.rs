@@ -1,0 +1,308 @@
+//! Finds the values that a path selects, in the order of the document.
+//!
+//! A short path can visit each value many times. So the work and the matches of one command have a budget, which grows with the document.
+
+use std::cmp::Ordering;
+
+use regex::bytes::{Regex, RegexBuilder};
+
+use super::{Filter, Operator, Path, Segment, Selector, Term};
+use crate::commands::CommandError;
+use crate::values::json::{Document, Node, Step, Type};
+
+/// A step is about the work of visiting one value, which takes at least two bytes.
+const BASE_STEPS: usize = 4_000_000;
+const STEPS_PER_BYTE: usize = 8;
+const BASE_MATCHES: usize = 100_000;
+
+/// The size of a compiled regular expression, the steps that compiling one counts as, and how many are kept.
+const MAX_PATTERN_BYTES: usize = 1 << 20;
+const PATTERN_STEPS: usize = 10_000;
+const KEPT_PATTERNS: usize = 32;
+
+/// The steps from the root to a value.
+pub type Location = Vec<Step>;
+
+/// A member that can be added.
+#[derive(Debug)]
+pub struct Addition {
+    pub object: Location,
+    pub name: Vec<u8>,
+}
+
+/// The location of a value during a search, as a list on the stack.
+enum Trail<'t> {
+    Root,
+    Member(&'t Trail<'t>, &'t [u8]),
+    Item(&'t Trail<'t>, usize),
+}
+
+impl Trail<'_> {
+    fn to_location(&self) -> Location {
+        let (parent, step) = match *self {
+            Self::Root => return Vec::new(),
+            Self::Member(parent, name) => (parent, Step::Name(name.to_vec())),
+            Self::Item(parent, index) => (parent, Step::Index(index)),
+        };
+        let mut location = parent.to_location();
+        location.push(step);
+        location
+    }
+}
+
+type Visit<'v, 'd> = dyn FnMut(Node<'d>, &Trail<'_>) -> Result<(), CommandError> + 'v;
+
+/// The searches of one command in one document.
+#[derive(Debug)]
+pub struct Search<'d> {
+    document: &'d Document<'d>,
+    steps_left: usize,
+    matches_left: usize,
+    /// An invalid pattern has no expression, and matches nothing.
+    patterns: Vec<(Vec<u8>, Option<Regex>)>,
+}
+
+impl<'d> Search<'d> {
+    #[inline]
+    pub fn new(document: &'d Document<'d>) -> Self {
+        let bytes = document.stored_bytes();
+        let (steps_left, matches_left) = (BASE_STEPS + STEPS_PER_BYTE * bytes, BASE_MATCHES + bytes / 2);
+        Self { document, steps_left, matches_left, patterns: Vec::new() }
+    }
+
+    /// The matches of a path.
+    pub fn find(&mut self, path: &Path<'_>) -> Result<Vec<Node<'d>>, CommandError> {
+        self.collect(&path.segments, |node, _| node)
+    }
+
+    /// For each match, its location if `is_wanted` holds for it.
+    pub fn locate(
+        &mut self,
+        path: &Path<'_>,
+        is_wanted: impl Fn(Node<'d>) -> bool,
+    ) -> Result<Vec<Option<Location>>, CommandError> {
+        self.collect(&path.segments, |node, trail| is_wanted(node).then(|| trail.to_location()))
+    }
+
+    /// Where a path without a match adds a member. None if the object for it is missing.
+    pub fn addition(&mut self, path: &Path<'_>) -> Result<Option<Addition>, CommandError> {
+        let is_static = |segment: &Segment<'_>| {
+            !segment.descends && matches!(segment.selector, Selector::Name(_) | Selector::Index(_))
+        };
+        if !path.segments.iter().all(is_static) {
+            return Err(CommandError::other("ERR wrong static path"));
+        }
+        let Some((Segment { selector: Selector::Name(name), .. }, parent)) = path.segments.split_last() else {
+            return Err(CommandError::other("ERR index out of bounds"));
+        };
+        let mut objects =
+            self.collect(parent, |node, trail| (node.kind() == Type::Object).then(|| trail.to_location()))?;
+        Ok(objects.pop().flatten().map(|object| Addition { object, name: name.to_vec() }))
+    }
+
+    fn collect<T>(
+        &mut self,
+        segments: &[Segment<'_>],
+        convert: impl Fn(Node<'d>, &Trail<'_>) -> T,
+    ) -> Result<Vec<T>, CommandError> {
+        let (mut matches, limit, document) = (Vec::new(), self.matches_left, self.document);
+        self.walk(segments, document.root(), &Trail::Root, &mut |node, trail| {
+            matches.push(convert(node, trail));
+            if matches.len() > limit { Err(too_costly()) } else { Ok(()) }
+        })?;
+        self.matches_left -= matches.len();
+        Ok(matches)
+    }
+
+    fn walk(
+        &mut self,
+        segments: &[Segment<'_>],
+        node: Node<'d>,
+        trail: &Trail<'_>,
+        visit: &mut Visit<'_, 'd>,
+    ) -> Result<(), CommandError> {
+        let Some((segment, rest)) = segments.split_first() else { return visit(node, trail) };
+        self.select(&segment.selector, rest, node, trail, visit)?;
+        if segment.descends { self.walk_children(None, segments, node, trail, visit) } else { Ok(()) }
+    }
+
+    /// Goes on with `rest` from each value that a selector picks.
+    fn select(
+        &mut self,
+        selector: &Selector<'_>,
+        rest: &[Segment<'_>],
+        node: Node<'d>,
+        trail: &Trail<'_>,
+        visit: &mut Visit<'_, 'd>,
+    ) -> Result<(), CommandError> {
+        let document = self.document;
+        self.spend(1)?;
+        match selector {
+            Selector::Name(name) => {
+                if let Some(value) = document.member(node, name) {
+                    self.walk(rest, value, &Trail::Member(trail, name), visit)?;
+                }
+            }
+            Selector::Index(index) => {
+                let index = if *index < 0 { index + document.length(node) as i64 } else { *index };
+                if let Ok(index) = usize::try_from(index)
+                    && let Some(item) = document.items(node, index).next()
+                {
+                    self.walk(rest, item, &Trail::Item(trail, index), visit)?;
+                }
+            }
+            Selector::Slice { start, end, step } => {
+                let len = if node.kind() == Type::Array { document.length(node) as i64 } else { 0 };
+                let bound = |index: i64| (if index < 0 { index + len } else { index }).clamp(0, len) as usize;
+                let indexes = bound(*start)..bound(*end);
+                self.spend(indexes.len())?;
+                for (item, index) in document.items(node, indexes.start).zip(indexes).step_by(*step) {
+                    self.walk(rest, item, &Trail::Item(trail, index), visit)?;
+                }
+            }
+            Selector::Wildcard => self.walk_children(None, rest, node, trail, visit)?,
+            Selector::Union(selectors) => {
+                for selector in selectors {
+                    self.select(selector, rest, node, trail, visit)?;
+                }
+            }
+            Selector::Filter(filter) if matches!(node.kind(), Type::Array | Type::Object) => {
+                self.walk_children(Some(&**filter), rest, node, trail, visit)?;
+            }
+            // As in Redis, a filter tests a value without children itself.
+            Selector::Filter(filter) => {
+                if self.holds(filter, node)? {
+                    self.walk(rest, node, trail, visit)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn walk_children(
+        &mut self,
+        filter: Option<&Filter<'_>>,
+        rest: &[Segment<'_>],
+        node: Node<'d>,
+        trail: &Trail<'_>,
+        visit: &mut Visit<'_, 'd>,
+    ) -> Result<(), CommandError> {
+        let document = self.document;
+        for (name, value) in document.members(node) {
+            if self.admits(filter, value)? {
+                self.walk(rest, value, &Trail::Member(trail, name), visit)?;
+            }
+        }
+        for (index, item) in document.items(node, 0).enumerate() {
+            if self.admits(filter, item)? {
+                self.walk(rest, item, &Trail::Item(trail, index), visit)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn admits(&mut self, filter: Option<&Filter<'_>>, node: Node<'d>) -> Result<bool, CommandError> {
+        self.spend(1)?;
+        filter.map_or(Ok(true), |filter| self.holds(filter, node))
+    }
+
+    fn holds(&mut self, filter: &Filter<'_>, node: Node<'d>) -> Result<bool, CommandError> {
+        self.spend(1)?;
+        Ok(match filter {
+            Filter::Any(filters) => self.has_outcome(filters, node, true)?,
+            Filter::All(filters) => !self.has_outcome(filters, node, false)?,
+            Filter::Not(filter) => !self.holds(filter, node)?,
+            Filter::Exists(term) => self.evaluate(term, node)?.1 > 0,
+            Filter::Compare(left, operator, right) => match (self.evaluate(left, node)?, self.evaluate(right, node)?) {
+                ((left, 1), (right, 1)) => self.compare(left, *operator, right)?,
+                _ => matches!(operator, Operator::NotEqual),
+            },
+        })
+    }
+
+    fn has_outcome(&mut self, filters: &[Filter<'_>], node: Node<'d>, outcome: bool) -> Result<bool, CommandError> {
+        for filter in filters {
+            if self.holds(filter, node)? == outcome {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The last value of a term, and how many it has.
+    fn evaluate<'n>(&mut self, term: &'n Term<'_>, current: Node<'d>) -> Result<(Node<'n>, usize), CommandError>
+    where
+        'd: 'n,
+    {
+        let document = self.document;
+        let (segments, origin) = match term {
+            Term::Literal(bytes) => return Ok((Node::of(bytes), 1)),
+            Term::Current(segments) => (segments, current),
+            Term::Root(segments) => (segments, document.root()),
+        };
+        let (mut last, mut count) = (origin, 0);
+        self.walk(segments, origin, &Trail::Root, &mut |node, _| {
+            last = node;
+            count += 1;
+            Ok(())
+        })?;
+        Ok((last, count))
+    }
+
+    fn compare(&mut self, left: Node<'_>, operator: Operator, right: Node<'_>) -> Result<bool, CommandError> {
+        let document = self.document;
+        if left.kind() == right.kind() {
+            self.spend((document.bytes_of(left) + document.bytes_of(right)) / 16)?;
+        }
+        let order = match (left.kind(), right.kind(), left.number().zip(right.number())) {
+            (Type::String, Type::String, _) if matches!(operator, Operator::Matches) => {
+                return self.is_match(&document.text(right), &document.text(left));
+            }
+            (Type::String, Type::String, _) => Some(document.text(left)[..].cmp(&document.text(right)[..])),
+            (Type::Boolean, Type::Boolean, _) => Some(left.is_true().cmp(&right.is_true())),
+            (_, _, Some((left, right))) => left.compare(right),
+            _ => document.equal(left, right).then_some(Ordering::Equal),
+        };
+        Ok(match operator {
+            Operator::Equal => order.is_some_and(Ordering::is_eq),
+            Operator::NotEqual => order.is_none_or(Ordering::is_ne),
+            Operator::Less => order.is_some_and(Ordering::is_lt),
+            Operator::LessOrEqual => order.is_some_and(Ordering::is_le),
+            Operator::Greater => order.is_some_and(Ordering::is_gt),
+            Operator::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
+            Operator::Matches => false,
+        })
+    }
+
+    fn is_match(&mut self, pattern: &[u8], text: &[u8]) -> Result<bool, CommandError> {
+        self.spend(text.len())?;
+        let index = match self.patterns.iter().position(|(known, _)| known == pattern) {
+            Some(index) => index,
+            None => {
+                self.spend(PATTERN_STEPS + 100 * pattern.len())?;
+                self.patterns.truncate(KEPT_PATTERNS - 1);
+                self.patterns.push((pattern.to_vec(), compile(pattern)?));
+                self.patterns.len() - 1
+            }
+        };
+        Ok(self.patterns[index].1.as_ref().is_some_and(|regex| regex.is_match(text)))
+    }
+
+    #[inline]
+    fn spend(&mut self, steps: usize) -> Result<(), CommandError> {
+        self.steps_left = self.steps_left.checked_sub(steps).ok_or_else(too_costly)?;
+        Ok(())
+    }
+}
+
+fn compile(pattern: &[u8]) -> Result<Option<Regex>, CommandError> {
+    match RegexBuilder::new(&String::from_utf8_lossy(pattern)).size_limit(MAX_PATTERN_BYTES).build() {
+        Err(regex::Error::CompiledTooBig(_)) => Err(CommandError::other("ERR the regular expression is too large")),
+        compiled => Ok(compiled.ok()),
+    }
+}
+
+#[cold]
+fn too_costly() -> CommandError {
+    CommandError::other("ERR the path visits the values of the document too many times; use a simpler path")
+}
