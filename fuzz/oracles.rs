@@ -123,6 +123,41 @@ pub fn dump_payloads(data: &[u8]) {
     }
 }
 
+/// Any path and any value leave a document the same in each stored form, and one that `RESTORE` accepts. The first line is the
+/// path after `$`, and the rest is the value, which is also read as the CBOR of a dump.
+pub fn json_commands(data: &[u8]) {
+    const DOCUMENT: &str = r#"{"a":[1,2.5,"long enough to leave its array",[true,null]],"b":{"a":{"c":-1},"d":""}}"#;
+    let (path, value) = data.split_at(data.iter().position(|byte| *byte == b'\n').unwrap_or(data.len()));
+    let (path, value) = (Bytes::from([&b"$"[..], path].concat()), Bytes::copy_from_slice(value.trim_ascii_start()));
+    let mut encoder = rdb::Encoder::default();
+    encoder.module(rdb::ModuleId::new(b"ReJSON-RL", 4), |encoder| encoder.module_string(&value));
+    dump_payloads(&[&[0][..], &encoder.output[..]].concat());
+
+    let dumps = [0, 960].map(|packed_bytes| {
+        let (mut keyspace, options) =
+            (Keyspace::new(), keyval_engine::commands::Options { packed_bytes, ..Default::default() });
+        let mut run = |name: &'static str, rest: &[Bytes]| {
+            let arguments = [&[Bytes::from(name), Bytes::from("k")][..], rest].concat();
+            let executed = keyval_engine::commands::execute_with(options, &mut keyspace, Now::default(), &arguments);
+            executed.changes.iter().for_each(|change| keyspace.apply(change));
+            executed.reply
+        };
+        run("JSON.SET", &["$".into(), DOCUMENT.into()]);
+        let mut replies = vec![run("JSON.GET", std::slice::from_ref(&path))];
+        for name in ["JSON.ARRAPPEND", "JSON.STRAPPEND", "JSON.NUMINCRBY", "JSON.MERGE", "JSON.SET"] {
+            replies.push(run(name, &[path.clone(), value.clone()]));
+        }
+        let Reply::Bulk(dump) = run("DUMP", &[]) else { panic!("the document is gone") };
+        assert_eq!(rdb::decode_payload(&dump, usize::MAX).map(|value| rdb::encode_payload(&value)), Ok(dump.to_vec()));
+        replies.push(run("JSON.DEL", std::slice::from_ref(&path)));
+        // The budget of a path depends on the stored size.
+        (!format!("{replies:?}").contains("too many times")).then_some((dump, replies))
+    });
+    if let [Some(in_records), Some(inline)] = dumps {
+        assert_eq!(in_records, inline);
+    }
+}
+
 /// An RDB file is refused at an offset within it, or ends. Each key before that can be written and read again.
 pub fn rdb_files(data: &[u8]) {
     let Some((selector, body)) = data.split_first() else { return };

@@ -19,7 +19,7 @@ const COMMON_OPTIONS: [&str; 9] =
     ["--at ", "--json", "--password ", "--tls", "--cacert ", "--cert ", "--key ", "-h, ", "-V, "];
 
 /// The groups of `COMMAND DOCS` and their headings, in the order of the page.
-const COMMAND_GROUPS: [(&str, &str); 18] = [
+const COMMAND_GROUPS: [(&str, &str); 19] = [
     ("string", "Strings"),
     ("hash", "Hashes"),
     ("list", "Lists"),
@@ -29,6 +29,7 @@ const COMMAND_GROUPS: [(&str, &str); 18] = [
     ("bitmap", "Bitmaps"),
     ("hyperloglog", "HyperLogLog"),
     ("geo", "Geo"),
+    ("json", "JSON"),
     ("generic", "Keys"),
     ("transactions", "Transactions"),
     ("scripting", "Scripts"),

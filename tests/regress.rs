@@ -45,6 +45,11 @@ fn dump_payloads() {
 }
 
 #[test]
+fn json_commands() {
+    play(oracles::json_commands, "json_commands", 500, 40);
+}
+
+#[test]
 fn rdb_files() {
     play(oracles::rdb_files, "rdb_files", 2_000, 60);
 }

@@ -136,6 +136,30 @@ impl Reply {
         Self::Error(text.into())
     }
 
+    /// A reply whose shape depends on the client's protocol. It needs feature level 9. It is held as two pairs that begin with a null
+    /// array, as no other reply does.
+    #[doc(hidden)]
+    pub fn by_protocol(resp2: Self, resp3: Self) -> Self {
+        Self::Pairs(vec![(Self::NullArray, resp2), (Self::NullArray, resp3)])
+    }
+
+    /// Whether [`Self::by_protocol`] has built the reply.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_by_protocol(&self) -> bool {
+        matches!(self, Self::Pairs(pairs) if matches!(pairs[..], [(Self::NullArray, _), _]))
+    }
+
+    /// What a client gets of a reply [by protocol](Self::by_protocol). Any other reply is returned as it is.
+    #[doc(hidden)]
+    #[inline]
+    pub fn in_protocol(&self, is_resp3: bool) -> &Self {
+        match self {
+            Self::Pairs(pairs) if self.is_by_protocol() => &pairs[usize::from(is_resp3)].1,
+            _ => self,
+        }
+    }
+
     /// The total length of the bulk strings in the reply.
     #[inline]
     pub fn bulk_bytes(&self) -> usize {

@@ -89,6 +89,18 @@ fn the_lock_of_redis_py_excludes_other_threads() {
 
 #[test]
 #[ignore = "slow: make test-long"]
+fn redis_py_uses_json_documents() {
+    assert_works("python/json_documents.py");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn node_redis_uses_json_documents() {
+    assert_works("javascript/json_documents.js");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
 fn bullmq_runs_jobs() {
     assert_works("javascript/bullmq_jobs.js");
 }

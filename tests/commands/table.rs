@@ -56,7 +56,7 @@ fn command_info_agrees_with_valkey() {
     call(&mut world, "HELLO 3");
     // Valkey has SENTINEL only in its Sentinel mode.
     let is_in_valkey =
-        |spec: &&Spec| !matches!(spec.group, "mesh" | "sentinel") && spec.name != "client|maint_notifications";
+        |spec: &&Spec| !matches!(spec.group, "mesh" | "sentinel" | "json") && spec.name != "client|maint_notifications";
     for spec in all().filter(is_in_valkey) {
         let [ours, theirs] = [info(&mut world, spec.name), info(&mut valkey, spec.name)].map(Option::unwrap_or_default);
         if ours != theirs {

@@ -32,7 +32,16 @@ fn shared_commands() -> impl Iterator<Item = &'static Spec> {
     let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
     // Valkey has SENTINEL only in sentinel mode, and then no data commands.
     let is_ours = |name: &str| name.starts_with("mesh") || name.starts_with("sentinel");
+    let all = all.filter(|spec| !spec.categories.iter().any(|name| MODULE_CATEGORIES.contains(name)));
     all.filter(move |spec| !is_ours(spec.name) && spec.name != "client|maint_notifications")
+}
+
+/// Valkey has these categories and their commands only with modules.
+const MODULE_CATEGORIES: [&str; 2] = ["json", "bloom"];
+
+fn shared_categories(mut names: Vec<String>) -> Vec<String> {
+    names.retain(|name| !MODULE_CATEGORIES.contains(&name.as_str()));
+    names
 }
 
 fn sample(spec: &Spec) -> Command {
@@ -64,7 +73,8 @@ fn random_rules_print_and_permit_as_in_valkey() {
     let Some(mut valkey) = Valkey::start() else { return };
     let (mesh, mut random) = (Mesh::start(1), ChaCha8Rng::seed_from_u64(1));
     let mut ours = mesh.connect(0);
-    let categories = texts(ours.call("ACL CAT")).into_iter().map(|name| format!("@{name}")).collect();
+    let categories =
+        shared_categories(texts(ours.call("ACL CAT"))).into_iter().map(|name| format!("@{name}")).collect();
     let names: [Vec<String>; 2] = [categories, shared_commands().map(|spec| spec.name.to_owned()).collect()];
     let rules: Vec<&str> = RULES.split(' ').collect();
     let samples = shared_commands().filter(|spec| !UNCOMPARED.contains(&spec.name)).map(sample);
@@ -95,8 +105,8 @@ fn every_command_has_the_categories_and_key_permissions_that_it_has_in_valkey() 
     let Some(mut valkey) = Valkey::start() else { return };
     let mesh = Mesh::start(1);
     let (mut ours, theirs) = (mesh.connect(0), &mut valkey.connection);
-    assert_eq!(ours.call("ACL CAT"), theirs.call("ACL CAT"));
-    let categories = texts(ours.call("ACL CAT"));
+    let categories = shared_categories(texts(ours.call("ACL CAT")));
+    assert_eq!(categories, texts(theirs.call("ACL CAT")));
     for category in &categories {
         let line = format!("ACL CAT {category}");
         let [ours, theirs] = [ours.call(&line), theirs.call(&line)].map(|reply| {

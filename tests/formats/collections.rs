@@ -12,7 +12,7 @@ use crate::golden::Golden;
 const NEVER_PACKED: &str = "hash-with-expiry";
 
 /// For each type: the commands that write it, and one that reads all of it.
-const TYPES: [(&str, &[&str], &str); 7] = [
+const TYPES: [(&str, &[&str], &str); 8] = [
     ("hash", &["HSET k a 1 b 22"], "HMGET k a b"),
     (NEVER_PACKED, &["HSET k a 1 b 22", "HPEXPIREAT k 4102444800000 FIELDS 1 b"], "HPEXPIRETIME k FIELDS 2 a b"),
     ("list", &["RPUSH k b dd", "LPUSH k a", "LINSERT k BEFORE dd c", "PEXPIREAT k 4102444800000"], "LRANGE k 0 -1"),
@@ -24,6 +24,14 @@ const TYPES: [(&str, &[&str], &str); 7] = [
         "XINFO STREAM k FULL",
     ),
     ("string", &["SETRANGE k 1792 ab", "SETRANGE k 1 c"], "GET k"),
+    (
+        "json",
+        &[
+            r#"JSON.SET k $ {"z":[null,true,false,-129,0.5,"a"],"text":"longer-than-what-stays-inline","o":{"a":1}}"#,
+            "JSON.ARRAPPEND k .z 1.5 2.5 3.5 4.5 5.5",
+        ],
+        "JSON.GET k",
+    ),
 ];
 
 /// Runs a command, and appends its changes to `bytes` as an archive would.

@@ -2,6 +2,7 @@
 //!
 //! A round is a fixed number of commands, so that a growing collection has the same size on every server.
 
+use keyval_messages::client::Reply;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -44,7 +45,7 @@ const ZADD: Step<'_> = ("ZADD zset <m> member:<n>", INTEGER);
 const XADD: Step<'_> = ("XADD stream * field value", "$");
 
 /// Each command, and what it needs to exist.
-const COMMANDS: [(Step<'_>, Setup); 20] = [
+const COMMANDS: [(Step<'_>, Setup<'_>); 20] = [
     (SET, Setup::Itself),
     (("GET key:<n>", VALUE), Setup::PerKey(SET)),
     (("INCR counter:<n>", INTEGER), Setup::Itself),
@@ -67,15 +68,18 @@ const COMMANDS: [(Step<'_>, Setup); 20] = [
     (("GEOADD places 13.3 38.1 place:<n>", INTEGER), Setup::Itself),
 ];
 
+/// One field in the middle of a document of 1 KB. Only the servers that have these commands take part.
+const JSON_COMMANDS: [Step<'_>; 2] = [("JSON.SET doc:<n> $.id \"<m>\"", OK), ("JSON.GET doc:<n> $.id", "$16\r\n")];
+
 /// What runs before a case is measured.
 #[derive(Clone, Copy)]
-enum Setup {
+enum Setup<'a> {
     /// The case itself, once for each key.
     Itself,
     /// This command, once for each key.
-    PerKey(Step<'static>),
+    PerKey(Step<'a>),
     /// This command, once for each measured command.
-    PerCommand(Step<'static>),
+    PerCommand(Step<'a>),
 }
 
 /// The servers and the size of the cases.
@@ -91,7 +95,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let (cores, folder) = (results.cores.clone(), Folder::new()?);
     let peers = compare::start(stage, &folder, 1, &cores, results)?;
     let (keys, commands_per_round) = if stage.quick { (5_000, 20_000) } else { (100_000, 100_000) };
-    let bench = Bench { stage, peers, cores, keys, commands_per_round };
+    let mut bench = Bench { stage, peers, cores, keys, commands_per_round };
     for (step, setup) in COMMANDS {
         let name = step.0.replace("<n>", "N").replace("<m>", "M");
         results.cases.extend(bench.measure(&name, &[step], setup)?);
@@ -100,7 +104,26 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     results.cases.extend(bench.measure(TRANSACTION, &transaction, Setup::Itself)?);
     let call = format!("EVALSHA {} 1 calls:<n>", bench.load_script()?);
     results.cases.extend(bench.measure(SCRIPT, &[(&call, INTEGER)], Setup::Itself)?);
+
+    let has_json = |peer: &Peer| servers::ask(&peer.addresses[0], &["JSON.GET", "doc"]) == Ok(Reply::Null);
+    if !bench.peers.first().is_some_and(has_json) {
+        return Ok(());
+    }
+    bench.peers.retain(has_json);
+    let create = format!("JSON.SET doc:<n> $ {}", document());
+    for step in JSON_COMMANDS {
+        let name = step.0.replace("<n>", "N").replace("<m>", "M");
+        results.cases.extend(bench.measure(&name, &[step], Setup::PerKey((&create, OK)))?);
+    }
     Ok(())
+}
+
+/// An object of 1 KB with 21 members, without spaces.
+fn document() -> String {
+    let mut members: Vec<String> =
+        (0..20).map(|number| format!(r#""field{number:02}":"{}""#, "v".repeat(37))).collect();
+    members.insert(10, r#""id":"000000000000""#.to_owned());
+    format!("{{{}}}", members.join(","))
 }
 
 impl Bench<'_> {
@@ -113,7 +136,7 @@ impl Bench<'_> {
         Ok(sha)
     }
 
-    fn measure(&self, name: &str, steps: &[Step<'_>], setup: Setup) -> Result<Option<Case>, String> {
+    fn measure(&self, name: &str, steps: &[Step<'_>], setup: Setup<'_>) -> Result<Option<Case>, String> {
         let case = Case { commands: Some(self.commands_per_round), ..case(PART, name, SHAPE) };
         if !self.stage.wants(&case.title()) {
             return Ok(None);
@@ -124,7 +147,7 @@ impl Bench<'_> {
         contest_by(self.stage, &names, self.stage.rounds, case, measure).map(Some)
     }
 
-    fn prepare(&self, steps: &[Step<'_>], setup: Setup) -> Result<(), String> {
+    fn prepare(&self, steps: &[Step<'_>], setup: Setup<'_>) -> Result<(), String> {
         let (steps, count) = match setup {
             Setup::Itself => (steps.to_vec(), self.keys),
             Setup::PerKey(step) => (vec![step], self.keys),

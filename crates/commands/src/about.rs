@@ -14,7 +14,7 @@ const REFUSED: Spec = Spec {
     arity: -3,
     flags: ADMIN.and(Flags::NO_ASYNC_LOADING),
     since: "4.0.0",
-    summary: "Is refused: keyval has no modules.",
+    summary: "Is refused: keyval loads no modules.",
     work: Work::Connection(|_, _, _| Reply::error("ERR MODULE command not allowed. keyval has no modules.").into()),
     ..DEFAULTS
 };
@@ -48,8 +48,8 @@ const MODULE: &[Spec] = &[
         flags: ADMIN,
         tips: &["nondeterministic_output_order"],
         since: "4.0.0",
-        summary: "Returns an empty list: keyval has no modules.",
-        work: Work::Connection(|_, _, _| Reply::Array(Vec::new()).into()),
+        summary: "Names the built-in JSON and Bloom filter commands as Redis names their modules.",
+        work: Work::Connection(|_, _, _| super::modules::list().into()),
         ..DEFAULTS
     },
     Spec { name: "module|load", ..REFUSED },

@@ -75,7 +75,7 @@ const SECTIONS: [(&str, bool, Section); 14] = [
     ("Stats", true, stats),
     ("Replication", true, replication),
     ("CPU", true, cpu),
-    ("Modules", true, |_, _| {}),
+    ("Modules", true, |_, text| text.push_str(&super::modules::info())),
     ("Commandstats", false, command_stats),
     ("Errorstats", true, error_stats),
     ("Latencystats", false, latency_stats),

@@ -29,6 +29,7 @@ mod discovery;
 mod fan_out;
 mod help;
 mod info;
+mod json;
 pub mod key_walk;
 #[doc(hidden)]
 pub mod keyspace_census;
@@ -36,6 +37,7 @@ mod measurements;
 mod memory_doctor;
 mod merge;
 pub mod mesh;
+mod modules;
 mod own_slots;
 mod permissions;
 mod plan;

@@ -18,6 +18,7 @@ const VALUE_STEPS: usize = 20;
 /// The reply of a command as a Lua value.
 pub(crate) fn to_lua(call: &Call<'_>, reply: &Reply) -> Result<Value> {
     call.meter.charge(VALUE_STEPS)?;
+    let reply = reply.in_protocol(call.state.resp3.get());
     match reply {
         Reply::Simple(text) => tagged(call, "ok", &**text),
         Reply::Error(text) => tagged(call, "err", &**text),

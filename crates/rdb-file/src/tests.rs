@@ -63,8 +63,8 @@ fn with_end(parts: &[&[u8]]) -> Vec<u8> {
     [&body[..], &CRC.checksum(&body).to_le_bytes()].concat()
 }
 
-/// The id of the module type `ReJSON-RL`.
-const MODULE_ID: &[u8] = b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03";
+/// The id of the module type `ReJSON-RL`, in a version that does not exist.
+const MODULE_ID: &[u8] = b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x63";
 
 fn file_with_every_opcode() -> Vec<u8> {
     with_end(&[

@@ -95,7 +95,7 @@ fn kill_head(mesh: &mut Mesh, sample: &Sample, nodes: &[usize]) {
     mesh.until_well(survivor, nodes.len(), TIMEOUT);
 }
 
-fn restart_all(mesh: &mut Mesh, nodes: &[usize]) {
+pub(super) fn restart_all(mesh: &mut Mesh, nodes: &[usize]) {
     until("all writes are archived", TIMEOUT, || {
         nodes.iter().all(|node| mesh.info(*node, "persistence", "archive_behind_bytes") == 0)
     });
@@ -129,7 +129,7 @@ fn replica_digest(mesh: &Mesh, node: usize) -> Value {
     verified["digest"].take()
 }
 
-fn run(mesh: &Mesh, node: usize, command: &[&str], path: &Path) -> Value {
+pub(super) fn run(mesh: &Mesh, node: usize, command: &[&str], path: &Path) -> Value {
     keyval(&[command, &[path.to_str().expect("text"), "--json", "--at", &mesh.nodes[node].client]].concat())
 }
 

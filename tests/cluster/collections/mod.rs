@@ -1,6 +1,7 @@
 //! Collections in real meshes: large ones, their cost in the archive and in memory, their transfer, and Redis's own tools.
 
 mod costs;
+mod json;
 mod large;
 pub mod sample;
 mod tools;

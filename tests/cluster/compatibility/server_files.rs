@@ -66,7 +66,7 @@ fn an_append_only_file_is_replayed_without_expiry_and_without_its_incomplete_tai
         assert_eq!(["other", "renewed", "count"].map(|key| get(&mesh, key).unwrap()), ["kept", "2", "2"]);
     }
 
-    fs::write(&file, encode("SET early 1; JSON.SET doc $ 1")).unwrap();
+    fs::write(&file, encode("SET early 1; TS.ADD series 1 1")).unwrap();
     assert!(assert_exit(ctl(&mesh, &["import"], &file), 1).contains("--skip-unsupported"));
     assert_eq!(get(&mesh, "early"), None);
     assert_exit(ctl(&mesh, &["import", "--skip-unsupported"], &file), 0);

@@ -178,8 +178,7 @@ fn list(arguments: &[Bytes]) -> Result<Reply, Reply> {
     match &arguments[2..] {
         [] => Ok(names(&|_| true)),
         [filter, by, value] if filter.eq_ignore_ascii_case(b"FILTERBY") => match &by.to_ascii_uppercase()[..] {
-            // There are no modules.
-            b"MODULE" => Ok(Reply::Array(Vec::new())),
+            b"MODULE" => Ok(names(&|spec| crate::modules::has_command(value, spec.name))),
             b"ACLCAT" => {
                 Ok(names(&|spec| spec.all_categories().any(|name| value.eq_ignore_ascii_case(name.as_bytes()))))
             }

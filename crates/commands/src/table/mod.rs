@@ -31,6 +31,7 @@ const FAMILIES: &[&[Spec]] = &[
     mesh::COMMANDS,
     usage::COMMANDS,
     streams::COMMANDS,
+    crate::json::COMMANDS,
     key_walk::COMMANDS,
     wait::COMMANDS,
     transaction::COMMANDS,

@@ -31,6 +31,7 @@ mod hash_expiry;
 mod hashes;
 mod hyperloglog;
 mod index;
+mod json;
 mod key_map;
 mod lists;
 pub mod long_double;

@@ -265,7 +265,7 @@ pub fn category_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// ACL categories, and the flag that implies them.
-const CATEGORIES: [(&str, Option<Flags>); 21] = [
+const CATEGORIES: [(&str, Option<Flags>); 22] = [
     ("keyspace", None),
     ("read", Some(Flags::READONLY)),
     ("write", Some(Flags::WRITE)),
@@ -287,4 +287,5 @@ const CATEGORIES: [(&str, Option<Flags>); 21] = [
     ("connection", None),
     ("transaction", None),
     ("scripting", None),
+    ("json", None),
 ];

@@ -36,6 +36,10 @@ const FAMILIES: &[&[DataCommand]] = &[
     streams::entries::COMMANDS,
     streams::read::COMMANDS,
     streams::pending::COMMANDS,
+    super::json::reads::COMMANDS,
+    super::json::writes::COMMANDS,
+    super::json::arrays::COMMANDS,
+    super::json::scalars::COMMANDS,
     super::scripting::COMMANDS,
 ];
 
@@ -46,6 +50,7 @@ const SUBCOMMAND_FAMILIES: &[&[DataCommand]] = &[
     super::slot_stats::SUBCOMMANDS,
     streams::groups::SUBCOMMANDS,
     streams::info::SUBCOMMANDS,
+    super::json::reads::SUBCOMMANDS,
 ];
 
 /// Every top-level data command.

@@ -64,6 +64,11 @@ fn any_command() -> impl Strategy<Value = String> {
         "PERSIST K",
         "PTTL K",
         "TYPE K",
+        r#"JSON.SET K $ {"n":1,"a":[]}"#,
+        r#"JSON.MERGE K $ {"a":[1,2]}"#,
+        "JSON.DEL K $.a[0]",
+        "JSON.TYPE K $.*",
+        "JSON.MGET K a $",
         "OBJECT ENCODING K",
         "SCAN 0",
         "DBSIZE",
@@ -179,6 +184,7 @@ fn every_command_is_found_by_its_name_and_has_a_handler() {
         let needs_stored_script = matches!(command.name, "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro");
         let needs_coordinator = command.work.level == FeatureLevel::CROSS_RANGE;
         let may_refuse = command.work.level == FeatureLevel::DATA_TYPES || needs_stored_script || needs_coordinator;
+        let may_refuse = may_refuse || command.group == "json";
         assert!(may_refuse || !matches!(reply, Reply::Error(_)), "{}: {reply:?}", command.name);
     }
 }

@@ -12,6 +12,9 @@ const COPY_CHUNK_BYTES: usize = 2 << 10;
 /// Appends a reply in the client's protocol.
 pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
     match (reply, protocol) {
+        (Reply::Pairs(_), _) if reply.is_by_protocol() => {
+            encode(reply.in_protocol(protocol == Protocol::Resp3), protocol, out);
+        }
         (Reply::Simple(text), _) => line(b'+', text, out),
         (Reply::Error(text), _) => line(b'-', text, out),
         (Reply::Integer(number), _) => header(b':', *number, out),

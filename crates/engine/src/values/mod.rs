@@ -11,6 +11,7 @@ mod digest;
 pub mod geo;
 pub mod hash;
 pub mod hyperloglog;
+pub mod json;
 pub mod lcs;
 pub mod list;
 pub mod rebuild;

@@ -112,6 +112,8 @@ register! { $
     SortedSet = 3 => crate::values::sorted_set::SortedSetType,
     /// A Redis stream, as created by `XADD`.
     Stream = 5 => crate::values::stream::StreamType,
+    /// A JSON document, as created by `JSON.SET`.
+    Json = 6 => crate::values::json::JsonType,
 }
 
 const _: () = assert!(Kind::ALL.len() <= 16, "the id of a collection has four bits for the code of its type");

@@ -22,6 +22,7 @@ fn sample(kind: Kind) -> (&'static [&'static str], &'static str) {
         Kind::Stream => {
             (&["XADD k 1-1 f v", "XGROUP CREATE k g 0", "XREADGROUP GROUP g c STREAMS k >"], "XACK k g 1-1")
         }
+        Kind::Json => (&[r#"JSON.SET k $ {"b":[1,0.5],"a":null}"#], "JSON.ARRPOP k .b"),
     }
 }
 

@@ -60,6 +60,11 @@ impl LargeReply {
     }
 
     fn begin_element(&mut self, reply: Reply, output: &mut BytesMut) {
+        if reply.is_by_protocol() {
+            let chosen = reply.in_protocol(self.protocol == Protocol::Resp3).clone();
+            self.weight -= reply.bulk_bytes() - chosen.bulk_bytes();
+            return self.begin_element(chosen, output);
+        }
         let is_nested = encode_aggregate_header(&reply, self.protocol, output);
         match reply {
             Reply::Array(elements) | Reply::Set(elements) => self.open.push(Elements::Single(elements.into_iter())),
@@ -114,7 +119,9 @@ mod tests {
         let pairs = |value: Reply| vec![(Reply::text("field"), value); 3];
         let scores = Reply::Pairs(vec![(Reply::text("member"), Reply::Double(1.5)); 50_000]);
         let long = Reply::Map(pairs(Reply::bulk(vec![7; 3 * CHUNK_BYTES])));
-        let reply = Reply::NestedMap(pairs(Reply::Set(vec![scores, long, Reply::Array(Vec::new()), Reply::NullArray])));
+        let either = Reply::by_protocol(Reply::text("[1]"), Reply::Array(vec![Reply::Integer(1)]));
+        let reply =
+            Reply::NestedMap(pairs(Reply::Set(vec![scores, long, Reply::Array(Vec::new()), Reply::NullArray, either])));
         for protocol in [Protocol::Resp2, Protocol::Resp3] {
             let (mut large, mut output, mut sent) = (LargeReply::default(), BytesMut::new(), Vec::new());
             large.begin(reply.clone(), protocol, &mut output);

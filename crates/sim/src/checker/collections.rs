@@ -3,6 +3,7 @@
 //! The unit is a pair of keys of one type in one slot, so that commands with two keys are checked too. A history is checked only until
 //! its range loses all replicas and starts a new generation. The keys may then have any older state, so clients move to a new pair.
 
+mod json;
 mod model;
 #[cfg(test)]
 mod tests;
@@ -131,7 +132,7 @@ fn render(reply: &Reply) -> String {
         items.sort();
         items.join(" ")
     };
-    match reply {
+    match reply.in_protocol(false) {
         Reply::Error(error) => error.split(' ').next().unwrap_or_default().into(),
         Reply::Bulk(bytes) => model::text(bytes),
         Reply::Null | Reply::NullArray => model::NIL.into(),

@@ -2,6 +2,8 @@
 //!
 //! Members, indexes and ids come from small pools, so that commands touch the same elements.
 
+mod json;
+
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
@@ -59,6 +61,7 @@ impl Generator<'_> {
             (Kind::String, 1) => format!("STRLEN {key}"),
             (Kind::String, 2) => format!("GETRANGE {key} {} -1", self.below(STRING_BYTES)),
             (Kind::String, _) => format!("GET {key}"),
+            (Kind::Json, _) => self.read_json(key),
         }
     }
 
@@ -75,6 +78,7 @@ impl Generator<'_> {
             (_, Kind::SortedSet) => self.write_sorted_set(key, other),
             (_, Kind::Stream) => self.write_stream(key),
             (_, Kind::String) => self.write_string(key),
+            (_, Kind::Json) => self.write_json(key, other),
         }
     }
 

@@ -420,7 +420,7 @@ pub(crate) fn is_refusal(error: &str) -> bool {
 
 /// Whether an error is the reply of a command that ran.
 fn is_command_error(error: &str) -> bool {
-    ["ERR", "WRONGTYPE", "NOGROUP", "BUSYGROUP"].iter().any(|code| error.starts_with(code))
+    ["ERR", "WRONGTYPE", "NOGROUP", "BUSYGROUP", "Existing key"].iter().any(|code| error.starts_with(code))
 }
 
 /// A random command for a key whose history is not checked. There are few such keys, so that commands interact.

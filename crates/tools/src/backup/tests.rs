@@ -23,6 +23,7 @@ const LINES: &[&str] = &[
     r#"{"key":"string","value":{"hex":"00ff"},"expires_ms":4102444800000}"#,
     r#"{"key":"hash","type":"hash","value":[{"field":"","value":{"hex":"80"}},{"field":"b","value":"2","expires_ms":4102444800000}]}"#,
     r#"{"key":{"hex":"7b7dff"},"type":"list","value":["b","a","b",{"hex":"ff"}],"expires_ms":4102444800001}"#,
+    r#"{"key":"document","type":"ReJSON-RL","value":"{\"b\":[1,0.1,null],\"a\":\"x\"}","expires_ms":4102444800000}"#,
     r#"{"key":"","type":"set","value":["a",{"hex":"fe"}]}"#,
     concat!(
         r#"{"key":"zset","type":"zset","value":[{"member":"a","score":"-inf"},{"member":"b","score":5e-324},"#,

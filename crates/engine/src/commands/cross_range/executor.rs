@@ -300,7 +300,7 @@ impl Executor<'_> {
 
     /// The options of a keyspace that stands in for a whole database.
     pub fn options(&self, database: Database) -> Options {
-        Options { pinned: Some(database), events: self.layout.events, ..Options::default() }
+        Options { level: self.layout.level, pinned: Some(database), events: self.layout.events, ..Options::default() }
     }
 
     /// The range that can run a command alone.
@@ -342,6 +342,8 @@ impl Executor<'_> {
                 self.pop_first(command, map)
             }
             ("lmove" | "blmove" | "rpoplpush" | "brpoplpush", _) => self.move_element(command, map),
+            ("json.mget", _) => self.get_documents(command, map),
+            ("json.mset", _) => self.set_documents(command, map),
             ("smove", _) => self.move_member(command, map),
             ("xread" | "xreadgroup", _) => self.read_streams(command, map),
             ("rename" | "renamenx" | "copy", _) => self.move_value(command, map),

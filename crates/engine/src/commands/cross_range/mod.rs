@@ -17,6 +17,7 @@
 mod algebra;
 mod compose;
 mod databases;
+mod documents;
 mod draft;
 mod evidence;
 mod executor;

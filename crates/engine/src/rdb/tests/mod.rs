@@ -195,7 +195,7 @@ fn an_inconsistent_stream_is_refused() {
 
 #[test]
 fn unsupported_types_are_named() {
-    assert_eq!(decode_body(b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x00"), Err(DecodeError::Module));
+    assert_eq!(decode_body(b"\x07\x81\x45\xe2\x52\x38\xdf\x91\x2c\x63\x00"), Err(DecodeError::Module));
     assert_eq!(decode_body(b"\x1c\x01\x00\x00\x03\x01x"), Err(DecodeError::Array));
 }
 

@@ -29,6 +29,7 @@ pub fn describe(value: &Value) -> String {
         }
         Value::Hash(fields) => ("hash", fields.iter().map(field).collect()),
         Value::Stream(items) => ("stream", stream(&to_snapshot(items))),
+        Value::Json(document) => ("json", vec![text(document)]),
     };
     if matches!(kind, "set" | "zset" | "hash") {
         parts.sort();

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::Range;
 
-use super::KEY_B;
+use super::{KEY_B, json};
 
 pub(super) const NIL: &str = "nil";
 const OK: &str = "OK";
@@ -29,6 +29,7 @@ struct Value {
     scores: BTreeMap<String, i64>,
     stream: Option<Stream>,
     string: Vec<u8>,
+    json: Option<json::Document>,
 }
 
 /// A stream with at most one consumer group. All entry ids have the form `1-n`, and are stored as `n`.
@@ -81,6 +82,8 @@ impl Pair {
                 self.key(to).scores = union;
                 self.key(to).scores.len().to_string()
             }
+            ["JSON.MGET", _, _, path] => join(self.0.each_mut().map(|value| value.execute("JSON.GET", &[path]))),
+            ["JSON.MSET", .., number] => json::set_numbers(self.0.each_mut().map(|value| &mut value.json), number),
             ["XGROUP", name, key, _, ref arguments @ ..] => self.key(key).group(name, arguments),
             ["XREADGROUP", "GROUP", _, consumer, "COUNT", count, "STREAMS", key, ">"] => {
                 self.key(key).group("XREADGROUP", &[consumer, count, key])
@@ -111,6 +114,7 @@ impl Value {
     fn execute(&mut self, name: &str, arguments: &[&str]) -> String {
         match name {
             "SET" | "SETRANGE" | "SETBIT" | "STRLEN" | "APPEND" | "GET" | "GETRANGE" => self.string(name, arguments),
+            _ if name.starts_with("JSON.") => json::execute(&mut self.json, name, arguments),
             _ if name.starts_with('H') => self.hash(name, arguments),
             _ if name.starts_with(['L', 'R']) => self.list(name, arguments),
             _ if name.starts_with('S') => self.set(name, arguments),

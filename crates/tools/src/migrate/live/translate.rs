@@ -224,7 +224,8 @@ mod tests {
             ("hsetex h ex 5 fields 1 a 1", "<0 h>"),
             ("trimslots ranges 1 5 9", "Flush { database: None, slots: Some([5..=9]) }"),
             ("eval script 1 a", "Unknown"),
-            ("json.set a $ 1", "Unknown"),
+            ("json.set a $ 1", "json.set a $ 1"),
+            ("ts.add a 1 1", "Unknown"),
         ] {
             assert_eq!(effect(line), expected, "{line}");
         }

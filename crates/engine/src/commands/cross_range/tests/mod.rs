@@ -17,6 +17,7 @@ use crate::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, arg_list
 use crate::keyspace::{Amount, Keyspace, Ledger};
 
 mod algebra;
+mod documents;
 mod groups;
 mod lookahead;
 mod staging;
