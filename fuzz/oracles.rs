@@ -158,6 +158,46 @@ pub fn json_commands(data: &[u8]) {
     }
 }
 
+/// A damaged header of a Bloom filter is refused, or gives a filter that keeps its items and returns from its dump.
+///
+/// The first byte chooses a valid header. Each pair after it overwrites one byte, and a pair with the position 255 cuts it short.
+pub fn bloom_chunks(data: &[u8]) {
+    const MAX_DUMPED_BLOCKS: usize = 1 << 12;
+    let Some((selector, edits)) = data.split_first() else { return };
+    let mut keyspace = Keyspace::new();
+    let run = |keyspace: &mut Keyspace, line: &'static str, last: Option<Vec<u8>>| {
+        let arguments: Vec<Bytes> = line.split(' ').map(Bytes::from).chain(last.map(Bytes::from)).collect();
+        let executed = execute(keyspace, Now::default(), &arguments);
+        executed.changes.iter().for_each(|change| keyspace.apply(change));
+        executed.reply
+    };
+    let creations = ["BF.INSERT valid CAPACITY 1 ITEMS a b", "BF.INSERT valid CAPACITY 1 TIGHTENING 0.5 ITEMS a b"];
+    run(&mut keyspace, creations[usize::from(selector % 2)], None);
+    let Reply::Array(first) = run(&mut keyspace, "BF.SCANDUMP valid 0", None) else { panic!("no header") };
+    let Reply::Bulk(header) = &first[1] else { panic!("{first:?}") };
+    let (mut header, length) = (header.to_vec(), header.len());
+    for &[at, byte] in edits.as_chunks::<2>().0 {
+        if at == u8::MAX {
+            header.truncate(byte.into());
+        } else if let Some(old) = header.get_mut(usize::from(at) % length) {
+            *old = byte;
+        }
+    }
+    if run(&mut keyspace, "BF.LOADCHUNK k 1", Some(header)) != Reply::ok() {
+        return;
+    }
+    for item in [&b"a"[..], b"b", b"c", data] {
+        if let Reply::Boolean(_) = run(&mut keyspace, "BF.ADD k", Some(item.to_vec())) {
+            assert_eq!(run(&mut keyspace, "BF.EXISTS k", Some(item.to_vec())), Reply::Boolean(true));
+        }
+    }
+    let value = keyval_engine::values::StoredValue::of(&keyspace, keyspace.peek(b"k").expect("the key")).to_value();
+    assert_eq!(value.check_whole(), Ok(()));
+    if value.restore_cost() <= MAX_DUMPED_BLOCKS {
+        assert_eq!(rdb::decode_payload(&rdb::encode_payload(&value), usize::MAX), Ok(value));
+    }
+}
+
 /// An RDB file is refused at an offset within it, or ends. Each key before that can be written and read again.
 pub fn rdb_files(data: &[u8]) {
     let Some((selector, body)) = data.split_first() else { return };
@@ -175,8 +215,9 @@ pub fn rdb_files(data: &[u8]) {
 
 fn rewrite_rdb_key(key: rdb_file::Key, value: rdb::Value) {
     let mut file = Vec::new();
-    let mut writer = rdb_file::Writer::new(&mut file, Format::Valkey).expect("written to memory");
-    writer.key(&key, value.clone()).expect("Valkey's format holds every value");
+    let format = if value.clone().fit(Format::Valkey).is_ok() { Format::Valkey } else { Format::Redis };
+    let mut writer = rdb_file::Writer::new(&mut file, format).expect("written to memory");
+    writer.key(&key, value.clone()).expect("one of the two formats holds every value");
     writer.finish().expect("written to memory");
     let mut reader = rdb_file::Reader::new(&file[..]).expect("the header is valid");
     let record = reader.next_record().expect("the key is valid");

@@ -19,7 +19,7 @@ const COMMON_OPTIONS: [&str; 9] =
     ["--at ", "--json", "--password ", "--tls", "--cacert ", "--cert ", "--key ", "-h, ", "-V, "];
 
 /// The groups of `COMMAND DOCS` and their headings, in the order of the page.
-const COMMAND_GROUPS: [(&str, &str); 19] = [
+const COMMAND_GROUPS: [(&str, &str); 20] = [
     ("string", "Strings"),
     ("hash", "Hashes"),
     ("list", "Lists"),
@@ -30,6 +30,7 @@ const COMMAND_GROUPS: [(&str, &str); 19] = [
     ("hyperloglog", "HyperLogLog"),
     ("geo", "Geo"),
     ("json", "JSON"),
+    ("bloom", "Bloom filters"),
     ("generic", "Keys"),
     ("transactions", "Transactions"),
     ("scripting", "Scripts"),

@@ -50,6 +50,11 @@ fn json_commands() {
 }
 
 #[test]
+fn damaged_bloom_headers_are_loaded_safely() {
+    play(oracles::bloom_chunks, "bloom_chunks", 1_000, 8);
+}
+
+#[test]
 fn rdb_files() {
     play(oracles::rdb_files, "rdb_files", 2_000, 60);
 }

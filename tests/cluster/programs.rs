@@ -47,6 +47,11 @@ fn celery_runs_tasks() {
 }
 
 #[test]
+fn redis_py_uses_bloom_filters() {
+    assert_works("python/bloom_filters.py");
+}
+
+#[test]
 fn rq_runs_jobs() {
     assert_works("python/rq_jobs.py");
 }

@@ -54,9 +54,10 @@ fn command_info_agrees_with_valkey() {
     let (mut world, mut differences) = (World::new(), String::new());
     call(&mut valkey, "HELLO 3");
     call(&mut world, "HELLO 3");
-    // Valkey has SENTINEL only in its Sentinel mode.
-    let is_in_valkey =
-        |spec: &&Spec| !matches!(spec.group, "mesh" | "sentinel" | "json") && spec.name != "client|maint_notifications";
+    // Valkey has SENTINEL only in its Sentinel mode, and JSON and Bloom filters only with modules.
+    let is_in_valkey = |spec: &&Spec| {
+        !matches!(spec.group, "mesh" | "sentinel" | "json" | "bloom") && spec.name != "client|maint_notifications"
+    };
     for spec in all().filter(is_in_valkey) {
         let [ours, theirs] = [info(&mut world, spec.name), info(&mut valkey, spec.name)].map(Option::unwrap_or_default);
         if ours != theirs {

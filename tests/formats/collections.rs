@@ -12,10 +12,11 @@ use crate::golden::Golden;
 const NEVER_PACKED: &str = "hash-with-expiry";
 
 /// For each type: the commands that write it, and one that reads all of it.
-const TYPES: [(&str, &[&str], &str); 8] = [
+const TYPES: [(&str, &[&str], &str); 9] = [
     ("hash", &["HSET k a 1 b 22"], "HMGET k a b"),
     (NEVER_PACKED, &["HSET k a 1 b 22", "HPEXPIREAT k 4102444800000 FIELDS 1 b"], "HPEXPIRETIME k FIELDS 2 a b"),
     ("list", &["RPUSH k b dd", "LPUSH k a", "LINSERT k BEFORE dd c", "PEXPIREAT k 4102444800000"], "LRANGE k 0 -1"),
+    ("bloom", &["BF.RESERVE k 0.001 1", "BF.MADD k a b"], "DUMP k"),
     ("set", &["SADD k a 22 c", "SREM k c"], "SMEMBERS k"),
     ("zset", &["ZADD k -1.5 a 2 bb inf c"], "ZRANGE k 0 -1 WITHSCORES"),
     (

@@ -16,6 +16,12 @@ pub enum WriteError {
     /// Redis cannot hold the value.
     #[error("a field expires after the year 10889, which Redis cannot store")]
     LateFieldExpiry,
+    /// Only Redis can load the value, for this reason.
+    #[error("{0}")]
+    OnlyRedis(&'static str),
+    /// Only Valkey can load the value, for this reason.
+    #[error("{0}")]
+    OnlyValkey(&'static str),
     /// The output failed.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -26,6 +32,8 @@ impl From<Unfit> for WriteError {
         match unfit {
             Unfit::NotPortable(why) => Self::NotPortable(why),
             Unfit::LateFieldExpiry => Self::LateFieldExpiry,
+            Unfit::OnlyRedis(why) => Self::OnlyRedis(why),
+            Unfit::OnlyValkey(why) => Self::OnlyValkey(why),
         }
     }
 }

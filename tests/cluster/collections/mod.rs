@@ -1,5 +1,6 @@
 //! Collections in real meshes: large ones, their cost in the archive and in memory, their transfer, and Redis's own tools.
 
+mod bloom;
 mod costs;
 mod json;
 mod large;

@@ -14,6 +14,7 @@
 mod args;
 mod bitmaps;
 pub mod blocking;
+mod bloom;
 mod call;
 mod change_log;
 pub mod cross_range;

@@ -265,7 +265,7 @@ pub fn category_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// ACL categories, and the flag that implies them.
-const CATEGORIES: [(&str, Option<Flags>); 22] = [
+const CATEGORIES: [(&str, Option<Flags>); 23] = [
     ("keyspace", None),
     ("read", Some(Flags::READONLY)),
     ("write", Some(Flags::WRITE)),
@@ -288,4 +288,5 @@ const CATEGORIES: [(&str, Option<Flags>); 22] = [
     ("transaction", None),
     ("scripting", None),
     ("json", None),
+    ("bloom", None),
 ];

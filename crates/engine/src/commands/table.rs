@@ -27,6 +27,7 @@ const FAMILIES: &[&[DataCommand]] = &[
     sorted_sets::algebra::COMMANDS,
     geo::positions::COMMANDS,
     geo::search::COMMANDS,
+    super::bloom::COMMANDS,
     generic::COMMANDS,
     super::cross_range::COMMANDS,
     dump::COMMANDS,

@@ -51,6 +51,9 @@ fn any_command() -> impl Strategy<Value = String> {
         "GETEX K PX 3",
         "GETEX K PERSIST",
         "APPEND K V",
+        "BF.MADD K V a",
+        "BF.INSERT K CAPACITY 2 ERROR 1e-300 ITEMS V a b",
+        "BF.INFO K ITEMS",
         "STRLEN K",
         "BLPOP K a 0",
         "BZPOPMIN K a 0",
@@ -169,6 +172,8 @@ fn every_command_is_found_by_its_name_and_has_a_handler() {
     for command in COMMANDS.into_iter().chain(SUBCOMMANDS) {
         let mut arguments = arguments(&command.name.to_uppercase().replace('|', " "));
         let keywords: &[&'static str] = match command.name {
+            "bf.reserve" => &["a", "0.1"],
+            "bf.insert" => &["a", "ITEMS"],
             "bitop" => &["OR"],
             "blmove" => &["a", "b", "LEFT", "LEFT"],
             "blmpop" => &["0", "1", "a", "LEFT"],
@@ -185,7 +190,8 @@ fn every_command_is_found_by_its_name_and_has_a_handler() {
         let needs_coordinator = command.work.level == FeatureLevel::CROSS_RANGE;
         let may_refuse = command.work.level == FeatureLevel::DATA_TYPES || needs_stored_script || needs_coordinator;
         let may_refuse = may_refuse || command.group == "json";
-        assert!(may_refuse || !matches!(reply, Reply::Error(_)), "{}: {reply:?}", command.name);
+        let needs_filter = matches!(command.name, "bf.info" | "bf.scandump" | "bf.loadchunk");
+        assert!(may_refuse || needs_filter || !matches!(reply, Reply::Error(_)), "{}: {reply:?}", command.name);
     }
 }
 

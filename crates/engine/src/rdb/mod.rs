@@ -54,6 +54,10 @@ pub enum Unfit {
     NotPortable(&'static str),
     /// A field expires later than Redis can store.
     LateFieldExpiry,
+    /// Only Redis can load the value, for this reason.
+    OnlyRedis(&'static str),
+    /// Only Valkey can load the value, for this reason.
+    OnlyValkey(&'static str),
 }
 
 /// A version of the format. Redis and Valkey share the versions up to 11. After that, Redis counts on and Valkey starts at 80.

@@ -280,20 +280,20 @@ fn raise_in_group(group: &mut [u8], index: usize, rank: u8) -> bool {
 
 /// The low bits of the hash select the register. The rank is the position of the lowest set bit among the others, from 1.
 fn index_and_rank(element: &[u8]) -> (usize, u8) {
-    let hash = murmur_hash_64a(element);
+    const SEED: u64 = 0xadc8_3b19;
+    let hash = murmur_hash_64a(element, SEED);
     let rank = ((hash >> INDEX_BITS).trailing_zeros() as usize + 1).min(MAX_RANK);
     (hash as usize % REGISTERS, rank as u8)
 }
 
-/// Austin Appleby's MurmurHash64A, with the seed that Redis uses.
-fn murmur_hash_64a(bytes: &[u8]) -> u64 {
-    const SEED: u64 = 0xadc8_3b19;
+/// Austin Appleby's MurmurHash64A.
+pub(super) fn murmur_hash_64a(bytes: &[u8], seed: u64) -> u64 {
     const MULTIPLIER: u64 = 0xc6a4_a793_5bd1_e995;
     let multiply = |value: u64| value.wrapping_mul(MULTIPLIER);
     let shift = |value: u64| value ^ (value >> 47);
 
     let (words, tail) = bytes.as_chunks::<8>();
-    let mut hash = SEED ^ multiply(bytes.len() as u64);
+    let mut hash = seed ^ multiply(bytes.len() as u64);
     for word in words {
         hash = multiply(hash ^ multiply(shift(multiply(u64::from_le_bytes(*word)))));
     }

@@ -4,6 +4,7 @@
 //! type does not match on types: it asks the type's [`Descriptor`], a [`StoredValue`] or a [`Value`].
 
 pub mod bitmap;
+pub mod bloom;
 mod content;
 mod data_type;
 mod descriptor;

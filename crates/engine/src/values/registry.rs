@@ -114,6 +114,8 @@ register! { $
     Stream = 5 => crate::values::stream::StreamType,
     /// A JSON document, as created by `JSON.SET`.
     Json = 6 => crate::values::json::JsonType,
+    /// A Bloom filter, as created by `BF.ADD`.
+    Bloom = 7 => crate::values::bloom::BloomType,
 }
 
 const _: () = assert!(Kind::ALL.len() <= 16, "the id of a collection has four bits for the code of its type");

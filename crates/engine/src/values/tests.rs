@@ -15,6 +15,7 @@ use crate::rdb;
 fn sample(kind: Kind) -> (&'static [&'static str], &'static str) {
     match kind {
         Kind::String => (&["SET k value"], "APPEND k s"),
+        Kind::Bloom => (&["BF.RESERVE k 0.001 1", "BF.MADD k a b"], "BF.ADD k c"),
         Kind::Hash => (&["HSET k a 1 b 2", "HPEXPIREAT k 5000 FIELDS 1 b"], "HPERSIST k FIELDS 1 b"),
         Kind::List => (&["RPUSH k a b a"], "LMOVE k k LEFT RIGHT"),
         Kind::Set => (&["SADD k a b"], "SREM k a"),

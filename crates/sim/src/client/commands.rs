@@ -42,6 +42,9 @@ impl Generator<'_> {
         let (member, index) = (self.member(), self.below(4));
         match (kind, self.below(8)) {
             (_, 0) => format!("EXISTS {KEY_A} {KEY_B}"),
+            (Kind::Bloom, 1) => format!("BF.EXISTS {key} {member}"),
+            (Kind::Bloom, 2 | 3) => format!("BF.CARD {key}"),
+            (Kind::Bloom, _) => format!("BF.MEXISTS {key} {member} {}", self.bulk(|member, _| member.into())),
             (Kind::Hash, 1) => format!("HGET {key} {member}"),
             (Kind::Hash, 2) => format!("HPEXPIRETIME {key} FIELDS 1 {member}"),
             (Kind::Hash, 3) => format!("HLEN {key}"),
@@ -72,6 +75,7 @@ impl Generator<'_> {
             (0, _) => format!("DEL {key}"),
             (1, _) => format!("RENAME {key} {other}"),
             (2, _) => format!("COPY {key} {other} REPLACE"),
+            (_, Kind::Bloom) => self.write_bloom(key),
             (_, Kind::Hash) => self.write_hash(key),
             (_, Kind::List) => self.write_list(key, other),
             (_, Kind::Set) => self.write_set(key, other),
@@ -89,6 +93,8 @@ impl Generator<'_> {
         match (kind, self.below(16)) {
             (_, 0) => format!("PEXPIRE {key} {ttl_ms}"),
             (_, 1) => format!("SET {key} {} PX {ttl_ms}", self.value()),
+            (Kind::Bloom, 2..=5) => format!("BF.INSERT {key} TIGHTENING 0.5 CAPACITY 20 ITEMS {}", self.unique),
+            (Kind::Bloom, 6..=8) => format!("BF.MADD {key} {}", self.bulk(|_, unique| unique.to_string())),
             (Kind::Hash, 2..=5) => format!("HSETEX {key} PX {ttl_ms} FIELDS 2 {member} {} f{ttl_ms} v", self.value()),
             (Kind::Hash, 6 | 7) => format!("HPEXPIRE {key} {ttl_ms} FIELDS 2 {member} {}", self.member()),
             (Kind::Hash, 8) => format!("HGETEX {key} PX {ttl_ms} FIELDS 1 {member}"),
@@ -102,6 +108,19 @@ impl Generator<'_> {
             (Kind::String, 3) => format!("BITFIELD {key} INCRBY u16 {} 7", self.below(STRING_BYTES * 8)),
             (Kind::String, 4) => format!("PFADD {key} {}", self.unique),
             _ => self.write(kind),
+        }
+    }
+
+    /// In a layer of any of these sizes, each member has a bit that no other member sets. So there are no false positives, and the
+    /// model can be a set. A filter that is reserved here outgrows its packed form when it scales.
+    fn write_bloom(&mut self, key: &str) -> String {
+        match self.below(12) {
+            0 => format!("BF.RESERVE {key} 1e-40 8 NONSCALING"),
+            1 => format!("BF.RESERVE {key} 1e-40 8"),
+            2 | 3 => format!("BF.ADD {key} {}", self.member()),
+            4 => format!("BF.MADD {key} {} {}", self.member(), self.member()),
+            5 | 6 => format!("BF.INSERT {key} CAPACITY 8 ERROR 1e-40 ITEMS {}", self.bulk(|member, _| member.into())),
+            _ => format!("BF.INSERT {key} CAPACITY 8 ERROR 1e-40 ITEMS m{}", 1 + self.below(BULK)),
         }
     }
 

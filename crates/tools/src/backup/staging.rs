@@ -180,7 +180,8 @@ impl<'a> Staging<'a> {
     }
 
     fn handle_refusal(&mut self, cause: ClientError) -> Step {
-        let is_gone = matches!(&cause, ClientError::Refused(why) if why == "ERR no such key");
+        // The second is how `BF.LOADCHUNK` reports a missing key.
+        let is_gone = matches!(&cause, ClientError::Refused(why) if why == "ERR no such key" || why == "ERR not found");
         match &mut self.phase {
             Phase::Discarding(failure) => Step::Failed(failure.take().unwrap_or(cause.into())),
             Phase::Renaming if is_gone && may_have_expired(self.key, wall_ms() + MAX_CLOCK_SKEW_MS) => Step::Expired,

@@ -20,6 +20,11 @@ use super::{digest, extract, items, lines};
 
 /// Sample keys of every type, exactly as an export writes them.
 const LINES: &[&str] = &[
+    concat!(
+        r#"{"key":"bloom","type":"MBbloom--","value":[{"header":{"hex":"010000000000000001000000050000000200000008000000"#,
+        r#"00000000400000000000000001000000000000009a9999999999a93f4af7d49edef01840050000000a0000000000000000"}},"#,
+        r#"{"chunk":{"offset":0,"bytes":{"hex":"01080080000420"}}}]}"#,
+    ),
     r#"{"key":"string","value":{"hex":"00ff"},"expires_ms":4102444800000}"#,
     r#"{"key":"hash","type":"hash","value":[{"field":"","value":{"hex":"80"}},{"field":"b","value":"2","expires_ms":4102444800000}]}"#,
     r#"{"key":{"hex":"7b7dff"},"type":"list","value":["b","a","b",{"hex":"ff"}],"expires_ms":4102444800001}"#,

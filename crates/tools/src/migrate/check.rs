@@ -152,7 +152,7 @@ impl Findings {
                 _ => continue,
             };
             *self.keys.entry(database).or_default() += 1;
-            let Some(descriptor) = Kind::named(&type_name).map(Kind::descriptor) else {
+            let Some(descriptor) = source_kind(&type_name).map(Kind::descriptor) else {
                 self.unsupported_types.entry(type_name).or_insert(Examples { keys: 0, example: Blob(key) }).keys += 1;
                 continue;
             };
@@ -233,6 +233,12 @@ fn psync_permission(client: &mut Client) -> Result<Permission> {
         // Since Redis 7.0, PSYNC is refused in a transaction before the ACL rules are checked, so the reply reveals nothing.
         _ => Permission::Unknown,
     })
+}
+
+/// The type that a source reports under this name. Redis and Valkey may each have their own module for it.
+fn source_kind(name: &str) -> Option<Kind> {
+    let has_module = |kind: &Kind| kind.descriptor().rdb_modules.iter().any(|id| id.name() == name);
+    Kind::named(name).or_else(|| Kind::LISTED.into_iter().find(has_module))
 }
 
 /// Estimates a key's memory in keyval from the replies to `MEMORY USAGE` and its length command. If the source forbids `MEMORY

@@ -22,6 +22,7 @@ pub fn samples() -> Vec<Sample> {
 pub fn describe(value: &Value) -> String {
     let (kind, mut parts): (_, Vec<_>) = match value {
         Value::String(string) => ("string", vec![text(string)]),
+        Value::Bloom(items) => ("bloom", items.iter().map(|item| format!("{item:?}")).collect()),
         Value::List(elements) => ("list", elements.iter().map(|element| text(element)).collect()),
         Value::Set(members) => ("set", members.iter().map(|member| text(member)).collect()),
         Value::SortedSet(members) => {

@@ -22,6 +22,7 @@ pub(in crate::checker) struct Pair([Value; 2]);
 /// The value of a key. At most one field is in use, and none if the key does not exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Value {
+    bloom: Option<Bloom>,
     /// Each field's value and expiry.
     hash: BTreeMap<String, (String, Option<i64>)>,
     list: Vec<String>,
@@ -30,6 +31,14 @@ struct Value {
     stream: Option<Stream>,
     string: Vec<u8>,
     json: Option<json::Document>,
+}
+
+/// A Bloom filter. The items that clients send cause no false positives.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Bloom {
+    items: BTreeSet<String>,
+    /// The capacity, if the filter does not scale.
+    limit: Option<usize>,
 }
 
 /// A stream with at most one consumer group. All entry ids have the form `1-n`, and are stored as `n`.
@@ -115,11 +124,39 @@ impl Value {
         match name {
             "SET" | "SETRANGE" | "SETBIT" | "STRLEN" | "APPEND" | "GET" | "GETRANGE" => self.string(name, arguments),
             _ if name.starts_with("JSON.") => json::execute(&mut self.json, name, arguments),
+            _ if name.starts_with("BF.") => self.bloom(name, arguments),
             _ if name.starts_with('H') => self.hash(name, arguments),
             _ if name.starts_with(['L', 'R']) => self.list(name, arguments),
             _ if name.starts_with('S') => self.set(name, arguments),
             _ if name.starts_with('Z') => self.sorted_set(name, arguments),
             _ => self.stream(name, arguments),
+        }
+    }
+
+    fn bloom(&mut self, name: &str, arguments: &[&str]) -> String {
+        match (name, arguments) {
+            ("BF.RESERVE", _) if self.bloom.is_some() => ERROR.into(),
+            ("BF.RESERVE", [_, capacity, options @ ..]) => {
+                let limit = options.contains(&"NONSCALING").then(|| index(capacity));
+                self.bloom = Some(Bloom { limit, ..Bloom::default() });
+                OK.into()
+            }
+            ("BF.ADD" | "BF.MADD", items) | ("BF.INSERT", ["CAPACITY", _, "ERROR", _, "ITEMS", items @ ..]) => {
+                let (bloom, mut replies) = (self.bloom.get_or_insert_default(), Vec::new());
+                for item in items {
+                    if bloom.limit == Some(bloom.items.len()) && !bloom.items.contains(*item) {
+                        replies.push(ERROR.to_owned());
+                        break;
+                    }
+                    replies.push(flag(bloom.items.insert((*item).into())));
+                }
+                join(replies)
+            }
+            ("BF.EXISTS" | "BF.MEXISTS", items) => {
+                join(items.iter().map(|item| flag(self.bloom.as_ref().is_some_and(|it| it.items.contains(*item)))))
+            }
+            ("BF.CARD", []) => self.bloom.as_ref().map_or(0, |bloom| bloom.items.len()).to_string(),
+            _ => unmodelled(name),
         }
     }
 

@@ -44,6 +44,13 @@ fn a_lost_repeated_or_resurrected_element_is_found() {
 }
 
 #[test]
+fn an_item_that_a_bloom_filter_has_lost_or_counted_twice_is_found() {
+    for read in [("BF.EXISTS A x", reply("0")), ("BF.ADD A x", reply("1")), ("BF.CARD A", reply("2"))] {
+        assert_eq!(check(&sequential(&[("BF.ADD A x", reply("1")), read])), Err(Failure::Unexplained(1)));
+    }
+}
+
+#[test]
 fn a_write_of_unknown_outcome_may_take_effect_late_but_is_never_undone() {
     let lengths = |first, second| {
         let mut checker = Collections::default();

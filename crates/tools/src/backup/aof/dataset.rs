@@ -201,6 +201,11 @@ mod tests {
     }
 
     #[test]
+    fn an_item_that_a_full_bloom_filter_refused_does_not_stop_the_replay() {
+        assert_eq!(replay("BF.RESERVE f 0.001 1 NONSCALING; BF.ADD f a; BF.ADD f b").len(), 1);
+    }
+
+    #[test]
     fn commands_across_databases_are_replayed() {
         let script = "SET z z; FLUSHALL; SET a x IFNE y PXAT 9; COPY a b DB 20; MOVE a 1; SWAPDB 1 2";
         assert_eq!(replay(script), ["2 a x Some(9)", "20 b x Some(9)"]);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 /// A logged command as the engine accepts it. `None` if it had no effect. `name` is in lower case.
 pub fn for_engine<'a>(name: &[u8], arguments: &'a [Bytes]) -> Option<Cow<'a, [Bytes]>> {
     Some(match name {
+        b"bf.add" => Cow::Owned(as_bloom_madd(arguments)),
         b"set" if arguments.len() > 3 => Cow::Owned(without_conditions(arguments)),
         b"delex" if arguments.len() > 1 => Cow::Owned(vec![Bytes::from_static(b"DEL"), arguments[1].clone()]),
         // Without an option before `IDS`, this is `XDEL`.
@@ -24,6 +25,12 @@ pub fn for_engine<'a>(name: &[u8], arguments: &'a [Bytes]) -> Option<Cow<'a, [By
         }
         _ => Cow::Borrowed(arguments),
     })
+}
+
+/// Redis also logs and replicates a `BF.ADD` that it refused because the filter was full. `BF.MADD` has the same effect, and does
+/// not fail for that.
+pub fn as_bloom_madd(arguments: &[Bytes]) -> Vec<Bytes> {
+    [&[Bytes::from_static(b"BF.MADD")][..], &arguments[1..]].concat()
 }
 
 /// Removes the conditions of a `SET`, which the server has already found to hold.

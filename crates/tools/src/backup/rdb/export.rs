@@ -123,6 +123,8 @@ fn explain(error: WriteError, key: Key) -> ExportError {
         WriteError::Io(error) => return error.into(),
         WriteError::NotPortable(_) => "choose --for redis (7.4 or later) or --for valkey (9.0 or later)",
         WriteError::LateFieldExpiry => "change the expiry, or choose --for valkey",
+        WriteError::OnlyRedis(_) => "choose --for redis, or export without --rdb",
+        WriteError::OnlyValkey(_) => "choose --for valkey, or export without --rdb",
     };
     ExportError::Key(format!(
         "cannot export the key {} of database {}: {error}; {advice}",

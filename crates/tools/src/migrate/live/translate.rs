@@ -135,6 +135,7 @@ fn known(database: u64, name: &[u8], arguments: &[Bytes]) -> Option<Vec<Write>> 
     let change = expiry_change(name, arguments);
     let command = change.map(|_| match name {
         b"xadd" | b"xtrim" => command(&without_redis_options(arguments)),
+        b"bf.add" => command(&crate::backup::aof::dialect::as_bloom_madd(arguments)),
         _ => command(arguments),
     });
     (!keys.is_empty()).then(|| vec![Write { command, keys, read_only, change: change.unwrap_or(Change::None) }])
@@ -213,6 +214,8 @@ mod tests {
     fn commands_are_split_simplified_or_replaced_by_copies() {
         for (line, expected) in [
             ("set a 1 ifne keepttl nx", "SET a 1"),
+            ("bf.add f a", "BF.MADD f a"),
+            ("bf.insert f TIGHTENING 0.5 NONSCALING", "bf.insert f TIGHTENING 0.5 NONSCALING"),
             ("set a 1 PX 5", "<0 a>"),
             ("msetex 2 a 1 b 2 nx PXAT 7", "SET a 1 PXAT 7; SET b 2 PXAT 7"),
             ("unlink a b", "DEL a; DEL b"),
