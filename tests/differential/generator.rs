@@ -138,7 +138,9 @@ pub fn generate<'a>(family: &'a Family, random: &mut Random) -> (Command, &'a Te
         // Valkey's HGETEX and HSETEX mistake a key named FIELDS for the keyword.
         let key_is_keyword = mutant.get(1).is_some_and(|key| key == b"FIELDS");
         let keeps_durations = durations(&mutant).all(|duration| durations(&command).any(|old| old == duration));
-        if keeps_durations && !key_is_keyword && !may_set_distant_bit(&mutant) {
+        // Valkey's delivery count overflows from there. In keyval and Redis it stays.
+        let has_max_count = mutant.windows(2).any(|pair| pair[0] == b"RETRYCOUNT" && pair[1] == b"9223372036854775807");
+        if keeps_durations && !key_is_keyword && !has_max_count && !may_set_distant_bit(&mutant) {
             command = mutant;
         }
     }

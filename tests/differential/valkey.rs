@@ -1,4 +1,4 @@
-//! Starts the reference server: a standalone Valkey on a private Unix socket.
+//! Starts the reference server: a standalone Valkey or Redis on a private Unix socket.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixStream;
@@ -10,7 +10,9 @@ use std::{env, fs};
 
 use crate::resp::Connection;
 
-const VERSION: &str = "v=9.1.";
+/// The commands that keyval has from Redis, and Valkey lacks.
+#[allow(dead_code, reason = "not every test that shares this file lists commands")]
+pub const REDIS_ONLY: [&str; 8] = ["delex", "digest", "increx", "xackdel", "xcfgset", "xdelex", "xidmprecord", "xnack"];
 
 /// A running server, which is stopped on drop.
 pub struct Valkey {
@@ -26,8 +28,16 @@ struct Process {
 impl Valkey {
     /// Starts `KEYVAL_VALKEY`, or else `valkey-server`. None if Valkey 9.1 is not installed and the test may be skipped.
     pub fn start() -> Option<Self> {
+        program("KEYVAL_VALKEY", "valkey-server", "9.1").map(Self::spawn)
+    }
+
+    /// Likewise starts Redis 8.8: `KEYVAL_REDIS`, or else `redis-server`.
+    pub fn start_redis() -> Option<Self> {
+        program("KEYVAL_REDIS", "redis-server", "8.8").map(Self::spawn)
+    }
+
+    fn spawn(program: PathBuf) -> Self {
         static STARTED: AtomicU32 = AtomicU32::new(0);
-        let program = program()?;
         let name = format!("keyval-valkey-{}-{}", process::id(), STARTED.fetch_add(1, Ordering::Relaxed));
         let folder = env::temp_dir().join(name);
         fs::create_dir_all(&folder).expect("a temporary folder");
@@ -41,12 +51,12 @@ impl Valkey {
             .current_dir(&folder)
             .stdout(Stdio::piped())
             .spawn()
-            .expect("Valkey starts");
+            .expect("the server starts");
         let mut process = Process { child, folder };
         let log = BufReader::new(process.child.stdout.as_mut().expect("a pipe"));
         let is_ready = log.lines().map_while(Result::ok).any(|line| line.contains("Ready to accept connections"));
-        assert!(is_ready, "Valkey exited during startup");
-        Some(Self { connection: process.connect(), process })
+        assert!(is_ready, "the server exited during startup");
+        Self { connection: process.connect(), process }
     }
 
     /// Opens another connection.
@@ -58,22 +68,22 @@ impl Valkey {
 
 impl Process {
     fn connect(&self) -> Connection<UnixStream> {
-        let stream = UnixStream::connect(self.folder.join("socket")).expect("Valkey listens");
+        let stream = UnixStream::connect(self.folder.join("socket")).expect("the server listens");
         stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
         Connection::new(stream)
     }
 }
 
-fn program() -> Option<PathBuf> {
-    let chosen = env::var_os("KEYVAL_VALKEY");
+fn program(variable: &str, name: &str, release: &str) -> Option<PathBuf> {
+    let chosen = env::var_os(variable);
     let is_required = chosen.is_some() || env::var("CI").is_ok_and(|value| value == "true");
-    let program = PathBuf::from(chosen.unwrap_or_else(|| "valkey-server".into()));
+    let program = PathBuf::from(chosen.unwrap_or_else(|| name.into()));
     let version = Command::new(&program).arg("--version").output();
-    if version.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(VERSION)) {
+    if version.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(&format!("v={release}."))) {
         return Some(program);
     }
-    assert!(!is_required, "{} is missing or is not Valkey 9.1", program.display());
-    eprintln!("skipped: install valkey-server 9.1, or set KEYVAL_VALKEY to its path");
+    assert!(!is_required, "{} is missing or is not {name} {release}", program.display());
+    eprintln!("skipped: install {name} {release}, or set {variable} to its path");
     None
 }
 

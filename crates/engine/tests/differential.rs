@@ -158,6 +158,31 @@ fn the_engine_replies_like_valkey() {
     runner::run(&mut Engine::default(), &mut valkey, &templates(), 30_000);
 }
 
+#[test]
+fn the_engine_replies_like_redis_to_what_valkey_lacks() {
+    let Some(mut redis) = valkey::Valkey::start_redis() else { return };
+    runner::run(&mut Engine::default(), &mut redis, &templates().with_file_name("redis_8_templates"), 15_000);
+}
+
+#[test]
+fn the_engine_notifies_like_redis_of_what_valkey_lacks() {
+    let Some(mut redis) = valkey::Valkey::start_redis() else { return };
+    let (mut subscriber, mut engine) = (redis.connect(), Engine::default());
+    subscriber.call("PSUBSCRIBE *");
+    redis.connection.call("CONFIG SET notify-keyspace-events EAnm");
+    engine.options.events = KeyspaceEvents::parse(b"EAnm").expect("known flags");
+    let lines = "DIGEST k;DELEX k;DELEX k IFEQ v;SET k v IFNE w;DELEX k IFNE w;INCREX n EX 100;INCREX n UBOUND 0;\
+        INCREX n EX 200 ENX;INCREX n BYFLOAT 1 PERSIST;INCREX n PERSIST;BITOP ONE b n;INCREX n PXAT 1;\
+        XDELEX s IDS 1 1;XACKDEL s g IDS 1 1;XADD s 1 f v;XADD s 2 f v;XADD s 3 f v;XGROUP CREATE s g 0;\
+        XREADGROUP GROUP g c CLAIM 0 STREAMS s >;XNACK s g FAIL IDS 1 1;XDELEX s ACKED IDS 1 1;XACKDEL s g IDS 1 1;\
+        XTRIM s MAXLEN 0 ACKED;XTRIM s MAXLEN 1 DELREF;XCFGSET s IDMP-MAXSIZE 5;XADD s IDMP p i * f v;XADD s IDMP p i * f v";
+    for line in lines.split(';') {
+        engine.execute(&command(line));
+        redis.connection.call(line);
+        assert_eq!(std::mem::take(&mut engine.events), received_events(&mut subscriber), "{line}");
+    }
+}
+
 fn templates() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/differential/templates")
 }

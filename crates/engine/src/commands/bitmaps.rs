@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
-use keyval_types::KeyspaceEvents;
+use keyval_types::{FeatureLevel, KeyspaceEvents};
 
 use super::string_parts::{inclusive_range, ordered_range};
 use super::strings::{READ, WRITE};
-use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn};
+use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn, newer_options};
 use crate::resp;
 use crate::values::bitmap::{self, Field, Operation, Overflow};
 use crate::values::string::{self, Str, StrMut};
@@ -106,7 +106,7 @@ fn bitpos(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
     Ok(())
 }
 
-/// BITOP <AND | OR | XOR | NOT> destination key [key ...]
+/// BITOP <AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destination key [key ...]
 fn bitop(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     reply.count(combine::<CommandError>(txn, args, |_| Ok(()))?);
     Ok(())
@@ -118,11 +118,7 @@ pub(super) fn combine<E: From<CommandError>>(
     args: Args<'_>,
     mut pace: impl FnMut(usize) -> Result<(), E>,
 ) -> Result<usize, E> {
-    let names = [("AND", Operation::And), ("OR", Operation::Or), ("XOR", Operation::Xor), ("NOT", Operation::Not)];
-    let (_, operation) = names.into_iter().find(|(name, _)| args.is(1, name)).ok_or(CommandError::Syntax)?;
-    if operation == Operation::Not && args.len() != 4 {
-        return Err(CommandError::other("ERR BITOP NOT must be called with a single source key.").into());
-    }
+    let operation = parse_operation(args, txn.level())?;
     let sources = Str::read_all(txn, &args[3..])?;
     let len = sources.iter().flatten().map(|source| source.len()).max().unwrap_or(0);
     let too_large = || CommandError::other("ERR BITOP would combine more than 1 GiB; use fewer keys at a time");
@@ -138,6 +134,28 @@ pub(super) fn combine<E: From<CommandError>>(
         txn.notify(KeyspaceEvents::STRING, "set", args[2]);
     }
     Ok(len)
+}
+
+/// Parses the operation of `BITOP`, and checks its number of sources.
+fn parse_operation(args: Args<'_>, level: FeatureLevel) -> Result<Operation, CommandError> {
+    let names = [
+        ("AND", Operation::And),
+        ("OR", Operation::Or),
+        ("XOR", Operation::Xor),
+        ("NOT", Operation::Not),
+        ("DIFF", Operation::Diff),
+        ("DIFF1", Operation::Diff1),
+        ("ANDOR", Operation::AndOr),
+        ("ONE", Operation::One),
+    ];
+    let (name, operation) = names.into_iter().find(|(name, _)| args.is(1, name)).ok_or(CommandError::Syntax)?;
+    let refuse = |sources: &str| Err(CommandError::other(format!("ERR BITOP {name} must be called with {sources}.")));
+    match (operation, args.len() - 3) {
+        (Operation::Not, 2..) => refuse("a single source key"),
+        (Operation::Diff | Operation::Diff1 | Operation::AndOr, 1) => refuse("at least two source keys"),
+        (Operation::And | Operation::Or | Operation::Xor | Operation::Not, _) => Ok(operation),
+        _ => newer_options::admit(name, level).map(|()| operation),
+    }
 }
 
 /// What `BITFIELD` does with one field.

@@ -1,9 +1,9 @@
-//! The arithmetic of `INCRBYFLOAT` and `HINCRBYFLOAT`.
+//! The arithmetic of `INCRBYFLOAT`, `HINCRBYFLOAT` and `INCREX`.
 //!
 //! Valkey computes them in C's `long double`, which on x86-64 has a 64-bit significand. That is why `0.1 + 0.2` gives `0.3`
 //! there. The format is emulated in software, so that every node gets the same result on any processor.
 
-use rustc_apfloat::ieee::X87DoubleExtended as LongDouble;
+pub(super) use rustc_apfloat::ieee::X87DoubleExtended as LongDouble;
 use rustc_apfloat::{Float, Round};
 
 /// Longer text is not a number.
@@ -44,7 +44,7 @@ pub(super) fn thousandths(text: &[u8]) -> Option<i128> {
 }
 
 /// Parses a decimal or hexadecimal number, or an infinity. None if it overflows or underflows to zero.
-fn parse(text: &[u8]) -> Option<LongDouble> {
+pub(super) fn parse(text: &[u8]) -> Option<LongDouble> {
     let text = str::from_utf8(text).ok().filter(|text| text.len() <= MAX_TEXT_BYTES)?.to_ascii_lowercase();
     let magnitude = match text.strip_prefix(['+', '-']).unwrap_or(&text) {
         "inf" | "infinity" => LongDouble::INFINITY,
@@ -75,7 +75,8 @@ fn is_digits(text: &str, radix: u32) -> bool {
     !text.is_empty() && text.chars().all(|digit| digit.is_digit(radix))
 }
 
-fn format(number: LongDouble) -> String {
+/// Formats a finite number without an exponent or trailing zeros.
+pub(super) fn format(number: LongDouble) -> String {
     // The magnitude is `significand * 2^exponent`.
     let bits = number.to_bits();
     let (significand, exponent) = (bits as u64, ((bits >> 64) as i32 & 0x7fff).max(1) - 16_383 - 63);

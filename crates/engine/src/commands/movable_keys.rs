@@ -55,7 +55,7 @@ fn counted(args: &[impl AsRef<[u8]>], at: usize, step: usize) -> Option<Range<us
 fn streams(args: &[impl AsRef<[u8]>]) -> Option<Range<usize>> {
     let mut index = 1;
     while !is(args.get(index)?, "STREAMS") {
-        index += option_length(&args[index], &[("GROUP", 2), ("COUNT", 1), ("BLOCK", 1)]);
+        index += option_length(&args[index], &[("GROUP", 2), ("COUNT", 1), ("BLOCK", 1), ("CLAIM", 1)]);
     }
     let rest = args.len() - index - 1;
     rest.is_multiple_of(2).then_some(index + 1..index + 1 + rest / 2)

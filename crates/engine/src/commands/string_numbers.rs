@@ -10,7 +10,7 @@ use crate::resp;
 use crate::values::string::Str;
 
 /// No number is this long, so a longer string need not be read further.
-const MAX_NUMBER_BYTES: usize = 8 << 10;
+pub(super) const MAX_NUMBER_BYTES: usize = 8 << 10;
 
 /// DECRBY key decrement
 fn decrby(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {

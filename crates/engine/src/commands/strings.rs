@@ -5,6 +5,7 @@ use keyval_types::KeyspaceEvents;
 
 use super::args::integer;
 use super::expiry::Unit;
+use super::string_conditions::Comparison;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, KeyPlaces, MovableKeys, ReplyWriter, Route, Txn};
 use crate::values::string::Str;
 
@@ -48,20 +49,35 @@ enum Condition<'a> {
     Absent,
     Present,
     Equal(&'a [u8]),
+    /// `IFNE`, `IFDEQ` or `IFDNE`.
+    Compared(Comparison, &'a [u8]),
 }
 
-impl Condition<'_> {
+impl<'a> Condition<'a> {
+    /// Parses `IFNE`, `IFDEQ` or `IFDNE`.
+    #[cold]
+    fn compared(option: &[u8], operand: Option<&'a [u8]>, earlier: Option<Self>) -> Result<Self, CommandError> {
+        let comparison = Comparison::of_option(option).filter(|&comparison| match earlier {
+            None => true,
+            Some(Self::Compared(same, _)) => same == comparison,
+            Some(_) => false,
+        });
+        let (comparison, operand) = comparison.zip(operand).ok_or(CommandError::Syntax)?;
+        Ok(Self::Compared(comparison, operand))
+    }
+
     fn is_met(self, txn: &mut Txn<'_>, key: &[u8]) -> Result<bool, CommandError> {
         Ok(match self {
             Self::Absent => txn.peek(key).is_none(),
             Self::Present => txn.peek(key).is_some(),
             Self::Equal(value) => Str::peek(txn, key)?.is_some_and(|old| old.equals(value)),
+            Self::Compared(comparison, operand) => comparison.allows_set(txn, key, operand)?,
         })
     }
 }
 
 impl<'a> SetOptions<'a> {
-    /// NX, XX and an expiry's unit may be repeated. The last expiry counts.
+    /// Any condition but IFEQ may be repeated, and so may an expiry's unit. The last value counts.
     #[inline]
     fn parse(arguments: &[&'a [u8]]) -> Result<Self, CommandError> {
         let mut options = Self::default();
@@ -79,11 +95,11 @@ impl<'a> SetOptions<'a> {
                 options.returns_old = true;
             } else if is("KEEPTTL") && options.expiry.is_none() {
                 options.keeps_ttl = true;
+            } else if let Some(unit) = Unit::of_option(option) {
+                let fits = !options.keeps_ttl && options.expiry.is_none_or(|(earlier, _)| earlier == unit);
+                options.expiry = Some((unit, arguments.next().filter(|_| fits).ok_or(CommandError::Syntax)?));
             } else {
-                let fits =
-                    |unit: &Unit| !options.keeps_ttl && options.expiry.is_none_or(|(earlier, _)| earlier == *unit);
-                let unit = Unit::of_option(option).filter(fits);
-                options.expiry = Some(unit.zip(arguments.next()).ok_or(CommandError::Syntax)?);
+                options.condition = Some(Condition::compared(option, arguments.next(), options.condition)?);
             }
         }
         Ok(options)
@@ -125,7 +141,8 @@ fn set_plain(txn: &mut Txn<'_>, key: &[u8], value: &[u8]) {
     txn.notify(KeyspaceEvents::STRING, "set", key);
 }
 
-/// SET key value [NX | XX | IFEQ value] \[GET\] [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL]
+/// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] \[GET\]
+/// [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL]
 fn set(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (key, options) = (args[1], SetOptions::parse(&args[3..])?);
     let expires_ms = options.expires_ms(txn.wall_ms(), "set")?;
@@ -272,7 +289,7 @@ fn msetex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
     let count = count.ok_or_else(|| CommandError::other("ERR invalid numkeys value or out of range"))?;
     let (pairs, options) = args[2..].split_at_checked(count as usize * 2).ok_or(CommandError::Syntax)?;
     let options = SetOptions::parse(options)?;
-    if options.returns_old || matches!(options.condition, Some(Condition::Equal(_))) {
+    if options.returns_old || matches!(options.condition, Some(Condition::Equal(_) | Condition::Compared(..))) {
         return Err(CommandError::Syntax);
     }
     let expires_ms = options.expires_ms(txn.wall_ms(), "msetex")?;

@@ -62,6 +62,14 @@ pub enum Operation {
     Xor,
     /// The bits that are clear in the one source.
     Not,
+    /// The bits that are set in the first source and in no other.
+    Diff,
+    /// The bits that are clear in the first source and set in another.
+    Diff1,
+    /// The bits that are set in the first source and in another.
+    AndOr,
+    /// The bits that are set in exactly one source.
+    One,
 }
 
 impl Operation {
@@ -82,7 +90,7 @@ impl Operation {
     fn blocks_to_compute(self, sources: &[Option<Str<'_>>], len: usize, max_blocks: usize) -> Option<Vec<usize>> {
         let mut is_needed = vec![self == Self::Not; len.div_ceil(BLOCK_BYTES)];
         let mut needed = if self == Self::Not { is_needed.len() } else { 0 };
-        let deciding = if self == Self::And { &sources[..1] } else { sources };
+        let deciding = if matches!(self, Self::And | Self::Diff | Self::AndOr) { &sources[..1] } else { sources };
         for (offset, piece) in deciding.iter().flatten().flat_map(|source| source.pieces(0..len)) {
             for block in &mut is_needed[offset / BLOCK_BYTES..(offset + piece.len()).div_ceil(BLOCK_BYTES)] {
                 needed += usize::from(!std::mem::replace(block, true));
@@ -95,22 +103,57 @@ impl Operation {
     }
 
     fn compute_block(self, sources: &[Option<Str<'_>>], number: usize, len: usize) -> Vec<u8> {
-        let initial = if matches!(self, Self::And | Self::Not) { u8::MAX } else { 0 };
-        let mut result = vec![initial; BLOCK_BYTES.min(len - number * BLOCK_BYTES)];
-        for source in sources {
-            let block = source.map_or(&[][..], |source| source.block(number));
-            if self == Self::And {
-                result.truncate(block.len());
+        let size = BLOCK_BYTES.min(len - number * BLOCK_BYTES);
+        let mut blocks = sources.iter().map(|source| source.map_or(&[][..], |source| source.block(number)));
+        match self {
+            Self::And => {
+                let mut result = vec![u8::MAX; size];
+                for block in blocks {
+                    result.truncate(block.len());
+                    merge(&mut result, block, |byte, other| byte & other);
+                }
+                result
             }
-            let pairs = result.iter_mut().zip(block);
-            match self {
-                Self::And => pairs.for_each(|(byte, other)| *byte &= other),
-                Self::Or => pairs.for_each(|(byte, other)| *byte |= other),
-                Self::Xor | Self::Not => pairs.for_each(|(byte, other)| *byte ^= other),
+            Self::Or => merge_all(vec![0; size], blocks, |byte, other| byte | other),
+            Self::Xor => merge_all(vec![0; size], blocks, |byte, other| byte ^ other),
+            Self::Not => merge_all(vec![u8::MAX; size], blocks, |byte, other| byte ^ other),
+            Self::Diff | Self::Diff1 | Self::AndOr => {
+                let mut result = blocks.next().unwrap_or_default().to_vec();
+                result.resize(size, 0);
+                let others = merge_all(vec![0; size], blocks, |byte, other| byte | other);
+                match self {
+                    Self::Diff => merge(&mut result, &others, |first, other| first & !other),
+                    Self::Diff1 => merge(&mut result, &others, |first, other| !first & other),
+                    _ => merge(&mut result, &others, |first, other| first & other),
+                }
+                result
+            }
+            Self::One => {
+                let (mut once, mut seen) = (vec![0_u8; size], vec![0_u8; size]);
+                for block in blocks {
+                    for ((once, seen), byte) in once.iter_mut().zip(&mut seen).zip(block) {
+                        *once = (*once & !*byte) | (*byte & !*seen);
+                        *seen |= *byte;
+                    }
+                }
+                once
             }
         }
-        result
     }
+}
+
+/// Combines each byte of `result` with that of `block`, as far as both reach.
+fn merge(result: &mut [u8], block: &[u8], combine: impl Fn(u8, u8) -> u8) {
+    result.iter_mut().zip(block).for_each(|(byte, other)| *byte = combine(*byte, *other));
+}
+
+fn merge_all<'a>(
+    mut result: Vec<u8>,
+    blocks: impl Iterator<Item = &'a [u8]>,
+    combine: impl Fn(u8, u8) -> u8,
+) -> Vec<u8> {
+    blocks.for_each(|block| merge(&mut result, block, &combine));
+    result
 }
 
 /// What to do with a value that does not fit its field.

@@ -61,8 +61,7 @@ impl Waiting {
     }
 
     fn of_group_read(call: Call<'_>) -> Option<Interest> {
-        let (group, consumer, _) = read::new_entries_reader(call.args)?;
-        let condition = Condition::Undelivered(Bytes::copy_from_slice(group));
+        let (condition, consumer, _) = read::new_entries_reader(call.args)?;
         Some(Interest {
             conditions: call.keys().map(|key| (Bytes::copy_from_slice(key), condition.clone())).collect(),
             demand: call.demand(),
@@ -94,17 +93,22 @@ impl Condition {
             Self::Holds(Kind::SortedSet) => vec!["BZPOPMIN".into(), key, "0".into()],
             Self::Holds(_) => vec!["BLPOP".into(), key, "0".into()],
             Self::EntryAfter(id) => vec!["XREAD".into(), "STREAMS".into(), key, id.to_string().into()],
-            Self::Undelivered(group) => group_read(group, "any".into(), key, ">"),
+            Self::Undelivered(group) | Self::Claimable(group, _) => self.group_read(group, "any".into(), key, ">"),
         }
     }
 
     /// A command that delivers nothing, but creates a consumer of the awaited group and resets its idle time.
     pub fn touch_consumer(&self, key: &Bytes, consumer: &Bytes) -> Option<Vec<Bytes>> {
-        let Self::Undelivered(group) = self else { return None };
-        Some(group_read(group, consumer.clone(), key.clone(), "18446744073709551615-18446744073709551614"))
+        let id = "18446744073709551615-18446744073709551614";
+        Some(self.group_read(self.group()?, consumer.clone(), key.clone(), id))
     }
-}
 
-fn group_read(group: &Bytes, consumer: Bytes, key: Bytes, id: &'static str) -> Vec<Bytes> {
-    vec!["XREADGROUP".into(), "GROUP".into(), group.clone(), consumer, "STREAMS".into(), key, id.into()]
+    fn group_read(&self, group: &Bytes, consumer: Bytes, key: Bytes, id: &'static str) -> Vec<Bytes> {
+        let mut command: Vec<Bytes> = vec!["XREADGROUP".into(), "GROUP".into(), group.clone(), consumer];
+        if let Self::Claimable(_, min_idle_ms) = self {
+            command.extend([Bytes::from("CLAIM"), Bytes::from(min_idle_ms.to_string())]);
+        }
+        command.extend([Bytes::from("STREAMS"), key, Bytes::from(id)]);
+        command
+    }
 }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CopiedMembers, GROW, SORTED_SET, write_members};
-use crate::commands::{Args, CommandError, DataCommand, DataWork, KeyPlaces, MovableKeys, ReplyWriter, Txn};
+use crate::commands::{
+    Args, CommandError, DataCommand, DataWork, KeyPlaces, MovableKeys, ReplyWriter, Txn, newer_options,
+};
 use crate::keyspace::{Collection, Element, Kind};
 use crate::resp::parse_double;
 use crate::values::sorted_set::{Scored, scored};
@@ -27,24 +29,31 @@ pub(in crate::commands) enum Output {
 }
 
 /// How the scores of a member in several inputs become one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::commands) enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights, whatever the scores.
+    Count,
 }
 
 impl Aggregate {
     fn parse(name: &[u8]) -> Result<Self, CommandError> {
-        let known = [("SUM", Self::Sum), ("MIN", Self::Min), ("MAX", Self::Max)];
+        let known = [("SUM", Self::Sum), ("MIN", Self::Min), ("MAX", Self::Max), ("COUNT", Self::Count)];
         let found = known.into_iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         found.map(|(_, aggregate)| aggregate).ok_or(CommandError::Syntax)
+    }
+
+    /// What a member with this score contributes from an input with this weight.
+    pub fn weigh(self, weight: f64, score: f64) -> f64 {
+        if self == Self::Count { weight } else { weight * score }
     }
 
     /// The result is never NaN unless `total` is.
     pub fn apply(self, total: f64, score: f64) -> f64 {
         match self {
-            Self::Sum => zero_if_nan(total + score),
+            Self::Sum | Self::Count => zero_if_nan(total + score),
             Self::Min if score < total => score,
             Self::Max if score > total => score,
             Self::Min | Self::Max => total,
@@ -61,6 +70,7 @@ pub(in crate::commands) fn zero_if_nan(score: f64) -> f64 {
 struct Input<'a> {
     collection: Option<Collection<'a>>,
     weight: f64,
+    aggregate: Aggregate,
 }
 
 impl<'a> Input<'a> {
@@ -79,7 +89,7 @@ impl<'a> Input<'a> {
 
     fn weighted(self, element: Element<'_>) -> f64 {
         let has_scores = self.collection.is_some_and(|collection| collection.kind() == Kind::SortedSet);
-        if has_scores { self.weight * scored(element).1 } else { self.weight }
+        if has_scores { self.aggregate.weigh(self.weight, scored(element).1) } else { self.weight }
     }
 }
 
@@ -138,10 +148,15 @@ impl<'a> Request<'a> {
         let count_index = if output == Output::Store { 2 } else { 1 };
         let key_count = parse_key_count(args, count_index)?;
         let (keys, options) = args.0[count_index + 1..].split_at_checked(key_count).ok_or(CommandError::Syntax)?;
+        let (level, aggregate) = (txn.level(), Aggregate::Sum);
         let collections = txn.read_all(keys, &[Kind::SortedSet, Kind::Set])?;
-        let inputs = collections.into_iter().map(|collection| Input { collection, weight: 1.0 }).collect();
-        let mut request = Self { operation, inputs, aggregate: Aggregate::Sum, with_scores: false, limit: usize::MAX };
+        let inputs = collections.into_iter().map(|collection| Input { collection, weight: 1.0, aggregate }).collect();
+        let mut request = Self { operation, inputs, aggregate, with_scores: false, limit: usize::MAX };
         request.parse_options(options, output)?;
+        if request.aggregate == Aggregate::Count {
+            newer_options::admit("AGGREGATE COUNT", level)?;
+            request.inputs.iter_mut().for_each(|input| input.aggregate = Aggregate::Count);
+        }
         Ok((request, keys))
     }
 
@@ -245,7 +260,7 @@ pub(in crate::commands) fn check_repeats<'k>(
     Ok(())
 }
 
-/// ZUNION, ZINTER or ZDIFF numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX] \[WITHSCORES\]
+/// ZUNION, ZINTER or ZDIFF numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT] \[WITHSCORES\]
 ///
 /// A difference takes neither `WEIGHTS` nor `AGGREGATE`.
 fn combine(
@@ -259,7 +274,7 @@ fn combine(
     Ok(())
 }
 
-/// ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX]
+/// ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE destination numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT]
 fn store(
     txn: &mut Txn<'_>,
     args: Args<'_>,

@@ -1,9 +1,10 @@
 //! Adds, lists, deletes and trims entries.
 
-use super::parse::{self, has_option};
+use super::parse::{self, has_option, syntax};
+use super::producers::Producer;
 use super::{NONDETERMINISTIC, READER, WRITER, replies};
-use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Txn};
-use crate::values::stream::{Meta, NodeLimits, Stream, StreamId, StreamMut, Trim, TrimTarget};
+use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Txn, newer_options};
+use crate::values::stream::{Meta, References, Stream, StreamId, StreamMut, Trim, TrimTarget};
 
 /// The ID argument of `XADD`.
 #[derive(Clone, Copy, PartialEq)]
@@ -49,11 +50,16 @@ struct TrimOptions {
     is_approximate: bool,
     /// Zero means no limit.
     limit: Option<usize>,
+    references: Option<References>,
 }
 
 impl TrimOptions {
     /// Parses the option at `index` and returns the index after it. None if there is no trimming option.
     fn parse(&mut self, args: Args<'_>, index: usize) -> Result<Option<usize>, CommandError> {
+        if let (None, Some(references)) = (self.references, parse::references(args, index)) {
+            self.references = Some(references);
+            return Ok(Some(index + 1));
+        }
         if has_option(args, index, "LIMIT") {
             self.limit = Some(parse::unsigned(args, index + 1, "ERR The LIMIT argument must be >= 0.")? as usize);
             return Ok(Some(index + 2));
@@ -75,8 +81,12 @@ impl TrimOptions {
         Ok(Some(value + 1))
     }
 
-    fn finish(self, is_required: bool, nodes: NodeLimits) -> Result<Option<Trim>, CommandError> {
-        let Self { target, is_approximate, limit } = self;
+    fn finish(self, is_required: bool, txn: &Txn<'_>) -> Result<Option<Trim>, CommandError> {
+        let (Self { target, is_approximate, limit, references }, nodes) = (self, txn.stream_nodes());
+        let references = references.unwrap_or(References::Keep);
+        if references != References::Keep {
+            newer_options::admit("trimming with DELREF or ACKED", txn.level())?;
+        }
         let limit = match (target, limit) {
             (None, Some(1..)) => return Err(syntax("LIMIT cannot be used without specifying a trimming strategy")),
             (None, _) if is_required => return Err(syntax("XTRIM must be called with a trimming strategy")),
@@ -85,56 +95,80 @@ impl TrimOptions {
             (_, None | Some(0)) => usize::MAX,
             (_, Some(limit)) => limit,
         };
-        Ok(target.map(|target| Trim { target, whole_nodes: is_approximate.then_some(nodes), limit }))
+        // As in Redis, entries are examined one by one unless their references are kept.
+        let whole_nodes = (is_approximate && references == References::Keep).then_some(nodes);
+        Ok(target.map(|target| Trim { target, whole_nodes, limit, references }))
     }
-}
-
-fn syntax(reason: &str) -> CommandError {
-    CommandError::other(format!("ERR syntax error, {reason}"))
 }
 
 /// The arguments of `XADD` after the key.
 struct Addition<'a> {
     creates_stream: bool,
     trim: Option<Trim>,
+    producer: Option<Producer<'a>>,
     id: NewId,
     fields: &'a [[&'a [u8]; 2]],
 }
 
 impl<'a> Addition<'a> {
-    fn parse(args: Args<'a>, nodes: NodeLimits) -> Result<Self, CommandError> {
+    fn parse(args: Args<'a>, txn: &Txn<'_>) -> Result<Self, CommandError> {
         let (mut options, mut creates_stream, mut index) = (TrimOptions::default(), true, 2);
-        loop {
+        let mut producer = None;
+        // No option begins like an ID, so a plain addition compares none.
+        while args.get(index).and_then(|word| word.first()).is_some_and(u8::is_ascii_alphabetic) {
             if args.is(index, "NOMKSTREAM") {
                 (creates_stream, index) = (false, index + 1);
             } else if let Some(next) = options.parse(args, index)? {
+                index = next;
+            } else if let Some(next) = Producer::parse(&mut producer, args, index)? {
                 index = next;
             } else {
                 break;
             }
         }
         let id = args.get(index).map(|text| NewId::parse(text)).transpose()?;
-        let trim = options.finish(false, nodes)?;
+        if producer.is_some() {
+            if id.is_some_and(|id| id != NewId::Automatic) {
+                return Err(syntax("IDMP/IDMPAUTO can be used only with auto-generated IDs"));
+            }
+            newer_options::admit("IDMP", txn.level())?;
+        }
+        let trim = options.finish(false, txn)?;
         let (Some(id), (fields @ [_, ..], [])) = (id, args.0.get(index + 1..).unwrap_or_default().as_chunks()) else {
             return Err(CommandError::WrongArity("xadd"));
         };
         if id == NewId::Exact(StreamId::MIN) {
             return Err(CommandError::other("ERR The ID specified in XADD must be greater than 0-0"));
         }
-        Ok(Self { creates_stream, trim, id, fields })
+        Ok(Self { creates_stream, trim, producer, id, fields })
     }
 }
 
-/// `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] id field value [field value ...]`
+/// `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMP producer iid | IDMPAUTO producer]
+/// [MAXLEN | MINID [= | ~] threshold [LIMIT count]] id field value [field value ...]`
 fn xadd(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let (addition, wall_ms) = (Addition::parse(args, txn.stream_nodes())?, txn.wall_ms());
+    let (addition, wall_ms) = (Addition::parse(args, txn)?, txn.wall_ms());
     let mut stream = StreamMut::edit(txn, args[1])?;
     if !stream.existed() && !addition.creates_stream {
         reply.null();
         return Ok(());
     }
-    let id = addition.id.resolve(stream.meta().last_id, wall_ms)?;
+    let production = addition.producer.map(|producer| (producer.name, producer.iid(addition.fields)));
+    if let Some(id) = production.as_ref().and_then(|(name, iid)| stream.view().produced(name, iid, wall_ms)) {
+        stream.count_duplicate();
+        stream.save();
+        replies::id(reply, id);
+        return Ok(());
+    }
+    let meta = stream.meta();
+    let id = addition.id.resolve(meta.last_id, wall_ms)?;
     stream.append(id, addition.fields.iter().map(|&[field, value]| (field, value)));
+    if meta.idempotency.added > 0 {
+        stream.sweep_producers();
+    }
+    if let Some((name, iid)) = production {
+        stream.record_production(name, &iid, id);
+    }
     stream.notify("xadd");
     if let Some(trim) = addition.trim {
         stream.trim(trim);
@@ -144,13 +178,13 @@ fn xadd(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     Ok(())
 }
 
-/// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count]`
+/// `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`
 fn xtrim(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (mut options, mut index) = (TrimOptions::default(), 2);
     while index < args.len() {
         index = options.parse(args, index)?.ok_or(CommandError::Syntax)?;
     }
-    let trim = options.finish(true, txn.stream_nodes())?;
+    let trim = options.finish(true, txn)?;
     let (Some(trim), Some(mut stream)) = (trim, StreamMut::existing(txn, args[1])?) else {
         reply.count(0);
         return Ok(());
@@ -237,6 +271,7 @@ fn xsetid(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
         last_id,
         max_deleted_id: max_deleted_id.unwrap_or(old.max_deleted_id),
         entries_added: entries_added.unwrap_or(old.entries_added),
+        ..old
     });
     stream.notify("xsetid");
     stream.save();

@@ -1,8 +1,10 @@
 //! `XINFO`: describes a stream, its groups and their consumers.
+//!
+//! The fields that Redis 8 has added appear only where their feature is in use, so other replies are those of Valkey.
 
 use super::{NONDETERMINISTIC, READER, SUBCOMMAND_KEY, replies};
 use crate::commands::{Args, CommandError, DataCommand, DataWork, ReplyWriter, Txn};
-use crate::values::stream::{Consumer, Extent, Group, Pending, Stream, StreamId};
+use crate::values::stream::{Consumer, Extent, Group, Idempotency, Pending, Stream, StreamId};
 
 /// How many entries and pending entries `XINFO STREAM FULL` lists without `COUNT`.
 const DEFAULT_FULL_COUNT: usize = 10;
@@ -29,14 +31,15 @@ fn open<'t>(txn: &'t mut Txn<'_>, args: Args<'_>) -> Result<Stream<'t>, CommandE
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
 fn stream(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let wall_ms = txn.wall_ms();
     let stream = open(txn, args)?;
     match args.len() {
-        3 => summary(reply, stream),
-        4 if args.is(3, "FULL") => full(reply, stream, DEFAULT_FULL_COUNT),
+        3 => summary(reply, stream, wall_ms),
+        4 if args.is(3, "FULL") => full(reply, stream, DEFAULT_FULL_COUNT, wall_ms),
         6 if args.is(3, "FULL") && args.is(4, "COUNT") => match args.integer(5)? {
-            ..0 => full(reply, stream, DEFAULT_FULL_COUNT),
-            0 => full(reply, stream, usize::MAX),
-            count => full(reply, stream, count as usize),
+            ..0 => full(reply, stream, DEFAULT_FULL_COUNT, wall_ms),
+            0 => full(reply, stream, usize::MAX, wall_ms),
+            count => full(reply, stream, count as usize, wall_ms),
         },
         _ => return Err(replies::subcommand_syntax("XINFO", args[1])),
     }
@@ -44,10 +47,11 @@ fn stream(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
 }
 
 /// Begins the map of a stream with the fields that both forms share. `further_fields` more must follow.
-fn begin_stream(reply: &mut ReplyWriter<'_>, extent: Extent, further_fields: usize) {
-    let Extent { meta, length, first_id } = extent;
+fn begin_stream(reply: &mut ReplyWriter<'_>, stream: Stream<'_>, wall_ms: u64, further_fields: usize) {
+    let Extent { meta, length, first_id } = stream.extent();
+    let has_producers = meta.idempotency != Idempotency::UNUSED;
     let nodes = (length as usize).div_ceil(NODE_ENTRIES);
-    reply.map(7 + further_fields);
+    reply.map(7 + 6 * usize::from(has_producers) + further_fields);
     field(reply, "length").integer(length as i64);
     field(reply, "radix-tree-keys").count(nodes);
     field(reply, "radix-tree-nodes").count(nodes + 1);
@@ -55,10 +59,19 @@ fn begin_stream(reply: &mut ReplyWriter<'_>, extent: Extent, further_fields: usi
     replies::id(field(reply, "max-deleted-entry-id"), meta.max_deleted_id);
     field(reply, "entries-added").integer(meta.entries_added as i64);
     replies::id(field(reply, "recorded-first-entry-id"), first_id);
+    if has_producers {
+        let (producers, iids) = stream.tracked(wall_ms);
+        field(reply, "idmp-duration").integer(meta.idempotency.duration_seconds as i64);
+        field(reply, "idmp-maxsize").integer(meta.idempotency.max_size as i64);
+        field(reply, "pids-tracked").count(producers);
+        field(reply, "iids-tracked").count(iids);
+        field(reply, "iids-added").integer(meta.idempotency.added as i64);
+        field(reply, "iids-duplicates").integer(meta.idempotency.duplicates as i64);
+    }
 }
 
-fn summary(reply: &mut ReplyWriter<'_>, stream: Stream<'_>) {
-    begin_stream(reply, stream.extent(), 3);
+fn summary(reply: &mut ReplyWriter<'_>, stream: Stream<'_>, wall_ms: u64) {
+    begin_stream(reply, stream, wall_ms, 3);
     field(reply, "groups").count(stream.groups().len());
     let entries = || stream.entries(StreamId::ALL);
     for (name, entry) in [("first-entry", entries().next()), ("last-entry", entries().next_back())] {
@@ -69,17 +82,21 @@ fn summary(reply: &mut ReplyWriter<'_>, stream: Stream<'_>) {
     }
 }
 
-fn full(reply: &mut ReplyWriter<'_>, stream: Stream<'_>, count: usize) {
+fn full(reply: &mut ReplyWriter<'_>, stream: Stream<'_>, count: usize, wall_ms: u64) {
     let (extent, groups) = (stream.extent(), stream.groups());
-    begin_stream(reply, extent, 2);
+    begin_stream(reply, stream, wall_ms, 2);
     replies::entries(field(reply, "entries"), stream.entries(StreamId::ALL).take(count));
     field(reply, "groups").array(groups.len());
     for (name, group) in groups {
         let (pending, consumers) = (stream.pending(name, StreamId::ALL), stream.consumers(name));
-        reply.map(7);
+        let released = stream.released_count(name);
+        reply.map(7 + usize::from(released > 0));
         field(reply, "name").bulk(name);
         position(reply, extent, group);
         field(reply, "pel-count").count(pending.len());
+        if released > 0 {
+            field(reply, "nacked-count").count(released);
+        }
         deliveries(field(reply, "pending"), pending.take(count), true);
         field(reply, "consumers").array(consumers.len());
         consumers.for_each(|consumer| full_consumer(reply, stream, name, consumer, count));

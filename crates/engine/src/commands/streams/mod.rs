@@ -6,11 +6,15 @@
 pub(super) mod entries;
 pub(super) mod groups;
 pub(super) mod info;
+pub(super) mod outcomes;
 mod parse;
 pub(super) mod pending;
+pub(super) mod producers;
 pub(super) mod read;
 mod replies;
 
+#[cfg(test)]
+mod redis_8_tests;
 #[cfg(test)]
 mod tests;
 

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use crate::commands::{Args, CommandError};
-use crate::values::stream::{MAX_NAME_BYTES, StreamId};
+use crate::values::stream::{MAX_NAME_BYTES, References, StreamId};
 
 const MAX_ID_BYTES: usize = 127;
 
@@ -12,6 +12,16 @@ const MAX_REPEATS: usize = 16;
 
 pub(super) fn invalid_id() -> CommandError {
     CommandError::other("ERR Invalid stream ID specified as stream command argument")
+}
+
+pub(super) fn syntax(reason: &str) -> CommandError {
+    CommandError::other(format!("ERR syntax error, {reason}"))
+}
+
+/// The option `KEEPREF`, `DELREF` or `ACKED`, if the argument at `index` is one.
+pub(super) fn references(args: Args<'_>, index: usize) -> Option<References> {
+    let options = [("KEEPREF", References::Keep), ("DELREF", References::Delete), ("ACKED", References::Respect)];
+    options.into_iter().find(|(name, _)| args.is(index, name)).map(|(_, references)| references)
 }
 
 /// `ms-seq`, or `ms` for `ms-0`.

@@ -51,7 +51,7 @@ impl<'a> Query<'a> {
     }
 
     fn run<'s>(self, stream: Stream<'s>, group: &[u8], wall_ms: u64) -> Vec<Pending<'s>> {
-        let is_idle = |pending: &Pending<'_>| pending.idle_ms(wall_ms) >= self.min_idle_ms;
+        let is_idle = |pending: &Pending<'_>| pending.is_idle(self.min_idle_ms, wall_ms);
         match self.consumer {
             Some(consumer) => stream.owned(group, consumer, self.ids).filter(is_idle).take(self.count).collect(),
             None => stream.pending(group, self.ids).filter(is_idle).take(self.count).collect(),
@@ -75,7 +75,7 @@ fn xpending(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> R
         reply.array(4);
         replies::id(reply, pending.id);
         reply.bulk(pending.consumer);
-        reply.integer(pending.idle_ms(wall_ms) as i64);
+        reply.integer(if pending.released.is_some() { -1 } else { pending.idle_ms(wall_ms) as i64 });
         reply.integer(pending.deliveries as i64);
     }
     Ok(())
@@ -180,15 +180,13 @@ impl<'a> Claim<'a> {
             return Outcome::Deleted;
         }
         let earlier = match view.pending_entry(self.group, id) {
-            Some(pending) if pending.idle_ms(self.wall_ms) >= self.min_idle_ms => pending.deliveries,
+            Some(pending) if pending.is_idle(self.min_idle_ms, self.wall_ms) => pending.deliveries,
             None if self.is_forced => 1,
             _ => return Outcome::Skipped,
         };
-        let deliveries = self.deliveries.unwrap_or(earlier.wrapping_add(u64::from(!self.is_ids_only)));
-        stream.set_pending(
-            self.group,
-            Pending { id, consumer: self.consumer, delivered_ms: self.delivered_ms, deliveries },
-        );
+        let deliveries =
+            self.deliveries.unwrap_or(if self.is_ids_only { earlier } else { Pending::next_count(earlier) });
+        stream.set_pending(self.group, Pending::owned(id, self.consumer, self.delivered_ms, deliveries));
         Outcome::Claimed
     }
 

@@ -12,8 +12,10 @@ use super::READER;
 use super::parse::{self, has_option};
 use super::replies::{self, quoted};
 use crate::commands::blocking::{Condition, check_timeout};
-use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
-use crate::values::stream::{Pending, Stream, StreamId, StreamMut};
+use crate::commands::{
+    Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn, newer_options,
+};
+use crate::values::stream::{Delivery, Pending, Stream, StreamId, StreamMut};
 
 /// Stands for the ID `>`. As in Valkey, the greatest ID means the same.
 const UNDELIVERED: StreamId = StreamId::MAX;
@@ -36,6 +38,8 @@ struct GroupReader<'a> {
     consumer: &'a [u8],
     /// False with `NOACK`.
     tracks_pending: bool,
+    /// With `CLAIM`, pending entries that have been idle for so long are delivered before the new ones.
+    min_idle_ms: Option<u64>,
 }
 
 /// What one stream contributes to the reply.
@@ -44,11 +48,14 @@ enum Batch {
     Range(RangeInclusive<StreamId>),
     /// Pending entries of the consumer, which may have been deleted from the stream.
     History(Vec<StreamId>),
+    /// The claimed entries, and then the new ones.
+    Claimed(Vec<Delivery>),
 }
 
 impl<'a> Request<'a> {
     fn parse(args: Args<'a>, has_group: bool, wall_ms: u64) -> Result<Self, CommandError> {
         let (mut count, mut timeout, mut names, mut tracks_pending, mut index) = (0, None, None, true, 1);
+        let mut min_idle_ms = None;
         let require_group = |option: &str| match has_group {
             true => Ok(()),
             false => Err(CommandError::other(format!(
@@ -63,6 +70,9 @@ impl<'a> Request<'a> {
             } else if args.is(index, "GROUP") && index + 2 < args.len() {
                 require_group("GROUP")?;
                 (names, index) = (Some((args[index + 1], parse::name(args[index + 2])?)), index + 3);
+            } else if has_option(args, index, "CLAIM") {
+                require_group("CLAIM")?;
+                (min_idle_ms, index) = (Some(parse_min_idle(args, index + 1)?), index + 2);
             } else if args.is(index, "NOACK") {
                 require_group("NOACK")?;
                 (tracks_pending, index) = (false, index + 1);
@@ -83,12 +93,15 @@ impl<'a> Request<'a> {
             return Err(CommandError::other("ERR Missing GROUP option for XREADGROUP"));
         }
         parse::limit_repeats(keys, "key")?;
-        let reader = names.map(|(group, consumer)| GroupReader { group, consumer, tracks_pending });
+        let reader = names.map(|(group, consumer)| GroupReader { group, consumer, tracks_pending, min_idle_ms });
         Ok(Self { keys, ids, count: if count == 0 { usize::MAX } else { count }, timeout, reader })
     }
 
     /// Checks each key and its ID. Returns the IDs after which to read.
     fn positions(&self, txn: &mut Txn<'_>) -> Result<Vec<StreamId>, CommandError> {
+        if self.reader.is_some_and(|reader| reader.min_idle_ms.is_some()) {
+            newer_options::admit("CLAIM", txn.level())?;
+        }
         let check = |(key, id): (&&[u8], &&[u8])| {
             let stream = Stream::read(txn, key)?;
             match self.reader {
@@ -110,12 +123,27 @@ impl<'a> Request<'a> {
         };
         let wall_ms = txn.wall_ms();
         let Some(mut stream) = StreamMut::existing(txn, key)? else { return Ok(None) };
-        let batch = match after.next() {
-            Some(start) => Some(reader.redeliver(&mut stream, start, self.count, wall_ms)),
+        if reader.min_idle_ms.is_some() {
+            // A read of the history does this too, because that is all that a coordinator sends for a client that blocks.
+            stream.build_time_index();
+        }
+        let (batch, has_claimed) = match (after.next(), reader.min_idle_ms) {
+            (Some(start), _) => (Some(reader.redeliver(&mut stream, start, self.count, wall_ms)), false),
             // Only `UNDELIVERED` has no successor.
-            None => reader.deliver(&mut stream, self.count, wall_ms),
+            (None, None) => {
+                let ids = reader.deliver(&mut stream, self.count, wall_ms);
+                (ids.first().map(|&first| Batch::Range(first..=StreamId::MAX)), false)
+            }
+            (None, Some(min_idle_ms)) => {
+                let mut found = reader.claim(&mut stream, min_idle_ms, self.count, wall_ms);
+                let has_claimed = !found.is_empty();
+                let new = reader.deliver(&mut stream, self.count - found.len(), wall_ms);
+                found.extend(new.into_iter().map(|id| Delivery { id, idle_ms: 0, deliveries: 0 }));
+                ((!found.is_empty()).then_some(Batch::Claimed(found)), has_claimed)
+            }
         };
-        let is_active = reader.tracks_pending && matches!(batch, Some(Batch::Range(_)));
+        let has_new = matches!(batch, Some(Batch::Range(_) | Batch::Claimed(_)));
+        let is_active = has_claimed || (reader.tracks_pending && has_new);
         stream.touch_consumer(reader.group, reader.consumer, is_active);
         stream.save();
         Ok(batch)
@@ -123,23 +151,38 @@ impl<'a> Request<'a> {
 }
 
 impl GroupReader<'_> {
-    /// Moves the group past its next entries, and makes them pending for this consumer.
-    fn deliver(self, stream: &mut StreamMut<'_, '_>, count: usize, wall_ms: u64) -> Option<Batch> {
+    /// What a read of new entries waits for.
+    fn condition(self) -> Condition {
+        let group = Bytes::copy_from_slice(self.group);
+        match self.min_idle_ms {
+            None => Condition::Undelivered(group),
+            Some(min_idle_ms) => Condition::Claimable(group, min_idle_ms),
+        }
+    }
+
+    /// Moves the group past its next entries, and makes them pending for this consumer. Returns their IDs.
+    fn deliver(self, stream: &mut StreamMut<'_, '_>, count: usize, wall_ms: u64) -> Vec<StreamId> {
         let view = stream.view();
-        let group = view.group(self.group)?;
-        let unread = unread(view, group.last_id)?;
-        let ids: Vec<StreamId> = view.entries(unread.clone()).take(count).map(|entry| entry.id).collect();
+        let Some(group) = view.group(self.group) else { return Vec::new() };
+        let Some(unread) = unread(view, group.last_id) else { return Vec::new() };
+        let ids: Vec<StreamId> = view.entries(unread).take(count).map(|entry| entry.id).collect();
         let extent = view.extent();
         stream.set_group(self.group, ids.iter().fold(group, |group, &id| extent.advance(group, id)));
         if self.tracks_pending {
-            for id in ids {
-                stream.set_pending(
-                    self.group,
-                    Pending { id, consumer: self.consumer, delivered_ms: wall_ms, deliveries: 1 },
-                );
+            for &id in &ids {
+                stream.set_pending(self.group, Pending::owned(id, self.consumer, wall_ms, 1));
             }
         }
-        Some(Batch::Range(unread))
+        ids
+    }
+
+    /// Transfers the group's longest idle entries to this consumer. They stay pending even with `NOACK`.
+    fn claim(self, stream: &mut StreamMut<'_, '_>, min_idle_ms: u64, count: usize, wall_ms: u64) -> Vec<Delivery> {
+        let claimed = stream.claimable(self.group, min_idle_ms, count);
+        for &Delivery { id, deliveries, .. } in &claimed {
+            stream.set_pending(self.group, Pending::owned(id, self.consumer, wall_ms, Pending::next_count(deliveries)));
+        }
+        claimed
     }
 
     /// Delivers this consumer's pending entries again. One that was deleted from the stream does not count as delivered.
@@ -149,11 +192,8 @@ impl GroupReader<'_> {
         for &id in &ids {
             let view = stream.view();
             if let Some(old) = view.entry(id).and_then(|_| view.pending_entry(self.group, id)) {
-                let deliveries = old.deliveries.wrapping_add(1);
-                stream.set_pending(
-                    self.group,
-                    Pending { id, consumer: self.consumer, delivered_ms: wall_ms, deliveries },
-                );
+                let deliveries = Pending::next_count(old.deliveries);
+                stream.set_pending(self.group, Pending::owned(id, self.consumer, wall_ms, deliveries));
             }
         }
         Batch::History(ids)
@@ -170,17 +210,23 @@ fn parse_timeout(args: Args<'_>, index: usize, wall_ms: u64) -> Result<Duration,
     check_timeout(ms.into(), wall_ms)
 }
 
+fn parse_min_idle(args: Args<'_>, index: usize) -> Result<u64, CommandError> {
+    let invalid = |_| CommandError::other("ERR min-idle-time is not an integer or out of range");
+    let ms = args.integer(index).map_err(invalid)?;
+    u64::try_from(ms).map_err(|_| CommandError::other("ERR min-idle-time must be a positive integer"))
+}
+
 /// The `BLOCK` option of a well-formed read.
 pub(in crate::commands) fn timeout(args: Args<'_>, has_group: bool, wall_ms: u64) -> Option<Duration> {
     Request::parse(args, has_group, wall_ms).ok()?.timeout
 }
 
-/// The group, the consumer and the count of a well-formed `XREADGROUP` that asks only for new entries.
-pub(in crate::commands) fn new_entries_reader(args: Args<'_>) -> Option<(&[u8], &[u8], usize)> {
+/// The condition, the consumer and the count of a well-formed `XREADGROUP` that asks only for new entries.
+pub(in crate::commands) fn new_entries_reader(args: Args<'_>) -> Option<(Condition, &[u8], usize)> {
     let request = Request::parse(args, true, 0).ok()?;
     let reader =
         request.reader.filter(|_| request.ids.iter().all(|id| group_position(id).ok() == Some(UNDELIVERED)))?;
-    Some((reader.group, reader.consumer, request.count))
+    Some((reader.condition(), reader.consumer, request.count))
 }
 
 /// What a read waits for if it finds nothing. None if it will fail, or reads a consumer's history.
@@ -190,10 +236,10 @@ pub(in crate::commands) fn conditions<'a>(
     has_group: bool,
 ) -> Option<Vec<(&'a [u8], Condition)>> {
     let request = Request::parse(args, has_group, txn.wall_ms()).ok()?;
-    let group = request.reader.map(|reader| Bytes::copy_from_slice(reader.group));
-    let condition = |after| match &group {
+    let of_group = request.reader.map(GroupReader::condition);
+    let condition = |after| match &of_group {
         None => Some(Condition::EntryAfter(after)),
-        Some(name) => (after == UNDELIVERED).then(|| Condition::Undelivered(name.clone())),
+        Some(condition) => (after == UNDELIVERED).then(|| condition.clone()),
     };
     let positions = request.positions(txn).ok()?;
     request.keys.iter().zip(positions).map(|(key, after)| Some((*key, condition(after)?))).collect()
@@ -226,7 +272,7 @@ fn group_position(text: &[u8]) -> Result<StreamId, CommandError> {
 }
 
 /// `XREAD [COUNT count] [BLOCK ms] STREAMS key [key ...] id [id ...]`, and `XREADGROUP`, which adds
-/// `GROUP group consumer [NOACK]`.
+/// `GROUP group consumer [CLAIM min-idle-ms] [NOACK]`.
 fn read(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, has_group: bool) -> Result<(), CommandError> {
     let request = Request::parse(args, has_group, txn.wall_ms())?;
     let mut batches = Vec::new();
@@ -244,6 +290,7 @@ fn read(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, has_grou
         match batch {
             Batch::Range(ids) => replies::entries(reply, stream.entries(ids).take(request.count)),
             Batch::History(ids) => replies::entries_by_id(reply, stream, &ids),
+            Batch::Claimed(deliveries) => replies::deliveries(reply, stream, &deliveries),
         }
     }
     Ok(())

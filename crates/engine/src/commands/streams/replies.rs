@@ -1,7 +1,7 @@
 //! The replies and errors that several stream commands share.
 
 use crate::commands::{CommandError, ReplyWriter};
-use crate::values::stream::{Stream, StreamEntry, StreamId};
+use crate::values::stream::{Delivery, Stream, StreamEntry, StreamId};
 
 pub(super) fn id(reply: &mut ReplyWriter<'_>, id: StreamId) {
     // Two numbers of up to 20 digits, and a hyphen.
@@ -31,6 +31,10 @@ pub(super) fn ids(reply: &mut ReplyWriter<'_>, ids: &[StreamId]) {
 
 pub(super) fn entry(reply: &mut ReplyWriter<'_>, entry: StreamEntry<'_>) {
     reply.array(2);
+    id_and_fields(reply, entry);
+}
+
+fn id_and_fields(reply: &mut ReplyWriter<'_>, entry: StreamEntry<'_>) {
     id(reply, entry.id);
     reply.array(2 * entry.fields.clone().count());
     for (field, value) in entry.fields {
@@ -55,6 +59,18 @@ pub(super) fn entries_by_id(reply: &mut ReplyWriter<'_>, stream: Stream<'_>, ids
             id(reply, each);
             reply.null_array();
         }
+    }
+}
+
+/// The entries of an `XREADGROUP` with `CLAIM`, each with its idle time and its delivery count.
+pub(super) fn deliveries(reply: &mut ReplyWriter<'_>, stream: Stream<'_>, deliveries: &[Delivery]) {
+    let found: Vec<_> = deliveries.iter().filter_map(|one| Some((stream.entry(one.id)?, one))).collect();
+    reply.array(found.len());
+    for (entry, delivery) in found {
+        reply.array(4);
+        id_and_fields(reply, entry);
+        reply.integer(delivery.idle_ms as i64);
+        reply.integer(delivery.deliveries as i64);
     }
 }
 

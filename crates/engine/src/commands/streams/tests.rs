@@ -14,15 +14,15 @@ use crate::resp::{self, Protocol};
 use crate::values::stream::{EntrySnapshot, NodeLimits, StreamId, StreamSnapshot};
 
 #[derive(Default)]
-struct Server {
-    keyspace: Keyspace,
-    wall_ms: u64,
-    options: Options,
+pub(super) struct Server {
+    pub keyspace: Keyspace,
+    pub wall_ms: u64,
+    pub options: Options,
 }
 
 impl Server {
     /// A server whose stream `s` has the entries `1-0` to `length-0`.
-    fn with_entries(length: u64) -> Self {
+    pub fn with_entries(length: u64) -> Self {
         let id = |ms| StreamId { ms, seq: 0 };
         let entries =
             (1..=length).map(|ms| EntrySnapshot { id: id(ms), fields: vec![("f".into(), "v".into())] }).collect();
@@ -44,7 +44,7 @@ impl Server {
         server
     }
 
-    fn execute(&mut self, line: &str) -> Executed {
+    pub fn execute(&mut self, line: &str) -> Executed {
         let arguments: Vec<Bytes> = line.split(' ').map(|argument| argument.to_owned().into()).collect();
         let now = Now { wall_ms: self.wall_ms, ..Now::default() };
         let executed = execute_with(self.options, &mut self.keyspace, now, &arguments);
@@ -53,7 +53,7 @@ impl Server {
     }
 
     /// Returns the strings and numbers of the reply, separated by spaces.
-    fn run(&mut self, line: &str) -> String {
+    pub fn run(&mut self, line: &str) -> String {
         let encoded = resp::encode_flat(&self.execute(line).reply, Protocol::Resp2);
         let text = String::from_utf8_lossy(&encoded);
         let values = text.lines().filter(|line| !line.starts_with(['*', '$']));
@@ -62,7 +62,7 @@ impl Server {
 
     /// Runs each command at its time, and compares the reply.
     #[track_caller]
-    fn expect(&mut self, steps: &[(u64, &str, &str)]) {
+    pub fn expect(&mut self, steps: &[(u64, &str, &str)]) {
         for &(wall_ms, line, expected) in steps {
             self.wall_ms = wall_ms;
             assert_eq!(self.run(line), expected, "{line} at {wall_ms}");
@@ -251,6 +251,9 @@ proptest! {
             "XINFO STREAM s", "XINFO STREAM s FULL", "XINFO GROUPS s", "XINFO CONSUMERS s a", "XLEN s", "XREVRANGE s + -",
             "XREAD STREAMS s +", "XPENDING s a", "XPENDING s a - + 9 a", "XREADGROUP GROUP a a STREAMS s 0",
             "XREADGROUP GROUP a a STREAMS s >", "XCLAIM s a b 0 1 FORCE", "XAUTOCLAIM s a a 0 0", "XACK s a 1", "XDEL s 1",
+            "XNACK s a FAIL IDS 1 1 FORCE", "XREADGROUP GROUP a a CLAIM 0 STREAMS s >", "XACKDEL s a ACKED IDS 1 1",
+            "XDELEX s DELREF IDS 1 1", "XTRIM s MAXLEN 1 ACKED", "XTRIM s MAXLEN 0 DELREF", "XADD s IDMPAUTO a * f v",
+            "XINFO STREAM s FULL", "XCFGSET s IDMP-MAXSIZE 1",
             "XGROUP DELCONSUMER s a a", "XTRIM s MINID 2", "XADD s MAXLEN 1 * f v", "XGROUP DESTROY s a",
         ] {
             let reply = server.execute(line).reply;

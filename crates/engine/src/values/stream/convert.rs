@@ -1,7 +1,7 @@
 //! Converts between a stream's flat items and the nested snapshot, which has the shape of its records and of its RDB encoding.
 
-use super::items::{self, Consumer, Entry, Group, Pending, State, StreamItem};
-use super::{ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamSnapshot};
+use super::items::{self, Consumer, Entry, Group, Pending, Released, State, StreamItem};
+use super::{ConsumerSnapshot, EntrySnapshot, GroupSnapshot, Idempotency, PendingSnapshot, StreamSnapshot};
 use crate::values::Value;
 use crate::values::scalars::Blob;
 
@@ -12,19 +12,23 @@ impl From<StreamSnapshot> for Value {
 }
 
 pub(super) fn to_items(stream: StreamSnapshot) -> Vec<StreamItem> {
-    let StreamSnapshot { entries, last_id, max_deleted_id, entries_added, groups } = stream;
+    let StreamSnapshot { entries, last_id, max_deleted_id, entries_added, groups, idempotency, produced } = stream;
     let entries = entries.into_iter().map(|entry| {
         let fields = entry.fields.into_iter().flat_map(|(name, value)| [Blob(name.into()), Blob(value.into())]);
         StreamItem::Entry(Entry { id: entry.id, fields: fields.collect() })
     });
     let state = State { last_id, entries_added, max_deleted_id };
-    entries.chain([StreamItem::State(state)]).chain(groups.into_iter().flat_map(group_items)).collect()
+    let idempotency = (idempotency != Idempotency::UNUSED).then_some(StreamItem::Idempotency(idempotency));
+    let items = entries.chain([StreamItem::State(state)]).chain(groups.into_iter().flat_map(group_items));
+    items.chain(idempotency).chain(produced.into_iter().map(StreamItem::Produced)).collect()
 }
 
 fn group_items(snapshot: GroupSnapshot) -> impl Iterator<Item = StreamItem> {
-    let GroupSnapshot { name, last_id, entries_read, consumers } = snapshot;
+    let GroupSnapshot { name, last_id, entries_read, consumers, released } = snapshot;
     let group = Group { name: Blob(name.into()), last_delivered_id: last_id, entries_read };
-    [StreamItem::Group(group)].into_iter().chain(consumers.into_iter().flat_map(consumer_items))
+    let released = released.into_iter().map(|one| Released { id: one.id, deliveries: one.deliveries });
+    let owned = consumers.into_iter().flat_map(consumer_items);
+    [StreamItem::Group(group)].into_iter().chain(owned).chain(released.map(StreamItem::Released))
 }
 
 fn consumer_items(snapshot: ConsumerSnapshot) -> impl Iterator<Item = StreamItem> {
@@ -44,15 +48,16 @@ pub fn to_snapshot(content: &[StreamItem]) -> StreamSnapshot {
     StreamSnapshot { entries: entries.collect(), ..without_entries(content) }
 }
 
-/// The state and the groups among a whole stream's items.
+/// The state, the groups and the producers among a whole stream's items.
 pub(super) fn without_entries(content: &[StreamItem]) -> StreamSnapshot {
     let State { last_id, entries_added, max_deleted_id } = items::state(content);
     let mut groups: Vec<GroupSnapshot> = Vec::new();
+    let (mut idempotency, mut produced) = (Idempotency::UNUSED, Vec::new());
     for item in content {
         match *item {
             StreamItem::Entry(_) | StreamItem::State(_) => {}
             StreamItem::Group(Group { ref name, last_delivered_id: last_id, entries_read }) => {
-                groups.push(GroupSnapshot { name: name.to_vec(), last_id, entries_read, consumers: Vec::new() });
+                groups.push(GroupSnapshot { name: name.to_vec(), last_id, entries_read, ..GroupSnapshot::default() });
             }
             StreamItem::Consumer(Consumer { ref name, seen_ms, active_ms }) => {
                 let Some(group) = groups.last_mut() else { continue };
@@ -62,7 +67,15 @@ pub(super) fn without_entries(content: &[StreamItem]) -> StreamSnapshot {
                 let Some(consumer) = groups.last_mut().and_then(|group| group.consumers.last_mut()) else { continue };
                 consumer.pending.push(PendingSnapshot { id, delivered_ms, deliveries });
             }
+            StreamItem::Released(Released { id, deliveries }) => {
+                let Some(group) = groups.last_mut() else { continue };
+                group.released.push(PendingSnapshot { id, delivered_ms: 0, deliveries });
+            }
+            StreamItem::Idempotency(given) => idempotency = given,
+            StreamItem::Produced(ref one) => produced.push(one.clone()),
         }
     }
-    StreamSnapshot { entries: Vec::new(), last_id, max_deleted_id, entries_added, groups }
+    // An export has no counters, and only a stream that has counted an IID looks for expired ones.
+    idempotency.added = idempotency.added.max(produced.len() as u64);
+    StreamSnapshot { entries: Vec::new(), last_id, max_deleted_id, entries_added, groups, idempotency, produced }
 }

@@ -45,7 +45,11 @@ impl DataType for StreamType {
     }
 
     fn store(content: &Self::Content, txn: &mut Txn<'_>, key: &[u8]) {
-        let mut stream = convert::without_entries(content).store_state(txn, key);
+        let mut state = convert::without_entries(content);
+        if txn.level() < FeatureLevel::REDIS_8 {
+            state.downgrade();
+        }
+        let mut stream = state.store_state(txn, key);
         items::entries(content).for_each(|entry| stream.put_entry(entry.id, entry.pairs()));
         stream.save();
     }
@@ -96,15 +100,15 @@ impl DataType for StreamType {
         encoder.stream(&StreamSnapshot::of(stored.collection()))
     }
 
-    /// The portable format has one idle time for a consumer instead of two.
+    /// Only Redis has released entries and idempotent producers. The portable format has one idle time for a consumer instead of two.
     fn fit(content: &mut Self::Content, format: Format) -> Result<u64, Unfit> {
+        let mut approximated = if format == Format::Redis { 0 } else { downgrade(content) };
         if format != Format::Portable {
-            return Ok(0);
+            return Ok(approximated);
         }
         if items::entries(content).flat_map(|entry| &entry.fields).any(|text| AMBIGUOUS_LENGTHS.contains(&text.len())) {
             return Err(Unfit::NotPortable("an entry has a string of a length that Redis 7.0 misreads"));
         }
-        let mut approximated = 0;
         for item in content {
             if let StreamItem::Consumer(consumer) = item {
                 let active_ms = consumer.active_ms.replace(consumer.seen_ms);
@@ -124,7 +128,7 @@ impl DataType for StreamType {
         build_stream(key, || items::entries(content), items::state(content), rest)
     }
 
-    /// The trailer is the state, and the groups with their consumers and pending entries.
+    /// The trailer is the state, the groups with their consumers and pending entries, and the producers.
     fn split_trailer(part: &mut Self::Content) -> Option<Self::Content> {
         let entries = Self::length(part);
         Some(part.split_off(entries))
@@ -138,6 +142,21 @@ impl DataType for StreamType {
         let rest = trailer.map(Vec::as_slice).unwrap_or_default();
         build_stream(key, || parts().flatten().filter_map(StreamItem::into_entry), items::state(rest), rest)
     }
+}
+
+/// See [`StreamSnapshot::downgrade`].
+fn downgrade(content: &mut Vec<StreamItem>) -> u64 {
+    let is_newer = |item: &StreamItem| {
+        matches!(item, StreamItem::Released(_) | StreamItem::Idempotency(_) | StreamItem::Produced(_))
+    };
+    if !content.iter().any(is_newer) {
+        return 0;
+    }
+    let (mut state, entries) = (convert::without_entries(content), items::entries(content).count());
+    let affected = state.downgrade();
+    content.truncate(entries);
+    content.extend(convert::to_items(state));
+    affected
 }
 
 fn digest_id(digest: Digest, id: StreamId) -> Digest {
@@ -155,16 +174,22 @@ fn digest_item(digest: Digest, item: &StreamItem) -> Digest {
         }
         StreamItem::Consumer(_) => digest.number(3),
         StreamItem::Pending(one) => digest_id(digest.number(4), one.id).number(one.delivered_ms).number(one.deliveries),
+        StreamItem::Released(one) => digest_id(digest.number(5), one.id).number(one.deliveries),
+        StreamItem::Idempotency(idempotency) => match idempotency.settings() {
+            Some((duration_seconds, max_size)) => digest.number(6).number(duration_seconds).number(max_size),
+            None => digest,
+        },
+        StreamItem::Produced(one) => digest_id(digest.number(7), one.id),
     }
     .blobs(item)
 }
 
 /// The digest of the consumer groups, without what Redis does not fully replicate: delivery counts and times, read counters, and
-/// consumers without pending entries.
+/// consumers without pending entries. Producers are left out too, because each server forgets their IIDs in its own time.
 fn replicated_groups(content: &[StreamItem]) -> Digest {
     let (mut group, mut consumer) = (Digest(0), Digest(0));
     Digest(0).unordered(content.iter().filter_map(|item| match item {
-        StreamItem::Entry(_) | StreamItem::State(_) => None,
+        StreamItem::Entry(_) | StreamItem::State(_) | StreamItem::Idempotency(_) | StreamItem::Produced(_) => None,
         StreamItem::Group(one) => {
             group = digest_id(Digest(0).bytes(&one.name), one.last_delivered_id);
             Some(group)
@@ -174,5 +199,6 @@ fn replicated_groups(content: &[StreamItem]) -> Digest {
             None
         }
         StreamItem::Pending(one) => Some(digest_id(consumer, one.id)),
+        StreamItem::Released(one) => Some(digest_id(group, one.id)),
     }))
 }

@@ -1,7 +1,7 @@
-//! Changes a stream, and keeps the owner index in step with the pending entries.
+//! Changes a stream, and keeps the indexes in step with the pending entries.
 
 use super::encoding::{entry_key, prefix};
-use super::{Consumer, Fields, Group, Meta, NodeLimits, Pending, Stream, StreamId};
+use super::{Consumer, Fields, Group, Meta, NodeLimits, Pending, References, Stream, StreamId};
 use crate::commands::{CommandError, Editor, Txn};
 use crate::keyspace::Kind;
 
@@ -14,6 +14,8 @@ pub struct Trim {
     pub whole_nodes: Option<NodeLimits>,
     /// No more entries than this are removed.
     pub limit: usize,
+    /// What becomes of entries that a group has not acknowledged.
+    pub references: References,
 }
 
 /// What remains after trimming.
@@ -27,7 +29,7 @@ pub enum TrimTarget {
 
 /// A stream that is being changed. Nothing is complete before [`Self::save`].
 #[derive(Debug)]
-pub struct StreamMut<'t, 'a>(Editor<'t, 'a>);
+pub struct StreamMut<'t, 'a>(pub(super) Editor<'t, 'a>);
 
 impl<'t, 'a> StreamMut<'t, 'a> {
     /// Opens the stream at a key, or a new one.
@@ -113,6 +115,15 @@ impl<'t, 'a> StreamMut<'t, 'a> {
 
     /// Removes the oldest entries. Returns how many.
     pub fn trim(&mut self, trim: Trim) -> usize {
+        let count = match trim.references {
+            References::Respect => self.trim_unreferenced(trim.target, trim.limit),
+            References::Keep | References::Delete => self.trim_oldest(trim),
+        };
+        self.notify_if(count > 0, "xtrim");
+        count
+    }
+
+    fn trim_oldest(&mut self, trim: Trim) -> usize {
         let stream = self.view();
         let ranks = stream.ranks(&prefix::entries());
         let kept = match trim.target {
@@ -127,8 +138,13 @@ impl<'t, 'a> StreamMut<'t, 'a> {
             let removed = stream.meta().entries_added.saturating_sub(ranks.len() as u64);
             count = nodes.whole_nodes(count, removed, oldest.fields);
         }
-        self.0.remove_range(ranks.start..ranks.start + count);
-        self.notify_if(count > 0, "xtrim");
+        let mut start = ranks.start;
+        if trim.references == References::Delete {
+            self.remove_references_to(start..start + count);
+            // The pending entries precede the entries, whose ranks have therefore changed.
+            start = self.view().ranks(&prefix::entries()).start;
+        }
+        self.0.remove_range(start..start + count);
         count
     }
 
@@ -139,8 +155,8 @@ impl<'t, 'a> StreamMut<'t, 'a> {
 
     /// Removes a group with its consumers and pending entries. Returns whether it existed.
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
-        for prefix in [prefix::owner_index(name), prefix::pending(name), prefix::consumers(name)] {
-            self.remove_prefix(&prefix);
+        for prefix in [prefix::owner_index, prefix::pending, prefix::consumers, prefix::time_index, prefix::released] {
+            self.remove_prefix(&prefix(name));
         }
         self.0.remove(&prefix::groups().name(name))
     }
@@ -164,6 +180,7 @@ impl<'t, 'a> StreamMut<'t, 'a> {
         let ids: Vec<StreamId> = self.view().owned_ids(group, name, StreamId::ALL).collect();
         self.remove_prefix(&prefix::owned(group, name));
         for &id in &ids {
+            self.remove_from_time_index(group, id);
             self.0.remove(&prefix::pending(group).key_id(id));
         }
         let existed = self.0.remove(&prefix::consumers(group).name(name));
@@ -173,14 +190,19 @@ impl<'t, 'a> StreamMut<'t, 'a> {
 
     /// Creates or updates a pending entry, and takes it from its previous owner. The caller creates the consumer.
     pub fn set_pending(&mut self, group: &[u8], pending: Pending<'_>) {
-        let Pending { id, consumer, .. } = pending;
-        let old_index = self.view().pending_entry(group, id).map(|old| prefix::owned(group, old.consumer).key_id(id));
-        let index = prefix::owned(group, consumer).key_id(id);
+        let (id, index) = (pending.id, pending.owner_key(group));
+        let old_index = self.view().pending_entry(group, id).map(|old| old.owner_key(group));
         if old_index.as_deref() != Some(&index) {
             if let Some(old_index) = old_index {
                 self.0.remove(&old_index);
             }
             self.0.put(&index, b"");
+        }
+        if self.meta().has_time_index {
+            self.remove_from_time_index(group, id);
+            if let Some(subkey) = pending.time_key(group) {
+                self.0.put(&subkey, b"");
+            }
         }
         self.0.put(&prefix::pending(group).key_id(id), &pending.encode());
     }
@@ -188,12 +210,23 @@ impl<'t, 'a> StreamMut<'t, 'a> {
     /// Removes a pending entry. Returns whether it existed.
     pub fn remove_pending(&mut self, group: &[u8], id: StreamId) -> bool {
         let Some(pending) = self.view().pending_entry(group, id) else { return false };
-        let index = prefix::owned(group, pending.consumer).key_id(id);
+        let index = pending.owner_key(group);
         self.0.remove(&index);
+        self.remove_from_time_index(group, id);
         self.0.remove(&prefix::pending(group).key_id(id))
     }
 
-    fn remove_prefix(&mut self, prefix: &[u8]) {
+    fn remove_from_time_index(&mut self, group: &[u8], id: StreamId) {
+        if !self.meta().has_time_index {
+            return;
+        }
+        let subkey = self.view().pending_entry(group, id).and_then(|pending| pending.time_key(group));
+        if let Some(subkey) = subkey {
+            self.0.remove(&subkey);
+        }
+    }
+
+    pub(super) fn remove_prefix(&mut self, prefix: &[u8]) {
         let ranks = self.view().ranks(prefix);
         self.0.remove_range(ranks);
     }

@@ -4,14 +4,22 @@ use std::ops::Deref;
 
 use smallvec::SmallVec;
 
-use super::{Consumer, Group, Meta, Pending, StreamId};
+use super::producers::Record;
+use super::{Consumer, Group, Idempotency, Meta, Pending, StreamId};
 
+const RELEASED: [u8; 2] = [0, 1];
+const TIME_INDEX: [u8; 2] = [0, 2];
+const IID: [u8; 2] = [0, 3];
+const HISTORY: [u8; 2] = [0, 4];
 const GROUP: u8 = 1;
 const CONSUMER: u8 = 2;
 const PENDING: u8 = 3;
 const OWNER_INDEX: u8 = 4;
 /// The greatest tag, so that a new entry is the last element of the collection.
 const ENTRY: u8 = 5;
+
+/// Marks the place of a released entry, where others have their delivery time.
+const RELEASED_BIT: u64 = 1 << 63;
 
 /// A subkey, a prefix of subkeys, or a value.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +76,33 @@ impl Deref for Encoded {
 
 /// The prefixes of subkeys. A name or a key ID completes each.
 pub(super) mod prefix {
-    use super::{CONSUMER, ENTRY, Encoded, GROUP, OWNER_INDEX, PENDING};
+    use super::{CONSUMER, ENTRY, Encoded, GROUP, HISTORY, IID, OWNER_INDEX, PENDING, RELEASED, TIME_INDEX};
+
+    pub fn released(group: &[u8]) -> Encoded {
+        Encoded::default().name(&RELEASED).string(group)
+    }
+
+    pub fn time_index(group: &[u8]) -> Encoded {
+        Encoded::default().name(&TIME_INDEX).string(group)
+    }
+
+    /// Covers [`iids`] for every producer.
+    pub fn all_iids() -> Encoded {
+        Encoded::default().name(&IID)
+    }
+
+    pub fn iids(producer: &[u8]) -> Encoded {
+        all_iids().string(producer)
+    }
+
+    /// Covers [`history`] for every producer.
+    pub fn histories() -> Encoded {
+        Encoded::default().name(&HISTORY)
+    }
+
+    pub fn history(producer: &[u8]) -> Encoded {
+        histories().string(producer)
+    }
 
     pub fn groups() -> Encoded {
         Encoded::tag(GROUP)
@@ -142,16 +176,31 @@ impl<'a> Decoder<'a> {
 
 impl Meta {
     pub(super) fn encode(self) -> Encoded {
-        let (Self { last_id, max_deleted_id, entries_added }, mut encoded) = (self, Encoded::default());
+        let Self { last_id, max_deleted_id, entries_added, has_time_index, idempotency } = self;
+        let mut encoded = Encoded::default();
         for number in [last_id.ms, last_id.seq, max_deleted_id.ms, max_deleted_id.seq, entries_added] {
             encoded.push_number(number);
+        }
+        if has_time_index || idempotency != Idempotency::UNUSED {
+            let Idempotency { duration_seconds, max_size, added, duplicates } = idempotency;
+            for number in [u64::from(has_time_index), duration_seconds, max_size, added, duplicates] {
+                encoded.push_number(number);
+            }
         }
         encoded
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Self {
         let mut decoder = Decoder(bytes);
-        Self { last_id: decoder.id(), max_deleted_id: decoder.id(), entries_added: decoder.number() }
+        let (last_id, max_deleted_id, entries_added) = (decoder.id(), decoder.id(), decoder.number());
+        let flag = decoder.optional();
+        let idempotency = flag.map_or(Idempotency::UNUSED, |_| Idempotency {
+            duration_seconds: decoder.number(),
+            max_size: decoder.number(),
+            added: decoder.number(),
+            duplicates: decoder.number(),
+        });
+        Self { last_id, max_deleted_id, entries_added, has_time_index: flag == Some(1), idempotency }
     }
 }
 
@@ -179,12 +228,44 @@ impl Consumer {
 
 impl<'a> Pending<'a> {
     pub(super) fn encode(self) -> Encoded {
-        Encoded::default().number(self.delivered_ms).number(self.deliveries).name(self.consumer)
+        let time = self.released.map_or(self.delivered_ms, |place| RELEASED_BIT | place);
+        Encoded::default().number(time).number(self.deliveries).name(self.consumer)
     }
 
     pub(super) fn decode(id: StreamId, bytes: &'a [u8]) -> Self {
         let mut decoder = Decoder(bytes);
-        Self { id, delivered_ms: decoder.number(), deliveries: decoder.number(), consumer: decoder.0 }
+        let (time, deliveries) = (decoder.number(), decoder.number());
+        let released = time.checked_sub(RELEASED_BIT);
+        Self { id, delivered_ms: if released.is_some() { 0 } else { time }, deliveries, consumer: decoder.0, released }
+    }
+
+    /// Its subkey in the owner index, or among the released entries.
+    pub(super) fn owner_key(self, group: &[u8]) -> Encoded {
+        match self.released {
+            Some(place) => prefix::released(group).name(&place.to_be_bytes()).key_id(self.id),
+            None => prefix::owned(group, self.consumer).key_id(self.id),
+        }
+    }
+
+    /// Its subkey in the time index, unless it is released.
+    pub(super) fn time_key(self, group: &[u8]) -> Option<Encoded> {
+        self.released
+            .is_none()
+            .then(|| prefix::time_index(group).name(&self.delivered_ms.to_be_bytes()).key_id(self.id))
+    }
+}
+
+impl<'a> Record<'a> {
+    pub(super) fn history_key(self) -> Encoded {
+        prefix::history(self.producer).key_id(self.id).name(self.iid)
+    }
+
+    /// The inverse of [`Self::history_key`].
+    pub(super) fn decode(subkey: &'a [u8]) -> Self {
+        let mut decoder = Decoder(subkey.get(HISTORY.len()..).unwrap_or_default());
+        let producer = decoder.string().unwrap_or_default();
+        let (id, iid) = decoder.0.split_at_checked(16).unwrap_or_default();
+        Self { producer, iid, id: key_id(id) }
     }
 }
 

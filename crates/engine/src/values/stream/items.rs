@@ -1,15 +1,17 @@
 //! A stream as a flat sequence of items, so that it can be split into batches like any other collection.
 //!
 //! The entries come first, then the state, then each group. A group is followed by its consumers, and a consumer by its pending
-//! entries. The types are also the export format: CBOR numbers their fields, so add new fields only at the end.
+//! entries. The group's released entries follow its consumers, and the state of idempotent producers comes last.
+//!
+//! The types are also the export format: CBOR numbers their fields, so add new fields only at the end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::StreamId;
+use super::{Idempotency, StreamId};
 use crate::values::Item;
 use crate::values::scalars::Blob;
 
@@ -27,6 +29,12 @@ pub enum StreamItem {
     Consumer(Consumer),
     /// A pending entry of the preceding consumer.
     Pending(Pending),
+    /// A pending entry of the preceding group that has no consumer.
+    Released(Released),
+    /// The settings for idempotent producers, which precede their IIDs.
+    Idempotency(Idempotency),
+    /// An IID of a producer.
+    Produced(Produced),
 }
 
 /// An entry of a stream.
@@ -90,6 +98,34 @@ pub struct Pending {
     pub deliveries: u64,
 }
 
+/// A pending entry that `XNACK` has released. They are listed in the order in which they are claimed.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with the fields id and deliveries")]
+pub struct Released {
+    /// The ID of the entry.
+    pub id: StreamId,
+    /// How often it was delivered.
+    pub deliveries: u64,
+}
+
+/// An entry that a producer added under an idempotent ID. The entry itself may have been deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with the fields producer, iid and id")]
+pub struct Produced {
+    /// The producer's ID.
+    pub producer: Blob,
+    /// The idempotent ID.
+    pub iid: Blob,
+    /// The ID of the entry.
+    pub id: StreamId,
+}
+
+impl Produced {
+    pub(super) fn is_valid(&self) -> bool {
+        !self.producer.is_empty() && !self.iid.is_empty() && self.id > StreamId::MIN
+    }
+}
+
 impl StreamItem {
     pub(super) fn into_entry(self) -> Option<Entry> {
         if let Self::Entry(entry) = self { Some(entry) } else { None }
@@ -122,13 +158,13 @@ impl<'de> Deserialize<'de> for StreamId {
 
 impl Item for StreamItem {
     fn blobs(&self) -> impl Iterator<Item = &Blob> {
-        match self {
-            Self::Entry(entry) => entry.fields.iter(),
-            Self::Group(Group { name, .. }) | Self::Consumer(Consumer { name, .. }) => {
-                std::slice::from_ref(name).iter()
-            }
-            Self::State(_) | Self::Pending(_) => [].iter(),
-        }
+        let (first, last): (&[Blob], Option<&Blob>) = match self {
+            Self::Entry(entry) => (entry.fields.as_slice(), None),
+            Self::Group(Group { name, .. }) | Self::Consumer(Consumer { name, .. }) => (&[][..], Some(name)),
+            Self::Produced(Produced { producer, iid, .. }) => (std::slice::from_ref(producer), Some(iid)),
+            Self::State(_) | Self::Pending(_) | Self::Released(_) | Self::Idempotency(_) => (&[][..], None),
+        };
+        first.iter().chain(last)
     }
 }
 
@@ -156,6 +192,9 @@ pub(super) struct StreamChecker {
     /// The consumer names seen so far in the current group.
     consumers: BTreeSet<Bytes>,
     pending: BTreeSet<StreamId>,
+    /// Set by the settings, or else by the first IID.
+    idempotency: Option<Idempotency>,
+    iids: BTreeMap<Bytes, BTreeSet<Bytes>>,
 }
 
 impl StreamChecker {
@@ -172,12 +211,21 @@ impl StreamChecker {
                 require(!self.groups.is_empty(), || format!("the consumer {name} must follow its group"))?;
                 require(self.consumers.insert(name.0.clone()), || format!("the consumer {name} appears twice"))
             }
-            StreamItem::Pending(pending) => self.check_pending(pending),
+            StreamItem::Pending(Pending { id, delivered_ms, deliveries }) => {
+                require(!self.consumers.is_empty(), || format!("the pending entry {id} must follow its consumer"))?;
+                self.check_pending(*id, *deliveries).and(check_number("delivered_ms", *delivered_ms))
+            }
+            StreamItem::Released(Released { id, deliveries }) => {
+                require(!self.groups.is_empty(), || format!("the released entry {id} must follow its group"))?;
+                self.check_pending(*id, *deliveries)
+            }
+            StreamItem::Idempotency(idempotency) => self.check_idempotency(*idempotency),
+            StreamItem::Produced(produced) => self.check_produced(produced),
         }
     }
 
     fn is_in_entries(&self) -> bool {
-        !self.has_state && self.groups.is_empty()
+        !self.has_state && self.groups.is_empty() && self.idempotency.is_none()
     }
 
     fn check_entry(&mut self, Entry { id, fields }: &Entry) -> Result<(), String> {
@@ -197,11 +245,25 @@ impl StreamChecker {
         check_number("entries_added", *entries_added)
     }
 
-    fn check_pending(&mut self, Pending { id, delivered_ms, deliveries }: &Pending) -> Result<(), String> {
-        require(!self.consumers.is_empty(), || format!("the pending entry {id} must follow its consumer"))?;
-        require(*id > StreamId::MIN, || "a pending entry cannot have the id 0-0".into())?;
-        require(self.pending.insert(*id), || format!("the pending entry {id} appears twice in its group"))?;
-        check_number("delivered_ms", *delivered_ms).and(check_number("deliveries", *deliveries))
+    fn check_pending(&mut self, id: StreamId, deliveries: u64) -> Result<(), String> {
+        require(id > StreamId::MIN, || "a pending entry cannot have the id 0-0".into())?;
+        require(self.pending.insert(id), || format!("the pending entry {id} appears twice in its group"))?;
+        check_number("deliveries", deliveries)
+    }
+
+    fn check_idempotency(&mut self, idempotency: Idempotency) -> Result<(), String> {
+        let is_first = self.idempotency.replace(idempotency).is_none();
+        require(is_first, || "the idempotency settings must appear once, before the produced entries".into())?;
+        let (seconds, size) = (Idempotency::MAX_DURATION_SECONDS, Idempotency::MAX_SIZE);
+        require(idempotency.is_valid(), || format!("duration_seconds must be 1 to {seconds}, and max_size 1 to {size}"))
+    }
+
+    fn check_produced(&mut self, produced: &Produced) -> Result<(), String> {
+        let (Produced { producer, iid, .. }, max_size) = (produced, self.idempotency.get_or_insert_default().max_size);
+        require(produced.is_valid(), || "a produced entry needs a producer, an iid and an id above 0-0".into())?;
+        let iids = self.iids.entry(producer.0.clone()).or_default();
+        require(iids.insert(iid.0.clone()), || format!("the iid {iid} of the producer {producer} appears twice"))?;
+        require(iids.len() as u64 <= max_size, || format!("the producer {producer} has more than {max_size} iids"))
     }
 }
 

@@ -7,14 +7,14 @@ use std::iter::once;
 use bytes::Bytes;
 
 use super::StreamId;
-use super::items::{Entry, Group, Pending, State, StreamItem};
+use super::items::{Entry, Group, Pending, Produced, Released, State, StreamItem};
 use crate::values::content::MAX_BATCH_ITEMS;
 use crate::values::rebuild::{Command, Commands, command, with, with_text};
 
 /// The commands that build a stream. `entries` is called twice, and each result is read to its end before the next call. `rest`
-/// holds the stream's state, groups, consumers and pending entries.
+/// holds the stream's state, groups, consumers, pending entries and producers.
 ///
-/// XCLAIM makes only an existing entry pending. So a pending entry that was deleted is added as a placeholder, and deleted again.
+/// XCLAIM and XNACK make only an existing entry pending. So a pending entry that was deleted is added as a placeholder, and deleted again.
 pub(super) fn build_stream<'a, I: Iterator<Item: Borrow<Entry>> + 'a>(
     key: Bytes,
     entries: impl Fn() -> I,
@@ -30,7 +30,8 @@ pub(super) fn build_stream<'a, I: Iterator<Item: Borrow<Entry>> + 'a>(
         StreamItem::Group(group) => set_entries_read(&key, group),
         _ => None,
     });
-    Box::new(start.into_iter().chain(entries).chain(create_groups(for_groups, rest)).chain(end).chain(positions))
+    let groups = create_groups_and_producers(for_groups, rest);
+    Box::new(start.into_iter().chain(entries).chain(groups).chain(end).chain(positions))
 }
 
 fn create_empty(key: &[u8]) -> Vec<Command> {
@@ -48,8 +49,10 @@ struct Survey {
 
 impl Survey {
     fn of(ids: impl Iterator<Item = StreamId>, rest: &[StreamItem]) -> Self {
-        let pending =
-            rest.iter().filter_map(|item| if let StreamItem::Pending(one) = item { Some(one.id) } else { None });
+        let pending = rest.iter().filter_map(|item| match item {
+            StreamItem::Pending(Pending { id, .. }) | StreamItem::Released(Released { id, .. }) => Some(*id),
+            _ => None,
+        });
         let mut survey = Self { entries: 0, first: None, placeholders: pending.collect() };
         for id in ids {
             survey.entries += 1;
@@ -80,7 +83,7 @@ fn add_entry(key: &[u8], entry: &Entry) -> Command {
     with(&[b"XADD", key, entry.id.to_string().as_bytes()], &entry.fields)
 }
 
-fn create_groups(key: Bytes, items: &[StreamItem]) -> impl Iterator<Item = Command> {
+fn create_groups_and_producers(key: Bytes, items: &[StreamItem]) -> impl Iterator<Item = Command> {
     let (mut group, mut consumer): (&[u8], &[u8]) = (b"", b"");
     items.iter().filter_map(move |item| match item {
         StreamItem::Entry(_) | StreamItem::State(_) => None,
@@ -95,6 +98,16 @@ fn create_groups(key: Bytes, items: &[StreamItem]) -> impl Iterator<Item = Comma
         StreamItem::Pending(Pending { id, delivered_ms, deliveries }) => {
             let options = format!("0 {id} TIME {delivered_ms} RETRYCOUNT {deliveries} FORCE JUSTID");
             Some(with_text(&[b"XCLAIM", &key, group, consumer], &options))
+        }
+        StreamItem::Released(Released { id, deliveries }) => {
+            Some(with_text(&[b"XNACK", &key, group], &format!("FAIL IDS 1 {id} RETRYCOUNT {deliveries} FORCE")))
+        }
+        StreamItem::Idempotency(idempotency) => {
+            let (seconds, size) = idempotency.settings()?;
+            Some(with_text(&[b"XCFGSET", &key], &format!("IDMP-DURATION {seconds} IDMP-MAXSIZE {size}")))
+        }
+        StreamItem::Produced(Produced { producer, iid, id }) => {
+            Some(with_text(&[b"XIDMPRECORD", &key, &producer[..], &iid[..]], &id.to_string()))
         }
     })
 }

@@ -1,10 +1,14 @@
 //! A whole stream as nested plain data, in the shape of its records and of its RDB encoding.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Consumer, Group, MAX_NAME_BYTES, Meta, Pending, Stream, StreamId, StreamMut};
+use super::encoding::prefix;
+use super::items::Produced;
+use super::producers::Record;
+use super::{Consumer, Group, Idempotency, MAX_NAME_BYTES, Meta, Pending, Stream, StreamId, StreamMut};
 use crate::commands::Txn;
 use crate::keyspace::Collection;
+use crate::values::scalars::Blob;
 
 /// Everything in a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,6 +23,10 @@ pub struct StreamSnapshot {
     pub entries_added: u64,
     /// [`Self::of`] orders them by name.
     pub groups: Vec<GroupSnapshot>,
+    /// The settings and counters for idempotent producers.
+    pub idempotency: Idempotency,
+    /// The IIDs that it remembers.
+    pub produced: Vec<Produced>,
 }
 
 /// An entry.
@@ -39,8 +47,10 @@ pub struct GroupSnapshot {
     pub last_id: StreamId,
     /// How many of the entries ever added lie at or before `last_id`, if that is known.
     pub entries_read: Option<u64>,
-    /// [`StreamSnapshot::of`] orders them by name. Each pending entry of the group is listed under its owner.
+    /// [`StreamSnapshot::of`] orders them by name. Each pending entry that has an owner is listed under it.
     pub consumers: Vec<ConsumerSnapshot>,
+    /// The pending entries without an owner, in the order of their release. Their delivery time is 0.
+    pub released: Vec<PendingSnapshot>,
 }
 
 /// A consumer.
@@ -71,22 +81,46 @@ impl StreamSnapshot {
     /// Copies a collection of `Kind::Stream`.
     pub fn of(collection: Collection<'_>) -> Self {
         let stream = Stream::of(collection);
-        let Meta { last_id, max_deleted_id, entries_added } = stream.meta();
+        let Meta { last_id, max_deleted_id, entries_added, idempotency, .. } = stream.meta();
         let entries = stream.entries(StreamId::ALL).map(|entry| EntrySnapshot {
             id: entry.id,
             fields: entry.fields.map(|(field, value)| (field.to_vec(), value.to_vec())).collect(),
         });
         let groups = stream.groups().map(|(name, group)| GroupSnapshot::of(stream, name, group));
-        Self { entries: entries.collect(), last_id, max_deleted_id, entries_added, groups: groups.collect() }
+        let produced = stream.records(&prefix::histories()).map(|Record { producer, iid, id }| Produced {
+            producer: Blob::copy_of(producer),
+            iid: Blob::copy_of(iid),
+            id,
+        });
+        let (entries, groups, produced) = (entries.collect(), groups.collect(), produced.collect());
+        Self { entries, last_id, max_deleted_id, entries_added, groups, idempotency, produced }
     }
 
-    /// Whether IDs ascend up to the last ID, entries have fields, names are distinct and within [`MAX_NAME_BYTES`], and each
-    /// pending entry has one owner. Check this before storing a snapshot that came from outside.
+    /// Whether IDs ascend up to the last ID, entries have fields, names are distinct and within [`MAX_NAME_BYTES`], each pending
+    /// entry is listed once, and the IIDs are within their limits. Check this before storing a snapshot that came from outside.
     pub fn is_valid(&self) -> bool {
         self.entries.is_sorted_by(|earlier, later| earlier.id < later.id)
             && self.entries.iter().all(|entry| entry.id <= self.last_id && !entry.fields.is_empty())
             && are_distinct(self.groups.iter().map(|group| &group.name))
             && self.groups.iter().all(GroupSnapshot::is_valid)
+            && self.has_valid_producers()
+    }
+
+    fn has_valid_producers(&self) -> bool {
+        let mut counts = BTreeMap::<&[u8], u64>::new();
+        self.produced.iter().for_each(|one| *counts.entry(&one.producer[..]).or_default() += 1);
+        self.idempotency.is_valid()
+            && counts.values().all(|&count| count <= self.idempotency.max_size)
+            && self.produced.iter().all(Produced::is_valid)
+            && are_distinct(self.produced.iter().map(|one| (&one.producer[..], &one.iid[..])))
+    }
+
+    /// Removes what only Redis 8 has, for a server that lacks it. Released entries go to the consumer with an empty name, and
+    /// idempotent producers are forgotten. Returns the number of entries, IIDs and settings that are affected.
+    pub(super) fn downgrade(&mut self) -> u64 {
+        let released: usize = self.groups.iter_mut().map(GroupSnapshot::adopt_released).sum();
+        let settings = usize::from(std::mem::take(&mut self.idempotency).settings().is_some());
+        (released + settings + std::mem::take(&mut self.produced).len()) as u64
     }
 
     /// Replaces whatever the key holds with this stream, without an expiry.
@@ -97,11 +131,14 @@ impl StreamSnapshot {
 
     /// Begins to replace whatever the key holds with this stream's state and groups. The caller adds the entries, and saves.
     pub(super) fn store_state<'t, 'a>(&self, txn: &'t mut Txn<'a>, key: &'t [u8]) -> StreamMut<'t, 'a> {
-        let Self { last_id, max_deleted_id, entries_added, .. } = *self;
+        let Self { last_id, max_deleted_id, entries_added, idempotency, .. } = *self;
         let mut stream = StreamMut::replace(txn, key);
-        stream.set_meta(Meta { last_id, max_deleted_id, entries_added });
+        stream.set_meta(Meta { last_id, max_deleted_id, entries_added, has_time_index: false, idempotency });
         for group in &self.groups {
             group.store(&mut stream);
+        }
+        for Produced { producer, iid, id } in &self.produced {
+            stream.put_record(Record { producer: &producer[..], iid: &iid[..], id: *id });
         }
         stream
     }
@@ -110,19 +147,35 @@ impl StreamSnapshot {
 impl GroupSnapshot {
     fn of(stream: Stream<'_>, group: &[u8], Group { last_id, entries_read }: Group) -> Self {
         let consumers = stream.consumers(group).map(|(name, Consumer { seen_ms, active_ms })| {
-            let pending = stream
-                .owned(group, name, StreamId::ALL)
-                .map(|Pending { id, delivered_ms, deliveries, .. }| PendingSnapshot { id, delivered_ms, deliveries });
+            let pending = stream.owned(group, name, StreamId::ALL).map(PendingSnapshot::of);
             ConsumerSnapshot { name: name.to_vec(), seen_ms, active_ms, pending: pending.collect() }
         });
-        Self { name: group.to_vec(), last_id, entries_read, consumers: consumers.collect() }
+        let released = stream.released(group).map(PendingSnapshot::of).collect();
+        Self { name: group.to_vec(), last_id, entries_read, consumers: consumers.collect(), released }
+    }
+
+    /// The pending entries, with and without an owner.
+    pub(super) fn pending(&self) -> impl Iterator<Item = &PendingSnapshot> {
+        self.consumers.iter().flat_map(|consumer| &consumer.pending).chain(&self.released)
+    }
+
+    /// Gives the released entries to the consumer with an empty name. Returns their number.
+    fn adopt_released(&mut self) -> usize {
+        let released = std::mem::take(&mut self.released);
+        let count = released.len();
+        match self.consumers.iter_mut().find(|consumer| consumer.name.is_empty()) {
+            Some(consumer) => consumer.pending.extend(released),
+            None if count == 0 => {}
+            None => self.consumers.push(ConsumerSnapshot { pending: released, ..ConsumerSnapshot::default() }),
+        }
+        count
     }
 
     fn is_valid(&self) -> bool {
         let names = self.consumers.iter().map(|consumer| &consumer.name);
         names.clone().chain([&self.name]).all(|name| name.len() <= MAX_NAME_BYTES)
             && are_distinct(names)
-            && are_distinct(self.consumers.iter().flat_map(|consumer| &consumer.pending).map(|pending| pending.id))
+            && are_distinct(self.pending().map(|pending| pending.id))
     }
 
     fn store(&self, stream: &mut StreamMut<'_, '_>) {
@@ -130,9 +183,18 @@ impl GroupSnapshot {
         for &ConsumerSnapshot { ref name, seen_ms, active_ms, ref pending } in &self.consumers {
             stream.set_consumer(&self.name, name, Consumer { seen_ms, active_ms });
             for &PendingSnapshot { id, delivered_ms, deliveries } in pending {
-                stream.set_pending(&self.name, Pending { id, consumer: name, delivered_ms, deliveries });
+                stream.set_pending(&self.name, Pending::owned(id, name, delivered_ms, deliveries));
             }
         }
+        for pending in &self.released {
+            stream.release(&self.name, pending.id, pending.deliveries);
+        }
+    }
+}
+
+impl PendingSnapshot {
+    fn of(Pending { id, delivered_ms, deliveries, .. }: Pending<'_>) -> Self {
+        Self { id, delivered_ms, deliveries }
     }
 }
 

@@ -40,9 +40,16 @@ fn sample() -> StreamSnapshot {
         max_deleted_id: id(7, 8),
         entries_added: 9,
         groups: vec![
-            GroupSnapshot { name: "g".into(), last_id: id(300, 1), entries_read: Some(3), consumers },
+            GroupSnapshot {
+                name: "g".into(),
+                last_id: id(300, 1),
+                entries_read: Some(3),
+                consumers,
+                released: Vec::new(),
+            },
             GroupSnapshot { name: "h".into(), ..GroupSnapshot::default() },
         ],
+        ..StreamSnapshot::default()
     }
 }
 
@@ -126,7 +133,7 @@ proptest! {
                     }
                     3..15 => assert_eq!(stream.remove_pending(group, id), model.remove(&(group, id)).is_some()),
                     _ => {
-                        let pending = Pending { id, consumer, delivered_ms: ms << 40, deliveries: action.into() };
+                        let pending = Pending::owned(id, consumer, ms << 40, action.into());
                         stream.set_pending(group, pending);
                         model.insert((group, id), pending);
                     }

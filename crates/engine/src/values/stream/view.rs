@@ -9,7 +9,7 @@ use crate::keyspace::{Collection, Element, Kind};
 
 /// A read-only view of a stream.
 #[derive(Clone, Copy, Debug)]
-pub struct Stream<'a>(Collection<'a>);
+pub struct Stream<'a>(pub(super) Collection<'a>);
 
 /// One entry of a stream.
 #[derive(Clone, Debug)]
@@ -140,6 +140,11 @@ impl<'a> Stream<'a> {
             ..self.0.partition_point(|subkey, _| subkey < prefix || subkey.starts_with(prefix))
     }
 
+    /// The IDs that the subkeys under a prefix end with.
+    pub(super) fn ids(self, prefix: &[u8]) -> impl DoubleEndedIterator<Item = StreamId> + use<'a> {
+        self.0.range(self.ranks(prefix)).map(|element| key_id(element.subkey))
+    }
+
     fn id_ranks(self, prefix: Encoded, ids: RangeInclusive<StreamId>) -> Range<usize> {
         let (first, last) = (prefix.clone().key_id(*ids.start()), prefix.key_id(*ids.end()));
         let start = self.0.partition_point(|subkey, _| subkey < &first[..]);
@@ -153,7 +158,7 @@ impl<'a> Stream<'a> {
         elements.map(move |element| (element.subkey.get(length..).unwrap_or_default(), element.value.slice()))
     }
 
-    fn value(self, subkey: &[u8]) -> Option<&'a [u8]> {
+    pub(super) fn value(self, subkey: &[u8]) -> Option<&'a [u8]> {
         self.0.get(subkey).map(|element| element.value.slice())
     }
 }

@@ -330,7 +330,7 @@ impl RangeReplica {
 fn resolved_ids(conditions: &Conditions<'_>) -> Vec<Bytes> {
     let id = |(_, condition): &(_, Condition)| match condition {
         Condition::EntryAfter(id) => Some(id.to_string().into()),
-        Condition::Holds(_) | Condition::Undelivered(_) => None,
+        Condition::Holds(_) | Condition::Undelivered(_) | Condition::Claimable(..) => None,
     };
     conditions.iter().filter_map(id).collect()
 }

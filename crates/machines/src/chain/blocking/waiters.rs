@@ -30,6 +30,9 @@ pub(in crate::chain) const BACKLOG: usize = 8;
 /// The most waiters of one line that are entitled at once, which bounds the work per request.
 const MAX_ENTITLED: usize = 128;
 
+/// The longest wait before a key with an alarm is checked again, which bounds the delay if the wall clock jumps.
+const MAX_ALARM_MS: u64 = 1_000;
+
 /// A sequence number that orders blocked clients by their arrival.
 type Arrival = u64;
 
@@ -41,7 +44,37 @@ pub(in crate::chain) struct Waiters {
     deadlines: BTreeSet<(Instant, Arrival)>,
     /// The keys that may now have a blocked client to wake.
     changed: BTreeSet<Bytes>,
+    alarms: Alarms,
     next_arrival: Arrival,
+}
+
+/// When to check keys that become ready without a write, as a stream does whose pending entries grow idle.
+#[derive(Clone, Debug, Default)]
+struct Alarms {
+    times: BTreeMap<Bytes, Instant>,
+    order: BTreeSet<(Instant, Bytes)>,
+}
+
+impl Alarms {
+    fn set(&mut self, key: &Bytes, at: Option<Instant>) {
+        if let Some(old) = self.times.remove(key) {
+            self.order.remove(&(old, key.clone()));
+        }
+        if let Some(at) = at {
+            self.times.insert(key.clone(), at);
+            self.order.insert((at, key.clone()));
+        }
+    }
+
+    fn next(&self) -> Option<Instant> {
+        self.order.first().map(|(at, _)| *at)
+    }
+
+    fn take_due(&mut self, now: Instant) -> Option<Bytes> {
+        let (_, key) = self.order.first().filter(|(at, _)| *at <= now).cloned()?;
+        self.set(&key, None);
+        Some(key)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -65,7 +98,7 @@ pub(super) enum Role {
 
 /// The approximate memory of a client that is blocked on these keys.
 pub(super) fn footprint(conditions: &[(impl AsRef<[u8]>, Condition)]) -> usize {
-    let name = |condition: &Condition| if let Condition::Undelivered(group) = condition { group.len() } else { 0 };
+    let name = |condition: &Condition| condition.group().map_or(0, Bytes::len);
     WAITER_BYTES
         + conditions.iter().map(|(key, condition)| KEY_BYTES + key.as_ref().len() + name(condition)).sum::<usize>()
 }
@@ -84,7 +117,7 @@ impl Waiters {
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.deadlines.first().map(|(deadline, _)| *deadline)
+        self.deadlines.first().map(|(deadline, _)| *deadline).into_iter().chain(self.alarms.next()).min()
     }
 
     /// Notes which keys with blocked clients a write changes. Elements are skipped, because their collection's key changes too.
@@ -241,8 +274,12 @@ impl Waiters {
         callers.into_iter().filter_map(|caller| self.remove(caller, ctx)).collect()
     }
 
-    /// Drops the blocked clients whose next request is overdue. Returns the `AWAIT` requests whose hold time is over.
+    /// Drops the blocked clients whose next request is overdue, and notes the keys whose alarms are due. Returns the `AWAIT` requests
+    /// whose hold time is over.
     pub(super) fn expire(&mut self, ctx: &mut Context) -> Vec<ReplyTo> {
+        while let Some(key) = self.alarms.take_due(ctx.instant()) {
+            self.changed.insert(key);
+        }
         let mut listeners = Vec::new();
         while let Some(&(deadline, arrival)) = self.deadlines.first()
             && deadline <= ctx.instant()
@@ -264,6 +301,7 @@ impl Waiters {
     pub(super) fn wake(&mut self, keyspace: &Keyspace, now: Now) -> Vec<ReplyTo> {
         let (mut listeners, mut behind) = (Vec::new(), BTreeSet::new());
         for key in std::mem::take(&mut self.changed) {
+            self.set_alarm(&key, keyspace, now);
             for arrival in self.candidates(&key, keyspace, now.wall_ms) {
                 if behind.contains(&arrival)
                     || self.is_behind(arrival, &self.waiters[&arrival].conditions, keyspace, now.wall_ms)
@@ -281,6 +319,14 @@ impl Waiters {
             }
         }
         listeners
+    }
+
+    /// Has the key checked again when time alone will make it ready for one of its lines.
+    fn set_alarm(&mut self, key: &Bytes, keyspace: &Keyspace, now: Now) {
+        let conditions = self.lines.get(key).into_iter().flat_map(BTreeMap::keys);
+        let due = conditions.filter_map(|condition| condition.due_ms(keyspace, key, now.wall_ms));
+        let delay_ms = due.filter(|due_ms| *due_ms > now.wall_ms).min().map(|due_ms| due_ms - now.wall_ms);
+        self.alarms.set(key, delay_ms.map(|ms| now.instant + Duration::from_millis(ms.min(MAX_ALARM_MS))));
     }
 
     /// The clients that are entitled to this key, and not woken yet.

@@ -178,6 +178,28 @@ fn only_a_write_that_ends_the_command_wakes_it() {
 }
 
 #[test]
+fn a_claiming_reader_is_woken_when_a_pending_entry_grows_idle_or_is_released() {
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.submit_batch(A, &["XADD s 5 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g first STREAMS s >"]);
+    let read = "XREADGROUP GROUP g second BLOCK 0 CLAIM 2500 STREAMS s >";
+    let block = |mesh: &mut TestMesh, client| {
+        assert_eq!(mesh.attempt(A, client, 0, read), BLOCKED);
+        mesh.send(A, waiter(client).wait(Duration::from_secs(30)), false)
+    };
+    let ticket = block(&mut mesh, 1);
+    mesh.pass_time(Duration::from_millis(2_000));
+    assert!(!mesh.is_woken(ticket));
+    mesh.pass_time(Duration::from_millis(600));
+    assert!(mesh.is_woken(ticket));
+    assert!(matches!(mesh.attempt(A, 1, 1, read), BlockingReply::Result(Reply::NestedMap(_))));
+
+    let ticket = block(&mut mesh, 2);
+    assert!(!mesh.is_woken(ticket));
+    mesh.execute(A, "XNACK s g FAIL IDS 1 5");
+    assert!(mesh.is_woken(ticket));
+}
+
+#[test]
 fn the_turn_passes_on_when_a_waiter_leaves_vanishes_or_loses_its_link() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     let [first, second] = [1, 2].map(|client| mesh.block(client, "BLPOP k 0"));

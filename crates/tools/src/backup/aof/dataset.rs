@@ -63,8 +63,7 @@ impl Dataset {
     pub fn apply(&mut self, selected: &mut u64, arguments: &[Bytes]) -> Result<(), Refusal> {
         let (name, database) = (arguments[0].to_ascii_lowercase(), *selected);
         match (&name[..], &arguments[1..]) {
-            // The last two keep Redis's state for idempotent stream producers, which is not imported.
-            (b"ping" | b"publish" | b"spublish" | b"script" | b"xcfgset" | b"xidmprecord", _) => {}
+            (b"ping" | b"publish" | b"spublish" | b"script", _) => {}
             (b"select", [index]) => *selected = number(index)?,
             (b"flushall", _) => self.databases.clear(),
             (b"flushdb", _) => drop(self.databases.remove(&database)),
@@ -80,7 +79,7 @@ impl Dataset {
                 self.copy((database, &from[..]), (target, &to[..]));
             }
             _ => {
-                if let Some(arguments) = dialect::for_engine(&name, arguments) {
+                for arguments in dialect::for_engine(&name, arguments) {
                     self.run(database, &arguments)?;
                 }
             }
@@ -157,8 +156,9 @@ fn clock_for(name: &[u8], arguments: &[Bytes], keyspace: &Keyspace) -> u64 {
     if dialect::has_relative_expiry(name, arguments) {
         // As in a server, the TTL counts from the load.
         wall_ms()
-    } else if name == b"xclaim" {
-        // XCLAIM caps delivery times at the clock, so it gets the latest time at which its stream exists.
+    } else if matches!(name, b"xclaim" | b"xidmprecord") {
+        // XCLAIM caps delivery times at the clock, and XIDMPRECORD replaces only a record that has expired. So they get the latest
+        // time at which their stream exists.
         let expires_ms = keyspace.peek(&arguments[1]).and_then(|entry| entry.expires_ms);
         wall_ms().min(expires_ms.unwrap_or(u64::MAX).saturating_sub(1))
     } else {
@@ -203,6 +203,17 @@ mod tests {
     #[test]
     fn an_item_that_a_full_bloom_filter_refused_does_not_stop_the_replay() {
         assert_eq!(replay("BF.RESERVE f 0.001 1 NONSCALING; BF.ADD f a; BF.ADD f b").len(), 1);
+    }
+
+    #[test]
+    fn an_idempotent_id_may_be_logged_again_once_it_has_expired() {
+        let (mut dataset, mut database) = (Dataset::default(), 0);
+        for line in ["XADD s IDMP p i 1-0 f v", "XADD s IDMP p i * f v", "XADD s IDMP p i 200000-0 f v"] {
+            let arguments: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
+            dataset.apply(&mut database, &arguments).unwrap();
+        }
+        let keyspace = &dataset.databases[&0];
+        assert_eq!(extract::key(keyspace, keyspace.peek(b"s").unwrap()).value.length(), 2);
     }
 
     #[test]

@@ -3,28 +3,20 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use keyval_engine::values::stream::automatic_iid;
 
-/// A logged command as the engine accepts it. `None` if it had no effect. `name` is in lower case.
-pub fn for_engine<'a>(name: &[u8], arguments: &'a [Bytes]) -> Option<Cow<'a, [Bytes]>> {
-    Some(match name {
+/// The commands with which the engine repeats a logged one. `name` is in lower case.
+pub fn for_engine<'a>(name: &[u8], arguments: &'a [Bytes]) -> Vec<Cow<'a, [Bytes]>> {
+    vec![match name {
         b"bf.add" => Cow::Owned(as_bloom_madd(arguments)),
         b"set" if arguments.len() > 3 => Cow::Owned(without_conditions(arguments)),
         b"delex" if arguments.len() > 1 => Cow::Owned(vec![Bytes::from_static(b"DEL"), arguments[1].clone()]),
-        // Without an option before `IDS`, this is `XDEL`.
-        b"xdelex" if arguments.len() > 4 && arguments[2].eq_ignore_ascii_case(b"ids") => {
-            Cow::Owned([&[Bytes::from_static(b"XDEL")][..], &arguments[1..2], &arguments[4..]].concat())
-        }
         b"restore-asking" => Cow::Owned([&[Bytes::from_static(b"RESTORE")][..], &arguments[1..]].concat()),
         b"xadd" | b"xtrim" if arguments.len() > 2 => {
-            let kept: Vec<Bytes> = without_redis_options(arguments).into_iter().cloned().collect();
-            // Redis also logs an idempotent `XADD` that it dropped as a duplicate. Only that one still has the ID `*`.
-            if kept.len() < arguments.len() && entry_id(&kept).is_some_and(|id| id == "*") {
-                return None;
-            }
-            Cow::Owned(kept)
+            return stream_commands(arguments).into_iter().map(Cow::Owned).collect();
         }
         _ => Cow::Borrowed(arguments),
-    })
+    }]
 }
 
 /// Redis also logs and replicates a `BF.ADD` that it refused because the filter was full. `BF.MADD` has the same effect, and does
@@ -45,37 +37,35 @@ fn without_conditions(arguments: &[Bytes]) -> Vec<Bytes> {
     kept
 }
 
-/// The ID in an `XADD` that has only keyval's options.
-fn entry_id(arguments: &[Bytes]) -> Option<&Bytes> {
-    let mut index = 2;
-    loop {
-        index += match &arguments.get(index)?.to_ascii_lowercase()[..] {
-            b"nomkstream" => 1,
-            b"maxlen" | b"minid" if arguments.get(index + 1)? == "=" => 3,
-            b"maxlen" | b"minid" => 2,
-            _ => return arguments.get(index),
-        };
-    }
-}
-
-/// Removes the options of `XADD` and `XTRIM` that keyval lacks and that do not change the result.
-pub fn without_redis_options(arguments: &[Bytes]) -> Vec<&Bytes> {
-    let (mut kept, mut rest): (Vec<&Bytes>, _) = (arguments[..2].iter().collect(), &arguments[2..]);
-    while let Some(option) = rest.first() {
-        let (length, is_kept) = match &option.to_ascii_lowercase()[..] {
-            b"keepref" => (1, false),
-            b"idmpauto" | b"limit" => (2, false),
-            b"idmp" => (3, false),
-            b"nomkstream" => (1, true),
-            b"maxlen" | b"minid" if rest.get(1).is_some_and(|sign| sign == "=") => (3, true),
-            b"maxlen" | b"minid" => (2, true),
-            _ => (rest.len(), true),
+/// The commands that repeat a logged `XADD` or `XTRIM`, which may have options that no client may send: a `LIMIT` without `~`, and
+/// an idempotent producer beside an explicit ID.
+pub fn stream_commands(arguments: &[Bytes]) -> Vec<Vec<Bytes>> {
+    let (mut kept, mut rest, mut producer) = (arguments[..2].to_vec(), &arguments[2..], None::<&[Bytes]>);
+    while let Some(name) = rest.first().map(|name| name.to_ascii_lowercase()) {
+        let length = match &name[..] {
+            b"keepref" | b"delref" | b"acked" | b"nomkstream" => 1,
+            b"maxlen" | b"minid" if rest.get(1).is_some_and(|sign| sign == "=") => 3,
+            b"maxlen" | b"minid" | b"limit" | b"idmpauto" => 2,
+            b"idmp" => 3,
+            _ => break,
         };
         let (option, others) = rest.split_at(length.min(rest.len()));
-        kept.extend(option.iter().filter(|_| is_kept));
+        match &name[..] {
+            b"idmp" | b"idmpauto" => producer = Some(&option[1..]),
+            b"keepref" | b"limit" => {}
+            _ => kept.extend_from_slice(option),
+        }
         rest = others;
     }
-    kept
+    kept.extend_from_slice(rest);
+    let (Some([producer, given @ ..]), [id, fields @ ..]) = (producer, rest) else { return vec![kept] };
+    // Redis also logs an addition that it dropped as a duplicate. Only that one still has the ID `*`.
+    if id == "*" {
+        return Vec::new();
+    }
+    let pairs = fields.as_chunks::<2>().0.iter().map(|[field, value]| (&field[..], &value[..]));
+    let iid = given.first().cloned().unwrap_or_else(|| Bytes::copy_from_slice(&automatic_iid(pairs)));
+    vec![kept, vec![Bytes::from_static(b"XIDMPRECORD"), arguments[1].clone(), producer.clone(), iid, id.clone()]]
 }
 
 /// Whether a command gives a TTL instead of a time. Only old servers and other tools log those. The arity must be right.

@@ -10,7 +10,7 @@ use keyval_client::command;
 use keyval_commands::Spec;
 
 use super::deadlines::{Change, NEVER};
-use crate::backup::aof::dialect::without_redis_options;
+use crate::backup::aof::dialect::stream_commands;
 
 #[derive(Debug, PartialEq)]
 pub enum Action {
@@ -62,8 +62,6 @@ pub fn translate(database: u64, arguments: &[Bytes]) -> Action {
         (b"ping" | b"replconf" | b"multi" | b"exec" | b"publish" | b"spublish" | b"script" | b"pfcount", _) => {
             Some(Action::Ignore)
         }
-        // These commands keep Redis's state for idempotent stream producers, which is not migrated.
-        (b"xcfgset" | b"xidmprecord", _) => Some(Action::Ignore),
         (b"select", [index]) => number(index).map(Action::Select),
         (b"function", _) => Some(Action::Libraries),
         (b"swapdb", _) => Some(Action::SwapDatabases),
@@ -76,7 +74,7 @@ pub fn translate(database: u64, arguments: &[Bytes]) -> Action {
         (b"copy", [_, key, options @ ..]) if option(options, "db").is_some() => {
             option(options, "db").and_then(|to| number(to)).map(|to| recopy(&[(to, key)]))
         }
-        (b"restore-asking" | b"xdelex" | b"xackdel" | b"xnack", [key, ..]) => Some(recopy(&[(database, key)])),
+        (b"restore-asking", [key, ..]) => Some(recopy(&[(database, key)])),
         (name, rest) => split(database, name, rest).or_else(|| known(database, name, arguments)).map(Action::Write),
     };
     action.unwrap_or(Action::Unknown)
@@ -133,8 +131,11 @@ fn known(database: u64, name: &[u8], arguments: &[Bytes]) -> Option<Vec<Write>> 
     let keys: Vec<_> = keyval_commands::keys(spec, arguments).map(|key| (database, key.clone())).collect();
     let read_only = (0..keys.len()).filter(|index| is_read_only(spec, *index)).collect();
     let change = expiry_change(name, arguments);
+    if change.is_some() && matches!(name, b"xadd" | b"xtrim") {
+        let write = |parts: &Vec<Bytes>| Write { command: Some(command(&parts[..])), ..Write::recopy(keys.clone()) };
+        return Some(stream_commands(arguments).iter().map(write).collect());
+    }
     let command = change.map(|_| match name {
-        b"xadd" | b"xtrim" => command(&without_redis_options(arguments)),
         b"bf.add" => command(&crate::backup::aof::dialect::as_bloom_madd(arguments)),
         _ => command(arguments),
     });
@@ -160,11 +161,12 @@ fn expiry_change(name: &[u8], arguments: &[Bytes]) -> Option<Change> {
         }
         b"hset" | b"hmset" | b"hdel" => Some(Change::BlindFields),
         b"rename" | b"renamenx" | b"copy" => Some(Change::Inherit),
-        // Redis also replicates an idempotent `XADD` that it dropped as a duplicate. That one still has the ID `*`, and a replay
-        // would add an entry.
-        b"xadd" if without_redis_options(arguments).len() < arguments.len() && arguments.contains(&"*".into()) => None,
+        // Redis replicates `MINID ~` as `MINID =` with the first ID that is left. With `ACKED`, later entries may be gone too.
+        b"xadd" | b"xtrim" if option(arguments, "minid").is_some_and(|sign| sign == "=") => {
+            (!arguments.iter().any(|argument| is(argument, "acked"))).then_some(Change::None)
+        }
         // These commands give expiry times that are relative, in seconds or inside a payload, and those are not tracked.
-        b"expire" | b"pexpire" | b"expireat" | b"setex" | b"psetex" | b"getex" | b"restore" => None,
+        b"expire" | b"pexpire" | b"expireat" | b"setex" | b"psetex" | b"getex" | b"increx" | b"restore" => None,
         b"hexpire" | b"hpexpire" | b"hexpireat" | b"hgetex" => None,
         // The results of these commands depend on keys that they do not name, or on the server that runs them.
         b"sort" | b"geosearchstore" | b"georadius" | b"georadiusbymember" | b"spop" => None,
@@ -219,8 +221,15 @@ mod tests {
             ("set a 1 PX 5", "<0 a>"),
             ("msetex 2 a 1 b 2 nx PXAT 7", "SET a 1 PXAT 7; SET b 2 PXAT 7"),
             ("unlink a b", "DEL a; DEL b"),
-            ("xadd x keepref idmp p 1 maxlen = 5 limit 9 1-1 idmp v", "xadd x maxlen = 5 1-1 idmp v"),
-            ("xadd x idmp p 1 * a 1", "<0 x>"),
+            (
+                "xadd x keepref idmp p 1 maxlen = 5 limit 9 1-1 idmp v",
+                "xadd x maxlen = 5 1-1 idmp v; XIDMPRECORD x p 1 1-1",
+            ),
+            ("xadd x idmp p 1 * a 1", ""),
+            ("xtrim x minid = 5-0 limit 9 delref", "xtrim x minid = 5-0 delref"),
+            ("xadd x acked maxlen = 4 7 a 1", "xadd x acked maxlen = 4 7 a 1"),
+            ("xtrim x minid = 5-0 acked", "<0 x>"),
+            ("xnack x g silent ids 1 1", "xnack x g silent ids 1 1"),
             ("sort a by w* store b", "<0 b>"),
             ("copy a b replace db 3", "<3 b>"),
             ("move a 2", "<0 a><2 a>"),

@@ -142,7 +142,9 @@ impl Algebra<'_> {
         while found < self.recipe.limit
             && let Some((_, mut members)) = cursor.next(self.reader)?
         {
-            members.iter_mut().for_each(|member| member.score = zero_if_nan(first.weight * member.score));
+            for member in &mut members {
+                member.score = zero_if_nan(self.recipe.aggregate.weigh(first.weight, member.score));
+            }
             self.filter(&mut members, others, merge)?;
             found += members.len();
             sink.add(members)?;
@@ -186,7 +188,7 @@ impl Algebra<'_> {
         let (mut totals, aggregate) = (BTreeMap::new(), self.recipe.aggregate);
         while let Some((position, members)) = cursor.next(self.reader)? {
             for Member { name, score } in members {
-                let score = zero_if_nan(self.inputs[position].weight * score);
+                let score = zero_if_nan(aggregate.weigh(self.inputs[position].weight, score));
                 totals.entry(name).and_modify(|total| *total = aggregate.apply(*total, score)).or_insert(score);
             }
         }
@@ -207,13 +209,16 @@ impl Algebra<'_> {
         mut inputs: &[Input<'_>],
         merge: impl Fn(f64, Option<f64>) -> Option<f64>,
     ) -> Result<(), Failure> {
+        let aggregate = self.recipe.aggregate;
         while !members.is_empty() && !inputs.is_empty() {
             let size = members.len().max(bytes_of(members) / BYTES_PER_ELEMENT);
             let (group, rest) = inputs.split_at((PAGE / size).clamp(1, inputs.len()));
             let (columns, mut row) = (self.look_up(members, group)?, 0);
             members.retain_mut(|member| {
-                let mut scores =
-                    group.iter().zip(&columns).map(|(input, it)| it[row].map(|score| input.weight * score));
+                let mut scores = group
+                    .iter()
+                    .zip(&columns)
+                    .map(|(input, it)| it[row].map(|score| aggregate.weigh(input.weight, score)));
                 let merged = scores.try_fold(member.score, &merge);
                 row += 1;
                 merged.inspect(|score| member.score = *score).is_some()

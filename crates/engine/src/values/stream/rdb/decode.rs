@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use super::{DELETED, EntrySummary, SAME_FIELDS, UNKNOWN, item_count};
 use crate::rdb::listpack::Reader;
 use crate::rdb::{Budget, DecodeError, Decoder, Parts, Source, ensure, tag, unsigned};
+use crate::values::stream::items::Produced;
 use crate::values::stream::{
-    ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamId, StreamSnapshot,
+    ConsumerSnapshot, EntrySnapshot, GroupSnapshot, Idempotency, PendingSnapshot, StreamId, StreamSnapshot,
 };
 
 /// The pending entries of a group that no consumer has claimed yet.
@@ -42,7 +43,7 @@ impl<S: Source> Decoder<S> {
         }
         stream.groups = self.repeat(|this| this.group(parts, entries, stream.last_id))?;
         if parts.tag >= tag::REDIS_STREAM_4 {
-            self.skip_producers()?;
+            self.producers(stream)?;
         }
         // Some files from the time of Redis 5 count deleted entries in the length, and Valkey loads them.
         let may_overcount = parts.tag == tag::STREAM && !parts.is_whole();
@@ -90,12 +91,11 @@ impl<S: Source> Decoder<S> {
             let pending = self.pending()?;
             ensure(unowned.insert(pending.id, pending).is_none())?;
         }
-        let mut consumers = self.repeat(|this| this.consumer(tag, &mut unowned))?;
-        if tag >= tag::REDIS_STREAM_5 {
-            adopt(&mut consumers, self.claim(&mut unowned)?);
-        }
+        let consumers = self.repeat(|this| this.consumer(tag, &mut unowned))?;
+        let mut released = if tag >= tag::REDIS_STREAM_5 { self.claim(&mut unowned)? } else { Vec::new() };
+        released.iter_mut().for_each(|pending| pending.delivered_ms = 0);
         ensure(unowned.is_empty())?;
-        Ok(GroupSnapshot { name, last_id, entries_read, consumers })
+        Ok(GroupSnapshot { name, last_id, entries_read, consumers, released })
     }
 
     fn pending(&mut self) -> Result<PendingSnapshot, DecodeError> {
@@ -114,24 +114,20 @@ impl<S: Source> Decoder<S> {
         self.repeat(|this| unowned.remove(&this.raw_id()?).ok_or(DecodeError::Corrupt))
     }
 
-    /// Skips two settings, the recent IDs of each idempotent producer, and two counters.
-    fn skip_producers(&mut self) -> Result<(), DecodeError> {
-        let _settings = (self.number()?, self.number()?);
-        self.repeat(|this| {
-            this.container()?;
-            this.repeat(|this| this.container().and_then(|_| this.id()).map(drop)).map(drop)
-        })?;
-        let _counters = (self.number()?, self.number()?);
+    /// Reads two settings, the recent IIDs of each idempotent producer, and two counters.
+    fn producers(&mut self, stream: &mut StreamSnapshot) -> Result<(), DecodeError> {
+        let (duration_seconds, max_size) = (self.number()?, self.number()?);
+        for _ in 0..self.number()? {
+            let producer = self.blob()?;
+            for _ in 0..self.number()? {
+                // The producer's ID is stored with each of its IIDs.
+                self.budget.charge(producer.len())?;
+                stream.produced.push(Produced { producer: producer.clone(), iid: self.blob()?, id: self.id()? });
+            }
+        }
+        let (added, duplicates) = (counter(self.number()?)?, counter(self.number()?)?);
+        stream.idempotency = Idempotency { duration_seconds, max_size, added, duplicates };
         Ok(())
-    }
-}
-
-/// Gives the entries that `XNACK` has released to the consumer with an empty name, because every pending entry needs an owner.
-fn adopt(consumers: &mut Vec<ConsumerSnapshot>, released: Vec<PendingSnapshot>) {
-    match consumers.iter_mut().find(|consumer| consumer.name.is_empty()) {
-        Some(consumer) => consumer.pending.extend(released),
-        None if released.is_empty() => {}
-        None => consumers.push(ConsumerSnapshot { pending: released, ..ConsumerSnapshot::default() }),
     }
 }
 

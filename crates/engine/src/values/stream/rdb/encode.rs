@@ -1,9 +1,10 @@
-//! Encodes a stream in the oldest of the three encodings that Redis and Valkey share that loses nothing.
+//! Encodes a stream in the oldest encoding that loses nothing. Redis and Valkey share the first three.
 
 use super::{EntrySummary, SAME_FIELDS, UNKNOWN, item_count};
 use crate::rdb::listpack::Writer;
 use crate::rdb::{Encoder, Version, tag};
-use crate::values::stream::{EntrySnapshot, GroupSnapshot, StreamId, StreamSnapshot};
+use crate::values::stream::items::Produced;
+use crate::values::stream::{EntrySnapshot, GroupSnapshot, Idempotency, StreamId, StreamSnapshot};
 
 /// A server keeps the nodes that it loads, so they get the size of its own by default.
 const MAX_NODE_ENTRIES: usize = 100;
@@ -26,7 +27,28 @@ impl Encoder {
             self.number(stream.entries_added);
         }
         self.repeat(&stream.groups, |this, group| this.group(tag, group));
+        if tag >= tag::REDIS_STREAM_4 {
+            self.producers(stream);
+        }
         version
+    }
+
+    fn producers(&mut self, stream: &StreamSnapshot) {
+        let Idempotency { duration_seconds, max_size, added, duplicates } = stream.idempotency;
+        let mut produced: Vec<&Produced> = stream.produced.iter().collect();
+        produced.sort_by(|one, other| (&one.producer[..], one.id).cmp(&(&other.producer[..], other.id)));
+        let histories: Vec<&[&Produced]> = produced.chunk_by(|one, next| one.producer == next.producer).collect();
+        self.number(duration_seconds);
+        self.number(max_size);
+        self.repeat(&histories, |this, &history| {
+            this.string(&history[0].producer);
+            this.repeat(history, |this, one| {
+                this.string(&one.iid);
+                this.id(one.id);
+            });
+        });
+        self.number(added);
+        self.number(duplicates);
     }
 
     fn id(&mut self, id: StreamId) {
@@ -40,7 +62,7 @@ impl Encoder {
         if tag >= tag::STREAM_2 {
             self.number(group.entries_read.unwrap_or(UNKNOWN));
         }
-        let mut pending: Vec<_> = group.consumers.iter().flat_map(|consumer| &consumer.pending).collect();
+        let mut pending: Vec<_> = group.pending().collect();
         pending.sort_unstable_by_key(|pending| pending.id);
         self.repeat(&pending, |this, pending| {
             this.output.extend(pending.id.to_bytes());
@@ -55,6 +77,9 @@ impl Encoder {
             }
             this.repeat(&consumer.pending, |this, pending| this.output.extend(pending.id.to_bytes()));
         });
+        if tag >= tag::REDIS_STREAM_5 {
+            self.repeat(&group.released, |this, pending| this.output.extend(pending.id.to_bytes()));
+        }
     }
 }
 
@@ -66,7 +91,11 @@ fn oldest_encoding(stream: &StreamSnapshot) -> (u8, Version) {
     let entries = EntrySummary::of(stream);
     let needs_counter =
         |group: &GroupSnapshot| group.entries_read != entries.assumed_read(stream.last_id, group.last_id);
-    if consumers.any(|consumer| consumer.active_ms != Some(consumer.seen_ms)) {
+    if stream.groups.iter().any(|group| !group.released.is_empty()) {
+        (tag::REDIS_STREAM_5, Version(14))
+    } else if stream.idempotency != Idempotency::UNUSED || !stream.produced.is_empty() {
+        (tag::REDIS_STREAM_4, Version(13))
+    } else if consumers.any(|consumer| consumer.active_ms != Some(consumer.seen_ms)) {
         (tag::STREAM_3, Version(11))
     } else if has_lost_entries || stream.groups.iter().any(needs_counter) {
         (tag::STREAM_2, Version(10))

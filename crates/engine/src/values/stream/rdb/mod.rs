@@ -5,6 +5,7 @@
 //! the node), and the number of items that this took.
 //!
 //! A group lists its pending entries with their delivery times and counts, and then each consumer with the IDs that it owns.
+//! Redis 8 adds the IDs that a group has released, and the state of idempotent producers after the groups.
 
 mod decode;
 mod encode;
