@@ -1,8 +1,8 @@
 //! Scripts of commands with their replies, and the command table.
 //!
-//! The replies under `like_valkey` are recorded from Valkey 9.1, and keyval's must be the same. Those under `ours` are recorded from
-//! keyval, for what Valkey lacks or does differently. `UPDATE_GOLDENFILES=1` records both again. tests/differential covers the data
-//! commands at random.
+//! The replies under `like_valkey` are recorded from Valkey 9.1 and those under `like_redis` from Redis 8.8, and keyval's must be the
+//! same. Those under `ours` are recorded from keyval, for what both lack or do differently. `UPDATE_GOLDENFILES=1` records all again.
+//! tests/differential covers the data commands at random.
 
 mod reference;
 #[path = "../differential/resp.rs"]
@@ -33,6 +33,14 @@ fn scripts(folder: &str) -> Vec<PathBuf> {
     paths
 }
 
+type Start = fn() -> Option<Valkey>;
+
+/// The scripts that are recorded from another server, each with the function that starts that server.
+fn reference_scripts() -> impl Iterator<Item = (PathBuf, Start)> {
+    let folders: [(&str, Start); 2] = [("like_valkey", Valkey::start), ("like_redis", Valkey::start_redis)];
+    folders.into_iter().flat_map(|(folder, start)| scripts(folder).into_iter().map(move |path| (path, start)))
+}
+
 fn play(speaker: impl Speaker, path: &Path) -> (String, BTreeSet<Vec<Bytes>>) {
     let input = fs::read_to_string(path).expect("a readable script");
     let mut script = Script::new(speaker);
@@ -58,10 +66,10 @@ fn differences(path: &Path, played: &str) -> String {
 #[test]
 fn replies_are_those_that_were_recorded() {
     let mut report = String::new();
-    for path in scripts("like_valkey") {
+    for (path, start) in reference_scripts() {
         if is_recording() {
-            let valkey = Valkey::start().expect("recording needs Valkey");
-            fs::write(&path, play(valkey, &path).0).expect("a writable script");
+            let server = start().expect("recording needs Valkey and Redis");
+            fs::write(&path, play(server, &path).0).expect("a writable script");
         }
         report += &differences(&path, &play(World::new(), &path).0);
     }
@@ -76,20 +84,20 @@ fn replies_are_those_that_were_recorded() {
 }
 
 #[test]
-fn the_recorded_replies_match_a_real_valkey() {
+fn the_recorded_replies_match_the_real_servers() {
     if is_recording() {
         return eprintln!("skipped: it is being written");
     }
-    for path in scripts("like_valkey") {
-        let Some(valkey) = Valkey::start() else { return };
-        let report = differences(&path, &play(valkey, &path).0);
+    for (path, start) in reference_scripts() {
+        let Some(server) = start() else { continue };
+        let report = differences(&path, &play(server, &path).0);
         assert!(report.is_empty(), "\n{report}");
     }
 }
 
 #[test]
 fn every_command_is_in_a_script_or_a_differential_template() {
-    let paths = scripts("like_valkey").into_iter().chain(scripts("ours"));
+    let paths = reference_scripts().map(|(path, _)| path).chain(scripts("ours"));
     let said: BTreeSet<Vec<Bytes>> = paths.flat_map(|path| play(World::new(), &path).1).collect();
     let scripted: BTreeSet<&str> = said.iter().filter_map(|words| resolve(words).ok()).map(|spec| spec.name).collect();
     let read = |path: PathBuf| fs::read_to_string(path).expect("a readable template file");

@@ -7,7 +7,7 @@ use keyval_commands::{Spec, TABLE};
 use keyval_messages::client::Reply;
 
 use crate::speaker::{Speaker, shown};
-use crate::valkey::Valkey;
+use crate::valkey::{REDIS_ONLY, Valkey};
 use crate::world::World;
 
 /// The groups of `COMMAND DOCS` that hold the data commands.
@@ -50,18 +50,30 @@ fn info(server: &mut dyn Speaker, name: &str) -> Option<String> {
 
 #[test]
 fn command_info_agrees_with_valkey() {
-    let Some(mut valkey) = Valkey::start() else { return };
-    let (mut world, mut differences) = (World::new(), String::new());
-    call(&mut valkey, "HELLO 3");
-    call(&mut world, "HELLO 3");
+    let Some(valkey) = Valkey::start() else { return };
     // Valkey has SENTINEL only in its Sentinel mode, and JSON and Bloom filters only with modules.
-    let is_in_valkey = |spec: &&Spec| {
-        !matches!(spec.group, "mesh" | "sentinel" | "json" | "bloom") && spec.name != "client|maint_notifications"
-    };
-    for spec in all().filter(is_in_valkey) {
-        let [ours, theirs] = [info(&mut world, spec.name), info(&mut valkey, spec.name)].map(Option::unwrap_or_default);
+    let is_in_valkey =
+        |spec: &&Spec| !matches!(spec.group, "mesh" | "sentinel" | "json" | "bloom") && spec.name != "client|maint_notifications";
+    assert_same_info(
+        valkey,
+        all().filter(is_in_valkey).map(|spec| spec.name).filter(|name| !REDIS_ONLY.contains(name)),
+    );
+}
+
+#[test]
+fn command_info_agrees_with_redis_on_what_valkey_lacks() {
+    let Some(redis) = Valkey::start_redis() else { return };
+    assert_same_info(redis, REDIS_ONLY.into_iter());
+}
+
+fn assert_same_info(mut reference: Valkey, names: impl Iterator<Item = &'static str>) {
+    let (mut world, mut differences) = (World::new(), String::new());
+    call(&mut reference, "HELLO 3");
+    call(&mut world, "HELLO 3");
+    for name in names {
+        let [ours, theirs] = [info(&mut world, name), info(&mut reference, name)].map(Option::unwrap_or_default);
         if ours != theirs {
-            differences += &format!("keyval: {ours}\nvalkey: {theirs}\n");
+            differences += &format!("keyval: {ours}\ntheirs: {theirs}\n");
         }
     }
     assert!(differences.is_empty(), "\n{differences}");

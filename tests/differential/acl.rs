@@ -9,7 +9,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::mesh::Mesh;
 use crate::resp::{Command, Connection, Value, command, display};
-use crate::valkey::Valkey;
+use crate::valkey::{REDIS_ONLY, Valkey};
 
 const ROUNDS: usize = 200;
 
@@ -31,7 +31,7 @@ const UNCOMPARED: [&str; 3] = ["copy", "flushall", "select"];
 fn shared_commands() -> impl Iterator<Item = &'static Spec> {
     let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
     // Valkey has SENTINEL only in sentinel mode, and then no data commands.
-    let is_ours = |name: &str| name.starts_with("mesh") || name.starts_with("sentinel");
+    let is_ours = |name: &str| name.starts_with("mesh") || name.starts_with("sentinel") || REDIS_ONLY.contains(&name);
     let all = all.filter(|spec| !spec.categories.iter().any(|name| MODULE_CATEGORIES.contains(name)));
     all.filter(move |spec| !is_ours(spec.name) && spec.name != "client|maint_notifications")
 }

@@ -1,4 +1,4 @@
-//! Compares a mesh of real nodes with Valkey 9.1 on random commands, through the client port.
+//! Compares a mesh of real nodes with Valkey 9.1 on random commands, through the client port. `redis_8.rs` compares it with Redis.
 //!
 //! `runner.rs` lists the environment variables, and `generator.rs` describes the templates. `KEYVAL_BINARY` selects another build.
 
@@ -10,6 +10,7 @@ mod generator;
 mod groups;
 mod mesh;
 mod pubsub;
+mod redis_8;
 mod resp;
 mod runner;
 mod scripts;
@@ -57,8 +58,12 @@ const ALL_RANGES: &str = "t:";
 
 /// A copy of the templates whose keys start with `prefix`.
 fn templates(prefix: &str) -> TempDir {
+    copy_templates("templates", prefix)
+}
+
+fn copy_templates(name: &str, prefix: &str) -> TempDir {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/differential/templates")).expect("templates") {
+    for file in fs::read_dir(format!("{}/tests/differential/{name}", env!("CARGO_MANIFEST_DIR"))).expect("templates") {
         let file = file.expect("a template file");
         let text = fs::read_to_string(file.path()).expect("text").replace(ONE_RANGE, prefix);
         fs::write(folder.path().join(file.file_name()), text).expect("a writable folder");

@@ -39,8 +39,8 @@ impl Level {
         match name {
             b"lpush" | b"rpush" | b"lpushx" | b"rpushx" | b"linsert" | b"lmove" | b"rpoplpush" | b"blmove"
             | b"brpoplpush" | b"xadd" | b"sadd" | b"srem" | b"smove" | b"zadd" | b"zrem" => Self::Reference,
-            b"publish" | b"spublish" | b"del" | b"unlink" | b"exec" | b"eval" | b"evalsha" | b"fcall" | b"eval_ro"
-            | b"evalsha_ro" | b"fcall_ro" => Self::Signal,
+            b"publish" | b"spublish" | b"del" | b"delex" | b"unlink" | b"exec" | b"eval" | b"evalsha" | b"fcall"
+            | b"eval_ro" | b"evalsha_ro" | b"fcall_ro" => Self::Signal,
             _ => Self::Value,
         }
     }

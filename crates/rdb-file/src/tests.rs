@@ -24,7 +24,13 @@ fn stream(len: u64) -> StreamSnapshot {
     let entries = (1..=len).map(|ms| EntrySnapshot { id: id(ms), fields: vec![(b"f".into(), b"v".into())] });
     let pending = vec![PendingSnapshot { id: id(1), delivered_ms: 5, deliveries: 2 }];
     let consumers = vec![ConsumerSnapshot { name: b"c".into(), seen_ms: 9, active_ms: Some(5), pending }];
-    let groups = vec![GroupSnapshot { name: b"g".into(), last_id: id(1), entries_read: Some(1), consumers }];
+    let groups = vec![GroupSnapshot {
+        name: b"g".into(),
+        last_id: id(1),
+        entries_read: Some(1),
+        consumers,
+        released: Vec::new(),
+    }];
     StreamSnapshot { entries: entries.collect(), last_id: id(len), entries_added: len, groups, ..Default::default() }
 }
 

@@ -44,7 +44,7 @@ pub struct Writer<W> {
     format: Format,
     digest: Digest<'static, u64, Table<16>>,
     database: Option<u64>,
-    /// The consumers whose time of last activity the format could not hold. A server takes their time of last contact instead.
+    /// The details of streams that the format could not hold: when consumers were last active, released entries, and idempotent IDs.
     pub approximated_consumers: u64,
 }
 

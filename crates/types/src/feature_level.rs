@@ -54,6 +54,11 @@ impl FeatureLevel {
     /// until published messages have arrived. It arrived together with the levels above.
     pub const EXACTLY_ONCE: Self = Self::UNATTENDED_RECOVERY;
 
+    /// Adds the string and stream commands and options of Redis 8, with released entries, the time index and idempotent producers in
+    /// stored streams. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const REDIS_8: Self = Self::UNATTENDED_RECOVERY;
+
     /// Adds key groups, and moves database 0 between its pinned and its sharded ranges. It arrived together with the levels above.
     pub const KEY_GROUPS: Self = Self::UNATTENDED_RECOVERY;
 

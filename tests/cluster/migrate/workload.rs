@@ -62,7 +62,11 @@ pub const REDIS_8: &str = "
     INCREX @increx BYINT 2 EX 100000
     SET @guarded # IFNE 3;DELEX @guarded IFEQ 5
     MSETEX 2 @m # %n # EX 100000
-    XADD @idempotent IDMP producer # * n #
+    XADD @idempotent IDMP producer # * n #;XADD @idempotent IDMP producer # * n #;XADD @idempotent IDMPAUTO other * n #
+    XADD @retried * n #;XGROUP CREATE @retried g 0;XREADGROUP GROUP g alice CLAIM 0 COUNT 2 STREAMS @retried >
+    XADD @acked 0-1 n #;XADD @acked ACKED MAXLEN 3 * n #;XGROUP CREATE @acked g 0;XNACK @acked g FAIL IDS 1 0-1 FORCE
+    XGROUP CREATE @acked g 0 MKSTREAM;XREADGROUP GROUP g bob NOACK STREAMS @acked >
+    XACKDEL @acked g ACKED IDS 1 0-1;XTRIM @acked MAXLEN ~ 5 DELREF
     XADD @deleted 0-1 n #;XADD @deleted * n #;XDELEX @deleted IDS 1 0-1";
 
 /// The number of distinct key prefixes.

@@ -46,7 +46,7 @@ pub fn max_cheap_arguments(name: &str, flags: Flags) -> u8 {
     match name {
         "set" | "setex" | "psetex" | "del" => FEW,
         // These may copy a whole value or visit many elements, although they are flagged as fast.
-        "append" | "dbsize" | "xautoclaim" | "xclaim" => 0,
+        "append" | "dbsize" | "delex" | "digest" | "xautoclaim" | "xcfgset" | "xclaim" => 0,
         // One element.
         "pfadd" => 3,
         // One field, which leaves no room for trimming options.

@@ -109,7 +109,11 @@ pub(super) fn get_keys_and_flags(command: &[Bytes]) -> Result<Reply, Reply> {
 
 /// The flags of a command's key, if its options rule out an access that the table lists.
 fn flags_by_options(spec: &Spec, args: Args<'_>) -> Option<KeyFlags> {
+    let has_any = |from: usize, names: &[&str]| (from..args.len()).any(|at| names.iter().any(|name| args.is(at, name)));
     match spec.name {
+        "delex" if has_any(2, &["IFEQ", "IFNE", "IFDEQ", "IFDNE"]) => Some(&["RW", "delete"]),
+        "delex" => Some(&["RM", "delete"]),
+        "set" if !is_reading_set(args) && has_any(3, &["IFNE", "IFDEQ", "IFDNE"]) => Some(&["RW", "update"]),
         "set" if !is_reading_set(args) => Some(&["OW", "update"]),
         "bitfield" if is_reading_bitfield(args) => Some(&["RO", "access"]),
         _ => None,

@@ -48,6 +48,11 @@ fn any_command() -> impl Strategy<Value = String> {
         "PSETEX K 7 V",
         "GETSET K V",
         "GETDEL K",
+        "SET K V IFNE V",
+        "DELEX K IFNE V",
+        "DIGEST K",
+        "INCREX K BYINT 7 UBOUND 50 SATURATE PX 4 ENX",
+        "INCREX K BYFLOAT 0.5 PERSIST",
         "GETEX K PX 3",
         "GETEX K PERSIST",
         "APPEND K V",
@@ -189,7 +194,7 @@ fn every_command_is_found_by_its_name_and_has_a_handler() {
         let needs_stored_script = matches!(command.name, "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro");
         let needs_coordinator = command.work.level == FeatureLevel::CROSS_RANGE;
         let may_refuse = command.work.level == FeatureLevel::DATA_TYPES || needs_stored_script || needs_coordinator;
-        let may_refuse = may_refuse || command.group == "json";
+        let may_refuse = may_refuse || matches!(command.group, "json" | "stream");
         let needs_filter = matches!(command.name, "bf.info" | "bf.scandump" | "bf.loadchunk");
         assert!(may_refuse || needs_filter || !matches!(reply, Reply::Error(_)), "{}: {reply:?}", command.name);
     }

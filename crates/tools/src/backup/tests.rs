@@ -50,6 +50,14 @@ const LINES: &[&str] = &[
         r#"{"group":{"name":"g","last_delivered_id":"5-0","entries_read":1}},{"consumer":{"name":"c"}},"#,
         r#"{"pending":{"id":"5-0","delivered_ms":1700000000000,"deliveries":1}}]}"#,
     ),
+    // Entry 2-0 was released and then deleted. Entry 1-0 is gone, and its producer is still remembered.
+    concat!(
+        r#"{"key":"queue","type":"stream","value":[{"entry":{"id":"3-0","fields":["a","1"]}},"#,
+        r#"{"state":{"last_id":"3-0","entries_added":3,"max_deleted_id":"2-0"}},{"group":{"name":"g","last_delivered_id":"3-0"}},"#,
+        r#"{"released":{"id":"3-0","deliveries":9223372036854775807}},{"released":{"id":"2-0","deliveries":0}},"#,
+        r#"{"idempotency":{"duration_seconds":60,"max_size":2}},{"produced":{"producer":"p","iid":"b","id":"1-0"}},"#,
+        r#"{"produced":{"producer":"p","iid":{"hex":"ff"},"id":"3-0"}}]}"#,
+    ),
     // XSETID has lowered the stream's last id below that of a pending entry.
     concat!(
         r#"{"key":"rewound","type":"stream","value":[{"entry":{"id":"1-0","fields":["a","1"]}},"#,
@@ -122,12 +130,14 @@ impl Engine {
     }
 }
 
-/// An export has no times of consumers.
+/// An export has no times of consumers, and no counters of producers.
 fn without_consumer_times(mut key: Key) -> Key {
     let Value::Stream(items) = &mut key.value else { return key };
     for item in items {
         if let StreamItem::Consumer(consumer) = item {
             (consumer.seen_ms, consumer.active_ms) = (0, None);
+        } else if let StreamItem::Idempotency(idempotency) = item {
+            (idempotency.added, idempotency.duplicates) = (0, 0);
         }
     }
     key

@@ -98,7 +98,8 @@ pub(super) fn counts_as_read(Call { command, args }: Call<'_>, number: usize) ->
     let has_option = |from, name| (from..args.len()).any(|index| args.is(index, name));
     match command.name {
         name if command.work.is_compound || name.starts_with("object|") || name.starts_with("memory|") => false,
-        "getset" | "getdel" | "getex" | "hgetex" | "pfmerge" | "xack" => true,
+        "getset" | "getdel" | "getex" | "hgetex" | "pfmerge" | "xack" | "xackdel" => true,
+        "delex" => args.len() == 4,
         "set" => has_option(3, "GET"),
         "bitfield" => !has_option(2, "SET") && !has_option(2, "INCRBY"),
         _ => command.flags.has(Flags::READONLY) || flags.contains(&"RO"),

@@ -72,7 +72,13 @@ fn stream() -> StreamSnapshot {
     let entry = |ms| EntrySnapshot { id: id(ms), fields: vec![("f".into(), "v".into())] };
     let pending = [1, 2].map(|ms| PendingSnapshot { id: id(ms), delivered_ms: 5, deliveries: 1 }).into();
     let consumers = vec![ConsumerSnapshot { name: "c".into(), seen_ms: 5, active_ms: Some(5), pending }];
-    let groups = vec![GroupSnapshot { name: "g".into(), last_id: id(2), entries_read: Some(2), consumers }];
+    let groups = vec![GroupSnapshot {
+        name: "g".into(),
+        last_id: id(2),
+        entries_read: Some(2),
+        consumers,
+        released: Vec::new(),
+    }];
     StreamSnapshot { entries: vec![entry(1), entry(2)], last_id: id(2), entries_added: 2, groups, ..Default::default() }
 }
 

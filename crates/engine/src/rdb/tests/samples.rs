@@ -62,7 +62,9 @@ fn stream(stream: &StreamSnapshot) -> Vec<String> {
         format!("{}({})", entry.id, fields.join(","))
     });
     let counters = format!("last={} deleted={} added={}", stream.last_id, stream.max_deleted_id, stream.entries_added);
-    entries.chain([counters]).chain(stream.groups.iter().flat_map(group)).collect()
+    let produced =
+        stream.produced.iter().map(|one| format!("produced={},{},{}", text(&one.producer), text(&one.iid), one.id));
+    entries.chain([counters]).chain(stream.groups.iter().flat_map(group)).chain(produced).collect()
 }
 
 fn group(group: &GroupSnapshot) -> Vec<String> {
@@ -73,5 +75,6 @@ fn group(group: &GroupSnapshot) -> Vec<String> {
             parts.push(format!("pending={},{},{}", pending.id, pending.delivered_ms, pending.deliveries));
         }
     }
+    parts.extend(group.released.iter().map(|one| format!("released={},{}", one.id, one.deliveries)));
     parts
 }

@@ -96,7 +96,8 @@ fn write_mesh(connection: &mut Connection, format: Format, output: &mut dyn Writ
     drop(line);
     if let count @ 1.. = writer.approximated_consumers {
         complain(format_args!(
-            "{count} stream consumers will report their idle time as their inactive time; --for redis or --for valkey keeps both"
+            "{count} details of streams are lost: the inactive times of consumers, which --for redis and --for valkey keep, or \
+             released entries and idempotent producers, which only --for redis keeps"
         ));
     }
     writer.finish()?;
