@@ -5,6 +5,8 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod command;
+mod compressed;
 mod input;
 mod reader;
 #[cfg(test)]
@@ -14,12 +16,17 @@ mod writer;
 
 pub use keyval_engine::rdb::Format;
 
+pub use self::compressed::{Decompressor, is_compressed};
 pub use self::reader::{HEADER_BYTES, Key, Problem, ReadError, Reader, Record, has_magic};
 pub use self::unsupported::Unsupported;
 pub use self::writer::{WriteError, Writer};
 
 /// The first bytes of the records that are not keys.
 mod opcode {
+    /// Opcodes are assigned downwards from 255 and type bytes upwards from 0. An unknown byte from this one on is taken for an opcode.
+    pub const LOWEST: u8 = 128;
+    pub const REDIS_HASH_TEMPLATE: u8 = 242;
+    pub const VALKEY_COMMAND: u8 = 242;
     /// Redis uses the same byte for the module metadata of a key.
     pub const VALKEY_SLOT_IMPORT: u8 = 243;
     pub const SLOT_INFO: u8 = 244;

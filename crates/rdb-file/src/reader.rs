@@ -4,12 +4,12 @@ use std::io::{self, Read};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use keyval_engine::rdb::{DecodeError, Decoder, Parts, Source, Value, Version, tag};
+use keyval_engine::rdb::{DecodeError, Decoder, Meaning, Parts, Source, Value, Version, tag};
 use keyval_engine::resp::Limits;
 
 use crate::input::Input;
-use crate::opcode;
 use crate::unsupported::{self, Unsupported};
+use crate::{command, opcode};
 
 /// The size of the magic word and the version together.
 pub const HEADER_BYTES: usize = 9;
@@ -21,7 +21,6 @@ const PART_BYTES: usize = 1 << 20;
 const MAX_PART_BYTES: usize = Limits::CLIENT.command;
 
 const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
-const VALKEY_9: u16 = 80;
 
 /// Whether input that starts with these bytes claims to be an RDB file.
 pub fn has_magic(start: &[u8]) -> bool {
@@ -47,6 +46,9 @@ pub enum Record {
     ModuleData(String),
     /// Slots that a Valkey node was receiving from another, which still owned them.
     SlotImport(Vec<RangeInclusive<u64>>),
+    /// A command for the database of this number, which changes the keys read so far. Valkey 9.2 mixes the writes that it takes
+    /// during a forkless full sync into the snapshot, and a replica may keep that as its file.
+    Command(u64, Vec<Bytes>),
 }
 
 /// A key without its value.
@@ -78,9 +80,28 @@ pub enum Problem {
     /// The header is missing.
     #[error("this is not an RDB file, which starts with REDIS or VALKEY and a version")]
     Header,
-    /// The header has an unknown version.
-    #[error("RDB version {0} is not supported; keyval reads versions 1 to 14 (Redis 8.8) and 80 (Valkey 9)")]
+    /// The header has a version that does not go with its magic word.
+    #[error("RDB version {0} does not fit the header: Redis has the versions 1 to 79, and Valkey those from 80 on")]
     Version(u16),
+    /// A key has a type or an encoding of a later release of Redis or Valkey. A value does not state its length, so it cannot be
+    /// skipped.
+    #[error("a key of database {database} has the type {tag} of RDB version {version}, which keyval does not know")]
+    UnknownType {
+        /// The number of the key's database.
+        database: u64,
+        /// Its type byte.
+        tag: u8,
+        /// The version of the file.
+        version: u16,
+    },
+    /// The same for a record that is not a key.
+    #[error("a record has the opcode {opcode} of RDB version {version}, which this release of keyval does not know")]
+    UnknownOpcode {
+        /// Its first byte.
+        opcode: u8,
+        /// The version of the file.
+        version: u16,
+    },
     /// The input ends before the checksum does.
     #[error("the file is truncated")]
     Truncated,
@@ -125,7 +146,7 @@ impl<R: Read> Reader<R> {
     /// Reads the header.
     ///
     /// # Errors
-    /// When it is not that of a known version.
+    /// When it is not that of Redis or Valkey.
     pub fn new(reader: R) -> Result<Self, ReadError> {
         let mut input = Input::new(reader);
         let version = read_header(&mut input).map_err(|problem| locate(&mut input, None, problem))?;
@@ -174,6 +195,7 @@ impl<R: Read> Reader<R> {
 
     fn read_record(&mut self) -> Result<Option<Record>, Problem> {
         let (mut expires_ms, mut has_metadata) = (None, false);
+        let (is_valkey, is_recent) = (self.version.is_valkey_only(), self.version.is_recent());
         while !self.has_ended {
             match self.decoder.byte()? {
                 opcode::END => self.read_end()?,
@@ -190,15 +212,21 @@ impl<R: Read> Reader<R> {
                 opcode::LIBRARY => return Ok(Some(Record::Library(self.decoder.string()?))),
                 opcode::PRERELEASE_FUNCTION => return Err(Problem::Prerelease("a function")),
                 opcode::MODULE_AUX => return Ok(Some(Record::ModuleData(self.skip_module()?))),
-                opcode::VALKEY_SLOT_IMPORT if self.version.number() == VALKEY_9 => {
-                    return self.read_slot_import().map(Some);
+                opcode::VALKEY_SLOT_IMPORT if is_valkey => return self.read_slot_import().map(Some),
+                opcode::VALKEY_COMMAND if is_valkey && is_recent => {
+                    return Ok(Some(Record::Command(self.database, command::read(&mut self.decoder)?)));
                 }
+                opcode::REDIS_HASH_TEMPLATE if is_recent => self.decoder.hash_template()?,
+                tag::REDIS_NO_EVICTION if !is_valkey && is_recent => {}
                 tag::REDIS_KEY_METADATA => {
                     unsupported::skip_metadata(&mut self.decoder)?;
                     has_metadata = true;
                 }
-                tag @ ..=tag::REDIS_ARRAY => return self.read_key(tag, expires_ms, has_metadata).map(Some),
-                _ => return Err(Problem::Corrupt),
+                tag if !is_recent && tag > tag::REDIS_ARRAY => return Err(Problem::Corrupt),
+                opcode @ opcode::LOWEST.. => {
+                    return Err(Problem::UnknownOpcode { opcode, version: self.version.number() });
+                }
+                tag => return self.read_key(tag, expires_ms, has_metadata).map(Some),
             }
         }
         Ok(None)
@@ -207,9 +235,10 @@ impl<R: Read> Reader<R> {
     fn read_key(&mut self, tag: u8, expires_ms: Option<u64>, has_metadata: bool) -> Result<Record, Problem> {
         let key = Key { database: self.database, name: self.decoder.string()?, expires_ms };
         self.key = Some(key.name.clone());
-        let parts = match tag {
-            tag::MODULE => return Err(Problem::Prerelease("a module value")),
-            tag::MODULE_2 => {
+        let parts = match self.version.meaning(tag) {
+            Meaning::Value(_) => Parts::new(tag, PART_BYTES),
+            Meaning::Module if tag == tag::MODULE => return Err(Problem::Prerelease("a module value")),
+            Meaning::Module => {
                 let id = self.decoder.module_id()?;
                 if id.kind().is_none() {
                     self.decoder.skip_module_data()?;
@@ -217,11 +246,18 @@ impl<R: Read> Reader<R> {
                 }
                 Parts::of_module(id, PART_BYTES)
             }
-            tag::REDIS_ARRAY => {
+            Meaning::Array => {
                 unsupported::skip_array(&mut self.decoder)?;
                 return Ok(Record::Unsupported(key, Unsupported::Array));
             }
-            _ => Parts::new(tag, PART_BYTES),
+            Meaning::PathHash => {
+                unsupported::skip_path_hash(&mut self.decoder)?;
+                return Ok(Record::Unsupported(key, Unsupported::PathHash));
+            }
+            Meaning::Unknown if self.version.is_recent() => {
+                return Err(Problem::UnknownType { database: key.database, tag, version: self.version.number() });
+            }
+            Meaning::Unknown => return Err(Problem::Corrupt),
         };
         let value = self.read_part(parts)?;
         Ok(if has_metadata { Record::Unsupported(key, Unsupported::Metadata) } else { Record::Key(key, value) })
@@ -262,8 +298,8 @@ fn read_header(input: &mut impl Source) -> Result<Version, Problem> {
     let header: [u8; HEADER_BYTES] = input.array()?;
     let digits = version_digits(&header).filter(|digits| digits.iter().all(u8::is_ascii_digit));
     let number = digits.ok_or(Problem::Header)?.iter().fold(0, |number, digit| number * 10 + u16::from(digit - b'0'));
-    let is_plausible = header.starts_with(b"VALKEY") == (number == VALKEY_9);
-    Version::new(number).filter(|_| is_plausible).ok_or(Problem::Version(number))
+    let fits = |version: &Version| header.starts_with(b"VALKEY") == version.is_valkey_only();
+    Version::new(number).filter(fits).ok_or(Problem::Version(number))
 }
 
 /// As in Redis, -1 is no expiry, and any other negative time has passed.

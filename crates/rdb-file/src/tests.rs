@@ -1,5 +1,8 @@
 //! The reader and the writer on made-up files. tests/cluster/rdb has the files of real servers.
 
+mod compressed;
+mod recent;
+
 use std::io::{self, Read};
 
 use keyval_engine::rdb::{CRC, Value};
@@ -119,7 +122,9 @@ fn a_checksum_may_be_absent_or_zero_but_not_wrong() {
 
 #[test]
 fn unknown_headers_are_refused() {
-    for (header, why) in [("REDIS0015", "15"), ("VALKEY081", "81"), ("REDIS0080", "80"), ("REDIS+010", "not an RDB")] {
+    for (header, why) in
+        [("REDIS0000", "version 0"), ("VALKEY079", "79"), ("REDIS0080", "80"), ("REDIS+010", "not an RDB")]
+    {
         assert!(read(header.as_bytes()).unwrap_err().to_string().contains(why), "{header}");
     }
 }

@@ -1,4 +1,4 @@
-//! Skips the data that keyval has no type for: that of unknown modules, and Redis's arrays.
+//! Skips the data that keyval has no type for: that of unknown modules, Redis's arrays and Valkey's path hashes.
 
 use std::fmt;
 
@@ -13,6 +13,8 @@ pub enum Unsupported {
     Metadata,
     /// Its value is an array of Redis 8.8.
     Array,
+    /// Its value is a path hash of Valkey 9.2.
+    PathHash,
 }
 
 impl fmt::Display for Unsupported {
@@ -21,6 +23,7 @@ impl fmt::Display for Unsupported {
             Self::Module(name) => write!(f, "has the module type {name}"),
             Self::Metadata => f.write_str("has metadata of a module"),
             Self::Array => f.write_str("is a Redis array"),
+            Self::PathHash => f.write_str("is a Valkey path hash"),
         }
     }
 }
@@ -30,6 +33,17 @@ pub fn skip_metadata(decoder: &mut Decoder<impl Source>) -> Result<(), DecodeErr
     for _ in 0..decoder.number()? {
         decoder.source().fill(&mut [0; 4])?;
         decoder.skip_module_data()?;
+    }
+    Ok(())
+}
+
+/// Skips a path hash: a count, and each path with a count of fields and their names and values.
+pub fn skip_path_hash(decoder: &mut Decoder<impl Source>) -> Result<(), DecodeError> {
+    for _ in 0..decoder.number()? {
+        let _path = decoder.string()?;
+        for _ in 0..decoder.number()? {
+            let _field = (decoder.string()?, decoder.string()?);
+        }
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ pub mod contents;
 pub mod data;
 mod export;
 mod import;
+mod recent;
 mod refusals;
 pub mod server;
 

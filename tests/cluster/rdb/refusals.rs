@@ -10,14 +10,14 @@ use super::server::{Program, Server};
 use super::{connect, import_file, import_stdin, start_mesh};
 use crate::mesh::Mesh;
 
-fn count_keys(mesh: &Mesh, database: u8) -> i64 {
+pub fn count_keys(mesh: &Mesh, database: u8) -> i64 {
     let client = &mut connect(&mesh.nodes[0].client);
     run(client, &format!("SELECT {database}"));
     let Ok(Reply::Integer(count)) = client.call(&["DBSIZE"]) else { panic!("DBSIZE failed") };
     count
 }
 
-fn write_file(mesh: &Mesh, bytes: &[u8]) -> PathBuf {
+pub fn write_file(mesh: &Mesh, bytes: &[u8]) -> PathBuf {
     let path = mesh.folder().join("dump.rdb");
     fs::write(&path, bytes).unwrap();
     path

@@ -1,13 +1,15 @@
 //! Decodes lengths and strings, and passes a value to the data type that its type byte names.
 
 use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
 use super::compact::Unpack;
 use super::source::{Budget, Item, Source, signed};
-use super::{DecodeError, ModuleId, Value, Version, ensure, lzf, tag, unsigned};
+use super::{DecodeError, Meaning, ModuleId, Value, Version, ensure, lzf, tag, unsigned};
 use crate::values::Kind;
 use crate::values::scalars::Blob;
 
@@ -20,6 +22,8 @@ pub struct Decoder<S> {
     pub(crate) source: S,
     pub(crate) budget: Budget,
     pub(crate) version: Version,
+    /// The field names of each hash template that the file has defined, by id.
+    pub(crate) templates: BTreeMap<u64, Arc<[Bytes]>>,
     max_bytes: usize,
 }
 
@@ -52,6 +56,11 @@ impl Parts {
         state.downcast_mut().expect("the parts of a value have one type of state")
     }
 
+    /// Gives the count of the items, for an encoding that does not store it before them.
+    pub(crate) fn expect_items(&mut self, count: usize) {
+        self.remaining = Some(count as u64);
+    }
+
     /// Whether another part follows the one that was just read.
     pub fn has_more(&self) -> bool {
         self.remaining.is_some_and(|remaining| remaining > 0)
@@ -66,7 +75,7 @@ impl Parts {
 impl<S: Source> Decoder<S> {
     /// A decoder for input of this version, with a budget of `max_bytes` for each value and each string outside of a value.
     pub fn new(source: S, version: Version, max_bytes: usize) -> Self {
-        Self { source, budget: Budget(max_bytes), version, max_bytes }
+        Self { source, budget: Budget(max_bytes), version, templates: BTreeMap::new(), max_bytes }
     }
 
     /// Reads the value that the type byte `tag` announces. Each of its strings is charged its length and 128 bytes.
@@ -84,7 +93,7 @@ impl<S: Source> Decoder<S> {
     /// # Errors
     /// When the part is invalid, unsupported or too large.
     pub fn part(&mut self, parts: &mut Parts) -> Result<Value, DecodeError> {
-        self.budget = Budget(self.max_bytes);
+        self.renew_budget();
         let kind = self.kind(parts)?;
         let value = Value::decode_rdb(kind, self, parts)?;
         if parts.module.is_some() && !parts.has_more() {
@@ -129,22 +138,38 @@ impl<S: Source> Decoder<S> {
     /// # Errors
     /// When it is invalid or too large.
     pub fn string(&mut self) -> Result<Bytes, DecodeError> {
-        self.budget = Budget(self.max_bytes);
+        self.renew_budget();
         self.element()
     }
 
+    /// Reads `len` bytes outside of a value.
+    ///
+    /// # Errors
+    /// When the input has ended, or they are too many.
+    pub fn raw(&mut self, len: u64) -> Result<Bytes, DecodeError> {
+        self.renew_budget();
+        self.bytes(len).map(Bytes::from)
+    }
+
+    pub(crate) fn renew_budget(&mut self) {
+        self.budget = Budget(self.max_bytes);
+    }
+
     fn kind(&mut self, parts: &mut Parts) -> Result<Kind, DecodeError> {
-        match parts.tag {
-            tag::MODULE_2 => {
+        match self.version.meaning(parts.tag) {
+            Meaning::Value(kind) => Ok(kind),
+            Meaning::Module if parts.tag == tag::MODULE_2 => {
                 parts.module = parts.module.or_else(|| self.module_id().ok());
                 parts.module.and_then(ModuleId::kind).ok_or(DecodeError::Module)
             }
-            tag::MODULE | tag::REDIS_KEY_METADATA => Err(DecodeError::Module),
-            tag::REDIS_ARRAY => Err(DecodeError::Array),
-            tag => {
-                let kind = Kind::LISTED.into_iter().find(|kind| kind.descriptor().rdb_tags.contains(&tag));
-                kind.ok_or(DecodeError::Corrupt)
+            Meaning::Module => Err(DecodeError::Module),
+            Meaning::Array => Err(DecodeError::Array),
+            Meaning::PathHash => Err(DecodeError::PathHash),
+            Meaning::Unknown if parts.tag == tag::REDIS_KEY_METADATA => Err(DecodeError::Module),
+            Meaning::Unknown if self.version.is_recent() => {
+                Err(DecodeError::UnknownType { tag: parts.tag, version: self.version.0 })
             }
+            Meaning::Unknown => Err(DecodeError::Corrupt),
         }
     }
 
@@ -260,7 +285,7 @@ impl<S: Source> Decoder<S> {
 }
 
 /// Sorts by hash first, which spares most comparisons two cache misses.
-fn are_distinct<'a>(strings: impl IntoIterator<Item = &'a Bytes>) -> bool {
+pub(crate) fn are_distinct<'a>(strings: impl IntoIterator<Item = &'a Bytes>) -> bool {
     let mut hashed: Vec<_> = strings.into_iter().map(|string| (XxHash3_64::oneshot(string), string)).collect();
     hashed.sort_unstable();
     hashed.is_sorted_by(|one, next| one < next)

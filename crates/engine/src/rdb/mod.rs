@@ -25,12 +25,14 @@ mod tests;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 
+pub(crate) use self::decode::are_distinct;
 pub use self::decode::{Decoder, Parts};
 pub use self::encode::Encoder;
 pub use self::functions::{decode_libraries, encode_libraries};
 pub use self::module::ModuleId;
 pub(crate) use self::source::Budget;
 pub use self::source::Source;
+use crate::values::Kind;
 pub use crate::values::Value;
 
 /// The checksum of payloads and files.
@@ -61,6 +63,8 @@ pub enum Unfit {
 }
 
 /// A version of the format. Redis and Valkey share the versions up to 11. After that, Redis counts on and Valkey starts at 80.
+///
+/// Neither changes a released encoding: a new one gets a new type byte. So the known type bytes of any later version can be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version(pub(crate) u16);
 
@@ -68,9 +72,9 @@ impl Version {
     /// The version of Redis 2.6, which introduced `DUMP`.
     pub(crate) const OLDEST: Self = Self(6);
 
-    /// The version with this number, if Redis 8.8 or Valkey 9.1 loads it.
+    /// The version with this number, unless it is 0.
     pub fn new(number: u16) -> Option<Self> {
-        matches!(number, 1..=14 | 80).then_some(Self(number))
+        (number > 0).then_some(Self(number))
     }
 
     /// Its number.
@@ -78,15 +82,58 @@ impl Version {
         self.0
     }
 
-    pub(crate) fn is_redis_only(self) -> bool {
+    /// Whether only Redis writes it.
+    pub fn is_redis_only(self) -> bool {
         (12..80).contains(&self.0)
     }
+
+    /// Whether only Valkey writes it.
+    pub fn is_valkey_only(self) -> bool {
+        self.0 >= 80
+    }
+
+    /// Whether it is later than those of Redis 8.8 and Valkey 9.1. In such a version, a type byte that keyval does not know is taken
+    /// for a new type instead of damage. keyval 0.2.0 refuses these versions.
+    pub fn is_recent(self) -> bool {
+        matches!(self.0, 15..=79 | 81..)
+    }
+
+    /// What a type byte announces in this version.
+    pub fn meaning(self, tag: u8) -> Meaning {
+        let has_valkey_types = self.is_valkey_only() && self.is_recent();
+        match tag {
+            tag::MODULE | tag::MODULE_2 => Meaning::Module,
+            tag::VALKEY_PATH_HASH if has_valkey_types => Meaning::PathHash,
+            // From here on, Redis and Valkey use the same bytes for different types.
+            tag::VALKEY_PATH_HASH.. if has_valkey_types => Meaning::Unknown,
+            tag::REDIS_ARRAY => Meaning::Array,
+            _ => {
+                let kind = Kind::LISTED.into_iter().find(|kind| kind.descriptor().rdb_tags.contains(&tag));
+                kind.map_or(Meaning::Unknown, Meaning::Value)
+            }
+        }
+    }
+}
+
+/// What a type byte announces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Meaning {
+    /// A value of one of keyval's types.
+    Value(Kind),
+    /// A module's value, whose id tells its type.
+    Module,
+    /// An array of Redis 8.8.
+    Array,
+    /// A path hash of Valkey 9.2.
+    PathHash,
+    /// Nothing that keyval knows, so not even its length is known.
+    Unknown,
 }
 
 /// Why a value could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// A payload has an unknown version or a wrong checksum.
+    /// A payload has the version 0 or a wrong checksum.
     #[error("DUMP payload version or checksum are wrong")]
     Footer,
     /// The input ends early or breaks the format.
@@ -98,6 +145,17 @@ pub enum DecodeError {
     /// The value is a Redis array.
     #[error("the value is a Redis array, and this data type is not supported")]
     Array,
+    /// The value is a Valkey path hash.
+    #[error("the value is a Valkey path hash, and this data type is not supported")]
+    PathHash,
+    /// The value has a type or an encoding of a later release of Redis or Valkey.
+    #[error("the value has the type {tag} of RDB version {version}, which this release of keyval does not know")]
+    UnknownType {
+        /// Its type byte.
+        tag: u8,
+        /// The version of its payload.
+        version: u16,
+    },
     /// The value exceeds the decoder's budget.
     #[error("the value is too large to restore at once: write it in parts")]
     TooLarge,
@@ -132,6 +190,7 @@ pub mod tag {
     /// Valkey's hash with field expiry. The release candidates of Redis 7.4 used the same byte for another layout.
     pub const HASH_EXPIRING: u8 = 22;
     pub const REDIS_HASH_LISTPACK_EXPIRING_RC: u8 = 23;
+    pub const VALKEY_PATH_HASH: u8 = 23;
     pub const REDIS_HASH_EXPIRING: u8 = 24;
     pub const REDIS_HASH_LISTPACK_EXPIRING: u8 = 25;
     /// Adds the state of idempotent producers.
@@ -139,6 +198,13 @@ pub mod tag {
     /// Adds pending entries without a consumer.
     pub const REDIS_STREAM_5: u8 = 27;
     pub const REDIS_ARRAY: u8 = 28;
+    /// Hashes that share the names of their fields. Those in files refer to a template, and the others include it.
+    pub const REDIS_TEMPLATE_LISTPACK: u8 = 29;
+    pub const REDIS_TEMPLATE_LISTPACK_REF: u8 = 30;
+    pub const REDIS_TEMPLATE_ARRAY: u8 = 31;
+    pub const REDIS_TEMPLATE_ARRAY_REF: u8 = 32;
+    /// Precedes the type byte of a key that Redis must not evict, from version 16 on.
+    pub const REDIS_NO_EVICTION: u8 = 241;
     /// Precedes the type byte of a key with module metadata.
     pub const REDIS_KEY_METADATA: u8 = 243;
 }
@@ -157,8 +223,17 @@ pub fn encode_payload(value: &Value) -> Vec<u8> {
 pub fn decode_payload(payload: &[u8], max_bytes: usize) -> Result<Value, DecodeError> {
     let (body, version) = check_footer(payload)?;
     let mut decoder = Decoder::new(body, version, max_bytes);
-    let tag = decoder.byte()?;
+    let tag = match decoder.byte()? {
+        tag::REDIS_NO_EVICTION if version.is_redis_only() && version.is_recent() => decoder.byte()?,
+        tag => tag,
+    };
     decoder.value(tag)
+}
+
+/// The version in the footer of a payload.
+pub fn payload_version(payload: &[u8]) -> Option<Version> {
+    let (checked, _checksum) = payload.split_last_chunk::<8>()?;
+    Version::new(u16::from_le_bytes(*checked.last_chunk()?))
 }
 
 /// The body of a payload, and its version.
@@ -166,7 +241,10 @@ fn check_footer(payload: &[u8]) -> Result<(&[u8], Version), DecodeError> {
     let (checked, checksum) = payload.split_last_chunk().ok_or(DecodeError::Footer)?;
     let (body, version) = checked.split_last_chunk().ok_or(DecodeError::Footer)?;
     let version = Version::new(u16::from_le_bytes(*version)).ok_or(DecodeError::Footer)?;
-    if CRC.checksum(checked) != u64::from_le_bytes(*checksum) {
+    let checksum = u64::from_le_bytes(*checksum);
+    // Redis leaves the checksum out of the payloads that it logs and replicates, as for `HIMPORT SET`. Valkey refuses those.
+    let is_omitted = checksum == 0 && version.is_redis_only();
+    if !is_omitted && CRC.checksum(checked) != checksum {
         return Err(DecodeError::Footer);
     }
     Ok((body, version))

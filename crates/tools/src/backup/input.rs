@@ -1,4 +1,4 @@
-//! The input of an import: a file or a pipe, which may be compressed with gzip.
+//! The input of an import: a file or a pipe, which may be compressed with gzip, or by Valkey.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek};
@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
-use keyval_rdb_file::{HEADER_BYTES, has_magic};
+use keyval_rdb_file::{Decompressor, HEADER_BYTES, has_magic, is_compressed};
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
@@ -39,15 +39,23 @@ impl Input {
     fn new(file: File, is_rereadable: bool) -> io::Result<Self> {
         let mut magic = Vec::new();
         (&file).take(GZIP_MAGIC.len() as u64).read_to_end(&mut magic)?;
-        let is_compressed = magic == GZIP_MAGIC;
+        let is_gzip = magic == GZIP_MAGIC;
         let raw = Cursor::new(magic).chain(file.try_clone()?);
-        let mut rest: Box<dyn Read> = if is_compressed { Box::new(MultiGzDecoder::new(raw)) } else { Box::new(raw) };
+        let mut rest: Box<dyn Read> = if is_gzip { Box::new(MultiGzDecoder::new(raw)) } else { Box::new(raw) };
         let mut start = Vec::new();
         (&mut rest).take(HEADER_BYTES as u64).read_to_end(&mut start)?;
+        let is_valkey_compressed = is_compressed(&start);
+        if is_valkey_compressed {
+            rest = Box::new(Decompressor::new(Cursor::new(std::mem::take(&mut start)).chain(rest))?);
+            (&mut rest).take(HEADER_BYTES as u64).read_to_end(&mut start)?;
+            if !has_magic(&start) {
+                return Err(io::Error::other("the file is truncated or corrupt: it decompresses to no RDB data"));
+            }
+        }
         if has_magic(&start) {
             (&mut rest).take(RDB_START_BYTES).read_to_end(&mut start)?;
         }
-        let size = if is_rereadable && !is_compressed { Some(file.metadata()?.len()) } else { None };
+        let size = if is_rereadable && !is_gzip && !is_valkey_compressed { Some(file.metadata()?.len()) } else { None };
         Ok(Self { file, start, rest, is_rereadable, size })
     }
 

@@ -1,7 +1,7 @@
 //! Replaces keys of the mesh with their dumps from the source.
 
 use bytes::Bytes;
-use keyval_engine::rdb::Value;
+use keyval_engine::rdb::{self, Value, Version};
 use keyval_types::Database;
 
 use super::source::Dump;
@@ -44,6 +44,9 @@ impl<'a, 'connection> Store<'a, 'connection> {
             return Ok(());
         };
         inspect(&value);
+        // During an upgrade, the head may be a node that refuses the source's version.
+        let is_recent = rdb::payload_version(&payload).is_some_and(Version::is_recent);
+        let payload = if is_recent { Bytes::from(rdb::encode_payload(&value)) } else { payload };
         let (type_name, elements) = (value.type_name(), value.restore_cost());
         if elements > MAX_PAYLOAD_ELEMENTS || payload.len() > MAX_PAYLOAD_BYTES {
             return self.put_large(value::Key { name, value, expires_ms });

@@ -1,5 +1,6 @@
 //! Payloads of real servers, invalid payloads, and random mutations. tests/differential exchanges payloads with a live Valkey.
 
+mod recent;
 mod samples;
 
 use bytes::Bytes;
@@ -136,16 +137,14 @@ fn a_value_gets_the_lowest_version_that_can_express_it() {
 }
 
 #[test]
-fn a_wrong_checksum_or_an_unknown_version_is_refused() {
+fn a_wrong_checksum_or_the_version_0_is_refused() {
     let payload = encode_payload(&Value::String("value".into()));
     for bit in 0..8 * payload.len() {
         let mut damaged = payload.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
         assert_eq!(decode(&damaged), Err(DecodeError::Footer));
     }
-    for version in [0, 15, 79, 81] {
-        assert_eq!(decode(&add_footer(b"\x00\x01v".into(), version)), Err(DecodeError::Footer));
-    }
+    assert_eq!(decode(&add_footer(b"\x00\x01v".into(), 0)), Err(DecodeError::Footer));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Hashes: collections whose subkeys are the names of the fields. Each field may have an expiry.
 
 mod rdb;
+mod templates;
 
 use std::collections::BTreeMap;
 

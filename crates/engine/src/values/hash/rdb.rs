@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Field;
+use super::{Field, templates};
 use crate::rdb::compact::{self, Unpack};
 use crate::rdb::{DecodeError, Decoder, Encoder, Format, Parts, Source, Unfit, Version, tag, unsigned};
 use crate::resp;
@@ -17,6 +17,10 @@ pub(super) const TAGS: &[u8] = &[
     tag::REDIS_HASH_LISTPACK_EXPIRING_RC,
     tag::REDIS_HASH_EXPIRING,
     tag::REDIS_HASH_LISTPACK_EXPIRING,
+    tag::REDIS_TEMPLATE_LISTPACK,
+    tag::REDIS_TEMPLATE_LISTPACK_REF,
+    tag::REDIS_TEMPLATE_ARRAY,
+    tag::REDIS_TEMPLATE_ARRAY_REF,
 ];
 
 /// The versions of Redis 7.4 and Valkey 9.0, which introduced field expiry.
@@ -49,6 +53,8 @@ pub(super) fn decode(decoder: &mut Decoder<impl Source>, parts: &mut Parts) -> D
             redis_expiring(decoder, parts, earliest_ms)
         }
         tag::REDIS_HASH_LISTPACK_EXPIRING_RC => packed_expiring(decoder),
+        tag::REDIS_TEMPLATE_LISTPACK | tag::REDIS_TEMPLATE_LISTPACK_REF => templates::listpack(decoder, parts.tag),
+        tag::REDIS_TEMPLATE_ARRAY | tag::REDIS_TEMPLATE_ARRAY_REF => templates::array(decoder, parts),
         _ => decoder.time_ms().and_then(|_earliest| packed_expiring(decoder)),
     }
 }

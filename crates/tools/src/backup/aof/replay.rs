@@ -93,6 +93,9 @@ impl Replay {
                 Record::ModuleData(name) => {
                     complain(format_args!("ignored the data that the module type {name} keeps outside of keys"));
                 }
+                Record::Command(database, arguments) => {
+                    self.apply_inline(database, &arguments).map_err(|why| Fault(reader.offset(), why))?;
+                }
                 Record::SlotImport(_) => {
                     return Err(Fault::new(
                         reader.offset(),
@@ -102,6 +105,15 @@ impl Replay {
             }
         }
         Ok(reader.offset())
+    }
+
+    /// Applies a command from within RDB data. That data is read whole or not at all, so its transactions need no queue.
+    fn apply_inline(&mut self, mut database: u64, arguments: &[Bytes]) -> Result<(), String> {
+        match &arguments[0].to_ascii_lowercase()[..] {
+            b"multi" | b"exec" => Ok(()),
+            b"select" => Err(format!("a command within the RDB data selects a database; {REWRITE_ADVICE}")),
+            _ => self.apply(&mut database, arguments),
+        }
     }
 
     /// Applies the commands, and returns the offset after the last complete command or transaction.
@@ -144,7 +156,8 @@ impl Replay {
                 Ok(())
             }
             Refusal::UnsupportedType => {
-                Err(LoadError::Unsupported(format!("the command {name} is for a module type or an array")).to_string())
+                Err(LoadError::Unsupported(format!("the command {name} is for a module type, an array or a path hash"))
+                    .to_string())
             }
             // The command renames a key that was skipped.
             Refusal::Failed(why) if has_skipped && why == "ERR no such key" => Ok(()),

@@ -64,16 +64,18 @@ impl From<ReadError> for Fault {
 /// How the import of an input that starts as an RDB file has ended.
 pub enum Imported {
     Done(Counts),
-    /// The input is an append-only file. Nothing was written, and the input is rewound.
+    /// The input has commands, so it must be replayed as an append-only file. Nothing was written, and the input is rewound.
     CommandsFollow,
 }
 
-/// What follows the final checksum.
+/// What follows the keys that were read.
 #[derive(Clone, Copy, PartialEq)]
 enum Tail {
     Nothing,
     /// Commands, from this offset on.
     Commands(u64),
+    /// A command within the RDB data, which ends at this offset.
+    InlineCommand(u64),
     Other,
 }
 
@@ -88,7 +90,7 @@ pub fn import_rdb(
         LoadOptions { databases: options.database_map()?, filter: None, skip_unsupported: options.skip_unsupported };
     let mut counts = Counts::default();
     let result = match check(input, options.clone()) {
-        Ok(Tail::Commands(_)) => return Ok(Imported::CommandsFollow),
+        Ok(Tail::Commands(_) | Tail::InlineCommand(_)) => return Ok(Imported::CommandsFollow),
         Ok(_) => load(input, options, connection, &mut counts),
         Err(fault) => Err(fault),
     };
@@ -130,6 +132,10 @@ fn load(
             let why = "commands follow the RDB data; name this append-only file instead of piping it".to_owned();
             return Err(Fault { offset, why });
         }
+        Tail::InlineCommand(offset) => {
+            let why = format!("{}; name the file instead of piping it", LoadError::InlineCommands);
+            return Err(Fault { offset, why });
+        }
     }
     if progress.is_aof_base {
         progress.notice(
@@ -145,7 +151,10 @@ fn read<R: Read>(mut input: R, pass: impl FnOnce(&mut Reader<&mut R>) -> Result<
     let result = pass(&mut reader);
     let offset = reader.offset();
     let fault = |why: &dyn ToString| Fault { offset, why: why.to_string() };
-    result.map_err(|error| fault(&error))?;
+    match result {
+        Err(LoadError::InlineCommands) => return Ok(Tail::InlineCommand(offset)),
+        result => result.map_err(|error| fault(&error))?,
+    }
     let mut rest = Vec::new();
     input.take(HEADER_BYTES as u64).read_to_end(&mut rest).map_err(|error| fault(&error))?;
     match rest[..] {

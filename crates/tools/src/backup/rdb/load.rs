@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use keyval_engine::rdb::{self, Value};
 use keyval_os::clock::wall_ms;
-use keyval_rdb_file::{Key, ReadError, Reader, Record, Unsupported};
+use keyval_rdb_file::{Key, Problem, ReadError, Reader, Record, Unsupported};
 use keyval_types::{Database, Slot};
 use serde::Serialize;
 
@@ -74,8 +74,11 @@ pub struct Counts {
 /// Why a load stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    #[error("{}{}", .0.problem, .0.key.clone().map(|key| format!(", in the key {}", Blob(key))).unwrap_or_default())]
+    #[error("{}", explain(.0))]
     Read(#[from] ReadError),
+    /// The keys are correct only once the commands have run on them, as for an append-only file.
+    #[error("the RDB data has commands between its keys")]
+    InlineCommands,
     #[error(transparent)]
     Database(#[from] DatabaseError),
     /// The input has keys of types that keyval lacks. The text describes them.
@@ -190,6 +193,7 @@ impl<'a> Loader<'a> {
                 Record::Key(key, value) => Selected::Key(self.options.databases.target(key.database)?, key, value),
                 Record::Unsupported(key, why) => Selected::Unsupported(describe(key, &why)),
                 Record::Library(source) => Selected::Library(source),
+                Record::Command(..) => return Err(LoadError::InlineCommands),
                 Record::ModuleData(name) => {
                     Selected::Notice(format!("ignored the data that the module type {name} keeps outside of keys"))
                 }
@@ -260,6 +264,22 @@ impl<'a> Loader<'a> {
             return Ok(());
         }
         Ok(spool.write(writer)?)
+    }
+}
+
+fn explain(ReadError { problem, key, .. }: &ReadError) -> String {
+    match (problem, key.clone().map(Blob)) {
+        (Problem::UnknownType { database, tag, version }, Some(key)) => format!(
+            "the key {key} of database {database} has the type {tag} of RDB version {version}, which this release of keyval does \
+             not know. It cannot be skipped because its length is unknown, so neither it nor any key after it was read. Delete or \
+             convert the keys of this type on the server, or leave them out with `keyval migrate --scan --match`"
+        ),
+        (Problem::UnknownOpcode { .. }, _) => format!(
+            "{problem}. It cannot be skipped because its length is unknown, so no key after it was read. `keyval migrate --scan` \
+             copies the keys without it"
+        ),
+        (_, Some(key)) => format!("{problem}, in the key {key}"),
+        (_, None) => problem.to_string(),
     }
 }
 

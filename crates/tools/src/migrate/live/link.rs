@@ -26,8 +26,9 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 const END_MARK_BYTES: usize = 40;
 
-/// Valkey sends its own RDB version, which has field expiry, only to a replica that names a version that reads it.
-const VALKEY_VERSION: &str = "9.1.0";
+/// Valkey sends the newest RDB version that a replica of this release reads, and aborts the snapshot at a key that does not fit it.
+/// Compression, and commands within the snapshot, need capabilities that the link does not announce.
+const VALKEY_VERSION: &str = "9.2.0";
 
 pub struct Link {
     access: Access,

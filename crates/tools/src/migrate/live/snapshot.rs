@@ -65,7 +65,9 @@ fn failure(error: LoadError) -> Error {
         }
         LoadError::Write(failure) => failure.into(),
         LoadError::Database(error) => error.into(),
-        LoadError::Read(_) => Error::Source(format!("its snapshot cannot be read: {error}")),
+        LoadError::Read(_) | LoadError::InlineCommands => {
+            Error::Source(format!("its snapshot cannot be read: {error}"))
+        }
     }
 }
 
