@@ -108,7 +108,7 @@ pub fn dump_payloads(data: &[u8]) {
     const MAX_BYTES: usize = 16 << 20;
     let Some((selector, body)) = data.split_first() else { return };
     // The version matters only in that it distinguishes Redis from Valkey.
-    let payload = rdb::add_footer(body.to_vec(), if selector % 2 == 0 { 14 } else { 80 });
+    let payload = rdb::add_footer(body.to_vec(), if selector % 2 == 0 { 16 } else { 81 });
     let Ok(value) = rdb::decode_payload(&payload, MAX_BYTES) else { return };
     assert_eq!(rdb::decode_payload(&rdb::encode_payload(&value), usize::MAX), Ok(value));
 
@@ -201,7 +201,7 @@ pub fn bloom_chunks(data: &[u8]) {
 /// An RDB file is refused at an offset within it, or ends. Each key before that can be written and read again.
 pub fn rdb_files(data: &[u8]) {
     let Some((selector, body)) = data.split_first() else { return };
-    let file = [[b"REDIS0004", b"REDIS0014", b"VALKEY080"][usize::from(selector % 3)], body].concat();
+    let file = [[b"REDIS0004", b"REDIS0016", b"VALKEY081"][usize::from(selector % 3)], body].concat();
     let mut reader = rdb_file::Reader::new(&file[..]).expect("the header is valid");
     loop {
         match reader.next_record() {

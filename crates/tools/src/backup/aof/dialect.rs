@@ -79,7 +79,9 @@ pub fn has_relative_expiry(name: &[u8], arguments: &[Bytes]) -> bool {
     }
 }
 
-/// Whether a command that keyval lacks belongs to a module, a vector set or a Redis array.
+/// Whether a command that keyval lacks belongs to a module, a vector set, a Redis array or a Valkey path hash.
 pub fn is_for_unsupported_type(name: &[u8]) -> bool {
-    name.contains(&b'.') || name.starts_with(b"ar") || matches!(name, b"vadd" | b"vrem" | b"vsetattr")
+    name.contains(&b'.')
+        || matches!(name, [b'a', b'r', ..] | [b'p', b'h', ..])
+        || matches!(name, b"vadd" | b"vrem" | b"vsetattr")
 }
