@@ -235,8 +235,8 @@ impl<R: Read> Reader<R> {
     fn read_key(&mut self, tag: u8, expires_ms: Option<u64>, has_metadata: bool) -> Result<Record, Problem> {
         let key = Key { database: self.database, name: self.decoder.string()?, expires_ms };
         self.key = Some(key.name.clone());
-        let parts = match self.version.meaning(tag) {
-            Meaning::Value(_) => Parts::new(tag, PART_BYTES),
+        let value = match self.version.meaning(tag) {
+            Meaning::Value(_) => self.read_part(Parts::new(tag, PART_BYTES))?,
             Meaning::Module if tag == tag::MODULE => return Err(Problem::Prerelease("a module value")),
             Meaning::Module => {
                 let id = self.decoder.module_id()?;
@@ -244,7 +244,13 @@ impl<R: Read> Reader<R> {
                     self.decoder.skip_module_data()?;
                     return Ok(Record::Unsupported(key, Unsupported::Module(id.name())));
                 }
-                Parts::of_module(id, PART_BYTES)
+                match self.read_part(Parts::of_module(id, PART_BYTES)) {
+                    Err(DecodeError::TooLarge) => {
+                        self.decoder.skip_module_data()?;
+                        return Ok(Record::Unsupported(key, Unsupported::Oversized(id.name())));
+                    }
+                    value => value?,
+                }
             }
             Meaning::Array => {
                 unsupported::skip_array(&mut self.decoder)?;
@@ -259,7 +265,6 @@ impl<R: Read> Reader<R> {
             }
             Meaning::Unknown => return Err(Problem::Corrupt),
         };
-        let value = self.read_part(parts)?;
         Ok(if has_metadata { Record::Unsupported(key, Unsupported::Metadata) } else { Record::Key(key, value) })
     }
 

@@ -5,7 +5,7 @@ mod recent;
 
 use std::io::{self, Read};
 
-use keyval_engine::rdb::{CRC, Value};
+use keyval_engine::rdb::{CRC, Encoder, ModuleId, Value};
 use keyval_engine::values::hash::Field;
 use keyval_engine::values::scalars::{Blob, Score};
 use keyval_engine::values::sorted_set::Member;
@@ -74,6 +74,33 @@ fn with_end(parts: &[&[u8]]) -> Vec<u8> {
 
 /// The id of the module type `ReJSON-RL`, in a version that does not exist.
 const MODULE_ID: &[u8] = b"\x81\x45\xe2\x52\x38\xdf\x91\x2c\x63";
+
+#[test]
+fn a_bloom_filter_above_the_limits_is_unsupported_and_the_next_key_is_read() {
+    const LAYERS: u64 = 2_049;
+    let mut encoder = Encoder::default();
+    encoder.module(ModuleId::new(b"MBbloom--", 4), |encoder| {
+        for number in [0, LAYERS, 5, 1] {
+            encoder.module_number(number);
+        }
+        for _ in 0..LAYERS {
+            encoder.module_number(1);
+            encoder.module_double(0.01);
+            encoder.module_number(7);
+            encoder.module_double(9.6);
+            encoder.module_number(64);
+            encoder.module_number(0);
+            encoder.module_string(&[0; 8]);
+            encoder.module_number(0);
+        }
+    });
+    let file = with_end(&[b"REDIS0011\x07\x01f", &encoder.output[1..], b"\x00\x01s\x01v"]);
+    let expected = [
+        Record::Unsupported(key(0, "f", None), Unsupported::Oversized("MBbloom--".into())),
+        Record::Key(key(0, "s", None), Value::String("v".into())),
+    ];
+    assert_eq!(read(&file[..]).unwrap(), expected);
+}
 
 fn file_with_every_opcode() -> Vec<u8> {
     with_end(&[

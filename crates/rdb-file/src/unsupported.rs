@@ -15,6 +15,8 @@ pub enum Unsupported {
     Array,
     /// Its value is a path hash of Valkey 9.2.
     PathHash,
+    /// Its value has the module type of this name, and exceeds keyval's limits for it.
+    Oversized(String),
 }
 
 impl fmt::Display for Unsupported {
@@ -24,6 +26,7 @@ impl fmt::Display for Unsupported {
             Self::Metadata => f.write_str("has metadata of a module"),
             Self::Array => f.write_str("is a Redis array"),
             Self::PathHash => f.write_str("is a Valkey path hash"),
+            Self::Oversized(name) => write!(f, "has a value of the type {name} above the size limit"),
         }
     }
 }

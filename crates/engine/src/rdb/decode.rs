@@ -25,6 +25,8 @@ pub struct Decoder<S> {
     /// The field names of each hash template that the file has defined, by id.
     pub(crate) templates: BTreeMap<u64, Arc<[Bytes]>>,
     max_bytes: usize,
+    /// The bytes that are left of a string which has exceeded the budget.
+    unread: usize,
 }
 
 /// The position within a value that is read in parts.
@@ -75,7 +77,7 @@ impl Parts {
 impl<S: Source> Decoder<S> {
     /// A decoder for input of this version, with a budget of `max_bytes` for each value and each string outside of a value.
     pub fn new(source: S, version: Version, max_bytes: usize) -> Self {
-        Self { source, budget: Budget(max_bytes), version, templates: BTreeMap::new(), max_bytes }
+        Self { source, budget: Budget(max_bytes), version, templates: BTreeMap::new(), max_bytes, unread: 0 }
     }
 
     /// Reads the value that the type byte `tag` announces. Each of its strings is charged its length and 128 bytes.
@@ -250,12 +252,24 @@ impl<S: Source> Decoder<S> {
         while bytes.len() < len {
             let start = bytes.len();
             if start > self.budget.0 {
+                self.unread = len - start;
                 return Err(DecodeError::TooLarge);
             }
             bytes.resize(len.min(start + READ_STEP_BYTES), 0);
             self.source.fill(&mut bytes[start..])?;
         }
         Ok(bytes)
+    }
+
+    /// Skips the rest of a string that was too large, if there is one.
+    pub(super) fn skip_unread(&mut self) -> Result<(), DecodeError> {
+        let mut buffer = vec![0; self.unread.min(READ_STEP_BYTES)];
+        while self.unread > 0 {
+            let step = self.unread.min(buffer.len());
+            self.source.fill(&mut buffer[..step])?;
+            self.unread -= step;
+        }
+        Ok(())
     }
 
     /// Reads a string that holds several others. Its bytes are refunded, because they are dropped once those are copied out.

@@ -94,18 +94,22 @@ impl<S: Source> Decoder<S> {
         ensure(self.number()? == END)
     }
 
-    /// Skips a module's items and their end marker.
+    /// Skips a module's items and their end marker, whatever their size. It also continues where a value was found too large.
     ///
     /// # Errors
     /// When they are invalid.
     pub fn skip_module_data(&mut self) -> Result<(), DecodeError> {
         loop {
+            self.skip_unread()?;
             match self.number()? {
                 END => return Ok(()),
                 SIGNED | UNSIGNED => self.number().map(drop),
                 FLOAT => self.source.fill(&mut [0; 4]),
                 DOUBLE => self.source.fill(&mut [0; 8]),
-                STRING => self.string().map(drop),
+                STRING => match self.string() {
+                    Err(DecodeError::TooLarge) => Ok(()),
+                    result => result.map(drop),
+                },
                 _ => Err(DecodeError::Corrupt),
             }?;
         }
@@ -150,6 +154,19 @@ mod tests {
     #[test]
     fn a_module_id_is_that_of_redis() {
         assert_eq!((JSON.0, JSON.name()), (0x45e2_5238_df91_2c03, "ReJSON-RL".to_owned()));
+    }
+
+    #[test]
+    fn a_module_value_can_be_skipped_after_it_has_exceeded_the_budget() {
+        let mut encoder = Encoder::default();
+        let version = encoder.module(JSON, |encoder| {
+            for len in [200_000, 2_000, 200_000] {
+                encoder.module_string(&vec![b'x'; len]);
+            }
+        });
+        let mut decoder = Decoder::new(&encoder.output[1..], version, 1 << 10);
+        assert_eq!((decoder.module_id(), decoder.module_string()), (Ok(JSON), Err(DecodeError::TooLarge)));
+        assert!(decoder.skip_module_data().is_ok() && decoder.source.is_empty());
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::io::{BufRead, Read};
 
 use bytes::Bytes;
 use keyval_os::output::complain;
-use keyval_rdb_file::{ReadError, Reader, Record, has_magic};
+use keyval_rdb_file::{ReadError, Reader, Record, Unsupported, has_magic};
 
 use super::commands::{CommandError, CommandReader};
 use super::dataset::{Dataset, Refusal};
@@ -24,6 +24,8 @@ pub struct Replay {
     /// The keys of RDB preambles that were skipped for their types.
     pub skipped_keys: u64,
     skipped_commands: BTreeSet<Vec<u8>>,
+    /// The databases and names of the keys that were skipped for their size.
+    oversized: BTreeSet<(u64, Bytes)>,
     skip_unsupported: bool,
 }
 
@@ -44,8 +46,8 @@ impl From<ReadError> for Fault {
 
 impl Replay {
     pub fn new(skip_unsupported: bool) -> Self {
-        let (dataset, skipped_commands) = Default::default();
-        Self { dataset, commands: 0, skipped_keys: 0, skipped_commands, skip_unsupported }
+        let (dataset, skipped_commands, oversized) = Default::default();
+        Self { dataset, commands: 0, skipped_keys: 0, skipped_commands, oversized, skip_unsupported }
     }
 
     /// Applies one file. Only the last may be truncated, because a gap would falsify the commands after it.
@@ -84,6 +86,9 @@ impl Replay {
                     self.dataset.put(key.database, &key.name, &value, key.expires_ms);
                 }
                 Record::Unsupported(key, why) if self.skip_unsupported => {
+                    if matches!(why, Unsupported::Oversized(_)) {
+                        self.oversized.insert((key.database, key.name.clone()));
+                    }
                     complain(format_args!("skipped: {}", describe(key, &why)));
                     self.skipped_keys += 1;
                 }
@@ -143,8 +148,29 @@ impl Replay {
         }
     }
 
+    /// Whether a command changes a value that was skipped for its size. It would create a value that has only this change.
+    fn changes_oversized(&mut self, database: u64, arguments: &[Bytes]) -> bool {
+        let (name, oversized) = (arguments[0].to_ascii_lowercase(), &mut self.oversized);
+        match (&name[..], &arguments[1..]) {
+            (b"flushall", _) => oversized.clear(),
+            (b"flushdb", _) => oversized.retain(|(number, _)| *number != database),
+            (b"del" | b"unlink", keys) => oversized.retain(|(number, key)| *number != database || !keys.contains(key)),
+            (b"rename" | b"renamenx", [from, to]) => {
+                let is_oversized = oversized.remove(&(database, from.clone()));
+                oversized.remove(&(database, to.clone()));
+                oversized.extend(is_oversized.then(|| (database, to.clone())));
+            }
+            (_, [key, ..]) if name.contains(&b'.') => return oversized.contains(&(database, key.clone())),
+            _ => {}
+        }
+        false
+    }
+
     fn apply(&mut self, database: &mut u64, arguments: &[Bytes]) -> Result<(), String> {
         self.commands += 1;
+        if !self.oversized.is_empty() && self.changes_oversized(*database, arguments) {
+            return Ok(());
+        }
         let Err(refusal) = self.dataset.apply(database, arguments) else { return Ok(()) };
         let name = Blob(arguments[0].clone());
         let has_skipped = self.skipped_keys > 0 || !self.skipped_commands.is_empty();
